@@ -9,6 +9,7 @@ around all trials (stop-between), does not wait for FILE.
 """
 
 import ctypes
+import io
 import os
 import resource
 import signal
@@ -18,7 +19,20 @@ import time
 from pathlib import Path
 
 RANKS = ("PMI_RANK", "OMPI_COMM_WORLD_RANK")
-WITH_ROWS = 50_000  # bytes: room for rows is made when the first are flushed
+
+
+def has_rows(shard: Path) -> bool:
+    """Tell whether a shard would have steps if its rank were killed now.
+
+    Its size does not tell: a flush lengthens the file before it writes the header.
+    """
+    import h5py
+
+    try:
+        with h5py.File(io.BytesIO(shard.read_bytes())) as copy:
+            return bool(copy["rows"][...].any())
+    except (OSError, KeyError, RuntimeError, ValueError):  # in the middle of a flush
+        return False
 
 
 def stop_in(method: str) -> None:
@@ -36,8 +50,8 @@ def act(how: str, file: Path) -> None:
         return
     while not file.exists():
         time.sleep(0.02)
-    while any(p.stat().st_size < WITH_ROWS for p in file.parent.glob("rank-*.h5")):
-        time.sleep(0.02)
+    while not all(map(has_rows, sorted(file.parent.glob("rank-*.h5")))):
+        time.sleep(0.05)
     if how == "raise":
         error = ctypes.py_object(ArithmeticError)
         main = ctypes.c_ulong(threading.main_thread().ident)
