@@ -7,6 +7,7 @@ from dsgd_bench import trace
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.problems import make
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trial import in_flight
 from dsgd_bench.trial.run import Run
 from dsgd_bench.trial.together import Together
 
@@ -18,7 +19,8 @@ def simulated(
     provenance: dict[str, Any] | None = None,
 ) -> trace.Trace:
     """Return the trace of a trial in virtual time, written to a folder that exists."""
-    together = Together(make(trial.problem, trial.seed))
+    problem = make(trial.problem, trial.seed)
+    together = Together(problem, in_flight=in_flight.of(problem, trial.problem.batch))
     work = Run(trial, folder, "toy", "auto", provenance or {}, together=together)
     (world or World(trial.ranks)).run(work)
     return trace.open_trace(trace.write_trace(folder, together.shards))

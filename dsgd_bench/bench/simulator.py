@@ -28,8 +28,10 @@ from dsgd_bench.spec.trial import (
     ProblemSpec,
     Trial,
 )
+from dsgd_bench.trial import in_flight
 from dsgd_bench.trial.budget import Budget
 from dsgd_bench.trial.snapshots import Snapshots
+from dsgd_bench.trial.together import Together
 from dsgd_bench.trial.worker import Worker, drive
 
 NETWORK = "ethernet-10"
@@ -178,9 +180,10 @@ def _steps(world: World, options: SimulatorOptions, asked: ProblemSpec) -> float
     )
     problem = problems.make(trial.problem, trial.seed)
     algorithm = ALGORITHMS[options.algorithm]
+    together = Together(problem, in_flight=in_flight.of(problem, asked.batch))
 
     def work(fabric: Fabric) -> None:
-        worker = Worker(trial, problem, fabric)
+        worker = Worker(trial, problem, fabric, together=together)
         x = problem.initial()
         snapshots = Snapshots(x, capacity=2, distance=1e9, by_step=True)
         with Board(fabric) as board:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
 from numpy.typing import NDArray
@@ -128,6 +128,34 @@ class Problem(Protocol):
         sample : int
             Training samples that losses are estimated on, always the same ones; 0, or
             as many as there are: all of them. Accuracies are of all that are held out.
+        """
+
+
+@runtime_checkable
+class Stackable(Problem, Protocol):
+    """A problem that computes the gradients of many models in one call, on the host."""
+
+    def work_bytes(self, count: int) -> int:
+        """Return the bytes of intermediate results of a gradient of `count` samples."""
+
+    def gradients(
+        self, models: Array, batches: NDArray[np.intp], out: Array
+    ) -> NDArray[np.float64]:
+        """Do for every row what `gradient` does; for virtual time, so it may allocate.
+
+        Parameters
+        ----------
+        models : array of shape (count, dimension)
+            Read only.
+        batches : array of shape (count, batch)
+            The training samples of each model.
+        out : array of shape (count, dimension)
+            Receives the gradients.
+
+        Returns
+        -------
+        array of shape (count,)
+            The mean loss of each model over its samples.
         """
 
 

@@ -8,12 +8,15 @@ Start     W_k normal with variance 2 / in, b_k = 0 (K. He et al., "Delving deep 
 Optimum   unknown; the loss is not convex
 """
 
-from dsgd_bench.arrays import HOST, Host
+import numpy as np
+from numpy.typing import NDArray
+
+from dsgd_bench.arrays import HOST, Array, Host
 from dsgd_bench.problems.base import at_least, dtype_of
 from dsgd_bench.problems.catalog import FOLDER
 from dsgd_bench.problems.classifier import CHUNK, Classifier, Setup
 from dsgd_bench.problems.data import Size, load
-from dsgd_bench.problems.layers import Builder, Dense, Network
+from dsgd_bench.problems.layers import Builder, Dense, Network, stacked
 from dsgd_bench.spec.ranges import Classes, Count, NotNegative, Widths
 
 __all__ = ["CHUNK", "MLP"]
@@ -99,3 +102,14 @@ class MLP(Classifier):
             )
             layers.append(dense)
         return Network(builder, [*layers], values[0], values[-1])
+
+    def gradients(
+        self, models: Array, batches: NDArray[np.intp], out: Array
+    ) -> NDArray[np.float64]:
+        """Do `gradient` for every row; see `base.Stackable`."""
+        inputs, labels = self._inputs.take(batches, 0), self._labels[batches]
+        losses = stacked.gradients(self._widths, models, inputs, labels, out)
+        if c := self._regularization:
+            out += c * models
+            losses += 0.5 * c * np.vecdot(models, models).astype(np.float64)
+        return losses

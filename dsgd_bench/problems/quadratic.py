@@ -130,6 +130,27 @@ class Quadratic:
             ready(slice(0, self.dimension))
         return 0.5 * float(loss)
 
+    def work_bytes(self, count: int) -> int:
+        """Return the bytes of `count` centers."""
+        return count * self.dimension * self.dtype.itemsize
+
+    def gradients(
+        self, models: Array, batches: NDArray[np.intp], out: Array
+    ) -> NDArray[np.float64]:
+        """Do `gradient` for every row, in the same order of operations."""
+        offsets = self._centers.take(batches, 0)
+        np.subtract(models[:, None], offsets, out=offsets)
+        if batches.shape[1] == 1:
+            np.multiply(offsets[:, 0], self._h, out=out)
+            losses = np.vecdot(offsets[:, 0], out)
+        else:
+            mean = self._workspace(batches.shape[1]).mean
+            np.matmul(mean, offsets, out=out)
+            out *= self._h
+            np.square(offsets, out=offsets)
+            losses = np.vecdot(mean, offsets @ self._h)
+        return 0.5 * np.asarray(losses, np.float64)
+
     @np.errstate(over="ignore", invalid="ignore")
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:  # noqa: ARG002
         """Evaluate models by the formula: exact, and never below the optimum."""

@@ -29,6 +29,7 @@ from dsgd_bench.study.decision import FINISHED, Ended, failed
 from dsgd_bench.study.helpers import helping
 from dsgd_bench.study.runner import StudyOutcome
 from dsgd_bench.trace import trials
+from dsgd_bench.trial import in_flight
 from dsgd_bench.trial.budget import rounds
 from dsgd_bench.trial.run import Run
 from dsgd_bench.trial.together import Together
@@ -151,7 +152,7 @@ def _run(job: Job, folder: TrialFolder, display: Display) -> None:
     """Run all ranks of a trial, and write its trace."""
     trial = job.trial
     problem = problems.make(trial.problem, trial.seed)
-    together = Together(problem)
+    together = Together(problem, in_flight=in_flight.of(problem, trial.problem.batch))
     world = world_of(trial, problem)
     progress = Simulated(trial, world, together)
     display.running(progress)

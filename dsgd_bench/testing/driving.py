@@ -96,7 +96,7 @@ class Sloped:
     ) -> None:
         self.dimension, self.dtype = start.size, start.dtype
         self.shapes: Sequence[tuple[int, ...]] = ((start.size,),)
-        self.gradients: list[Array] = []
+        self.computed: list[Array] = []
         self._rank, self._start, self._slope, self._put = rank, start, slope, put
 
     def initial(self) -> Array:
@@ -107,9 +107,9 @@ class Sloped:
     ) -> float:
         del indices
         g = np.empty_like(self._start)
-        g[:] = self._slope(self._rank, len(self.gradients), host(x))
+        g[:] = self._slope(self._rank, len(self.computed), host(x))
         copy(g, out)
-        self.gradients.append(g)
+        self.computed.append(g)
         if ready is not None:  # in three parts, one of them empty
             for end, start in pairwise((out.size, out.size // 2, out.size // 2, 0)):
                 ready(slice(start, end))
@@ -273,7 +273,7 @@ def walk(  # noqa: PLR0913 (a contract names what it is about)
         walking.close()
     return Walk(
         models,
-        list(getattr(problem, "gradients", [])),
+        list(getattr(problem, "computed", [])),
         host(x),
         list(ledger.rows),
         dict(ledger.counts),

@@ -272,9 +272,7 @@ class Run(Struct, frozen=True):
         state = State()
         if before is not None:
             state = State(before.step, before.elapsed, before.arrays)
-        shared = self.together
-        replayed = shared.times(fabric.rank) if shared else None
-        worker = Worker(trial, problem, fabric, state, replayed)
+        worker = Worker(trial, problem, fabric, state, self.together)
         x = state.keep("model", problem.initial())
         snapshots = self._snapshots(x, algorithm.end_together)
         if before is not None:

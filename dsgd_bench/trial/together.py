@@ -7,6 +7,7 @@ from msgspec import Struct
 from dsgd_bench import trace
 from dsgd_bench.problems import Problem
 from dsgd_bench.trial.gradient_time import GradientTimes
+from dsgd_bench.trial.in_flight import InFlight
 
 
 class Together(Struct, frozen=True):
@@ -24,12 +25,15 @@ class Together(Struct, frozen=True):
         Rows of their ledgers so far, one entry per rank.
     replayed : sequence of GradientTimes
         What the gradients of each worker take, where a run is replayed.
+    in_flight : InFlight, optional
+        Computes the gradients of several workers in one call.
     """
 
     problem: Problem
     shards: dict[int, trace.Shard] = {}
     rows: list[trace.Packed] = []
     replayed: Sequence[GradientTimes] = ()
+    in_flight: InFlight | None = None
 
     def times(self, rank: int) -> GradientTimes | None:
         """Return the gradient times of a rank; None where the trial says them."""

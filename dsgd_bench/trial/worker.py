@@ -21,6 +21,7 @@ from dsgd_bench.trial import gradient_time
 from dsgd_bench.trial.budget import Budget, Service
 from dsgd_bench.trial.optimizer import Optimizer
 from dsgd_bench.trial.snapshots import Snapshots
+from dsgd_bench.trial.together import Together
 
 STAGGER = 0.8
 """Share of the emulated time over which the ranks' real gradients are spread."""
@@ -48,8 +49,8 @@ class Worker:
         The way to the other ranks.
     state : State, optional
         What survived a stop of this trial.
-    replayed : GradientTimes, optional
-        What gradients take instead of what the trial says, whenever they start.
+    together : Together, optional
+        What the ranks of this process share, where it has them all.
     """
 
     def __init__(
@@ -58,7 +59,7 @@ class Worker:
         problem: Problem,
         fabric: Fabric,
         state: State | None = None,
-        replayed: gradient_time.GradientTimes | None = None,
+        together: Together | None = None,
     ) -> None:
         algorithm = ALGORITHMS[trial.algorithm.kind]
         self.state = state = state or State()
@@ -87,6 +88,16 @@ class Worker:
             alpha=shards.alpha,
             seed=trial.seed,
         )
+        self._seed = trial.seed
+        self._gradients = state.keep("gradients", np.zeros(1, np.int64))
+        self._in_flight = together.in_flight if together else None
+        self.loss = float("nan")
+        self._set_pace(trial, together.times(self.rank) if together else None)
+
+    def _set_pace(
+        self, trial: Trial, replayed: gradient_time.GradientTimes | None
+    ) -> None:
+        """Note what gradients take; those that are `replayed`, whenever they start."""
         times = replayed or gradient_time.of(
             trial.compute, seed=trial.seed, rank=self.rank
         )
@@ -94,15 +105,12 @@ class Worker:
         self._replays = replayed is not None
         self._padded = trial.compute.mode != "measured"
         # in virtual time no core is shared
-        self._stagger = STAGGER * self.rank / self.size * (fabric.kind == "mpi")
+        self._stagger = STAGGER * self.rank / self.size * (self.fabric.kind == "mpi")
         self._slowdown = Slowdown(trial.slowdown, seed=trial.seed, rank=self.rank)
         self._minimum = trial.slowdown.mode == "minimum"
         self._as_it_is = not (
             self._padded or self._replays or slow_ranks(trial.slowdown, self.workers)
         )
-        self._seed = trial.seed
-        self._gradients = state.keep("gradients", np.zeros(1, np.int64))
-        self.loss = float("nan")
 
     def gradient(self, x: Array, out: Array, ready: Ready | None = None) -> float:
         """Compute the mean gradient of the next mini-batch; then be as slow as asked.
@@ -123,8 +131,8 @@ class Worker:
         step = self._gradients.item(0)
         self._gradients[0] = step + 1
         started = fabric.now()
-        if self._as_it_is and ready is None:  # the rest would cost microseconds
-            indices = self._batches.indices(step)
+        indices = self._batches.indices(step)
+        if ready is None and self._as_it_is:  # the rest would cost microseconds
             self.loss = self.problem.gradient(x, indices, out)
             ledger.training.compute += fabric.now() - started
             return self.loss
@@ -133,34 +141,51 @@ class Worker:
         began = ledger.free_since if seconds and not self._replays else started
         if seconds and self._stagger:
             fabric.pause(seconds * self._stagger)
-        parts = Parts(fabric, ready, later=self._padded or factor != 1.0)
-        self.loss = self._compute_gradient(x, step, out, parts)
+        if ready is not None:
+            parts = Parts(fabric, ready, later=self._padded or factor != 1.0)
+            with parts:
+                self.loss = self.problem.gradient(x, indices, out, parts.ready)
+            self._pad(started, began, seconds, factor, parts)
+        elif self._in_flight is not None:
+            pending = self._in_flight.start(x, indices, out)
+            self._pad(started, began, seconds, factor, None)
+            self.loss = self._in_flight.finish(pending)
+        else:
+            self.loss = self.problem.gradient(x, indices, out)
+            self._pad(started, began, seconds, factor, None)
+        return self.loss
+
+    def _pad(
+        self,
+        started: float,
+        began: float,
+        seconds: float,
+        factor: float,
+        parts: "Parts | None",
+    ) -> None:
+        """Wait until a gradient has taken as long as asked, and book its time.
+
+        It was asked for at `started`, and its `seconds` count from `began`.
+        """
+        fabric, ledger = self.fabric, self.fabric.ledger
         computed = fabric.now()
         unslowed = max(computed, began + seconds)
         if self._minimum:
             end = max(computed, began + seconds * factor)
         else:
             end = began + (unslowed - began) * factor
-        if parts.wanted:
+        spent = 0.0
+        if parts is not None:
             parts.pass_on(began, end)
+            spent = parts.spent
         if end > computed:
             fabric.pause(max(0.0, end - fabric.now()))
-        whole = fabric.now() - started - parts.spent
+        whole = fabric.now() - started - spent
         injected = 0.0 if factor == 1.0 else whole - (unslowed - started)
         ledger.training.compute += whole - injected
         ledger.training.injected += injected
         asked = seconds or computed - started
         ledger.injected_asked += (factor - 1) * asked
-        return self.loss
-
-    def _compute_gradient(
-        self, x: Array, step: int, out: Array, parts: "Parts"
-    ) -> float:
-        indices = self._batches.indices(step)
-        if not parts.wanted:
-            return self.problem.gradient(x, indices, out)
-        with parts:
-            return self.problem.gradient(x, indices, out, parts.ready)
 
     def update(self, x: Array, g: Array) -> None:
         """Move `x` by `g` as the optimizer says; booked, on the training thread."""
@@ -217,24 +242,21 @@ class Parts:
     ----------
     fabric : Fabric
         Whose clock counts.
-    ready : callable, optional
+    ready : callable
         What the algorithm wants to have called.
     later : bool
         Whether that waits for `pass_on`; else it is called at once.
 
     Attributes
     ----------
-    wanted : bool
-        Whether anybody wants to know.
     spent : float
         Seconds that the algorithm took in these calls: no part of computing.
     """
 
-    def __init__(self, fabric: Fabric, ready: Ready | None, *, later: bool) -> None:
+    def __init__(self, fabric: Fabric, ready: Ready, *, later: bool) -> None:
         self._fabric, self._ready, self._later = fabric, ready, later
         self._noted: list[tuple[slice, float]] = []
         self._span = (0.0, 0.0)
-        self.wanted = ready is not None
         self.spent = 0.0
 
     def __enter__(self) -> None:
@@ -264,10 +286,9 @@ class Parts:
             self._tell(part)
 
     def _tell(self, part: slice) -> None:
-        if self._ready is not None:
-            started = self._fabric.now()
-            self._ready(part)
-            self.spent += self._fabric.now() - started
+        started = self._fabric.now()
+        self._ready(part)
+        self.spent += self._fabric.now() - started
 
 
 class RandomNeighbors:

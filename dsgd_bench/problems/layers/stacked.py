@@ -1,0 +1,72 @@
+"""Fully connected networks of many models at once, each on its own batch; on the host.
+
+The operations are those of `dense.Dense` and `arrays.layers.cross_entropy`, in the same
+order, with one more axis in front: every model gets the bits that it would get alone.
+"""
+
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dsgd_bench.arrays import Array
+
+
+def gradients(
+    widths: Sequence[int],
+    models: Array,
+    inputs: Array,
+    labels: NDArray[np.int64],
+    out: Array,
+) -> NDArray[np.float64]:
+    """Write the gradients of the cross entropy into `out`; return the mean losses.
+
+    Parameters
+    ----------
+    widths : sequence of int
+        Features, the widths of the hidden layers, and classes.
+    models, out : arrays of shape (count, dimension)
+        A model in each row, and room for its gradient.
+    inputs, labels : arrays of shape (count, batch, features), (count, batch)
+        The samples of each model.
+    """
+    layers = [*_layers(widths, models)]
+    values = [inputs]
+    for k, (W, b) in enumerate(layers, 1):
+        h: Array = values[-1] @ W
+        h += b[:, None]
+        values.append(np.maximum(h, 0, out=h) if k < len(layers) else h)
+    error = values.pop()
+    losses = _cross_entropy(error, labels)
+    for dW, db in reversed([*_layers(widths, out)]):
+        h, (W, _) = values.pop(), layers.pop()
+        np.add.reduce(error, axis=1, out=db)
+        np.matmul(h.mT, error, out=dW)
+        if layers:
+            error = error @ W.mT
+            error *= np.greater(h, 0, out=h)
+    return losses
+
+
+def _layers(widths: Sequence[int], rows: Array) -> Iterator[tuple[Array, Array]]:
+    """Yield views of every layer's W and b: (count, in, out) and (count, out)."""
+    for n, m in pairwise(widths):
+        yield rows[:, : n * m].reshape(-1, n, m), rows[:, n * m : n * m + m]
+        rows = rows[:, n * m + m :]
+
+
+def _cross_entropy(scores: Array, labels: NDArray[np.int64]) -> NDArray[np.float64]:
+    """Return every model's mean loss; `scores` become their gradients."""
+    count, batch = labels.shape
+    labeled = np.arange(count)[:, None], np.arange(batch), labels
+    scores -= scores.max(axis=2, keepdims=True)
+    right = scores[labeled]
+    np.exp(scores, out=scores)
+    total = scores.sum(axis=2, keepdims=True)
+    losses = np.log(total[..., 0]) - right
+    scores /= total
+    scores[labeled] -= 1
+    scores /= batch
+    means: NDArray[np.float64] = losses.mean(axis=1, dtype=np.float64)
+    return means
