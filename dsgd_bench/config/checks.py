@@ -289,6 +289,10 @@ def _ports(trial: Trial) -> Iterator[tuple[object, str]]:
         n.rates and not n.far.rate,
         "network.rates needs the rate of a node's port: set network.far.rate",
     )
+    yield (
+        n.cpu_rate and not n.far.rate,
+        "network.cpu_rate needs the rate of a node's port: set network.far.rate",
+    )
     Rates(n.rates)  # they refuse by themselves
     if kind == "cables":
         Cabling(n, trial.ranks)
@@ -297,7 +301,7 @@ def _ports(trial: Trial) -> Iterator[tuple[object, str]]:
 def _of_shared_links(network: NetworkSpec) -> Iterator[str]:
     """Yield the keys of a network that mean nothing where ports take turns."""
     usual = NetworkSpec()
-    for key in ("duplex", "crowded"):
+    for key in ("duplex", "crowded", "cpu_rate"):
         if _differ(network, usual, key):
             yield key
     for key in keys_of(TopologySpec):

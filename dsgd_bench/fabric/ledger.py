@@ -6,6 +6,7 @@ book on an account of its own while a step is being closed, and nothing gets los
 
 from collections import Counter
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from math import isnan
 from operator import sub
@@ -127,6 +128,8 @@ class Ledger(Notes):
         the sum.
     updating : Updating
         A block of the training thread that is booked on `update`.
+    computing : context manager
+        A block around an emulated gradient, which a simulated network may prolong.
     counts : Counter
         What else happened, by name: lock retries, mixed reads.
     exchanges : Counter
@@ -158,6 +161,7 @@ class Ledger(Notes):
 
     def __post_init__(self) -> None:
         self.updating = Updating(self)
+        self.computing: AbstractContextManager[None] = nullcontext()
         self._longest = 0.0
 
     def open(self, step: int = 0, elapsed: float = 0.0) -> None:

@@ -173,6 +173,9 @@ class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):
         Switches between the nodes.
     update : UpdateSpec
         What arithmetic on a model takes.
+    cpu_rate : float
+        Bit/s through a node's ports, out and in together, that take the cores of one
+        rank; gradients lose that time. 0: they lose none, as on a GPU.
     """
 
     name: str = ""
@@ -193,6 +196,7 @@ class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):
     update: UpdateSpec = UpdateSpec()
     rails: Rails = 1
     rates: tuple[str, ...] = ()
+    cpu_rate: Rate = 0.0
 
 
 _SHARED_MEMORY = LinkSpec(latency=5e-7, overhead=2e-7, rate=80e9)

@@ -141,18 +141,19 @@ class Worker:
         began = ledger.free_since if seconds and not self._replays else started
         if seconds and self._stagger:
             fabric.pause(seconds * self._stagger)
-        if ready is not None:
-            parts = Parts(fabric, ready, later=self._padded or factor != 1.0)
-            with parts:
-                self.loss = self.problem.gradient(x, indices, out, parts.ready)
-            self._pad(started, began, seconds, factor, parts)
-        elif self._in_flight is not None:
-            pending = self._in_flight.start(x, indices, out)
-            self._pad(started, began, seconds, factor, None)
-            self.loss = self._in_flight.finish(pending)
-        else:
-            self.loss = self.problem.gradient(x, indices, out)
-            self._pad(started, began, seconds, factor, None)
+        with ledger.computing:
+            if ready is not None:
+                parts = Parts(fabric, ready, later=self._padded or factor != 1.0)
+                with parts:
+                    self.loss = self.problem.gradient(x, indices, out, parts.ready)
+                self._pad(started, began, seconds, factor, parts)
+            elif self._in_flight is not None:
+                pending = self._in_flight.start(x, indices, out)
+                self._pad(started, began, seconds, factor, None)
+                self.loss = self._in_flight.finish(pending)
+            else:
+                self.loss = self.problem.gradient(x, indices, out)
+                self._pad(started, began, seconds, factor, None)
         return self.loss
 
     def _pad(

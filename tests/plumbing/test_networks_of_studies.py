@@ -82,6 +82,7 @@ def test_trials_are_left_out_by_their_network(tmp_path):
         ('progress = "some"', "network.progress"),
         ("ranks_per_node = 0", "network.ranks_per_node"),
         ("preset = { a = 1 }", "network.preset is"),
+        ("cpu_rate = 1e9", "network.cpu_rate is of messages that share links"),
         ("duplex = 1.5", "network.duplex is of messages that share links"),
         ("update = { busy_rate = 1e9 }", "set network.update.rate"),
         ('topology = { kind = "ring" }', "network.topology.kind"),

@@ -31,6 +31,7 @@ from dsgd_bench.fabric.base import R, T, VectorWindow, WordWindow
 from dsgd_bench.fabric.ledger import Ledger, Updating
 from dsgd_bench.fabric.virtual.carrier import Carrier
 from dsgd_bench.fabric.virtual.collective_cost import Collective
+from dsgd_bench.fabric.virtual.cores import SharedCores
 from dsgd_bench.fabric.virtual.messages import VirtualMessages
 from dsgd_bench.fabric.virtual.network import Interconnect, Network
 from dsgd_bench.fabric.virtual.priced_window import (
@@ -94,6 +95,9 @@ class VirtualFabric(VirtualRank):
         network = world.network
         if isinstance(network, Interconnect) and network.prices_updates:
             self.ledger.updating = Updating(self.ledger, self._update)
+        if isinstance(network, SharedInterconnect) and network.spec.cpu_rate:
+            account = self.ledger.training
+            self.ledger.computing = SharedCores(world, network, rank, account)
         self.offsets = world.zeros
         self.near = frozenset({rank})  # the others are as far as a network can be
         self.reach = frozenset(range(self.size) if world.network.one_node else {rank})

@@ -36,6 +36,8 @@ class Link:
         Flows that cross it now: the keys, whose order is that of their start.
     looked_at : float
         When its next change of rate is looked at.
+    carried : float
+        Bytes of the flows that have ended.
     """
 
     rate: float
@@ -43,6 +45,14 @@ class Link:
     changing: Changing | None = None
     flows: dict["Flow", None] = field(default_factory=dict)
     looked_at: float = -inf
+    carried: float = 0.0
+
+    def passed(self, now: float) -> float:
+        """Return the bytes that have crossed it until `now`."""
+        passed = self.carried
+        for flow in self.flows:
+            passed += flow.size - flow.left + flow.rate * (now - flow.since)
+        return passed
 
 
 @dataclass(slots=True, eq=False)
@@ -53,8 +63,8 @@ class Flow:
     ----------
     links : sequence of Link
         All that it crosses; without any it takes no time.
-    left : float
-        Bytes that had not passed at the time `since`.
+    size, left : float
+        Its bytes, and those that had not passed at the time `since`.
     rate : float
         Bytes per second from then on.
     ended : float
@@ -62,6 +72,7 @@ class Flow:
     """
 
     links: Sequence[Link]
+    size: float
     left: float
     since: float
     rate: float = 0.0
@@ -119,7 +130,7 @@ class Flows:
 
     def start(self, links: Sequence[Link], size: float, at: float) -> Flow:
         """Let `size` bytes start over `links`, at a moment that is not over yet."""
-        flow = Flow(links, size, at)
+        flow = Flow(links, size, size, at)
         self._expect(at, flow)
         return flow
 
@@ -155,6 +166,7 @@ class Flows:
             return False
         for link in flow.links:
             del link.flows[flow]
+            link.carried += flow.size
             self._busy -= not link.flows
         flow.left, flow.ended = 0.0, now
         return True

@@ -81,9 +81,16 @@ class SharedInterconnect(Interconnect):
     def _carries(self, node: int, now: float) -> bool:
         """Tell whether messages pass the port of a node now."""
         del now
+        return any(link.flows for link in self._ports_of(node))
+
+    def passed(self, node: int, now: float) -> float:
+        """Return the bytes that have passed the ports of a node, out and in."""
+        return sum(link.passed(now) for link in self._ports_of(node))
+
+    def _ports_of(self, node: int) -> list[Link]:
         ports = slice(node * self.spec.rails, (node + 1) * self.spec.rails)
         links = *self._outward[ports], *self._inward[ports]
-        return any(link is not None and bool(link.flows) for link in links)
+        return [link for link in links if link is not None]
 
     def _send(self, source: int, target: int, nbytes: float, at: float) -> Flow:
         return self.carrier.send(self.route(source, target), nbytes, at)
