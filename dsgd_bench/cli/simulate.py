@@ -58,6 +58,8 @@ def add(verbs: Verbs) -> None:
         metavar="S",
         help="seed of the schedule: another one is another interleaving",
     )
+    on_cpu = "transfers take time from gradients, as the profile has measured"
+    verb.add_argument("--on-cpu", action="store_true", help=on_cpu)
     at_once = "simulate so many trials at once (default: 1)"
     verb.add_argument("-j", type=flags.count, default=1, metavar="N", help=at_once)
     verb.add_argument(
@@ -110,7 +112,8 @@ def _read(arguments: argparse.Namespace) -> "Study":
     study = asked.read_study(arguments.study, changes)
     if arguments.profile is None and not networks.has_network(study):
         printing.line(f"no network is given: every trial is simulated over {DEFAULT}")
-    return networks.simulated(study, arguments.profile, seed)
+    study = networks.simulated(study, arguments.profile, seed)
+    return networks.on_cpu(study, arguments.profile) if arguments.on_cpu else study
 
 
 def _resampled(path: str) -> str:

@@ -73,8 +73,30 @@ def simulated(
         )
     if seed is not None:
         seed = read_value(given.builtin(seed), Seed, "the seed of the schedule")
-        study = over(study, lambda trial: _seeded(trial, seed))
+        study = over(study, lambda trial: _changed(trial, seed=seed))
     return study
+
+
+def on_cpu(study: Study, profile: str | None) -> Study:
+    """Return a simulated study whose gradients lose to transfers what was measured.
+
+    Raises
+    ------
+    ConfigError
+        If `profile` is no machine profile that has measured it.
+    """
+    from dsgd_bench.spec import machine_profile
+
+    sharing = None
+    if profile is not None and profile not in PRESETS:
+        sharing = machine_profile.read(Path(profile)).sharing
+    if sharing is None:
+        raise ConfigError(
+            "--on-cpu needs to know what transfers take from computing: name a "
+            "--profile that this version has probed on several nodes, or set "
+            "network.cpu_rate instead"
+        )
+    return over(study, lambda trial: _changed(trial, cpu_rate=sharing.cpu_rate))
 
 
 def over(study: Study, network: Callable[[Trial], NetworkSpec]) -> Study:
@@ -98,6 +120,6 @@ def over(study: Study, network: Callable[[Trial], NetworkSpec]) -> Study:
     return structs.replace(study, trials=trials)
 
 
-def _seeded(trial: Trial, seed: int) -> NetworkSpec:
-    """Return the network of a trial with another schedule."""
-    return structs.replace(trial.network or NetworkSpec(), seed=seed)
+def _changed(trial: Trial, **keys: float) -> NetworkSpec:
+    """Return the network of a trial with other values of some keys."""
+    return structs.replace(trial.network or NetworkSpec(), **keys)

@@ -10,12 +10,14 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from msgspec import structs
+
 from dsgd_bench.bench.flags import GIB, short
 from dsgd_bench.bench.output import header
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.preflight import BUSY_SECONDS
 from dsgd_bench.host import mpi_bugs, provenance
-from dsgd_bench.probe import busy, gradients, tables
+from dsgd_bench.probe import busy, gradients, patterns, tables
 from dsgd_bench.probe.operations import AMONG_MANY, BETWEEN_TWO, BY_ALL
 from dsgd_bench.probe.samples import FEWEST, LIMIT, ProbeOptions, Series
 from dsgd_bench.spec.machine_profile import (
@@ -27,6 +29,7 @@ from dsgd_bench.spec.machine_profile import (
     Busy,
     GradientTime,
     Profile,
+    Sharing,
 )
 
 if TYPE_CHECKING:
@@ -83,7 +86,7 @@ class Probe:
         self._thread = False
         self.stages = len(self._pairs) * (1 + len(BETWEEN_TWO))
         self.stages += len(self._groups) * len(AMONG_MANY) + len(BY_ALL)
-        self.stages += len(gradients.TIMED)
+        self.stages += len(gradients.TIMED) + (FAR in self._pairs)
 
     def _refusal(self) -> str:
         """Say why this rank cannot take part, or nothing."""
@@ -128,6 +131,8 @@ class Probe:
             if options.full or options.percentiles:
                 for name, one in found.items():
                     lines += ["", *tables.details(f"{title}: {name}", one, options)]
+        if profile.sharing is not None:
+            lines += ["", *tables.sharing(profile.sharing)]
         for part in (tables.lines, tables.answers, tables.computing):
             lines += ["", *part(profile)]
         return lines
@@ -159,7 +164,22 @@ class Probe:
         for kind in gradients.TIMED:
             with stage(f"gradients of {kind}"):
                 times[kind] = gradients.gradient(self._fabric, kind, self._options)
-        return self._profile(found, series, times), series
+        profile = self._profile(found, series, times)
+        if FAR in self._pairs:
+            with stage("several messages at once"):
+                profile = structs.replace(profile, sharing=self._sharing())
+        return profile, series
+
+    def _sharing(self) -> Sharing | None:
+        """Time patterns among the first ranks of nodes; only those have a result."""
+        nodes = [*dict.fromkeys(self._nodes)][: patterns.NODES]
+        with self._part([*map(self._nodes.index, nodes)], thread=self._thread) as part:
+            if part is None:
+                return None
+            size, seconds = patterns.measure(part, self._options)
+            rate = patterns.cpu_rate(part, size, seconds[patterns.RING])
+        found = patterns.fitted(len(nodes), size, seconds)
+        return structs.replace(found, cpu_rate=rate)
 
     def _answers(self, stage: Stage) -> Busy:
         """Ask busy targets without and with the progress thread.

@@ -17,6 +17,7 @@ from dsgd_bench.spec.machine_profile import (
     PASSIVE,
     Measured,
     Profile,
+    Sharing,
 )
 
 US, MS = 1e6, 1e3
@@ -104,6 +105,26 @@ def _line(who: str, name: str, found: Measured) -> Row:
         "Off, median": "-" if one_size else f"{found.residual_median:.0%}",
         "Off, most": "-" if one_size else f"{found.residual_max:.0%}",
     }
+
+
+def sharing(found: Sharing) -> list[str]:
+    """Return what several messages at once take, and the ports that were fitted."""
+    rows = [
+        {
+            "Pattern": name,
+            "Measured(ms)": f"{MS * time.measured:.4g}",
+            "Fitted(ms)": f"{MS * time.fitted:.4g}",
+            "Off": f"{time.fitted / time.measured - 1:+z.0%}",
+        }
+        for name, time in found.patterns.items()
+    ]
+    cost = f"a rank's cores at {found.cpu_rate / 1e9:.3g} Gbit/s (simulate --on-cpu)"
+    return [
+        f"# Messages of {found.size} bytes at once, among {found.nodes} nodes",
+        *table(rows),
+        f"# Ports: duplex {found.duplex:.2f} of 2, crowded {found.crowded:.2f} of 1",
+        f"# Transfers take {cost if found.cpu_rate else 'no time from computing'}",
+    ]
 
 
 def answers(profile: Profile) -> list[str]:

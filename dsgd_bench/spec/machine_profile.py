@@ -24,11 +24,14 @@ from dsgd_bench.spec.network import (
 from dsgd_bench.spec.ranges import (
     Bytes,
     Count,
+    Duplex,
     FittedRate,
     Index,
     Many,
     NotNegative,
+    PartLeft,
     Ranks,
+    Rate,
     Seconds,
 )
 
@@ -122,6 +125,34 @@ class GradientTime(Struct, frozen=True, forbid_unknown_fields=True):
     p90: Seconds
 
 
+class PatternTime(Struct, frozen=True, forbid_unknown_fields=True):
+    """Seconds of several messages at once: the median, and what fitted ports take."""
+
+    measured: Seconds
+    fitted: Seconds
+
+
+class Sharing(Struct, frozen=True, forbid_unknown_fields=True):
+    """How messages between nodes share ports with each other, and cores with gradients.
+
+    Attributes
+    ----------
+    nodes, size : int
+        How many took part; bytes of every message.
+    patterns : dict
+        Name -> its time.
+    duplex, crowded, cpu_rate : float
+        As `NetworkSpec` has them.
+    """
+
+    nodes: Ranks
+    size: Bytes
+    patterns: dict[str, PatternTime]
+    duplex: Duplex
+    crowded: PartLeft
+    cpu_rate: Rate = 0.0
+
+
 class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """What `dsgd-bench probe` has measured on one machine.
 
@@ -151,6 +182,8 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
     updates : dict
         ``update`` and ``busy_update``: an optimizer's update on all ranks at once, and
         while each sends a vector and receives one. Earlier profiles lack them.
+    sharing : Sharing, optional
+        Of several nodes. For earlier profiles, which lack it, rings tell of ports.
     name : str
         Of the file, without its ending; not written.
     """
@@ -169,6 +202,7 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
     gradients: dict[str, GradientTime]
     timer: Seconds
     updates: dict[str, Measured] = {}
+    sharing: Sharing | None = None
     name: str = ""
 
     def network(self, ranks: int, ranks_per_node: int | None = None) -> NetworkSpec:
@@ -209,8 +243,8 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
             allreduce=self._allreduce(ranks),
             progress=self._progress(),
             model="flows",
-            duplex=self._duplex(),
-            crowded=self._crowded(),
+            duplex=self.sharing.duplex if self.sharing else self._duplex(),
+            crowded=self.sharing.crowded if self.sharing else self._crowded(),
             update=UpdateSpec(self._updated("update"), self._updated("busy_update")),
         )
 

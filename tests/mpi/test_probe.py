@@ -5,6 +5,7 @@ from contextlib import nullcontext
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import msgspec
 import numpy as np
 import pytest
 from mpi4py import MPI
@@ -13,7 +14,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.mpi.bare import created
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow
-from dsgd_bench.probe import Probe, ProbeOptions, gradients, groups
+from dsgd_bench.probe import Probe, ProbeOptions, gradients, groups, patterns
 from dsgd_bench.probe.operations import AMONG_MANY, BETWEEN_TWO, VECTORS, WORDS
 from dsgd_bench.spec import machine_profile
 
@@ -101,6 +102,20 @@ def test_a_probe_measures_everything_and_its_profile_is_a_network(
     assert spec.update.rate > 0
     assert spec.update.busy_rate > 0
     assert set(spec.near.operations) == {"get", "put", "accumulate", "fetch", "word"}
+
+
+def test_the_first_rank_of_every_node_times_patterns(fabric, folder, monkeypatch):
+    nodes = ["a", "b", "a", "c", *range(fabric.size)][: fabric.size]
+    monkeypatch.setattr("dsgd_bench.probe._nodes", lambda _: nodes)
+    found = Probe(fabric, options(folder / "profile.json"))._sharing()
+    assert (found is None) == (fabric.rank == 2)
+    if found is not None:
+        assert found.nodes == len(set(nodes))
+        assert list(found.patterns) == list(patterns.patterns(found.nodes))
+        assert all(time.measured > 0 for time in found.patterns.values())
+        assert (
+            msgspec.json.decode(msgspec.json.encode(found), type=type(found)) == found
+        )
 
 
 def test_on_one_node_windows_as_ours_need_no_progress(fabric, folder):

@@ -6,10 +6,13 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
+from dsgd_bench.config import networks, read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.network import Interconnect
 from dsgd_bench.spec import machine_profile
 from dsgd_bench.spec.machine_profile import Answer, GradientTime, Measured, Profile
+
+SMOKE = Path(__file__).parents[2] / "configs" / "smoke.toml"
 
 
 def measured(seconds: float, rate: float, overhead: float = 0.0) -> Measured:
@@ -205,3 +208,19 @@ def test_an_update_costs_what_the_largest_one_took():
     spec = profile.network(4).update
     assert (spec.rate, spec.busy_rate) == (pytest.approx(8 * 1024 / 4e-6), 0.0)
     assert not a_profile().network(4).update.rate, "earlier profiles lack it"
+
+
+def test_fitted_ports_are_simulated_and_cores_are_shared_on_request(file):
+    sharing = machine_profile.Sharing(2, 1024, {}, 1.5, 0.8, cpu_rate=3e9)
+    structs.replace(a_profile(far=True), sharing=sharing).write(file)
+    study = networks.simulated(read_study(SMOKE), str(file))
+    for each, rate in ((study, 0.0), (networks.on_cpu(study, str(file)), 3e9)):
+        spec = each.trials[0].network
+        assert spec is not None
+        assert (spec.duplex, spec.crowded, spec.cpu_rate) == (1.5, 0.8, rate)
+
+
+def test_cores_cannot_be_shared_where_that_was_not_measured(file):
+    for profile in (None, "ethernet-10", str(file)):
+        with pytest.raises(ConfigError, match="probed on several nodes, or set"):
+            networks.on_cpu(read_study(SMOKE), profile)

@@ -1,0 +1,59 @@
+"""Patterns of messages, timed on networks whose numbers are known."""
+
+from pathlib import Path
+
+import pytest
+
+from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.fabric.virtual.shared_links import interconnect
+from dsgd_bench.probe import ProbeOptions, patterns, tables
+from dsgd_bench.spec.machine_profile import Sharing
+from dsgd_bench.spec.network import LinkSpec, NetworkSpec, TopologySpec
+
+OPTIONS = ProbeOptions((8, 400_000), 1, 0, (), full=False, output=Path())
+RATE = 8e6
+
+
+def probed(nodes: int, **keys) -> Sharing:
+    spec = NetworkSpec(far=LinkSpec(rate=RATE), model="flows", **keys)
+    world = World(nodes, interconnect(spec, nodes))
+    size, seconds = world.run(lambda fabric: patterns.measure(fabric, OPTIONS))[0]
+    return patterns.fitted(nodes, size, seconds)
+
+
+def test_a_pattern_takes_what_its_fullest_port_does():
+    found = probed(6)
+    alone = 8 * found.size / RATE
+    ones = "one message", "ring", "exchange", "pairs at once", "exchanges at once"
+    fans = {f"fan-{way} of {k}": k for way in ("in", "out") for k in (2, 4, 5)}
+    times = {name: time.measured / alone for name, time in found.patterns.items()}
+    assert times == pytest.approx(dict.fromkeys(ones, 1) | fans | {"ring both ways": 2})
+    assert (found.duplex, found.crowded) == (2.0, 1.0)
+
+
+@pytest.mark.parametrize("nodes", [3, 4, 7])
+@pytest.mark.parametrize("ports", [(1.0, 1.0), (1.9, 0.6), (1.37, 0.93)])
+def test_the_fit_finds_the_ports(nodes, ports):
+    found = probed(nodes, duplex=ports[0], crowded=ports[1])
+    assert (found.duplex, found.crowded) == pytest.approx(ports, rel=0.005)
+
+
+def test_two_nodes_tell_nothing_of_crowded_ports():
+    found = probed(2, duplex=1.5, crowded=0.5)
+    assert (found.duplex, found.crowded) == pytest.approx((1.5, 1.0))
+
+
+def test_the_table_shows_what_ports_do_not_explain():
+    narrow = TopologySpec("two-level", group=2, oversubscription=8.0)
+    lines = tables.sharing(probed(4, topology=narrow))
+    off = {line[:12].strip(): line.split()[-1] for line in lines if line[0] != "#"}
+    assert off["one message"] == "+0%"
+    assert int(off["ring"][:-1]) <= -50  # 4 times as long, and ports explain 2 at most
+
+
+@pytest.mark.parametrize(("left", "rate"), [(0.75, 2 * 8000 / 0.5), (1.1, 0.0)])
+def test_lost_computing_is_charged_to_bytes_out_and_in(left, rate, monkeypatch):
+    speeds = [iter([1.0, left] * 100) for _ in range(3)]
+    monkeypatch.setattr(patterns, "_speed", lambda group, _: next(speeds[group.rank]))
+    found = World(3).run(lambda fabric: patterns.cpu_rate(fabric, 1000, 2.0))
+    assert found == pytest.approx([rate] * 3)
