@@ -163,5 +163,5 @@ def _simulated(
         flows = Flows()
         for source, target in pattern:
             flows.start(network.route(source, target), 1.0, 0.0)
-        found.append(flows.advance(np.finfo(float).max.item())[-1].ended)
+        found.append(flows.advance(np.inf)[-1].ended)
     return found

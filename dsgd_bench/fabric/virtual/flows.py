@@ -11,7 +11,6 @@ something is due next, and lets it `advance` then.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush, heapreplace
 from math import inf
 from typing import TypeAlias
@@ -20,7 +19,6 @@ Changing: TypeAlias = Callable[[float], tuple[float, float]]
 """Takes a moment; returns the share of a link's rate that is left, and until when."""
 
 
-@dataclass(slots=True, eq=False)
 class Link:
     """What flows share: one direction of a cable, or the port behind both.
 
@@ -38,14 +36,18 @@ class Link:
         When its next change of rate is looked at.
     carried : float
         Bytes of the flows that have ended.
+    room, waiting : float, int
+        While rates are shared out: bytes per second that are left, for so many flows.
     """
 
-    rate: float
-    crowded: float = 1.0
-    changing: Changing | None = None
-    flows: dict["Flow", None] = field(default_factory=dict)
-    looked_at: float = -inf
-    carried: float = 0.0
+    def __init__(
+        self, rate: float, crowded: float = 1.0, changing: Changing | None = None
+    ) -> None:
+        self.rate, self.crowded, self.changing = rate, crowded, changing
+        self.flows: dict[Flow, None] = {}
+        self.looked_at = -inf
+        self.carried = self.room = 0.0
+        self.waiting = 0
 
     def passed(self, now: float) -> float:
         """Return the bytes that have crossed it until `now`."""
@@ -55,7 +57,6 @@ class Link:
         return passed
 
 
-@dataclass(slots=True, eq=False)
 class Flow:
     """Bytes on their way.
 
@@ -69,18 +70,17 @@ class Flow:
         Bytes per second from then on.
     ended : float
         When the last byte passed; infinity before.
+    number, shared : int
+        The event that is its next one, and the sharing that gave it its rate.
     """
 
-    links: Sequence[Link]
-    size: float
-    left: float
-    since: float
-    rate: float = 0.0
-    ended: float = inf
-    number: int = 0
+    def __init__(self, links: Sequence[Link], size: float, since: float) -> None:
+        self.links = tuple(links)
+        self.size = self.left = size
+        self.since, self.rate, self.ended = since, 0.0, inf
+        self.number = self.shared = 0
 
 
-@dataclass(slots=True)
 class Passage:
     """An operation whose bytes are under way: when it is done is known at their end.
 
@@ -96,10 +96,14 @@ class Passage:
         The moment before which it is not done in any case.
     """
 
-    flows: tuple[Flow, ...]
-    wait: Callable[[Flow], float]
-    after: float = 0.0
-    least: float = 0.0
+    def __init__(
+        self,
+        flows: tuple[Flow, ...],
+        wait: Callable[[Flow], float],
+        after: float = 0.0,
+        least: float = 0.0,
+    ) -> None:
+        self.flows, self.wait, self.after, self.least = flows, wait, after, least
 
     def end(self) -> float:
         """Wait until all has passed; return when the operation is done."""
@@ -120,7 +124,7 @@ class Flows:
 
     def __init__(self) -> None:
         self._events: list[tuple[float, int, Flow | Link]] = []
-        self._number = 0
+        self._number = self._sharings = 0
         self._busy = 0  # links that flows cross
 
     @property
@@ -130,18 +134,18 @@ class Flows:
 
     def start(self, links: Sequence[Link], size: float, at: float) -> Flow:
         """Let `size` bytes start over `links`, at a moment that is not over yet."""
-        flow = Flow(links, size, size, at)
+        flow = Flow(links, size, at)
         self._expect(at, flow)
         return flow
 
     def advance(self, now: float) -> list[Flow]:
         """Do what is due until `now`; return the flows that ended, in their order."""
         ended = []
-        while self.next <= now:
-            time = self.next
+        events = self._events
+        while events and (time := events[0][0]) <= now:
             changed: dict[Link, None] = {}
-            while self.next <= time:
-                _, number, due = heappop(self._events)
+            while events and events[0][0] <= time:
+                _, number, due = heappop(events)
                 if isinstance(due, Link):
                     changed[due] = None
                 elif number == due.number:  # else its rate has changed since
@@ -173,31 +177,58 @@ class Flows:
 
     def _share(self, changed: Iterable[Link], now: float) -> None:
         """Give flows their rates anew that feel a change of these links."""
-        links = _connected(changed, self._busy)
-        room = {}
-        for link in links:
-            room[link] = link.rate if len(link.flows) < 2 else link.rate * link.crowded
-            if link.changing is not None and link.flows:
+        parts: list[tuple[float, int, Link]] = []
+        for link in _connected(changed, self._busy):
+            link.waiting = len(link.flows)
+            link.room = link.rate if link.waiting < 2 else link.rate * link.crowded
+            if link.changing is not None:
                 left, until = link.changing(now)
-                room[link] *= left
+                link.room *= left
                 if link.looked_at != until:
                     link.looked_at = until
                     self._expect(until, link)
-        for flow, rate in fair(room).items():
-            if rate != flow.rate:
-                flow.left -= flow.rate * (now - flow.since)
-                flow.since, flow.rate = now, rate
-                self._expect(now + max(flow.left, 0.0) / rate, flow)
+            parts.append((link.room / link.waiting, len(parts), link))
+        self._fill(parts, now)
+
+    def _fill(self, parts: list[tuple[float, int, Link]], now: float) -> None:
+        """Give the flows of some links their max-min fair rates.
+
+        The link whose flows would get least gives each of them the same; what they take
+        is gone from their other links, and so on. `parts` has what a flow would get of
+        each link. That never shrinks, so an old part is only looked at too early.
+        """
+        self._sharings += 1
+        heapify(parts)
+        while parts:
+            part, k, link = parts[0]
+            if not link.waiting:
+                heappop(parts)
+            elif link.room / link.waiting > part:
+                heapreplace(parts, (link.room / link.waiting, k, link))
+            else:
+                for flow in link.flows:
+                    if flow.shared != self._sharings:
+                        self._give(flow, part, now)
+
+    def _give(self, flow: Flow, rate: float, now: float) -> None:
+        flow.shared = self._sharings
+        for link in flow.links:
+            link.room -= rate
+            link.waiting -= 1
+        if rate != flow.rate:
+            flow.left -= flow.rate * (now - flow.since)
+            flow.since, flow.rate = now, rate
+            self._expect(now + max(flow.left, 0.0) / rate, flow)
 
 
 def _connected(links: Iterable[Link], busy: int) -> list[Link]:
-    """Return these links and all that their flows connect them with.
+    """Return those of these links that have flows, and all that these lead to.
 
     Once all `busy` links are found, the other flows lead to no further one: where each
     worker sends to all, thousands need not be looked at.
     """
-    found = dict.fromkeys(links)
-    due = [link for link in found if link.flows]
+    due = [link for link in links if link.flows]
+    found = dict.fromkeys(due)
     left = busy - len(due)
     while due and left:
         for flow in due.pop().flows:
@@ -207,40 +238,3 @@ def _connected(links: Iterable[Link], busy: int) -> list[Link]:
                     due.append(link)
                     left -= 1
     return list(found)
-
-
-def fair(room: dict[Link, float]) -> dict[Flow, float]:
-    """Return the max-min fair rate of every flow on some links.
-
-    The link whose flows would get least gives each of them the same; what they take is
-    gone from their other links, and so on.
-
-    Parameters
-    ----------
-    room : dict
-        Bytes per second of every link that the flows cross; used up.
-    """
-    rates: dict[Flow, float] = {}
-    waiting = {link: len(link.flows) for link in room if link.flows}
-    # Parts never shrink while flows leave, so an old one is only looked at too early.
-    parts = [
-        (room[link] / many, k, link) for k, (link, many) in enumerate(waiting.items())
-    ]
-    heapify(parts)
-    while parts:
-        part, k, link = parts[0]
-        many = waiting[link]
-        if not many:
-            heappop(parts)
-            continue
-        now = room[link] / many
-        if now > part:
-            heapreplace(parts, (now, k, link))
-            continue
-        for flow in link.flows:
-            if flow not in rates:
-                rates[flow] = part
-                for each in flow.links:
-                    room[each] -= part
-                    waiting[each] -= 1
-    return rates
