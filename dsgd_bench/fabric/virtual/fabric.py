@@ -291,7 +291,8 @@ class _Collective:
         if fabric.size > 1:
             seconds, latency = self._price(complete_at)
             if meeting.passage is not None:
-                meeting.complete_at, seconds = meeting.passage.end(), 0.0
+                with fabric.world.in_call(fabric.rank):
+                    meeting.complete_at, seconds = meeting.passage.end(), 0.0
         values = fabric.finish(meeting, seconds, latency)
         if fabric.size > 1:
             fabric.ledger.met(entered, fabric.now())

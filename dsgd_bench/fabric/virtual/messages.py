@@ -113,10 +113,12 @@ class VirtualMessages:
 
     def wait(self) -> None:
         self.arrive()
+        world = self._world
         for letter, values, lent in self._sends:
-            while not letter.may_leave:
-                self._world.park("waits for its message to be taken", letter.waiting)
-            self._world.sleep_until(moment(letter.left))
+            with world.in_call(self._fabric.rank):
+                while not letter.may_leave:
+                    world.park("waits for its message to be taken", letter.waiting)
+                world.sleep_until(moment(letter.left))
             if self._lent(values) != lent:
                 raise FabricError(
                     f"rank {self._fabric.rank} touched the buffer of a send before it "
@@ -127,9 +129,10 @@ class VirtualMessages:
     def _letter(self, request: Request) -> Letter:
         """Wait until the request has its letter and the letter is there."""
         whose = "anybody" if request.source == ANYBODY else f"rank {request.source}"
-        while request.letter is None:
-            self._world.park(f"waits for a message of {whose}", request.waiting)
-        self._world.sleep_until(moment(request.letter.arrives))
+        with self._world.in_call(self._fabric.rank):
+            while request.letter is None:
+                self._world.park(f"waits for a message of {whose}", request.waiting)
+            self._world.sleep_until(moment(request.letter.arrives))
         return request.letter
 
     def take(self, out: NDArray[Any]) -> tuple[int, int]:

@@ -218,8 +218,9 @@ class PricedWordWindow(PricedWindow):
 
         def answer() -> None:
             nonlocal done
-            waiting = world.stalled.setdefault(rank, [])
-            world.park(f"waits for rank {rank} to answer", waiting)
+            if not world.in_calls[rank]:  # it may have entered one at this moment
+                waiting = world.stalled.setdefault(rank, [])
+                world.park(f"waits for rank {rank} to answer", waiting)
             done = moment(self._charge("word", rank, WORD, world.time))
 
         if done == UNPRICED:  # the target computes, and so does this rank meanwhile

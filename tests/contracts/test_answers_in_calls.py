@@ -1,0 +1,58 @@
+"""Without a progress thread, a rank answers others in every call in which it waits."""
+
+import numpy as np
+import pytest
+
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.fabric.virtual.shared_links import interconnect
+from dsgd_bench.spec.network import LinkSpec, NetworkSpec
+
+SPEC = NetworkSpec(far=LinkSpec(1e-5, rate=8e6), progress="none", model="flows")
+LONG = 125_000
+"""Elements that take a second."""
+
+
+@pytest.mark.parametrize("call", ["receive", "take", "send", "average"])
+def test_a_rank_that_waits_for_a_long_transfer_answers_at_once(call):
+    def work(fabric: Fabric) -> list[float]:
+        words, messages, x = fabric.words(1), fabric.messages(), np.zeros(LONG)
+        helper, answered = fabric.helper(), []
+
+        def ask() -> None:
+            fabric.pause(0.5)
+            words.read(0, 0)
+            answered.append(fabric.now())
+
+        if fabric.rank == 1:
+            helper.start(ask)
+        if call == "average":
+            fabric.average(x)
+        elif (fabric.rank == 0) == (call == "send"):
+            messages.send(x, 1 - fabric.rank)
+        elif call == "take":
+            messages.take(x)
+        else:
+            messages.receive(x, 1 - fabric.rank)
+        messages.close()
+        helper.join()
+        return answered
+
+    assert World(2, interconnect(SPEC, 2)).run(work)[1] == pytest.approx(
+        [0.5], rel=0.01
+    )
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_sum_comes_from_a_rank_that_enters_a_call_at_the_same_moment(seed):
+    def work(fabric: Fabric) -> int | None:
+        words, found = fabric.words(1), None
+        fabric.pause(1.0)
+        if fabric.rank == 1:
+            answer = words.adding(7, 0, 0)
+            fabric.pause(1.0)
+            found = answer()
+        fabric.barrier()
+        return found
+
+    assert World(2, interconnect(SPEC, 2), seed).run(work)[1] == 7
