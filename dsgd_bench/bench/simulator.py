@@ -1,5 +1,6 @@
 """How fast the simulator is: worker-steps and events per second, and memory."""
 
+import gc
 import platform
 import resource
 import shlex
@@ -7,6 +8,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from time import perf_counter
 from typing import Self
+
+from msgspec import structs
 
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
@@ -18,6 +21,7 @@ from dsgd_bench.bench.flags import MIB, Options, Parser, count, ranks
 from dsgd_bench.bench.output import Row, fom, header, spread, table
 from dsgd_bench.exchanges.termination import Board
 from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.virtual import scheduler
 from dsgd_bench.fabric.virtual.fabric import Interconnect, World
 from dsgd_bench.io import printing
 from dsgd_bench.spec.network import preset
@@ -40,13 +44,19 @@ SECONDS = 0.02
 """Emulated compute of a step, in virtual time."""
 
 EVENTS = 200
-"""Events per rank where there is no model."""
+"""Events per rank where ranks only sleep."""
+
+ITEM = 4
+"""Bytes of an element of a model."""
 
 SAMPLES = 16_384
 """Of the quadratic; the ranks share them."""
 
 DIGITS = ProblemSpec("softmax", batch=4, settings={"data": "digits"})
 """What is computed where gradients are those of a real problem."""
+
+TIMING = ProblemSpec("message", batch=1, settings={"dimension": 1, "samples": 2**20})
+"""Where only times are simulated: one number stands for the model on the wire."""
 
 
 @dataclass(frozen=True)
@@ -113,8 +123,10 @@ class Found:
         Seconds per worker-step, one per run.
     events : list of float
         Seconds per event of the same runs.
+    timing : list of float
+        Seconds per worker-step of runs without models.
     sleeps : list of float
-        Seconds per event of runs without models.
+        Seconds per event of ranks that only sleep.
     bare : list of float
         Seconds per worker-step of `bare_simulation`, in turns with the runs.
     peak : int
@@ -123,6 +135,7 @@ class Found:
 
     seconds: list[float] = field(default_factory=list)
     events: list[float] = field(default_factory=list)
+    timing: list[float] = field(default_factory=list)
     sleeps: list[float] = field(default_factory=list)
     bare: list[float] = field(default_factory=list)
     peak: int = 0
@@ -136,6 +149,7 @@ def simulator(fabric: Fabric, options: SimulatorOptions) -> None:
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
         "Bare loop": "pairwise gossip over a heap, an event per step, and nothing else",
         "Python": f"{platform.python_version()}, one thread",
+        "Compiled": "no" if scheduler.__file__.endswith(".py") else "yes",
     }
     printing.lines(header(fabric, "simulator: speed of virtual time", facts))
     found = {size: _measure(size, options) for size in options.workers}
@@ -152,8 +166,9 @@ def _measure_digits(options: SimulatorOptions) -> list[float]:
 
 
 def _measure(size: int, options: SimulatorOptions) -> Found:
-    settings = {"dimension": options.dimension, "samples": SAMPLES}
+    settings = {"dimension": options.dimension, "samples": max(SAMPLES, size)}
     bowl = ProblemSpec("quadratic", batch=1, settings=settings)
+    on_wire = structs.replace(preset(NETWORK), wire_bytes=ITEM * options.dimension)
     found = Found()
     for number in range(options.iterations + options.warm_up):
         kept = found if number >= options.warm_up else Found()
@@ -161,6 +176,8 @@ def _measure(size: int, options: SimulatorOptions) -> Found:
         took = _steps(world, options, bowl)
         kept.seconds.append(took / (size * options.steps))
         kept.events.append(took / world.events)
+        world = World(size, Interconnect(on_wire, size, model_bytes=ITEM), seed=number)
+        kept.timing.append(_steps(world, options, TIMING) / (size * options.steps))
         idle = World(size, Interconnect(preset(NETWORK), size), seed=number)
         kept.sleeps.append(_sleeps(idle) / idle.events)
         took = bare_simulation.run(size, options.dimension, options.steps, SECONDS)
@@ -200,6 +217,7 @@ def _steps(world: World, options: SimulatorOptions, asked: ProblemSpec) -> float
             drive(steps, worker, budget, snapshots, asked.batch)
             steps.close()
 
+    gc.collect()  # the ranks of the run before, as between the trials of a study
     started = perf_counter()
     world.run(work)
     return perf_counter() - started
@@ -225,16 +243,17 @@ def report(
     """Return the table, the speed on digits, the figures of merit and the command."""
     rows, figures = [], []
     for size, one in found.items():
-        step, event, sleep, bare = map(
-            median, (one.seconds, one.events, one.sleeps, one.bare)
+        step, timing, event, sleep, bare = map(
+            median, (one.seconds, one.timing, one.events, one.sleeps, one.bare)
         )
         row: Row = {
             "Workers": str(size),
             "Worker-steps/s": f"{1 / step:.0f}",
             "Bare loop": f"{1 / bare:.0f}",
             "Ours/bare": f"{bare / step:.3f}",
+            "Timing only/bare": f"{bare / timing:.3f}",
             "Events/s": f"{1 / event:.0f}",
-            "Events/s, no model": f"{1 / sleep:.0f}",
+            "Sleeps/s": f"{1 / sleep:.0f}",
             "Peak memory (MiB)": f"{one.peak / MIB:.0f}",
         }
         row |= spread("Step", one.seconds, options.percentiles, full=options.full)
@@ -242,6 +261,7 @@ def report(
         figures += [
             fom(f"worker_steps_{size}", 1 / step, "1/s"),
             fom(f"worker_steps_over_bare_{size}", bare / step, "1"),
+            fom(f"timing_only_over_bare_{size}", bare / timing, "1"),
             fom(f"events_{size}", 1 / event, "1/s"),
             fom(f"events_without_model_{size}", 1 / sleep, "1/s"),
             fom(f"peak_memory_{size}", one.peak / MIB, "MiB"),

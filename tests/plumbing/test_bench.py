@@ -273,6 +273,8 @@ def test_the_simulator_is_timed_with_models_and_without(
         float(rows[1][1]), rel=0.01
     )
     assert float(figures["worker_steps_over_bare_5"]) > 0
+    assert float(figures["timing_only_over_bare_5"]) > 0
+    assert "# Compiled: no" in lines
     assert float(figures["worker_steps_digits_3"]) > 0
     assert float(figures["peak_memory_5"]) >= float(figures["peak_memory_2"]) > 0
     assert lines[-1] == "dsgd-bench bench simulator " + " ".join(words)
