@@ -1,7 +1,6 @@
 """A window in virtual time whose operations only take what a network charges."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Any, Literal, TypeAlias
 
 import numpy as np
@@ -24,15 +23,19 @@ UNPRICED = -1.0
 """When an operation is done that has not begun: its target computes."""
 
 
-@dataclass(slots=True)
 class _Priced:
     """One operation under way: its vectors, bytes on the wire, and when it is done."""
 
-    kind: Kind
-    local: NDArray[Any]
-    remote: NDArray[Any]
-    size: float
-    done: When
+    def __init__(
+        self,
+        kind: Kind,
+        local: NDArray[Any],
+        remote: NDArray[Any],
+        size: float,
+        done: When,
+    ) -> None:
+        self.kind, self.local, self.remote = kind, local, remote
+        self.size, self.done = size, done
 
 
 class PricedWindow:

@@ -5,6 +5,8 @@ a server's workers, the neighbors of a sender and all-reduces beside other traff
 their parts of a link at the same time, not one after the other.
 """
 
+from math import fsum
+
 from msgspec import structs
 
 from dsgd_bench.arrays import BLOCK_BYTES
@@ -85,7 +87,7 @@ class SharedInterconnect(Interconnect):
 
     def passed(self, node: int, now: float) -> float:
         """Return the bytes that have passed the ports of a node, out and in."""
-        return sum(link.passed(now) for link in self._ports_of(node))
+        return fsum(link.passed(now) for link in self._ports_of(node))
 
     def _ports_of(self, node: int) -> list[Link]:
         ports = slice(node * self.spec.rails, (node + 1) * self.spec.rails)
