@@ -36,6 +36,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+import process_table
+
 ALGORITHMS = (
     "allreduce",
     "dpsgd",
@@ -103,17 +105,9 @@ class Process:
 
 def marked(folder: Path) -> Iterator[Process]:
     """Yield the processes that carry the mark of a lane in their environment."""
-    wanted = f"{MARK}={folder}".encode()
-    for entry in Path("/proc").glob("[0-9]*"):
-        try:
-            if wanted not in (entry / "environ").read_bytes().split(b"\0"):
-                continue
-            words = (entry / "cmdline").read_bytes().decode(errors="replace")
-            state = (entry / "stat").read_text().rpartition(")")[2].split()[0]
-        except OSError:
-            continue  # it has ended meanwhile
-        if state != "Z":
-            yield Process(int(entry.name), words.strip("\0").split("\0"))
+    for entry in process_table.entries():
+        if f"{MARK}={folder}" in entry.variables:
+            yield Process(entry.pid, entry.words)
 
 
 @dataclass

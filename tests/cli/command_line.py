@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+import process_table
 import pytest
 import warm_command
 from small_study import small_study
@@ -114,12 +115,7 @@ def wait_until(condition: Callable[[], object], seconds: float = 240.0) -> None:
 
 def launched_by(pid: int) -> Iterator[tuple[int, str]]:
     """Yield every process that a run has started, with its words."""
-    for entry in Path("/proc").glob("[0-9]*"):
-        try:
-            environment = (entry / "environ").read_bytes().decode(errors="replace")
-            words = (entry / "cmdline").read_bytes().decode().replace("\0", " ")
-            state = (entry / "stat").read_text().rpartition(")")[2].split()[0]
-        except OSError:
-            continue  # ended meanwhile, or somebody else's
-        if f"{processes.MARK}={pid}-" in environment and state != "Z":
-            yield int(entry.name), words
+    mark = f"{processes.MARK}={pid}-"
+    for entry in process_table.entries():
+        if any(variable.startswith(mark) for variable in entry.variables):
+            yield entry.pid, " ".join(entry.words)

@@ -7,6 +7,7 @@ import sys
 import time
 from pathlib import Path
 
+import process_table
 import pytest
 from command_line import launched_by, wait_until
 
@@ -21,11 +22,6 @@ LONG = "study.budget={seconds=60}"
 SOON = 240.0
 """Seconds: far more than the watchdog and its margins on a busy machine, and less than
 two of the default one."""
-
-
-def parent(pid: int) -> int:
-    stat = Path(f"/proc/{pid}/stat").read_text()
-    return int(stat.rpartition(")")[2].split()[1])
 
 
 @pytest.mark.slow
@@ -50,9 +46,8 @@ def test_a_launcher_that_was_stopped_does_not_hold_up_the_study(dsgd_bench):
     folder = dsgd_bench.folder_of(study)
     running = dsgd_bench.start("run", study, "--machine", machine)
     wait_until((folder / "rank-0001.h5").exists)
-    (launcher,) = [
-        pid for pid, _ in launched_by(running.pid) if parent(pid) == running.pid
-    ]
+    launched = {pid for pid, _ in launched_by(running.pid)}
+    (launcher,) = process_table.children(running.pid) & launched
     os.kill(launcher, signal.SIGSTOP)
     _, errors = running.communicate(timeout=SOON)
     assert running.returncode == 0, errors
@@ -69,8 +64,7 @@ def test_ranks_that_all_stop_are_ended_with_their_launcher(dsgd_bench):
     running = dsgd_bench.start("run", study, "--machine", machine, "--set", LONG)
     wait_until((folder / "rank-0001.h5").exists)
     ranks = [pid for pid, words in launched_by(running.pid) if " worker " in words]
-    for rank in ranks:
-        os.kill(rank, signal.SIGSTOP)
+    process_table.send(signal.SIGSTOP, ranks)
     _, errors = running.communicate(timeout=SOON)
     assert running.returncode == 1
     assert "gave no sign of life" in (folder / ERROR).read_text()
@@ -130,11 +124,9 @@ def test_a_job_that_stood_still_as_a_whole_goes_on(dsgd_bench):
     running = dsgd_bench.start("run", study, "--machine", machine, "--set", change)
     wait_until((folder / "rank-0001.h5").exists)
     everybody = [running.pid, *(pid for pid, _ in launched_by(running.pid))]
-    for pid in everybody:
-        os.kill(pid, signal.SIGSTOP)
+    process_table.send(signal.SIGSTOP, everybody)
     time.sleep(20.0)  # longer than the watchdog, its last resort, and the listener
-    for pid in everybody:
-        os.kill(pid, signal.SIGCONT)
+    process_table.send(signal.SIGCONT, everybody)
     _, errors = running.communicate(timeout=SOON)
     assert running.returncode == 0, errors
 

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import process_table
 import pytest
 from virtual_hosts import Hosts, up
 
@@ -31,9 +32,7 @@ def hosts(all_hosts: Hosts) -> Iterator[Hosts]:
     """Four hosts at 200 Mbit/s each, nothing running on them."""
     up(all_hosts, "-n", 4, "--rate", "200mbit")
     yield all_hosts
-    for pid in all_hosts.processes():  # of a test that failed
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)
+    process_table.send(signal.SIGKILL, all_hosts.processes())  # of a test that failed
 
 
 Job = Callable[..., Any]

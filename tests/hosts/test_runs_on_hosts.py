@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import process_table
 import pytest
 from virtual_hosts import ROOT, eventually
 
@@ -84,17 +85,6 @@ def everywhere(hosts):
     return all(int(processes) for name, *_, processes in counts if name != "ctl")
 
 
-def launcher_of(hosts) -> int:
-    """Return the first process on ctl: mpiexec, by whatever name it goes on."""
-    ctl = Path("/run/netns", f"{hosts.prefix}ctl")
-    inside = [
-        pid
-        for pid in hosts.processes()
-        if Path(f"/proc/{pid}/ns/net").stat().st_ino == ctl.stat().st_ino
-    ]
-    return min(inside)
-
-
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_study_leaves_no_process_on_any_host(hosts, tmp_path, number):
     run = start(hosts, tmp_path, "seconds = 60", "adpsgd")
@@ -107,8 +97,9 @@ def test_an_interrupted_study_leaves_no_process_on_any_host(hosts, tmp_path, num
 
 def test_a_killed_launcher_leaves_no_process_on_any_host(hosts, tmp_path):
     run = start(hosts, tmp_path, "seconds = 60", "adpsgd")
-    assert eventually(lambda: everywhere(hosts))
-    os.kill(launcher_of(hosts), signal.SIGKILL)
+    assert eventually(lambda: len(list(tmp_path.rglob("rank-*.h5"))) == 4, 60)
+    (launcher,) = process_table.children(run.pid).intersection(hosts.processes())
+    os.kill(launcher, signal.SIGKILL)
     said, _ = run.communicate(timeout=60)
     assert run.returncode == 1, said
     assert hosts.empty()

@@ -8,6 +8,7 @@ import textwrap
 import time
 from pathlib import Path
 
+import process_table
 import pytest
 
 from dsgd_bench.errors import LaunchError
@@ -19,11 +20,7 @@ SOON = 20.0
 
 def alive(pid: int) -> bool:
     """Say whether a process runs; one that only waits to be collected does not."""
-    try:
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except FileNotFoundError:
-        return False
-    return state != "Z"
+    return process_table.read(pid) is not None
 
 
 def wait_until(happened) -> bool:
