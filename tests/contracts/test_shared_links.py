@@ -10,8 +10,9 @@ import numpy as np
 import pytest
 
 from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.virtual.collective_cost import ALGORITHMS, ROUNDS
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.fabric.virtual.flows import moment
+from dsgd_bench.fabric.virtual.flows import Flows, moment
 from dsgd_bench.fabric.virtual.shared_links import SharedInterconnect, interconnect
 from dsgd_bench.spec.network import (
     AllReduceSpec,
@@ -151,3 +152,69 @@ def test_an_all_reduce_is_on_its_way_while_ranks_compute(model: Any) -> None:
     spec = NetworkSpec(far=FAR, model=model, allreduce=AllReduceSpec("ring"))
     for ended in World(2, interconnect(spec, 2)).run(work):
         assert ended == pytest.approx(0.025, rel=1e-3)
+
+
+def all_reduce(size: int, algorithm: Any, *beside: Message, **more: Any) -> float:
+    """Return the ms of an all-reduce, beside messages that last longer."""
+    spec = NetworkSpec(
+        far=FAR, model="flows", allreduce=AllReduceSpec(algorithm), **more
+    )
+    network = SharedInterconnect(spec, size)
+
+    def work(fabric: Fabric) -> float:
+        for source, target, start in beside:
+            if source == fabric.rank:
+                network.message(source, target, 800 * LONG, start * 1e-3)
+        fabric.average(np.zeros(LONG))
+        return fabric.now()
+
+    return 1e3 * max(World(size, network).run(work))
+
+
+NARROW: dict[str, dict[str, Any]] = {
+    "duplex": {"duplex": 1.2},
+    "crowded": {"crowded": 0.7, "ranks_per_node": 2},
+    **{
+        kind: {"topology": TopologySpec(kind, 2, oversubscription=3.0, spines=2)}
+        for kind in ("two-level", "fat-tree", "dragonfly")
+    },
+}
+
+
+@pytest.mark.parametrize("size", [2, 5, 8])
+@pytest.mark.parametrize("algorithm", ALGORITHMS["all-reduce"])
+@pytest.mark.parametrize("narrow", NARROW)
+def test_an_all_reduce_pays_what_its_messages_would(
+    narrow: str, algorithm: str, size: int
+) -> None:
+    """Else whatever slows down gossip alone would decide for AllReduce-SGD."""
+    spec = NetworkSpec(far=FAR, model="flows", **NARROW[narrow])
+    network, flows, now = SharedInterconnect(spec, size), Flows(), 0.0
+    for sources, targets, share, times in ROUNDS[algorithm](size):
+        for _ in range(times):
+            for source, target in zip(sources, targets, strict=True):
+                if network.nodes[source] != network.nodes[target]:
+                    flows.start(network.route(source, target), 8 * LONG * share, now)
+            ended = []
+            while np.isfinite(flows.next):
+                ended += flows.advance(flows.next)
+            now = ended[-1].ended if ended else now
+    assert all_reduce(size, algorithm, **NARROW[narrow]) == pytest.approx(1e3 * now)
+
+
+def test_only_the_round_that_crosses_a_cable_shares_it() -> None:
+    """Two messages of the second round cross it, and a third one beside them."""
+    tree = TopologySpec("two-level", group=2, oversubscription=4.0)
+    took = partial(all_reduce, 4, "recursive-doubling", topology=tree)
+    assert took() == pytest.approx(20 + 2 * 40)
+    assert took((0, 3, 20)) == pytest.approx(20 + 3 * 40)
+
+
+def test_the_quickest_all_reduce_is_that_for_the_topology() -> None:
+    """A ring has one cable of each group; halving sends less out of the group."""
+    narrow = TopologySpec("dragonfly", group=4, oversubscription=12.0)
+    took = {
+        algorithm: all_reduce(16, algorithm, topology=narrow)
+        for algorithm in ("auto", *ALGORITHMS["all-reduce"])
+    }
+    assert took["auto"] == took["rabenseifner"] < 0.9 * took["ring"]

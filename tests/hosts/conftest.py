@@ -6,7 +6,6 @@ Where this machine cannot have such hosts, every test is skipped and says why.
 import os
 import signal
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any

@@ -52,6 +52,14 @@ ROUNDING = 1e-12
 
 
 @dataclass(frozen=True)
+class Priced:
+    """An algorithm of `ALGORITHMS`, and the seconds until each rank is done with it."""
+
+    algorithm: str
+    seconds: NDArray[np.float64]
+
+
+@dataclass(frozen=True)
 class Links:
     """What a round costs.
 

@@ -279,7 +279,10 @@ class _Collective:
         fabric, network = self._fabric, self._fabric.world.network
         if fabric.size > 1 and isinstance(network, SharedInterconnect):
             seconds, _ = self._price(fabric.now())
-            self.meeting.passage = network.to_all(seconds) if seconds else None
+            if seconds:
+                self.meeting.passage = network.start_collective(
+                    self._kind, self.nbytes * network.scale, seconds
+                )
 
     def end(self) -> dict[int, NDArray[Any]]:
         """Wait until it is over; return what all ranks brought along."""

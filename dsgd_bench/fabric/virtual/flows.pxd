@@ -5,11 +5,14 @@ cdef class Link:
     cdef public double rate, crowded, looked_at, carried, room
     cdef public object changing
     cdef public dict flows
-    cdef Py_ssize_t waiting
+    cdef Py_ssize_t messages, waiting
+
+    cpdef double capacity(self, messages)
 
 
 cdef class Flow:
-    cdef public tuple links
+    cdef public dict links
+    cdef public Flow then
     cdef public double size, left, since, rate, ended
     cdef public long long number, shared
 
@@ -29,7 +32,7 @@ cdef class Flows:
     cpdef list advance(self, double now)
     cdef _expect(self, double time, due)
 
-    @cython.locals(link=Link)
+    @cython.locals(link=Link, count=Py_ssize_t)
     cdef bint _started_or_over(self, Flow flow, double now)
 
     @cython.locals(link=Link)
@@ -38,7 +41,7 @@ cdef class Flows:
     @cython.locals(link=Link, flow=Flow, part=double)
     cdef _fill(self, list parts, double now)
 
-    @cython.locals(link=Link)
+    @cython.locals(link=Link, count=Py_ssize_t)
     cdef _give(self, Flow flow, double rate, double now)
 
 

@@ -30,55 +30,64 @@ class Link:
         Share of the rate that is left where several flows meet.
     changing : callable, optional
         The share that is left over time.
-    flows : dict
-        Flows that cross it now: the keys, whose order is that of their start.
+    flows : dict of Flow to int
+        Flows that cross it now, in the order of their start, with so many messages.
+    messages : int
+        Of all these flows.
     looked_at : float
         When its next change of rate is looked at.
     carried : float
         Bytes of the flows that have ended.
     room, waiting : float, int
-        While rates are shared out: bytes per second that are left, for so many flows.
+        While rates are shared out: bytes per second that are left, and for how many.
     """
 
     def __init__(
         self, rate: float, crowded: float = 1.0, changing: Changing | None = None
     ) -> None:
         self.rate, self.crowded, self.changing = rate, crowded, changing
-        self.flows: dict[Flow, None] = {}
+        self.flows: dict[Flow, int] = {}
         self.looked_at = -inf
         self.carried = self.room = 0.0
-        self.waiting = 0
+        self.messages = self.waiting = 0
+
+    def capacity(self, messages: int) -> float:
+        """Return the bytes per second of so many messages together."""
+        return self.rate if messages < 2 else self.rate * self.crowded
 
     def passed(self, now: float) -> float:
         """Return the bytes that have crossed it until `now`."""
         passed = self.carried
-        for flow in self.flows:
-            passed += flow.size - flow.left + flow.rate * (now - flow.since)
+        for flow, count in self.flows.items():
+            passed += count * (flow.size - flow.left + flow.rate * (now - flow.since))
         return passed
 
 
 class Flow:
-    """Bytes on their way.
+    """Bytes on their way: a message, or several of one size that go in step.
 
     Attributes
     ----------
-    links : sequence of Link
-        All that it crosses; without any it takes no time.
+    links : dict of Link to int
+        All that it crosses, with so many messages; without any it takes no time.
     size, left : float
-        Its bytes, and those that had not passed at the time `since`.
+        Bytes of a message, and those that had not passed at the time `since`.
     rate : float
         Bytes per second from then on.
     ended : float
         When the last byte passed; infinity before.
     number, shared : int
         The event that is its next one, and the sharing that gave it its rate.
+    then : Flow or None
+        What starts when it ends.
     """
 
-    def __init__(self, links: Sequence[Link], size: float, since: float) -> None:
-        self.links = tuple(links)
+    def __init__(self, links: dict[Link, int], size: float) -> None:
+        self.links = links
         self.size = self.left = size
-        self.since, self.rate, self.ended = since, 0.0, inf
+        self.since, self.rate, self.ended = 0.0, 0.0, inf
         self.number = self.shared = 0
+        self.then: Flow | None = None
 
 
 class Passage:
@@ -134,7 +143,7 @@ class Flows:
 
     def start(self, links: Sequence[Link], size: float, at: float) -> Flow:
         """Let `size` bytes start over `links`, at a moment that is not over yet."""
-        flow = Flow(links, size, at)
+        flow = Flow(dict.fromkeys(links, 1), size)
         self._expect(at, flow)
         return flow
 
@@ -143,13 +152,13 @@ class Flows:
         ended = []
         events = self._events
         while events and (time := events[0][0]) <= now:
-            changed: dict[Link, None] = {}
+            changed: dict[Link, int] = {}
             while events and events[0][0] <= time:
                 _, number, due = heappop(events)
                 if isinstance(due, Link):
-                    changed[due] = None
+                    changed[due] = 0
                 elif number == due.number:  # else its rate has changed since
-                    changed.update(dict.fromkeys(due.links))
+                    changed.update(due.links)
                     if self._started_or_over(due, time):
                         ended.append(due)
             self._share(changed, time)
@@ -164,23 +173,27 @@ class Flows:
     def _started_or_over(self, flow: Flow, now: float) -> bool:
         """Put a flow on its links, or take it off if it was there; return if it was."""
         if flow.rate == 0.0 and flow.links:
-            for link in flow.links:
+            for link, count in flow.links.items():
                 self._busy += not link.flows
-                link.flows[flow] = None
+                link.flows[flow] = count
+                link.messages += count
             return False
-        for link in flow.links:
+        for link, count in flow.links.items():
             del link.flows[flow]
-            link.carried += flow.size
+            link.messages -= count
+            link.carried += count * flow.size
             self._busy -= not link.flows
         flow.left, flow.ended = 0.0, now
+        if flow.then is not None:
+            self._expect(now, flow.then)
         return True
 
     def _share(self, changed: Iterable[Link], now: float) -> None:
         """Give flows their rates anew that feel a change of these links."""
         parts: list[tuple[float, int, Link]] = []
         for link in _connected(changed, self._busy):
-            link.waiting = len(link.flows)
-            link.room = link.rate if link.waiting < 2 else link.rate * link.crowded
+            link.waiting = link.messages
+            link.room = link.capacity(link.messages)
             if link.changing is not None:
                 left, until = link.changing(now)
                 link.room *= left
@@ -212,9 +225,9 @@ class Flows:
 
     def _give(self, flow: Flow, rate: float, now: float) -> None:
         flow.shared = self._sharings
-        for link in flow.links:
-            link.room -= rate
-            link.waiting -= 1
+        for link, count in flow.links.items():
+            link.room -= count * rate
+            link.waiting -= count
         if rate != flow.rate:
             flow.left -= flow.rate * (now - flow.since)
             flow.since, flow.rate = now, rate

@@ -15,8 +15,7 @@ when it calls MPI again.
 
 Arithmetic on a model takes its time, too, and longer while its node sends or receives.
 
-Not modeled: packets, so two messages share a port in turn, not side by side; routing,
-and links between switches; what gradients lose to communication on the same cores.
+Messages that share ports side by side, and cables between switches: `shared_links`.
 """
 
 from dataclasses import dataclass
@@ -30,7 +29,7 @@ from dsgd_bench.fabric.slow_ports import WORD
 from dsgd_bench.fabric.virtual import collective_cost
 from dsgd_bench.fabric.virtual.cables import Cabling
 from dsgd_bench.fabric.virtual.changes import changes
-from dsgd_bench.fabric.virtual.collective_cost import Collective
+from dsgd_bench.fabric.virtual.collective_cost import Collective, Priced
 from dsgd_bench.fabric.virtual.flows import When
 from dsgd_bench.fabric.virtual.ports import BITS, Port, SlowLinks, per_byte
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec, Operation
@@ -161,7 +160,7 @@ class Interconnect:
         size_on_wire = model_bytes * self.scale
         self._update = size_on_wire * per_byte(quiet), size_on_wire * per_byte(busy)
         self.prices_updates = quiet > 0.0
-        self._collectives: dict[tuple[Collective, float], NDArray[np.float64]] = {}
+        self._collectives: dict[tuple[Collective, float], Priced] = {}
 
     def message(
         self, source: int, target: int, nbytes: float, now: float
@@ -287,8 +286,8 @@ class Interconnect:
         """
         if self.size == 1:
             return 0.0, 0.0
-        empty = self._taken(kind, 0.0, now)[rank]
-        occupied = self._taken(kind, nbytes, now)[rank] - empty
+        empty = self._taken(kind, 0.0, now).seconds[rank]
+        occupied = self._taken(kind, nbytes, now).seconds[rank] - empty
         if kind == "all-reduce":  # measured as a whole
             spec = self.spec.allreduce
             empty = max(empty, spec.seconds)
@@ -296,19 +295,15 @@ class Interconnect:
                 occupied = max(occupied, nbytes * BITS / spec.rate)
         return float(occupied), float(empty)
 
-    def _taken(
-        self, kind: Collective, nbytes: float, now: float
-    ) -> NDArray[np.float64]:
-        """Return every rank's seconds; priced once where they are always the same."""
+    def _taken(self, kind: Collective, nbytes: float, now: float) -> Priced:
+        """Return the quickest algorithm; priced once where it always takes as long."""
         if self.spec.background.probability or self.spec.rates:
             return self._priced(kind, nbytes, now)
         if (kind, nbytes) not in self._collectives:
             self._collectives[kind, nbytes] = self._priced(kind, nbytes, now)
         return self._collectives[kind, nbytes]
 
-    def _priced(
-        self, kind: Collective, nbytes: float, now: float
-    ) -> NDArray[np.float64]:
+    def _priced(self, kind: Collective, nbytes: float, now: float) -> Priced:
         links = collective_cost.Links(
             nodes=np.array(self.nodes),
             ports=np.array(self.ports),
@@ -321,8 +316,14 @@ class Interconnect:
         names = collective_cost.ALGORITHMS[kind]
         if kind == "all-reduce" and self.spec.allreduce.algorithm != "auto":
             names = (self.spec.allreduce.algorithm,)
-        found = [collective_cost.seconds(name, nbytes, links) for name in names]
-        return min(found, key=np.max)
+        found = [Priced(name, self._seconds(name, nbytes, links)) for name in names]
+        return min(found, key=lambda priced: priced.seconds.max())
+
+    def _seconds(
+        self, algorithm: str, nbytes: float, links: collective_cost.Links
+    ) -> NDArray[np.float64]:
+        """Return when each rank is done with a collective that meets no traffic."""
+        return collective_cost.seconds(algorithm, nbytes, links)
 
     def _slow_wires(self) -> dict[tuple[int, int], tuple[float, float]]:
         """Return the wires of slow pairs between nodes: seconds, and those per byte."""

@@ -7,7 +7,7 @@ cdef class SharedInterconnect(Interconnect):
     cdef public Carrier carrier
     cdef list _outward, _inward, _both
     cdef object _switches
-    cdef dict _wires
+    cdef dict _wires, _loads
 
     cpdef list route(self, source, target)
     cdef Flow _send(self, source, target, double nbytes, double at)

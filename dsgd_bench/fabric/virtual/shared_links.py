@@ -5,17 +5,22 @@ a server's workers, the neighbors of a sender and all-reduces beside other traff
 their parts of a link at the same time, not one after the other.
 """
 
+from collections import Counter
 from math import fsum
 
+import numpy as np
 from msgspec import structs
+from numpy.typing import NDArray
 
 from dsgd_bench.arrays import BLOCK_BYTES
+from dsgd_bench.fabric.virtual import rounds
 from dsgd_bench.fabric.virtual.carrier import Carrier
 from dsgd_bench.fabric.virtual.changes import changes
-from dsgd_bench.fabric.virtual.collective_cost import Collective
+from dsgd_bench.fabric.virtual.collective_cost import ROUNDS, Collective, Links
 from dsgd_bench.fabric.virtual.flows import Changing, Flow, Link, Passage, When
 from dsgd_bench.fabric.virtual.network import CONTROL, FETCHING, Interconnect
 from dsgd_bench.fabric.virtual.ports import Port
+from dsgd_bench.fabric.virtual.rounds import Load
 from dsgd_bench.fabric.virtual.topology import Cables, Switches
 from dsgd_bench.spec.network import BackgroundSpec, NetworkSpec, Operation
 from dsgd_bench.spec.trial import SlowLinksSpec
@@ -56,6 +61,7 @@ class SharedInterconnect(Interconnect):
             else Cables(self.cabling)
         )
         self._wires: dict[tuple[int, int], Link] = {}
+        self._loads: dict[str, tuple[list[Load], float]] = {}
 
     def _link(self, port: Port, left: Changing | None) -> Link | None:
         """Return a port of a node as a link; None where it has no limit."""
@@ -66,12 +72,7 @@ class SharedInterconnect(Interconnect):
     def route(self, source: int, target: int) -> list[Link]:
         """Return what a message between two ranks of different nodes crosses."""
         out, into = self.ports[source], self.ports[target]
-        links = [
-            self._outward[out],
-            self._inward[into],
-            self._both[out],
-            self._both[into],
-        ]
+        links = self._ends(out, into)
         wire = self._slow.wire(source, target) if self._slow is not None else None
         if wire is not None and wire.per_byte:
             links.append(
@@ -79,6 +80,11 @@ class SharedInterconnect(Interconnect):
             )
         links += self._switches.between(out, into)
         return [link for link in links if link is not None]
+
+    def _ends(self, out: int, into: int) -> list[Link | None]:
+        """Return what limits a message at the port out of a node, and that into one."""
+        both = self._both
+        return [self._outward[out], self._inward[into], both[out], both[into]]
 
     def _carries(self, node: int, now: float) -> bool:
         """Tell whether messages pass the port of a node now."""
@@ -141,22 +147,59 @@ class SharedInterconnect(Interconnect):
     ) -> tuple[float, float]:
         """Return the seconds that links are occupied, and the latency on top."""
         occupied, latency = super().collective(kind, nbytes, rank, now)
-        if kind == "all-to-all":  # others can go around a ring, which crosses few
+        if kind == "all-to-all":  # the rounds of the others know their cables
             each = nbytes * self.size / len(self._out)
             occupied = max(occupied, self._switches.between_all(each))
         return occupied, latency
 
-    def to_all(self, seconds: float) -> Passage:
-        """Start a collective that takes so long on empty links: it needs all of them.
+    def start_collective(
+        self, kind: Collective, nbytes: float, seconds: float
+    ) -> Passage | None:
+        """Start the rounds of a collective that takes `seconds` on empty links.
 
-        One flow over every port stands for its rounds. They are as fast as the fullest
-        port lets them be, and each waits for the one before.
+        Where that is more than its bytes explain, as `allreduce.rate` may say, all
+        rounds are longer in proportion. None is returned if no message leaves a node.
         """
-        links = [*self._outward, *self._inward]
-        ports = [link for link in links if link is not None]
-        size = seconds * min(link.rate for link in ports)
-        flow = self.carrier.send(ports, size, 0.0)
+        loads, per_byte = self._rounds(self._taken(kind, nbytes, 0.0).algorithm)
+        if not loads:
+            return None
+        flow = self.carrier.send((), 0.0, 0.0)  # ends at once, and starts the first
+        for load in loads:
+            flow.then = Flow(load.messages, load.share * seconds / per_byte)
+            flow = flow.then
         return Passage((flow,), self.carrier.end)
+
+    def _seconds(
+        self, algorithm: str, nbytes: float, links: Links
+    ) -> NDArray[np.float64]:
+        """Return when each rank is done: no sooner than the fullest links allow."""
+        empty = super()._seconds(algorithm, 0.0, links)
+        if not nbytes:
+            return empty
+        least = empty + nbytes * self._rounds(algorithm)[1]
+        return np.maximum(super()._seconds(algorithm, nbytes, links), least)
+
+    def _rounds(self, algorithm: str) -> tuple[list[Load], float]:
+        """Return the rounds of an algorithm, and their seconds per byte of a vector."""
+        if algorithm not in self._loads:
+            if algorithm in ROUNDS:
+                loads = rounds.loads(algorithm, self.nodes, self.route)
+            else:
+                loads = self._all_pairs()
+            self._loads[algorithm] = loads, fsum(load.per_byte() for load in loads)
+        return self._loads[algorithm]
+
+    def _all_pairs(self) -> list[Load]:
+        """Return the one round of an all-to-all, at the ports.
+
+        Its n (n - 1) routes are too many to follow; cables are in its price.
+        """
+        here = Counter(self.nodes)
+        messages: Counter[Link] = Counter()
+        for node, port in zip(self.nodes, self.ports, strict=True):
+            for link in filter(None, self._ends(port, port)):
+                messages[link] += self.size - here[node]
+        return [Load(dict(messages), 1 / self.size)] if len(here) > 1 else []
 
 
 def interconnect(
