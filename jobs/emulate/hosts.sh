@@ -97,7 +97,7 @@ make_hub() { # a switch without a host behind it
 }
 
 make_host() { # make_host NAME
-    local ns number port control
+    local ns number port
     ns=$(namespace "$1") number=$(octet "$1") port=$(port "$1")
     ip netns add "$ns"
     # the peer is born inside the host: nothing ever shows in the root namespace
@@ -107,12 +107,10 @@ make_host() { # make_host NAME
     ip -n "$ns" link set eth0 address "$(mac "$number")" mtu $MTU
     ip -n "$ns" addr add "$NET.$number/24" dev eth0
     ip -n "$ns" link set eth0 up
-    # Where flows meet, the few lost frames of a short queue halve cubic's rate, and
-    # queues are measured instead of links; bbr does not mind them.
-    for control in bbr cubic; do
-        ip -n "$ns" route replace "$NET.0/24" dev eth0 src "$NET.$number" \
-            congctl $control 2> /dev/null && break
-    done
+    # Whatever the machine's default is. With bbr an all-reduce took 15 % longer, and its
+    # times varied more; cubic needs the long queue below.
+    ip -n "$ns" route replace "$NET.0/24" dev eth0 src "$NET.$number" \
+        congctl cubic 2> /dev/null || true
     ip netns exec "$ns" sysctl -qw net.ipv6.conf.all.disable_ipv6=1 || true
 }
 
@@ -148,6 +146,17 @@ shape() { # shape HOST RATE
     check_rate "$rate"
     shape_end "$(namespace "$name")" eth0 "$rate"
     shape_end "$(namespace hub)" "$(port "$name")" "$rate"
+    limit_sockets "$(namespace "$name")" "$rate"
+}
+
+# Linux lets a socket hold 4 MiB: 3 ms of a cluster's link, but 170 ms of these. MPI then
+# takes a whole model for sent that has not left, and its handshakes queue behind it.
+# SGP's ranks fell out of step, and single steps took four times as long.
+limit_sockets() { # limit_sockets NAMESPACE RATE: to 20 ms, from 512 KiB to 4 MiB
+    local most=4194304 bytes=4194304
+    [[ $2 == none ]] || bytes=$(($(kbits "$2") * 20 / 8))
+    bytes=$((bytes < 524288 ? 524288 : bytes > most ? most : bytes))
+    ip netns exec "$1" sysctl -qw net.ipv4.tcp_wmem="4096 16384 $bytes" || true
 }
 
 shape_end() { # shape_end NAMESPACE DEVICE RATE

@@ -98,3 +98,12 @@ def test_without_root_it_says_that_root_is_needed(all_hosts):
     done = all_hosts.attempt("up", user=65534, group=65534, extra_groups=[])
     assert done.returncode == CANNOT
     assert done.stdout == "hosts.sh: network namespaces need root\n"
+
+
+@pytest.mark.parametrize(
+    ("rate", "held"), [("200mbit", 2**19), ("1gbit", 2_500_000), ("none", 2**22)]
+)
+def test_sockets_of_a_slow_link_hold_no_whole_model(hosts, rate, held):
+    hosts.script("shape", "host2", rate)
+    said = hosts.script("run", "host2", "cat", "/proc/sys/net/ipv4/tcp_wmem")
+    assert int(said.split()[-1]) == held
