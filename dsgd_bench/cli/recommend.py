@@ -73,6 +73,18 @@ def _slow(text: str) -> tuple[int, float, str]:
         ) from None
 
 
+def _links(text: str) -> tuple[int, float]:
+    """Read "1:100M", how many ranks have slow links and of which rate."""
+    count, _, rate = text.partition(":")
+    try:
+        return flags.count(count), _rate(rate)
+    except argparse.ArgumentTypeError:
+        raise argparse.ArgumentTypeError(
+            f"'{text[: flags.SHOWN]}' is no number of ranks and no rate: write 1:100M "
+            "for one rank with a link of 100 Mbit/s"
+        ) from None
+
+
 def _axes(text: str) -> Axes:
     """Read "latency,rate=1G:10G": two axes, with values of their own or without."""
     found: Axes = {}
@@ -110,19 +122,12 @@ def add(verbs: Verbs) -> None:
     add("--latency", type=flags.seconds, metavar="S", help=latency)
     rate = "bit/s between nodes, with K, M or G, instead of the profile's"
     add("--rate", type=_rate, metavar="R", help=rate)
-    model = "size of the model, with K, M or G (100M: ResNet-50 in single precision)"
-    add(
-        "--model-bytes",
-        type=flags.simulated_size,
-        default=10**8,
-        metavar="B",
-        help=model,
-    )
-    gradient = "seconds that a gradient takes (0.3)"
-    add("--gradient", type=flags.seconds, default=0.3, metavar="S", help=gradient)
+    links = "so many ranks have slow links, and of how many bit/s: 1:100M (none)"
+    add("--links", type=_links, default=(1, None), metavar="N:R", help=links)
     slow = "so many workers are slow, and how many times: 1:10; or a file of speeds"
     none = 1, 1.0, ""
     add("--slow", type=_slow, default=none, metavar="N:K", help=f"{slow} (none)")
+    _add_job(verb)
     repeats = "simulations of each algorithm (3; of a map's cell 1)"
     add("--repeats", type=flags.count, metavar="N", help=repeats)
     cores = len(os.sched_getaffinity(0))
@@ -131,6 +136,18 @@ def add(verbs: Verbs) -> None:
     add("--map", type=_axes, metavar="AXIS,AXIS", help=f"{axes} ({', '.join(AXES)})")
     add_results(verb)
     verb.set_defaults(verb=recommend)
+
+
+def _add_job(verb: argparse.ArgumentParser) -> None:
+    """Add the flags that say what is trained."""
+    add = verb.add_argument
+    model = "size of the model, with K, M or G (100M: ResNet-50; or that of --study)"
+    add("--model-bytes", type=flags.simulated_size, metavar="B", help=model)
+    gradient = "seconds that a gradient takes (0.3)"
+    add("--gradient", type=flags.seconds, default=0.3, metavar="S", help=gradient)
+    study = "take problem, algorithms and target from this study (a stand-in)"
+    add("--study", default="", metavar="STUDY", help=study)
+    add("--target", type=float, metavar="LOSS", help="to be reached (the study's)")
 
 
 def recommend(arguments: argparse.Namespace) -> int:
@@ -190,6 +207,7 @@ def _conditions(arguments: argparse.Namespace) -> "Conditions":
     from dsgd_bench.config.conditions import Conditions
 
     slow_ranks, slow, speeds = arguments.slow
+    slow_links, link_rate = arguments.links
     return Conditions(
         ranks=arguments.ranks,
         profile=arguments.profile,
@@ -200,4 +218,8 @@ def _conditions(arguments: argparse.Namespace) -> "Conditions":
         speeds=speeds,
         latency=arguments.latency,
         rate=arguments.rate,
+        link_rate=link_rate,
+        slow_links=slow_links,
+        study=arguments.study,
+        target=arguments.target,
     )

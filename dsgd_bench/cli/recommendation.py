@@ -40,7 +40,7 @@ class Recommendation:
     verdict, changes : str
         Which one is first, and how surely; what would make another one first.
     left_out : tuple of str
-        Algorithms that are not in the study ``recommend``: mostly variants.
+        Algorithms that are not in the study.
     results : Results
         What was simulated for the order, as `dsgd_bench.simulate` returns it.
     failed : tuple of str
@@ -61,7 +61,7 @@ class Recommendation:
             question(self.asked),
             renderers.text(ranking.table(lines), renderers.width()),
             ranking.missed(lines),
-            f"Not simulated: {', '.join(self.left_out)}.",
+            f"Not simulated: {', '.join(self.left_out)}." if self.left_out else "",
             self.verdict,
             self.changes,
         )
@@ -141,10 +141,17 @@ def question(asked: Conditions) -> str:
     given = (asked.latency, "s"), (asked.rate, "bit/s")
     links = " and ".join(scaled(value, unit) for value, unit in given if value)
     network = f"{asked.profile} with {links}" if links else asked.profile
-    return (
-        f"{asked.ranks} ranks over {network}, {_uneven(asked)}: models of "
-        f"{asked.bytes / 1e6:g} MB, gradients of {asked.gradient:g} s"
+    machine = [f"{asked.ranks} ranks over {network}", _uneven(asked)]
+    if asked.link_rate:
+        rate = scaled(asked.link_rate, "bit/s")
+        machine.append(f"{asked.slow_links} with a link of {rate}")
+    job = (
+        asked.study,
+        f"models of {asked.bytes / 1e6:g} MB" if asked.bytes else "",
+        f"gradients of {asked.gradient:g} s",
+        "" if asked.target is None else f"to a loss of {asked.target:g}",
     )
+    return f"{', '.join(machine)}: {', '.join(filter(None, job))}"
 
 
 def _uneven(asked: Conditions) -> str:

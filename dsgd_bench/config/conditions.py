@@ -8,11 +8,14 @@ from typing import Any
 from msgspec import Struct, structs
 
 from dsgd_bench import slowdowns
-from dsgd_bench.config import given, networks, pinning
+from dsgd_bench.config import given, networks, pinning, sweep
+from dsgd_bench.config.machine import load
+from dsgd_bench.config.shipped import study_file
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.network import DEFAULT, AllReduceSpec, NetworkSpec
 from dsgd_bench.spec.ranges import (
+    AnyNumber,
     Count,
     Duration,
     KnownRate,
@@ -22,10 +25,13 @@ from dsgd_bench.spec.ranges import (
     Slower,
 )
 from dsgd_bench.spec.strict import keys_of, read_value
-from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec, Study
+from dsgd_bench.spec.trial import SlowdownSpec, Study
 
 STUDY = "recommend"
 """The study that is filled in."""
+
+MODEL_BYTES = 10**8
+"""What its model stands for by default: ResNet-50 in single precision."""
 
 SAMPLES = 64
 """Of every worker at least: four batches."""
@@ -54,8 +60,8 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
         How many.
     profile : str or path-like
         Network: a preset's name, or a machine profile.
-    bytes : int
-        Of the model.
+    bytes : int, optional
+        Of the model; by default 100 MB, or those of the model of `study`.
     gradient : float
         Seconds that one takes.
     slow : float
@@ -66,6 +72,15 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
         File that says who is slow when, in place of these two.
     latency, rate : float, optional
         Between nodes, seconds and bit/s, instead of what the profile has.
+    link_rate : float, optional
+        Bit/s of the links of the first `slow_links` ranks.
+    slow_links : int
+        How many ranks have such a link.
+    study : str or path-like
+        A study whose problem, optimizer, algorithms, budget and target take the place
+        of the stand-in. Its ranks, gradient times, slowdowns and network do not count.
+    target : float, optional
+        Loss to be reached, instead of the study's target.
 
     Raises
     ------
@@ -75,13 +90,17 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
 
     ranks: Ranks
     profile: str = DEFAULT
-    bytes: Many = 10**8
+    bytes: Many | None = None
     gradient: Duration = 0.3
     slow: Slower = 1.0
     slow_ranks: Count = 1
     speeds: str = ""
     latency: Seconds | None = None
     rate: KnownRate | None = None
+    link_rate: KnownRate | None = None
+    slow_links: Count = 1
+    study: str = ""
+    target: AnyNumber | None = None
 
     def __post_init__(self) -> None:
         for name, (kind, _) in keys_of(Conditions).items():
@@ -89,6 +108,8 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
             plain = fspath(value) if isinstance(value, PathLike) else value
             read = read_value(given.builtin(plain), kind, name)
             structs.force_setattr(self, name, read)
+        if self.bytes is None and not self.study:
+            structs.force_setattr(self, "bytes", MODEL_BYTES)
 
     @property
     def slows(self) -> bool:
@@ -116,7 +137,7 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
         if given:  # what was measured of operations holds for the network as it is
             far = structs.replace(found.far, operations={}, **given)
             found = structs.replace(found, far=far, allreduce=AllReduceSpec())
-        return structs.replace(found, wire_bytes=self.bytes)
+        return structs.replace(found, wire_bytes=self.bytes or 0)
 
 
 def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:
@@ -128,7 +149,7 @@ def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:
     repeats : int
         Of each algorithm.
     samples : int
-        Of the training set at least.
+        Of the stand-in's training set at least.
 
     Raises
     ------
@@ -139,11 +160,50 @@ def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:
     changes = {
         "study.ranks": asked.ranks,
         "study.repeats": repeats,
-        "problem.samples": max(10_000, SAMPLES * asked.ranks, samples),
         "compute.seconds": asked.gradient,
         **_slowdown(asked),
     }
-    return networks.over(read_study(STUDY, changes), lambda _: network)
+    if asked.link_rate is not None:
+        ranks = list(range(asked.slow_links))
+        changes["slowdown.links"] = {"ranks": ranks, "rate": asked.link_rate}
+    if asked.target is not None:
+        changes["measure.target.loss"] = asked.target
+    if asked.study:
+        found = _own_study(asked, changes)
+    else:
+        changes["problem.samples"] = max(10_000, SAMPLES * asked.ranks, samples)
+        found = read_study(STUDY, changes)
+    return networks.over(found, lambda _: network)
+
+
+def _own_study(asked: Conditions, changes: Mapping[str, Any]) -> Study:
+    """Return the user's study on the machine that is asked about.
+
+    Raises
+    ------
+    ConfigError
+        If it cannot be read, or its trials cannot be put in one order.
+    """
+    own, ours = read_study(asked.study), load(study_file(STUDY))
+    tables = own.tables | {name: ours[name] for name in ("compute", "slowdown")}
+    tables.pop("network", None)
+    if asked.target is not None:  # emptied first, or an accuracy would stay beside it
+        tables = sweep.override(tables, {"measure.target": []})
+    name = f"recommend-{own.name}"
+    found = read_study(structs.replace(own, name=name, tables=tables), changes)
+    first = found.trials[0]
+    for table in ("problem", "budget", "measure"):
+        if any(getattr(each, table) != getattr(first, table) for each in found.trials):
+            raise ConfigError(
+                f"{own.path} varies its {table}, and algorithms are ranked on one: "
+                "keep one value, or use dsgd-bench simulate"
+            )
+    if first.measure.target_loss is None and first.measure.target_accuracy is None:
+        raise ConfigError(
+            f"{own.path} has no target to be reached first: add measure.target, or "
+            "name a loss with --target"
+        )
+    return found
 
 
 def _slowdown(asked: Conditions) -> dict[str, Any]:
@@ -182,9 +242,7 @@ def slower(asked: Conditions, other: Conditions) -> float:
 def ending(study: Study, seconds: float) -> Study:
     """Return the study with all trials ended after so many seconds, if not before."""
     trials = tuple(
-        structs.replace(
-            trial, budget=BudgetSpec(seconds=seconds, steps=trial.budget.steps)
-        )
+        structs.replace(trial, budget=structs.replace(trial.budget, seconds=seconds))
         for trial in study.trials
     )
     return structs.replace(study, trials=trials)
@@ -232,6 +290,6 @@ def map_of(
 def _around(asked: Conditions, name: str) -> Sequence[float]:
     """Return the values of an axis that has none of its own."""
     own = getattr(asked, name)
-    if own is None:
-        own = getattr(asked.network().far, name)
-    return sorted({*VALUES[name], own})
+    if own is None:  # the profile's; the size of a study's own model is not known here
+        own = getattr(asked.network().far, name, None)
+    return VALUES[name] if own is None else sorted({*VALUES[name], own})

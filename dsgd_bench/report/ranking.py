@@ -71,9 +71,10 @@ def missed(lines: Sequence[Line]) -> str:
     late = [line for line in lines if seconds(line) == inf]
     if not late:
         return ""
-    steps = late[0].group.first.trial.factors["budget.steps"]
+    steps = late[0].group.first.trial.factors.get("budget.steps")
+    ended = f"after {steps} steps per worker" if steps else "within the budget"
     names = ", ".join(line.algorithm for line in late)
-    return f"Not always at the target after {steps} steps per worker: {names}."
+    return f"Not always at the target {ended}: {names}."
 
 
 def leaders(lines: Sequence[Line]) -> list[str]:

@@ -193,3 +193,63 @@ def test_a_model_need_not_fit_into_the_memory_here(monkeypatch):
     assert flags.simulated_size("280G") == 280 * flags.GIB
     with pytest.raises(argparse.ArgumentTypeError, match="memory that is left"):
         flags.size("2M")
+
+
+OWN = """
+[study]
+ranks = [2, 8]
+budget = { epochs = 1.0 }
+[problem]
+kind = "softmax"
+data = "generated"
+samples = 640
+batch = 16
+[algorithm]
+kind = ["allreduce", "localsgd"]
+[slowdown]
+kind = "constant"
+ranks = [1]
+factor = [2, 5]
+[compute]
+mode = "emulated"
+seconds = [0.1, 0.2]
+[network]
+preset = ["ethernet-10", "ethernet-100"]
+"""
+
+
+def test_a_study_of_ones_own_gives_the_job_and_not_the_machine(tmp_path):
+    path = tmp_path / "mine.toml"
+    path.write_text(OWN + "[measure]\ntarget = { accuracy = 0.9 }")
+    asked = Conditions(3, "ethernet-25", study=path, target=0.7, link_rate=1e8)
+    found = conditions.study(asked, 1)
+    assert found.name == "recommend-mine"
+    assert sorted(t.algorithm.kind for t in found.trials) == ["allreduce", "localsgd"]
+    for trial in found.trials:
+        assert (trial.ranks, trial.slowdown.factor, trial.budget.epochs) == (3, 1, 1)
+        assert trial.network == PRESETS["ethernet-25"]  # the model has its own size
+        assert (trial.slowdown.links.ranks, trial.slowdown.links.rate) == ((0,), 1e8)
+        assert (trial.measure.target_loss, trial.measure.target_accuracy) == (0.7, None)
+    cells = conditions.map_of(asked, {"bytes": (), "slow": (1, 2)}, 1).trials
+    assert {t.network.wire_bytes for t in cells} == {*conditions.VALUES["bytes"]}
+
+
+@pytest.mark.parametrize(
+    ("batch", "words", "status", "said"),
+    [
+        ("16", "--target 2.2 --links 1:100K", 0, "localsgd reaches the target first"),
+        ("16", "--target 0", 0, "Not always at the target within the budget"),
+        ("16", "", 2, "mine.toml has no target"),
+        ("[8, 16]", "--target 1", 2, "mine.toml varies its problem"),
+        ("16", "--target nan", 2, "target is NaN"),
+        ("16", "--target 1 --links 100M", 2, "write 1:100M"),
+        ("16", "--target 1 --links 5:100M", 2, "slowdown.links"),
+    ],
+)
+@pytest.mark.usefixtures("two_algorithms")
+def test_a_study_of_ones_own_is_ranked_or_refused(batch, words, status, said, capsys):
+    Path("mine.toml").write_text(OWN.replace("16", batch))
+    command = f"recommend --ranks 2 -j 1 --repeats 1 --study mine.toml {words}"
+    with pytest.raises(SystemExit, match=str(status)):
+        sys.exit(cli.main(command.split()))
+    assert said in "".join(capsys.readouterr())
