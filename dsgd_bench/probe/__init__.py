@@ -23,6 +23,7 @@ from dsgd_bench.probe.samples import FEWEST, LIMIT, ProbeOptions, Series
 from dsgd_bench.spec.machine_profile import (
     ALLOCATED,
     FAR,
+    MESSAGES,
     NEAR,
     PASSIVE,
     VERSION,
@@ -133,6 +134,7 @@ class Probe:
                     lines += ["", *tables.details(f"{title}: {name}", one, options)]
         if profile.sharing is not None:
             lines += ["", *tables.sharing(profile.sharing)]
+            lines += patterns.unsteady(profile.pairs[FAR][MESSAGES], profile.sharing)
         for part in (tables.lines, tables.answers, tables.computing):
             lines += ["", *part(profile)]
         return lines

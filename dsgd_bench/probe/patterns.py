@@ -19,7 +19,7 @@ from dsgd_bench.fabric.virtual.flows import Flows
 from dsgd_bench.fabric.virtual.ports import BITS
 from dsgd_bench.fabric.virtual.shared_links import SharedInterconnect
 from dsgd_bench.probe.samples import FEWEST, ITEM, ProbeOptions, Sample, sampled
-from dsgd_bench.spec.machine_profile import PatternTime, Sharing
+from dsgd_bench.spec.machine_profile import Measured, PatternTime, Sharing
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.ranges import FASTEST, SLOWEST
 
@@ -34,6 +34,10 @@ ALONE, RING = "one message", "ring"
 GRID, ZOOMS = 7, 5
 """Values of each number that the fit tries, and how often it does so around the best.
 Times have bends where another link becomes the fullest, so gradients do not help."""
+
+LONG, STEADY = 2**20, 1.1
+"""Bytes from which on a message tells the rate, and by which factor two timings of it
+may differ on a steady machine."""
 
 WORK_ELEMENTS = 16_384
 """Of the arithmetic that stands for a gradient: in the cache, and without the GIL."""
@@ -151,6 +155,23 @@ def fitted(nodes: int, size: int, seconds: Mapping[str, float]) -> Sharing:
         for name, time in zip(named, modeled(best), strict=True)
     }
     return Sharing(nodes, size, times, duplex=best[0], crowded=best[1])
+
+
+def unsteady(pair: Measured, sharing: Sharing) -> list[str]:
+    """Return a warning if the first and the last timing of a long message disagree.
+
+    Every simulation takes its rate from the `pair`, timed within a few seconds. When
+    other work took the cores just then, all simulated steps were a fifth too long.
+    """
+    first = float(np.interp(sharing.size, pair.sizes, pair.medians))
+    last = sharing.patterns[ALONE].measured
+    if sharing.size < LONG or 1 / STEADY <= first / last <= STEADY:
+        return []
+    return [
+        f"# Warning: one message took {1e3 * last:.3g} ms here, but {1e3 * first:.3g} "
+        "ms as send_receive above.",
+        "# Simulated times may be off as much: probe again when the machine is quiet.",
+    ]
 
 
 def _simulated(

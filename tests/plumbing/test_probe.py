@@ -11,7 +11,7 @@ import pytest
 
 from dsgd_bench.bench.flags import sizes
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.probe import ProbeOptions, busy, fit, groups, pairs, tables
+from dsgd_bench.probe import ProbeOptions, busy, fit, groups, pairs, patterns, tables
 from dsgd_bench.probe.samples import FEWEST, LIMIT, TRIES, Series, sampled
 from dsgd_bench.spec.machine_profile import Answer
 
@@ -254,3 +254,19 @@ def test_details_have_bandwidth_percentiles_and_extremes():
     assert head.startswith("# Size  Latency(us)  Overhead(us)  Bandwidth(MB/s)  ")
     assert head.endswith("Latency P90  Latency Min  Latency Max  Latency Samples")
     assert values.split() == ["1000", "6", "1", "166.7", "10", "1", "11", "11"]
+
+
+@pytest.mark.parametrize(
+    ("size", "factor", "warned"),
+    [
+        (3 << 20, 1.05, False),
+        (3 << 20, 1.2, True),
+        (3 << 20, 0.8, True),
+        (96, 2, False),
+    ],
+)
+def test_a_rate_that_changed_during_the_probe_is_called_out(size, factor, warned):
+    pair = Series(SIZES, [np.full((1, 2), time) for time in exact()]).measured()
+    later = dict.fromkeys(patterns.patterns(2), factor * (SECONDS + 8 * size / RATE))
+    said = patterns.unsteady(pair, patterns.fitted(2, size, later))
+    assert ("probe again" in "".join(said)) == warned
