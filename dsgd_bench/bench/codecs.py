@@ -20,7 +20,7 @@ from dsgd_bench.arrays import rng
 from dsgd_bench.bench import coded_means
 from dsgd_bench.bench.flags import MIB, Options, Parser, short
 from dsgd_bench.bench.output import Row, command, fom, header, spread, table
-from dsgd_bench.exchanges.codecs import CODECS, buffer
+from dsgd_bench.exchanges.codecs import CODECS, Top, buffer
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.host import provenance
 from dsgd_bench.io import printing
@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 
 SHARE = 0.01
 """Of the elements, where a codec sends only some."""
+
+ZEROS = 0.9
+"""Of the elements of a sparse vector, such as the mean of what several ranks sent."""
 
 
 @dataclass(frozen=True)
@@ -99,6 +102,7 @@ def codecs(fabric: Fabric, options: CodecOptions) -> None:
     else:
         facts["GB/s"] = "of the vector as it is, however few bytes are written"
         facts["Copy"] = "of the vector, in turns with the codecs"
+        facts["Sparse"] = f"a vector of which {ZEROS:.0%} are zeros"
         facts["Time"] = "of the processor, without what other programs took of it"
         lines = header(fabric, "codecs: writing and reading vectors", facts)
         found = [one for nbytes in options.sizes for one in measure(nbytes, options)]
@@ -118,15 +122,19 @@ def _means(fabric: "MpiFabric", options: CodecOptions) -> list[str]:
 
 def measure(nbytes: int, options: CodecOptions) -> list[Found]:
     """Time every codec on one vector, all in turns, in random order."""
-    size = max(1, nbytes // 4)
-    values = rng.generator(0, "bench").standard_normal(size, np.float32)
+    size, stream = max(1, nbytes // 4), rng.generator(0, "bench")
+    values = stream.standard_normal(size, np.float32)
     read = np.zeros_like(values)
     forms: dict[str, Callable[[], None]] = {"copy": partial(np.copyto, read, values)}
-    made = {name: make(values, SHARE) for name, make in CODECS.items()}
+    made = {str(name): make(values, SHARE) for name, make in CODECS.items()}
+    vectors = dict.fromkeys(made, values)
+    # only selecting takes a time that depends on the values
+    made["top_sparse"] = Top(values, SHARE)
+    vectors["top_sparse"] = values * (stream.random(size, np.float32) >= ZEROS)
     for name, codec in made.items():
         coded = buffer(codec, values)
-        codec.encode(values, coded, 0)
-        forms[f"encode {name}"] = partial(codec.encode, values, coded, 0)
+        codec.encode(vectors[name], coded, 0)
+        forms[f"encode {name}"] = partial(codec.encode, vectors[name], coded, 0)
         forms[f"decode {name}"] = partial(codec.decode, coded, read, 0)
     times: dict[str, list[float]] = {form: [] for form in forms}
     order = rng.generator(0, "order")

@@ -190,7 +190,7 @@ class Top:
         self._count = min(like.size, max(1, round(share * like.size)))
         self.nbytes = PAIR * self._count
         self._parts = blocks(like)
-        self._sizes = np.empty(0 if on_gpu(like) else like.size, f"u{like.itemsize}")
+        self._keys = np.empty(0 if on_gpu(like) else like.size, f"u{like.itemsize}")
         self._but_sign = np.iinfo(f"i{like.itemsize}").max
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
@@ -199,20 +199,15 @@ class Top:
         if on_gpu(values):
             gpu().write_largest(values, out, self._count)
             return
-        count, sizes = self._count, self._sizes
-        if not count:
+        if not self._count:
             return
-        bits = values.view(sizes.dtype)
-        np.bitwise_and(bits, self._but_sign, out=sizes)
-        sizes.partition(sizes.size - count)
-        largest = sizes[sizes.size - count :]
-        least = largest[0]
-        left = int(np.count_nonzero(largest == least))
+        bits = values.view(self._keys.dtype)
+        least, left = self._least(bits)
         places, found = self._split(out)
         done = 0
         for part in self._parts:
             size = bits[part] & self._but_sign
-            large = np.flatnonzero(size >= least)
+            large = np.flatnonzero(size >= least if left else size > least)
             equal = np.flatnonzero(size[large] == least)
             if equal.size > left:
                 large = np.delete(large, equal[left:])
@@ -221,6 +216,21 @@ class Top:
             places[done:end] = large + part.start
             found[done:end] = values[part][large]
             done = end
+
+    def _least(self, bits: NDArray[np.unsignedinteger]) -> tuple[int, int]:
+        """Return the least size that is sent, and how many of that size are sent.
+
+        Sizes are inverted, so that zeros come last. NumPy's vectorized selection takes
+        ten times as long where most keys equal the first, and a mean of sparse vectors
+        consists mostly of zeros.
+        """
+        count, keys = self._count, self._keys
+        for part in self._parts:
+            np.bitwise_and(bits[part], self._but_sign, out=keys[part])
+            np.invert(keys[part], out=keys[part])
+        keys.partition(count - 1)
+        last = keys[count - 1]
+        return int(~last), int(np.count_nonzero(keys[:count] == last))
 
     def decode(self, coded: Bytes, out: Array, turn: int) -> None:
         """Put them in their places; all others are zero."""

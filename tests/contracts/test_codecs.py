@@ -81,6 +81,17 @@ def test_the_top_are_there_though_many_are_as_large_as_the_least(dtype: Any) -> 
     np.testing.assert_array_equal(there_and_back("top", x), x)
 
 
+@pytest.mark.parametrize("zeros", [0.0, 0.5, 0.89, 0.95, 1.0])
+@pytest.mark.parametrize("dtype", [np.float32, np.float64])
+def test_of_equal_elements_the_top_has_the_first(dtype: Any, zeros: float) -> None:
+    x = np.round(4 * drawn(LONG)).astype(dtype)
+    x[np.random.default_rng(1).random(LONG) < zeros] = 0.0
+    largest = np.argsort(-np.abs(x), kind="stable")[: round(SHARE * LONG)]
+    expected = np.zeros_like(x)
+    expected[largest] = x[largest]
+    np.testing.assert_array_equal(there_and_back("top", x), expected)
+
+
 def test_strides_come_to_every_element_in_turn() -> None:
     x = drawn(1003)
     turns = [there_and_back("stride", x, turn) for turn in range(10)]

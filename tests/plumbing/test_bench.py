@@ -219,7 +219,7 @@ def test_every_codec_is_timed_beside_a_copy(capsys):
     assert found.keys() == {
         f"{way}_share_{name}_{size}"
         for way in ("encode", "decode")
-        for name in CODECS
+        for name in (*CODECS, "top_sparse")
         for size in ("64KiB", "128KiB")
     }
     assert all(share > 0 and unit == "%" for share, unit in found.values())
