@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Iterable
 from functools import cache
 from types import UnionType
-from typing import Annotated, Any, Literal, get_args
+from typing import Annotated, Any, Literal, get_args, get_origin
 
 import msgspec
 from msgspec import inspect
@@ -153,6 +153,14 @@ def read_value(value: Any, kind: Any, name: str) -> Any:
         kind = next(filter(is_struct, get_args(kind)), kind)
     if is_struct(kind):
         return kind(**read_table(value, keys_of(kind), name))
+    if isinstance(value, dict) and _has_tables(kind):
+        key, table = get_args(kind)
+        return {
+            read_value(one, key, f"a key of {name}"): read_value(
+                value[one], table, f"{name}.{one}"
+            )
+            for one in value
+        }
     info = _info(kind)
     try:
         result = msgspec.convert(value, kind)
@@ -167,6 +175,11 @@ def read_value(value: Any, kind: Any, name: str) -> Any:
         raise ConfigError(f"{name} is {value!r}, too near to 0: at least {least:g}")
     near = nearest(str(value).partition(":")[0], _names(info)) if _names(info) else ""
     raise ConfigError(f"{name} is {show(value)}{near} but must be {describe(info)}")
+
+
+def _has_tables(kind: Any) -> bool:
+    """Tell whether a type is that of tables under names that the user chooses."""
+    return get_origin(kind) is dict and is_struct(get_args(kind)[1])
 
 
 def read_table(
