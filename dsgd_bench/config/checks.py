@@ -5,6 +5,7 @@ from operator import attrgetter
 
 from dsgd_bench import algorithms, slowdowns
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.fabric.virtual.cables import Cabling
 from dsgd_bench.fabric.virtual.changes import Rates
 from dsgd_bench.io.trial_folder import TRACE
@@ -257,6 +258,12 @@ def _simulated(trial: Trial) -> Iterator[tuple[object, str]]:
         n.update.busy_rate and not n.update.rate,
         "network.update.busy_rate is of updates beside transfers: set "
         "network.update.rate, of those alone, too",
+    )
+    unknown = [name for name in n.update.codecs if name not in CODECS]
+    yield (
+        unknown,
+        f"network.update.codecs has {next(iter(unknown), '')!r}, which is no codec: "
+        f"choose among {', '.join(CODECS)}",
     )
 
 

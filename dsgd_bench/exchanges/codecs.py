@@ -19,6 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, blocks, gpu, on_gpu
+from dsgd_bench.fabric.ledger import Ledger
 
 Bytes = NDArray[np.uint8]
 
@@ -280,6 +281,31 @@ CODECS: dict[CodecName, Callable[[Array, float], Codec]] = {
     "stride": Stride,
 }
 """Name -> what makes one for vectors like a given one, and the share to be sent."""
+
+
+class Priced:
+    """A codec that tells a simulated network what it does, so that it takes time."""
+
+    def __init__(
+        self, codec: Codec, name: CodecName, coded: Callable[[str, int, int], None]
+    ) -> None:
+        self._codec, self._name, self._coded = codec, name, coded
+        self.nbytes = codec.nbytes
+
+    def encode(self, values: Array, out: Bytes, turn: int) -> None:
+        """Write, and report the bytes of the vector."""
+        self._codec.encode(values, out, turn)
+        self._coded(self._name, values.nbytes, 0)
+
+    def decode(self, coded: Bytes, out: Array, turn: int) -> None:
+        """Read, and report the bytes of the vector."""
+        self._codec.decode(coded, out, turn)
+        self._coded(self._name, 0, out.nbytes)
+
+
+def priced(codec: Codec, name: CodecName, ledger: Ledger) -> Codec:
+    """Return a codec for a rank's blocks of `Ledger.updating`; on MPI it is `codec`."""
+    return codec if ledger.coded is None else Priced(codec, name, ledger.coded)
 
 
 def share_of_bytes(name: CodecName, share: float, dtype: str = "float32") -> float:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from dsgd_bench.arrays import Array, Scratch, axpy, finish
-from dsgd_bench.exchanges.codecs import CODECS, Codec, CodecName, buffer
+from dsgd_bench.exchanges.codecs import CODECS, Codec, CodecName, buffer, priced
 from dsgd_bench.exchanges.mixer import Weights
 from dsgd_bench.exchanges.neighbors import Exchange, Parcel
 from dsgd_bench.exchanges.resumable import State
@@ -148,5 +148,5 @@ class CodedGossip(Differences):
         state: State,
     ) -> None:
         near = sorted(weights.keys() - {fabric.rank})
-        coder = CODECS[codec](like, share)
+        coder = priced(CODECS[codec](like, share), codec, fabric.ledger)
         super().__init__(fabric, like, [(weights, near)], coder, state)

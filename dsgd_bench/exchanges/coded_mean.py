@@ -12,7 +12,7 @@ import numpy as np
 
 from dsgd_bench.arrays import Array, finish, on_gpu
 from dsgd_bench.arrays.updates import add_up
-from dsgd_bench.exchanges.codecs import CODECS, SINGLE, CodecName
+from dsgd_bench.exchanges.codecs import CODECS, SINGLE, CodecName, priced
 from dsgd_bench.exchanges.resumable import State
 from dsgd_bench.fabric.base import Fabric
 
@@ -50,7 +50,10 @@ class CodedMean:
         rank, n = fabric.rank, fabric.size
         ends = [like.size * k // n for k in range(n + 1)]
         self._parts = [slice(ends[k], ends[k + 1]) for k in range(n)]
-        self._codecs = [CODECS[codec](like[part], share) for part in self._parts]
+        self._codecs = [
+            priced(CODECS[codec](like[part], share), codec, fabric.ledger)
+            for part in self._parts
+        ]
         mine = like[self._parts[rank]]
         self._lost = state.keep("lost", np.zeros_like(like))
         self._lost_of_mean = state.keep("lost of mean", np.zeros_like(mine))

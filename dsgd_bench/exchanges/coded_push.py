@@ -5,7 +5,7 @@ loses: what a rank gives up is what the others read of it.
 """
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.codecs import CODECS, Bytes, CodecName
+from dsgd_bench.exchanges.codecs import CODECS, Bytes, CodecName, priced
 from dsgd_bench.exchanges.coded_gossip import Differences
 from dsgd_bench.exchanges.push_sum import PushSum, taken
 from dsgd_bench.exchanges.resumable import State
@@ -67,7 +67,7 @@ class CodedPush(PushSum):
     ) -> None:
         super().__init__(fabric, z, (), True, state)
         packet = self._sum.packet
-        coder = BesideWeight(packet, codec, share)
+        coder = priced(BesideWeight(packet, codec, share), codec, fabric.ledger)
         cycle = taken(graph, fabric.rank)
         self._differences = Differences(fabric, packet, cycle, coder, state)
 

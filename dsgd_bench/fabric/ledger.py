@@ -130,6 +130,9 @@ class Ledger(Notes):
         A block of the training thread that is booked on `update`.
     computing : context manager
         A block around an emulated gradient, which a simulated network may prolong.
+    coded : callable or None
+        Where a simulated network prices codecs: takes the name of one, and the bytes
+        of the vectors that it has written and read in the open block of `updating`.
     counts : Counter
         What else happened, by name: lock retries, mixed reads.
     exchanges : Counter
@@ -162,6 +165,7 @@ class Ledger(Notes):
     def __post_init__(self) -> None:
         self.updating = Updating(self)
         self.computing: AbstractContextManager[None] = nullcontext()
+        self.coded: Callable[[str, int, int], None] | None = None
         self._longest = 0.0
 
     def open(self, step: int = 0, elapsed: float = 0.0) -> None:

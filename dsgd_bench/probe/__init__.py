@@ -17,7 +17,7 @@ from dsgd_bench.bench.output import header
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.preflight import BUSY_SECONDS
 from dsgd_bench.host import mpi_bugs, provenance
-from dsgd_bench.probe import busy, gradients, patterns, tables
+from dsgd_bench.probe import busy, computing, patterns, tables
 from dsgd_bench.probe.operations import AMONG_MANY, BETWEEN_TWO, BY_ALL
 from dsgd_bench.probe.samples import FEWEST, LIMIT, ProbeOptions, Series
 from dsgd_bench.spec.machine_profile import (
@@ -87,7 +87,7 @@ class Probe:
         self._thread = False
         self.stages = len(self._pairs) * (1 + len(BETWEEN_TWO))
         self.stages += len(self._groups) * len(AMONG_MANY) + len(BY_ALL)
-        self.stages += len(gradients.TIMED) + (FAR in self._pairs)
+        self.stages += len(computing.TIMED) + 1 + (FAR in self._pairs)
 
     def _refusal(self) -> str:
         """Say why this rank cannot take part, or nothing."""
@@ -135,7 +135,7 @@ class Probe:
         if profile.sharing is not None:
             lines += ["", *tables.sharing(profile.sharing)]
             lines += patterns.unsteady(profile.pairs[FAR][MESSAGES], profile.sharing)
-        for part in (tables.lines, tables.answers, tables.computing):
+        for part in (tables.lines, tables.answers, tables.codecs, tables.computing):
             lines += ["", *part(profile)]
         return lines
 
@@ -163,10 +163,12 @@ class Probe:
             operations = AMONG_MANY | (BY_ALL if size == self._fabric.size else {})
             series[who] = self._series(who, range(size), operations, stage)
         times = {}
-        for kind in gradients.TIMED:
+        for kind in computing.TIMED:
             with stage(f"gradients of {kind}"):
-                times[kind] = gradients.gradient(self._fabric, kind, self._options)
-        profile = self._profile(found, series, times)
+                times[kind] = computing.gradient(self._fabric, kind, self._options)
+        with stage("codecs"):
+            codecs = computing.codecs(self._fabric, self._options)
+        profile = structs.replace(self._profile(found, series, times), codecs=codecs)
         if FAR in self._pairs:
             with stage("several messages at once"):
                 profile = structs.replace(profile, sharing=self._sharing())
@@ -270,7 +272,7 @@ class Probe:
                 for name in BY_ALL
                 if measured[f"{self._fabric.size} ranks"]
             },
-            timer=gradients.timer(self._fabric.now),
+            timer=computing.timer(self._fabric.now),
         )
 
 

@@ -170,6 +170,20 @@ def _verdicts(profile: Profile) -> list[tuple[str, str]]:
     return found
 
 
+def codecs(profile: Profile) -> list[str]:
+    """Return how fast codecs write and read."""
+    rows = [
+        {
+            "Codec": name,
+            "Encode(Gbit/s)": f"{found.encode / 1e9:.4g}",
+            "Decode(Gbit/s)": f"{found.decode / 1e9:.4g}",
+        }
+        for name, found in profile.codecs.items()
+    ]
+    title = f"# All {profile.ranks} ranks code at once; bits of the plain vector"
+    return [title, *table(rows)]
+
+
 def computing(profile: Profile) -> list[str]:
     """Return what gradients take, and what the clock does."""
     rows = [

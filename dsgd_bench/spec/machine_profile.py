@@ -15,6 +15,7 @@ from dsgd_bench.io import files, user_text
 from dsgd_bench.io.escape import utf8
 from dsgd_bench.spec.network import (
     AllReduceSpec,
+    CodecSpec,
     LinkSpec,
     NetworkSpec,
     Operation,
@@ -184,6 +185,8 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
         while each sends a vector and receives one. Earlier profiles lack them.
     sharing : Sharing, optional
         Of several nodes. For earlier profiles, which lack it, rings tell of ports.
+    codecs : dict
+        Name of a codec -> how fast it is on all ranks at once, if that was measured.
     name : str
         Of the file, without its ending; not written.
     """
@@ -203,6 +206,7 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
     timer: Seconds
     updates: dict[str, Measured] = {}
     sharing: Sharing | None = None
+    codecs: dict[str, CodecSpec] = {}
     name: str = ""
 
     def network(self, ranks: int, ranks_per_node: int | None = None) -> NetworkSpec:
@@ -245,7 +249,9 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
             model="flows",
             duplex=self.sharing.duplex if self.sharing else self._duplex(),
             crowded=self.sharing.crowded if self.sharing else self._crowded(),
-            update=UpdateSpec(self._updated("update"), self._updated("busy_update")),
+            update=UpdateSpec(
+                self._updated("update"), self._updated("busy_update"), self.codecs
+            ),
         )
 
     def _updated(self, name: str) -> float:

@@ -111,6 +111,13 @@ class TopologySpec(Struct, frozen=True, forbid_unknown_fields=True):
     cables: tuple[str, ...] = ()
 
 
+class CodecSpec(Struct, frozen=True, forbid_unknown_fields=True):
+    """How fast a codec writes and reads: bit/s of the plain vector; 0 takes no time."""
+
+    encode: Rate = 0.0
+    decode: Rate = 0.0
+
+
 class UpdateSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """What one pass over a model takes, such as an optimizer's update.
 
@@ -121,10 +128,13 @@ class UpdateSpec(Struct, frozen=True, forbid_unknown_fields=True):
     busy_rate : float
         The same while messages pass the port of the rank's node: moving them takes
         memory and, with TCP, cores from the arithmetic. 0 is no difference.
+    codecs : dict
+        Name of a codec -> what it takes besides; one that is missing takes no time.
     """
 
     rate: Rate = 0.0
     busy_rate: Rate = 0.0
+    codecs: dict[str, CodecSpec] = {}
 
 
 class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):

@@ -14,6 +14,7 @@ import pytest
 from conftest import Work
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.exchanges.codecs import CODECS, Sign
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import COLUMNS
 from dsgd_bench.fabric.virtual import collective_cost
@@ -27,6 +28,7 @@ from dsgd_bench.fabric.virtual.shared_links import interconnect
 from dsgd_bench.spec.network import (
     AllReduceSpec,
     BackgroundSpec,
+    CodecSpec,
     LinkSpec,
     NetworkSpec,
     OperationSpec,
@@ -638,6 +640,40 @@ def walks(size: int, kind: str, seed: int = 0, **more: Any) -> list[Walk]:
     spec = NetworkSpec(far=FAR, near=NEAR, **more)
     world = World(size, interconnect(spec, size, model_bytes=56), seed)
     return world.run(work)
+
+
+@pytest.mark.parametrize("scale", [1, 1000])
+@pytest.mark.parametrize(
+    "kind", [name for name, each in ALGORITHMS.items() if "codec" in each.settings]
+)
+def test_all_that_a_codec_writes_and_reads_takes_time(
+    kind: str, scale: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rates, owed = CodecSpec(encode=8e3, decode=4e4), []
+
+    class Counted(Sign):
+        def encode(self, values: Any, out: Any, turn: int) -> None:
+            owed.append(8 * values.nbytes * scale / rates.encode)
+            super().encode(values, out, turn)
+
+        def decode(self, coded: Any, out: Any, turn: int) -> None:
+            owed.append(8 * out.nbytes * scale / rates.decode)
+            super().decode(coded, out, turn)
+
+    def work(fabric: Fabric) -> float:
+        walk(fabric, kind, start=np.ones(1000), steps=3, settings={"codec": "sign"})
+        return fabric.ledger.training.update
+
+    def booked(codec: str) -> float:
+        update = UpdateSpec(codecs={codec: rates})
+        spec = NetworkSpec(far=FAR, update=update, wire_bytes=8000 * scale)
+        return sum(World(3, interconnect(spec, 3, model_bytes=8000)).run(work))
+
+    assert booked("top") == 0.0
+    monkeypatch.setitem(CODECS, "sign", Counted)
+    # the weight of push-sum is one element more
+    assert booked("sign") == pytest.approx(sum(owed), rel=2e-3)
+    assert owed
 
 
 def test_the_mean_of_equal_models_is_that_model() -> None:

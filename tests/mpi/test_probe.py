@@ -11,10 +11,11 @@ import pytest
 from mpi4py import MPI
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.fabric.mpi.bare import created
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow
-from dsgd_bench.probe import Probe, ProbeOptions, gradients, groups, patterns
+from dsgd_bench.probe import Probe, ProbeOptions, computing, groups, patterns
 from dsgd_bench.probe.operations import AMONG_MANY, BETWEEN_TWO, VECTORS, WORDS
 from dsgd_bench.spec import machine_profile
 
@@ -46,7 +47,7 @@ def options(output: Path) -> ProbeOptions:
 def test_a_probe_measures_everything_and_its_profile_is_a_network(
     fabric, folder, monkeypatch
 ):
-    monkeypatch.setattr(gradients, "TIMED", ("quadratic", "softmax"))
+    monkeypatch.setattr(computing, "TIMED", ("quadratic", "softmax"))
     stages: list[str] = []
 
     def begins(name):
@@ -101,6 +102,8 @@ def test_a_probe_measures_everything_and_its_profile_is_a_network(
     assert (spec.name, spec.ranks_per_node) == ("profile", fabric.size)
     assert spec.update.rate > 0
     assert spec.update.busy_rate > 0
+    assert spec.update.codecs.keys() == CODECS.keys()
+    assert all(min(one.encode, one.decode) > 0 for one in spec.update.codecs.values())
     assert set(spec.near.operations) == {"get", "put", "accumulate", "fetch", "word"}
 
 

@@ -85,6 +85,10 @@ def test_trials_are_left_out_by_their_network(tmp_path):
         ("cpu_rate = 1e9", "network.cpu_rate is of messages that share links"),
         ("duplex = 1.5", "network.duplex is of messages that share links"),
         ("update = { busy_rate = 1e9 }", "set network.update.rate"),
+        ("far.operations.get.rate = -1", "network.far.operations.get.rate is -1 but"),
+        ("far.operations.gett.rate = 1e9", "a key of .*did you mean 'get'"),
+        ("update.codecs.topk.encode = 1e9", "'topk', which is no codec: choose among"),
+        ("update.codecs.top.encode = -1", "network.update.codecs.top.encode"),
         ('topology = { kind = "ring" }', "network.topology.kind"),
         (
             'model = "flows"\ntopology = { kind = "fat-tree" }',

@@ -25,7 +25,11 @@ NETWORKS: dict[str, dict[str, Any]] = {
         "duplex": 1.7,
         "crowded": 0.9,
         "cpu_rate": 50e9,
-        "update": {"rate": 80e9, "busy_rate": 50e9},
+        "update": {
+            "rate": 80e9,
+            "busy_rate": 50e9,
+            "codecs": {"bfloat16": {"encode": 20e9, "decode": 30e9}},
+        },
         "topology": {"kind": "two-level", "group": 2, "oversubscription": 2.0},
     },
     "nodes": {"ranks_per_node": 2, "progress": "none"},

@@ -10,3 +10,4 @@ cdef class VirtualFabric(VirtualRank):
     cdef public object ledger, offsets, near, reach, pause
     cdef dict _shared
     cdef long long _channels
+    cdef double _coding

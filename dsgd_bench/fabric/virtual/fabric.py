@@ -95,6 +95,7 @@ class VirtualFabric(VirtualRank):
         network = world.network
         if isinstance(network, Interconnect) and network.prices_updates:
             self.ledger.updating = Updating(self.ledger, self._update)
+            self.ledger.coded = self._coded
         if isinstance(network, SharedInterconnect) and network.spec.cpu_rate:
             account = self.ledger.training
             self.ledger.computing = SharedCores(world, network, rank, account)
@@ -103,17 +104,25 @@ class VirtualFabric(VirtualRank):
         self.reach = frozenset(range(self.size) if world.network.one_node else {rank})
         self._shared: dict[int, list[Array]] = {}
         self._channels = 0
+        self._coding = 0.0  # seconds; an event for every part would be n^2 in a step
         self.pause = world.sleep  # a zero pause still lets others run
 
     def now(self) -> float:
         """Return the virtual time in seconds."""
         return self.world.time
 
+    def _coded(self, codec: str, encoded: int, decoded: int) -> None:
+        """Add what a codec has taken to the pass over the model that is under way."""
+        network = self.world.network
+        if isinstance(network, Interconnect):
+            self._coding += network.coding(codec, encoded, decoded)
+
     def _update(self) -> None:
-        """Let the time of one pass over a model go by."""
-        world = self.world
+        """Let the time of one pass over a model go by, and that of its codecs."""
+        world, coding = self.world, self._coding
+        self._coding = 0.0
         if isinstance(world.network, Interconnect):
-            world.sleep(world.network.update(self.rank, world.time))
+            world.sleep(world.network.update(self.rank, world.time) + coding)
 
     def average(self, x: Array) -> None:
         """Replace `x` by its mean over all ranks, in place; everyone waits."""

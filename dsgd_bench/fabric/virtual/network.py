@@ -159,7 +159,7 @@ class Interconnect:
         quiet, busy = spec.update.rate, spec.update.busy_rate or spec.update.rate
         size_on_wire = model_bytes * self.scale
         self._update = size_on_wire * per_byte(quiet), size_on_wire * per_byte(busy)
-        self.prices_updates = quiet > 0.0
+        self.prices_updates = quiet > 0.0 or bool(spec.update.codecs)
         self._collectives: dict[tuple[Collective, float], Priced] = {}
 
     def message(
@@ -253,6 +253,14 @@ class Interconnect:
     def update(self, rank: int, now: float) -> float:
         """Return what one pass over a model takes that a rank starts now."""
         return self._update[self._carries(self.nodes[rank], now)]
+
+    def coding(self, codec: str, encoded: int, decoded: int) -> float:
+        """Return what a codec takes to write and to read vectors of so many bytes."""
+        rates = self.spec.update.codecs.get(codec)
+        if rates is None:
+            return 0.0
+        seconds = encoded * per_byte(rates.encode) + decoded * per_byte(rates.decode)
+        return seconds * self.scale
 
     def _carries(self, node: int, now: float) -> bool:
         """Tell whether messages pass a port of a node."""
