@@ -172,6 +172,7 @@ def _draw_map(
     from dsgd_bench.cli import recommendation
     from dsgd_bench.config import conditions
 
+    asked = conditions.on_map(asked, arguments.map)
     study = conditions.map_of(asked, arguments.map, arguments.repeats or 1)
     outcome = simulate(study)
     found = recommendation.results_of(outcome, study).report

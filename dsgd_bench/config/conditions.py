@@ -1,13 +1,13 @@
 """A machine and a job in a few numbers, and the study that answers for them."""
 
 import itertools
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from os import PathLike, fspath
 from typing import Any
 
 from msgspec import Struct, structs
 
-from dsgd_bench import slowdowns
+from dsgd_bench import problems, slowdowns
 from dsgd_bench.config import given, networks, pinning, sweep
 from dsgd_bench.config.machine import load
 from dsgd_bench.config.shipped import study_file
@@ -272,6 +272,7 @@ def map_of(
             f"{asked.speeds} says how slow workers are, so a map cannot vary it: leave "
             "out one of the two"
         )
+    asked = on_map(asked, axes)
     values = {name: given or _around(asked, name) for name, given in axes.items()}
     samples = SAMPLES * int(max(values.get("ranks", [asked.ranks])))
     cells = [
@@ -287,9 +288,18 @@ def map_of(
     return structs.replace(cells[0], name=name, trials=trials, tables={})
 
 
+def on_map(asked: Conditions, axes: Container[str]) -> Conditions:
+    """Return the same conditions with the size of the model, where a map varies it."""
+    if asked.bytes or "bytes" not in axes:
+        return asked
+    trial = study(asked, 1).trials[0]
+    problem = problems.make(trial.problem, trial.seed)
+    return structs.replace(asked, bytes=problem.dimension * problem.dtype.itemsize)
+
+
 def _around(asked: Conditions, name: str) -> Sequence[float]:
     """Return the values of an axis that has none of its own."""
     own = getattr(asked, name)
-    if own is None:  # the profile's; the size of a study's own model is not known here
-        own = getattr(asked.network().far, name, None)
-    return VALUES[name] if own is None else sorted({*VALUES[name], own})
+    if own is None:  # the profile's
+        own = getattr(asked.network().far, name)
+    return sorted({*VALUES[name], own})

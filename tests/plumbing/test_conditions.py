@@ -16,6 +16,7 @@ from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.network import PRESETS, NetworkSpec
 from dsgd_bench.study import plan
+from dsgd_bench.study.plan import model_bytes
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -231,7 +232,8 @@ def test_a_study_of_ones_own_gives_the_job_and_not_the_machine(tmp_path):
         assert (trial.slowdown.links.ranks, trial.slowdown.links.rate) == ((0,), 1e8)
         assert (trial.measure.target_loss, trial.measure.target_accuracy) == (0.7, None)
     cells = conditions.map_of(asked, {"bytes": (), "slow": (1, 2)}, 1).trials
-    assert {t.network.wire_bytes for t in cells} == {*conditions.VALUES["bytes"]}
+    own = model_bytes(found.trials[0])
+    assert {t.network.wire_bytes for t in cells} == {*conditions.VALUES["bytes"], own}
 
 
 @pytest.mark.parametrize(
