@@ -49,6 +49,7 @@ def least_time(case: Case) -> Bound:
         paper="arXiv:1905.05957, Algorithm 1",
         traits={"synchronous", "identical"},
         vectors=7,
+        peer_bytes=1000,
         waits_for="all",
         max_skew=1,
         models_sent=(0.0, 2.0),  # as many bytes as the codec makes of two

@@ -52,6 +52,7 @@ def fewer_if_slow(setup: Setup) -> tuple[float, float]:
             "plain",
         },
         vectors=6,
+        peer_bytes=200,
         waits_for="none",
         models_sent=fewer_if_slow,
         traffic="put",

@@ -39,6 +39,7 @@ from dsgd_bench.spec.ranges import Share
         paper="arXiv:2106.05203",
         traits={"synchronous", "identical"},
         vectors=9,
+        peer_bytes=1000,
         waits_for="all",
         max_skew=1,
         models_sent=(0.0, 2.0),  # as many bytes as the codec makes of two

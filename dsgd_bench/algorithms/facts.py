@@ -230,6 +230,8 @@ class Facts:
         Vectors of the model's size that a worker holds.
     server_vectors : int or callable
         Vectors of the size of its part that a server holds, if they are more.
+    peer_bytes : int
+        What a worker holds for every other one besides, roughly: views and counters.
     waits_for : str
         Out of `WAITS_FOR`; empty if nothing is said.
     models_sent : float, pair or callable, optional
@@ -246,11 +248,9 @@ class Facts:
     bound : callable, optional
         Case to the least time per step; None where none is known.
     traffic : str
-        The form in `dsgd_bench.fabric.traffic.FORMS` that its exchanges have on the
-        links, or the nearest one; empty where there is none.
+        The form in `dsgd_bench.fabric.traffic.FORMS` nearest to its exchanges, if any.
     all_reduced : float or callable
-        Share of the models sent that an all-reduce sums: a ring puts 2(n - 1)/n of
-        those on the links.
+        Share of the models sent that an all-reduce sums; links carry 2(n - 1)/n of it.
     warm_up : int or callable
         Steps at the start that are those of another algorithm.
     summed : int or callable
@@ -287,14 +287,14 @@ class Facts:
         Settings of the contracts: one worker is plain SGD, and a few steps do it all.
     rule : int
         Version of the rule. A change that gives the same trial other numbers raises it:
-        results of the rule before are then neither taken for those of this one, nor
-        pooled with them.
+        earlier results are then neither taken for new ones nor pooled with them.
     """
 
     paper: str = ""
     traits: AbstractSet[str] = frozenset()
     vectors: Amount = 4
     server_vectors: Amount = 0
+    peer_bytes: int = 0
     waits_for: str = ""
     models_sent: float | Range | Callable[[Setup], float | Range] | None = None
     staleness: str = "none"

@@ -10,7 +10,7 @@ from msgspec import structs
 from dsgd_bench import problems, slowdowns
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
-from dsgd_bench.algorithms.facts import amount
+from dsgd_bench.algorithms.facts import Setup, amount
 from dsgd_bench.batch import around
 from dsgd_bench.config import naming
 from dsgd_bench.errors import ConfigError
@@ -40,11 +40,14 @@ LIBRARY_BYTES = {"torch": 200 * 2**20}
 SIMULATED_VECTORS = 3
 """Vectors of a simulated rank beside its algorithm's and snapshots: to evaluate."""
 
-SIMULATED_RANK_BYTES = 184 * 2**10
+SIMULATED_RANK_BYTES = 80 * 2**10
 """What a simulated rank takes beside its vectors and records, roughly."""
 
-RECORD_BYTES = 2.5 * 8 * len(COLUMNS)
-"""What a step of a simulated rank takes until the trace is written."""
+RECORD_BYTES = 8 * len(COLUMNS)
+"""What a step of a simulated rank takes while the trial runs."""
+
+TRACE_BYTES = 1.5 * RECORD_BYTES
+"""And in the trace that is made of them, where all ranks are padded to the longest."""
 
 LOOKED_AT = 64
 """Ranks, and gradients of each, of which the longest is looked for."""
@@ -180,8 +183,25 @@ def _memory(
         return vectors * model + more // max(servers, 1) + process, None
     steps = _steps(trial, problem.samples, algorithm, compute) or 0.0
     rank = (vectors + SIMULATED_VECTORS) * model + SIMULATED_RANK_BYTES
-    rank += int(RECORD_BYTES * steps)
+    rank += algorithm.peer_bytes * setup.workers
+    served = _served(trial, setup, steps, model)
+    rank += int(RECORD_BYTES * steps + TRACE_BYTES * max(steps, served))
+    more += int(RECORD_BYTES * served * servers)
     return rank, trial.ranks * rank + more + process
+
+
+def _served(trial: Trial, setup: Setup, steps: float, model: int) -> float:
+    """Return the steps of a simulated server at most: one for every message."""
+    network, seconds = trial.network, trial.budget.seconds
+    if network is None or not setup.servers:
+        return 0.0
+    each = steps / setup.every
+    most = setup.workers * each
+    if not seconds or not network.far.rate:
+        return most
+    part = (network.wire_bytes or model) / setup.servers
+    through_port = seconds * network.far.rate / (8 * part) + setup.workers
+    return min(most, through_port + (network.ranks_per_node - 1) * each)
 
 
 def _work_bytes(problem: problems.Problem, batch: int) -> int:

@@ -3,6 +3,7 @@
 The traces are read by all that reads measured ones.
 """
 
+import tracemalloc
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ import numpy as np
 import pytest
 from msgspec import structs
 
+from dsgd_bench import problems
 from dsgd_bench.analysis.verify import verify
 from dsgd_bench.cli.display import Silent
 from dsgd_bench.config.identity import trial_id
@@ -27,7 +29,9 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study import plan, simulation
-from dsgd_bench.trace import Trace, open_trace
+from dsgd_bench.trace import Trace, open_trace, write_trace
+from dsgd_bench.trial.run import Run
+from dsgd_bench.trial.together import Together
 
 LOGNORMAL = ComputeSpec("emulated", 0.01, "lognormal", 0.3)
 
@@ -162,6 +166,51 @@ def test_what_needs_more_memory_than_there_is_is_refused_with_the_figure(
         plan.check_memory([cost])
 
 
+@pytest.mark.parametrize(
+    ("kind", "ranks", "budget"),
+    [
+        ("sgp", 200, BudgetSpec(steps=3)),
+        ("allreduce-coded", 150, BudgetSpec(steps=1)),
+        ("ssgd", 150, BudgetSpec(steps=6)),
+        ("asgd", 150, BudgetSpec(seconds=1.0)),  # the server's port is full
+    ],
+)
+def test_the_announced_memory_suffices_and_is_not_far_too_much(
+    kind: str, ranks: int, budget: BudgetSpec, tmp_path: Path
+) -> None:
+    network = structs.replace(preset("ethernet-10"), wire_bytes=2_000_000)
+    simulate(tmp_path, trial(kind))  # what is loaded once does not count
+    asked = trial(kind, ranks=ranks, budget=budget, network=network)
+    problem = problems.make(asked.problem, asked.seed)
+    together = Together(problem)
+    work = Run(
+        asked,
+        tmp_path,
+        "",
+        progress="none",
+        provenance={},
+        resumes=False,
+        together=together,
+    )
+    tracemalloc.start()
+    try:
+        simulation.world_of(asked, problem).run(work)
+        write_trace(tmp_path, together.shards)
+        _, taken = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    announced = ranks * plan.cost(asked).memory_per_rank
+    assert taken < announced < 4 * taken
+
+
+def test_a_hundred_thousand_ranks_without_models_are_announced_to_fit_16_gib() -> None:
+    message = ProblemSpec(
+        "message", batch=1, settings={"dimension": 1, "samples": 10**5}
+    )
+    many = trial("allreduce", ranks=10**5, problem=message, budget=BudgetSpec(steps=20))
+    assert 7 < (plan.cost(many).memory or 0) / plan.GIB < 12
+
+
 def test_the_announced_memory_grows_with_ranks_models_and_records() -> None:
     def memory(**changes: Any) -> int:
         return plan.cost(trial(**changes)).memory or 0
@@ -170,7 +219,7 @@ def test_the_announced_memory_grows_with_ranks_models_and_records() -> None:
         "quadratic", batch=1, settings={"dimension": 2000, "samples": 2048}
     )
     one = memory(ranks=1000)
-    assert memory(ranks=2000) > 1.7 * one
+    assert memory(ranks=2000) > one + 1000 * plan.SIMULATED_RANK_BYTES
     assert memory(ranks=1000, problem=large) > one + 1000 * 8 * 1980 * 4
     assert memory(ranks=1000, budget=BudgetSpec(seconds=20.0)) > 2 * one
     assert plan.cost(trial(network=None)).memory is None
