@@ -9,7 +9,7 @@ from typing import Any
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs import GRAPHS
-from dsgd_bench.io import user_text
+from dsgd_bench.io import user_table, user_text
 from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.slowdowns import KINDS
 from dsgd_bench.spec import own_code
@@ -76,26 +76,14 @@ def _lines(
     Raises
     ------
     ConfigError
-        If there is no such file, or it has another heading, or nothing below it.
+        If there is no such file, or it is no table of these columns.
     """
     beside = (folder or Path()) / name
     path = beside if user_text.is_there(beside) else Path(name)
     try:
-        text = user_text.read(path).replace(" ", "")
+        return user_table.rows(user_text.read(path), first, example)
     except ConfigError as error:
         raise ConfigError(f"{key}: {name} {error}") from None
-    heading, *lines = text.split() or [""]
-    if heading != first:
-        raise ConfigError(
-            f'{key}: {name} begins with "{heading[:40]}": let its first line be '
-            f'"{first}", and each other one such as "{example}"'
-        )
-    if not lines:
-        raise ConfigError(
-            f"{key}: {name} has nothing below its first line: add lines such as "
-            f'"{example}"'
-        )
-    return lines
 
 
 def offered(table: Offers[Any] | None, name: str, folder: Path | None = None) -> str:
