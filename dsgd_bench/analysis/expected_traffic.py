@@ -14,6 +14,11 @@ EXACT = 0.01
 
 NO_SIZE = "the trace does not say how large a model is: run again"
 
+LARGE_WEIGHT = (
+    "the weight of push-sum is one element more, which network.wire_bytes enlarges "
+    "like the others: simulate a model of 1000 elements or more"
+)
+
 
 def models(
     algorithm: Algorithm, row: Row, exchanges: float | None
@@ -48,6 +53,9 @@ def per_gradient(lines: Sequence[Line]) -> Iterator[Finding]:
         exchanges = line.group.median(lambda row: row.traffic.exchanges)
         low, high = models(algorithm, row, exchanges)
         why = "the run ended early, or the account of bytes is wrong"
+        more = row.fabric == "virtual" and sent > high * row.traffic.model_bytes
+        if more and "push-sum" in algorithm.traits:
+            why = LARGE_WEIGHT
         if other := algorithm.other_traffic:
             low, high, why = other.models, other.models, other.why
         slack = _slack(high, row)

@@ -17,6 +17,7 @@ from dsgd_bench.cli.display import Silent
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import PROBLEMS
+from dsgd_bench.report import read_report
 from dsgd_bench.spec.network import preset
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -71,6 +72,17 @@ def test_a_model_that_stands_for_a_larger_one_is_accounted_as_that(
     assert trace.model_bytes == 10_000_000
     # the push-sum weight travels with the model
     assert np.nanmax(trace["bytes_out"]) == pytest.approx(10_000_000 * 21 / 20)
+
+
+@pytest.mark.parametrize("dimension", [1, 1000])
+def test_the_report_says_where_the_weight_is_much_of_a_message(
+    dimension: int, tmp_path: Path
+) -> None:
+    large = structs.replace(preset("ethernet-10"), wire_bytes=100_000)
+    problem = ProblemSpec("message", batch=1, settings={"dimension": dimension})
+    simulate(tmp_path, trial("sgp", network=large, problem=problem))
+    said = " ".join(read_report(tmp_path / "virtual").terminal().split())
+    assert ("simulate a model of 1000 elements" in said) == (dimension == 1)
 
 
 @pytest.mark.parametrize(
