@@ -199,6 +199,7 @@ def _served(trial: Trial, setup: Setup, steps: float, model: int) -> float:
     most = setup.workers * each
     if not seconds or not network.far.rate:
         return most
+    # a full port lets fewer through, but for the last of each worker and its own node
     part = (network.wire_bytes or model) / setup.servers
     through_port = seconds * network.far.rate / (8 * part) + setup.workers
     return min(most, through_port + (network.ranks_per_node - 1) * each)

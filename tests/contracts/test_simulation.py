@@ -212,6 +212,7 @@ def test_the_announced_memory_suffices_and_is_not_far_too_much(
     finally:
         tracemalloc.stop()
     announced = ranks * plan.cost(asked).memory_per_rank
+    # about half is counted here: neither HDF5's memory nor what the allocator keeps
     assert taken < announced < 4 * taken
 
 
@@ -220,6 +221,7 @@ def test_a_hundred_thousand_ranks_without_models_are_announced_to_fit_16_gib() -
         "message", batch=1, settings={"dimension": 1, "samples": 10**5}
     )
     many = trial("allreduce", ranks=10**5, problem=message, budget=BudgetSpec(steps=20))
+    # such runs took 5 to 7 GiB, and a machine of 16 has about 12 to spare
     assert 7 < (plan.cost(many).memory or 0) / plan.GIB < 12
 
 

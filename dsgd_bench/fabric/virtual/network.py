@@ -255,7 +255,7 @@ class Interconnect:
         return self._update[self._carries(self.nodes[rank], now)]
 
     def coding(self, codec: str, encoded: int, decoded: int) -> float:
-        """Return what a codec takes to write and to read vectors of so many bytes."""
+        """Return a codec's seconds to write and to read vectors of so many bytes."""
         rates = self.spec.update.codecs.get(codec)
         if rates is None:
             return 0.0
