@@ -5,11 +5,13 @@ gets there. So each rank leaves a note beside them: first that it begins, then w
 files it has mapped. Whoever comes next, the process that started the ranks or the next
 rank on that host, looks for notes of the dead, and removes what they name and no living
 process uses. Nothing is known by its name alone, which others' files have, too, with
-one exception: a rank that died within ``MPI_Init`` has named nothing yet (see `sweep`).
+one exception: a rank that died within ``MPI_Init``, or while it allocated a window,
+could not name the file that its library was making (see `sweep`).
 """
 
 import atexit
 import json
+import math
 import os
 import shutil
 import tempfile
@@ -28,16 +30,20 @@ MIB = 2**20
 NOTE = "dsgd-bench-rank-"
 """How the names of notes begin; the number of the process follows."""
 
-MADE_BY_MPI = (
-    "mpich_shm_*",
+TRANSIENT = (
     "mpich_shar_tmp*",
-    "sm_segment.*",
-    "vader_segment.*",
+    "open_mpi.[0-9]*",
+    "osc_sm.*",
+    "osc_rdma.*",
+    "osc_ucx.*",
     "Intel_MPI_*",
     "ucx_shm_posix_*",
 )
-"""Files of MPICH (for good, and for a moment of `MPI_Init`), of Open MPI 5 and 4, Intel
-MPI, and of UCX, which they may use."""
+"""Files that MPICH, Open MPI, Intel MPI and UCX make at any time, for every window, and
+unlink as soon as the ranks of the host have mapped them."""
+
+LASTING = ("mpich_shm_*", "sm_segment.*", "vader_segment.*")
+"""Files that MPICH and Open MPI 5 and 4 make in ``MPI_Init``, and keep to the end."""
 
 LAUNCH = "DSGD_BENCH_LAUNCH"
 """Environment variable that all processes of a launch share: number of the process that
@@ -51,6 +57,9 @@ SESSIONS = ("ompi.", "prte.")
 
 STARTING = 10.0
 """Seconds after a rank's beginning in which ``MPI_Init`` makes its files."""
+
+PF_EXITING = 0x4
+"""The kernel's flag of a process that runs no more, but may still hold its memory."""
 
 ALL_PROCESSES = "pid:[4026531836]"
 """The first process namespace of a kernel: from there all its processes are seen."""
@@ -73,6 +82,8 @@ class Note:
         Folder of temporary files of the launcher, if it has one that only it uses.
     files : list of (str, int, int) or None
         Path, device and inode of the shared memory it uses; None before that is known.
+    ended : bool
+        Whether its program came to an end, so that its library makes no more files.
     """
 
     process: int
@@ -82,6 +93,7 @@ class Note:
     time: str
     session: str = ""
     files: list[tuple[str, int, int]] | None = field(default=None)
+    ended: bool = False
 
 
 def left(folder: Path = SHM) -> int | None:
@@ -109,26 +121,29 @@ def begin(folder: Path = SHM) -> None:
     atexit.register(_forget, os.getpid(), folder, os.environ.get(LAUNCH, ""))
 
 
-def record(folder: Path = SHM) -> None:
-    """Note which shared memory this rank uses; nothing if it never began."""
+def record(folder: Path = SHM, *, ended: bool = False) -> None:
+    """Note what this rank has mapped, and if it `ended`; nothing if it never began."""
     if _place(os.getpid(), folder).exists():
-        _write(sorted(_mapped(os.getpid(), folder)), folder)
+        _write(sorted(_mapped(os.getpid(), folder)), folder, ended=ended)
 
 
-def _write(files: list[tuple[str, int, int]] | None, folder: Path) -> None:
+def _write(
+    files: list[tuple[str, int, int]] | None, folder: Path, *, ended: bool = False
+) -> None:
     state = _state(os.getpid())
     if state is None:
         return  # without /proc nothing could be told from anything
     here = identity.here()
     pids = identity.namespace(identity.PROCESSES)
     session = os.environ.get(SESSION, "")
-    note = Note(os.getpid(), state[1], here.kernel, pids, here.time, session, files)
+    note = Note(
+        os.getpid(), state[1], here.kernel, pids, here.time, session, files, ended
+    )
     with suppress(OSError):  # no such folder, or no room in it: then without
         place = _place(note.process, folder)
-        began = place.stat().st_mtime if files is not None else None
-        place.write_text(json.dumps(asdict(note)), encoding="utf-8")
-        if began is not None:
-            os.utime(place, (began, began))
+        # Padded, not truncated: a rank killed in between would leave an empty note.
+        with os.fdopen(os.open(place, os.O_WRONLY | os.O_CREAT, 0o644), "wb") as file:
+            file.write(json.dumps(asdict(note)).encode().ljust(place.stat().st_size))
 
 
 def _forget(process: int, folder: Path, launch: str) -> None:
@@ -139,7 +154,11 @@ def _forget(process: int, folder: Path, launch: str) -> None:
     """
     starter = launch.partition("-")[0]
     waiting = starter.isdigit() and _state(int(starter)) is not None
-    if process == os.getpid() and not waiting:
+    if process != os.getpid():
+        return  # a forked child of the rank
+    if waiting:
+        record(folder, ended=True)
+    else:
         with suppress(OSError):
             _place(process, folder).unlink()
 
@@ -148,9 +167,10 @@ def sweep(folder: Path = SHM) -> list[str]:
     """Remove what dead ranks of this user left on this host, and their notes.
 
     A file is removed if a note names it and no process has it mapped or open. If a rank
-    died before it named anything, so are files of the kinds that MPI libraries make,
-    this user's, from the seconds after its beginning, that no process uses; only where
-    all processes of this machine are seen, and so not in a container.
+    was killed, so are this user's `TRANSIENT` files that are newer than its note and
+    that no process uses, and, if it had named nothing yet, such `LASTING` ones from the
+    seconds after its beginning; only where all processes of this machine are seen, and
+    so not in a container.
 
     Parameters
     ----------
@@ -215,6 +235,11 @@ def _notes(folder: Path) -> Iterator[tuple[Path, Note]]:
                 yield place, note
 
 
+def sees_all_processes() -> bool:
+    """Say whether ``/proc`` shows the whole machine, as it does not in a container."""
+    return identity.namespace(identity.PROCESSES) == ALL_PROCESSES
+
+
 def lives(process: int) -> bool:
     """Say whether a process of this number runs here."""
     state = _state(process)
@@ -231,21 +256,29 @@ def _lives(note: Note) -> bool:
 
 def _left_by(place: Path, note: Note, folder: Path) -> set[tuple[str, int, int]]:
     """Return what of a dead rank is still there."""
-    if note.files is not None:
-        return {
-            (path, device, inode)
-            for path, device, inode in note.files
-            if Path(path).parent == folder and _identity(path) == (device, inode)
-        }
-    found: set[tuple[str, int, int]] = set()
-    if note.processes == ALL_PROCESSES:
-        with suppress(OSError):
-            began = place.stat().st_mtime
-            for path in [one for kind in MADE_BY_MPI for one in folder.glob(kind)]:
-                status = path.lstat()
-                ours = status.st_uid == os.getuid()
-                if ours and 0 <= status.st_mtime - began <= STARTING:
-                    found.add((str(path), status.st_dev, status.st_ino))
+    found = {
+        (path, device, inode)
+        for path, device, inode in note.files or ()
+        if Path(path).parent == folder and _identity(path) == (device, inode)
+    }
+    if not note.ended and sees_all_processes():
+        found |= _made_after(place, TRANSIENT, math.inf)
+        if note.files is None:
+            found |= _made_after(place, LASTING, STARTING)
+    return found
+
+
+def _made_after(
+    place: Path, kinds: Iterable[str], seconds: float
+) -> set[tuple[str, int, int]]:
+    """Return this user's files of these kinds from the `seconds` after a note."""
+    found = set()
+    for path in [one for kind in kinds for one in place.parent.glob(kind)]:
+        with suppress(OSError):  # files of running jobs come and go
+            status = path.lstat()
+            ours = status.st_uid == os.getuid()
+            if ours and 0 <= status.st_mtime - place.stat().st_mtime <= seconds:
+                found.add((str(path), status.st_dev, status.st_ino))
     return found
 
 
@@ -280,7 +313,7 @@ def _state(process: int) -> tuple[str, int] | None:
         )
     except OSError:
         return None
-    return words[0], int(words[19])
+    return "X" if int(words[6]) & PF_EXITING else words[0], int(words[19])
 
 
 def _identity(path: str) -> tuple[int, int] | None:
@@ -291,7 +324,7 @@ def _identity(path: str) -> tuple[int, int] | None:
 
 
 def _processes() -> Iterable[int]:
-    return [int(path.name) for path in Path("/proc").glob("[0-9]*")]
+    return filter(lives, [int(path.name) for path in Path("/proc").glob("[0-9]*")])
 
 
 def _mapped(process: int, folder: Path) -> set[tuple[str, int, int]]:

@@ -11,7 +11,7 @@ from command_line import SECONDS, Command
 from small_study import small_study
 
 from dsgd_bench import trace
-from dsgd_bench.host import cgroups
+from dsgd_bench.host import cgroups, shared_memory
 
 LONG = small_study(budget="seconds = 60", seconds=0.01)
 
@@ -193,6 +193,7 @@ while time.monotonic() < end:
 else:
     sys.exit("the ranks never came")
 before = sorted(os.listdir("/dev/shm"))
+noted = "".join(p.name + p.read_text() for p in ranks())
 first = int(ranks()[0].name.removeprefix(shared_memory.NOTE))
 if how == "rank":
     os.kill(first, signal.SIGKILL)
@@ -207,7 +208,10 @@ if how == "run":  # it could remove nothing: whoever comes next does
     while any(shared_memory._lives(note) for _, note in notes()):
         time.sleep(0.05)
     shared_memory.sweep()
-print(before, "->", sorted(os.listdir("/dev/shm")))
+after = sorted(os.listdir("/dev/shm"))
+if not shared_memory.sees_all_processes():  # a container keeps what no note names
+    after = [name for name in after if name in noted]
+print(before, "->", after)
 """
 
 
@@ -221,3 +225,46 @@ def test_nothing_is_left_in_shared_memory_whatever_is_killed(
     said = small_shm(64, sys.executable, "-c", INTERRUPTED, how, *command)
     assert "-> []" in said, said
     assert "dsgd-bench-rank-" in said  # something was there to be removed
+
+
+# The file of a window has its name for less than a millisecond. To hit that moment each
+# time, the rank may not enlarge files: the kernel kills it when the library tries to.
+ALLOCATING = """
+import resource, signal, sys
+from dsgd_bench.study import rank_process
+fabric = rank_process.connect(2)
+from mpi4py import MPI
+fabric.comm.Barrier()
+signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
+for limit in resource.RLIMIT_CORE, resource.RLIMIT_FSIZE:
+    resource.setrlimit(limit, (0, 0))
+getattr(MPI.Win, sys.argv[1])(2**20, comm=fabric.comm)
+"""
+
+SWEPT = """
+import os, sys
+from pathlib import Path
+from dsgd_bench.host import processes, shared_memory
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import launch
+two = 2, Machine(), sys.executable
+sweep, shared_memory.sweep = shared_memory.sweep, list  # not before we have looked
+processes.run(launch.starter(*two) + sys.argv[1:], launch.variables(*two), Path("log"))
+empty = [path for path in shared_memory.SHM.iterdir() if not path.stat().st_size]
+sweep()
+print(len(empty), "unfinished ->", os.listdir(shared_memory.SHM))
+"""
+
+
+@pytest.mark.library
+@pytest.mark.skipif(
+    not shared_memory.sees_all_processes(),
+    reason="this container does not see all processes of its machine",
+)
+@pytest.mark.parametrize("call", ["Allocate", "Allocate_shared"])
+def test_a_rank_that_is_killed_while_it_allocates_a_window_leaves_nothing(
+    small_shm, call
+):
+    rank = [sys.executable, "-m", "mpi4py", "-c", ALLOCATING, call]
+    said = small_shm(64, sys.executable, "-c", SWEPT, *rank)
+    assert "1 unfinished -> []" in said, said

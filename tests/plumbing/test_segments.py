@@ -5,14 +5,20 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from dsgd_bench.host import identity, shared_memory
+from dsgd_bench.host import shared_memory
 
 pytestmark = pytest.mark.skipif(
     sys.platform != "linux", reason="only Linux tells in /proc who uses a file"
+)
+
+on_the_whole_machine = pytest.mark.skipif(
+    not shared_memory.sees_all_processes(),
+    reason="this container does not see all processes of its machine",
 )
 
 RANK = """
@@ -21,6 +27,8 @@ from pathlib import Path
 from dsgd_bench.host import shared_memory
 folder, stage = Path(sys.argv[1]), sys.argv[2]
 shared_memory.begin(folder)
+if stage == "allocating":
+    shared_memory.record(folder)
 file = folder / (sys.argv[3:] or ["mpich_shm_ours_0"])[0]
 file.write_bytes(bytes(4096))
 memory = mmap.mmap(os.open(file, os.O_RDWR), 4096)
@@ -39,9 +47,11 @@ def shm(tmp_path):
     return tmp_path
 
 
-def start(folder: Path, stage: str, *name: str) -> subprocess.Popen[bytes]:
+def start(
+    folder: Path, stage: str, *name: str, code: str = RANK
+) -> subprocess.Popen[bytes]:
     rank = subprocess.Popen(
-        [sys.executable, "-c", RANK, str(folder), stage, *name], stdout=subprocess.PIPE
+        [sys.executable, "-c", code, str(folder), stage, *name], stdout=subprocess.PIPE
     )
     assert rank.stdout is not None
     assert rank.stdout.readline() == b"up\n"
@@ -70,20 +80,63 @@ def test_what_a_killed_rank_had_mapped_is_removed_once_it_is_dead(shm):
     assert names(shm) == {"mpich_shm_another_0"}
 
 
+@on_the_whole_machine
 @pytest.mark.parametrize(
-    "name",
+    ("stage", "name"),
     [
-        "mpich_shm_ours_0",
-        "mpich_shar_tmp8qteRK",
-        "sm_segment.vm.0.1.0",
-        "ucx_shm_posix_32f2c0e7",
+        ("beginning", "mpich_shm_ours_0"),
+        ("beginning", "mpich_shar_tmp8qteRK"),
+        ("beginning", "sm_segment.vm.0.1.0"),
+        ("beginning", "open_mpi.0000"),
+        ("beginning", "ucx_shm_posix_32f2c0e7"),
+        ("allocating", "mpich_shar_tmp8qteRK"),
+        ("allocating", "osc_sm.vm.73e80001.0.5"),
+        ("allocating", "Intel_MPI_nb7RcZ"),
     ],
 )
-def test_a_rank_that_died_in_mpi_init_leaves_nothing_either(shm, name):
-    if identity.namespace(identity.PROCESSES) != shared_memory.ALL_PROCESSES:
-        pytest.skip("this container does not see all processes of its machine")
-    end(start(shm, "beginning", name))
+def test_a_file_that_a_killed_rank_had_not_yet_noted_is_removed(shm, stage, name):
+    end(start(shm, stage, name))
     assert shared_memory.sweep(shm) == [str(shm / name)]
+    assert names(shm) == {"mpich_shm_another_0"}
+
+
+def test_files_that_no_note_names_stay_if_old_in_use_or_not_of_a_window(shm):
+    end(start(shm, "allocating", "precious"))
+    (shm / "mpich_shm_another_0").rename(shm / "Intel_MPI_old")
+    (shm / "mpich_shm_new_0").touch()
+    with (shm / "Intel_MPI_in_use").open("wb"):
+        assert shared_memory.sweep(shm) == []
+
+
+def test_a_container_removes_only_what_a_note_names(shm, monkeypatch):
+    monkeypatch.setattr(shared_memory, "sees_all_processes", lambda: False)
+    end(start(shm, "recorded"))
+    (shm / "Intel_MPI_another").touch()
+    assert shared_memory.sweep(shm) == [str(shm / "mpich_shm_ours_0")]
+
+
+def test_a_rank_that_is_killed_while_it_writes_its_note_keeps_the_former(shm):
+    killed_by_writing = """
+import resource, signal
+signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
+for limit in resource.RLIMIT_CORE, resource.RLIMIT_FSIZE:
+    resource.setrlimit(limit, (0, 0))
+shared_memory.record(folder)
+"""
+    code = RANK.replace("time.sleep(60)", killed_by_writing)
+    with start(shm, "recorded", code=code) as rank:
+        assert rank.wait() == -signal.SIGXFSZ
+    shared_memory.sweep(shm)
+    assert names(shm) == {"mpich_shm_another_0"}
+
+
+def test_a_rank_is_dead_while_the_kernel_still_frees_its_memory(shm):
+    with start(shm, "recorded", code="model = b'x' * 2**29" + RANK) as rank:
+        rank.kill()
+        with suppress(OSError):  # a launch waits no longer than this for its ranks
+            while Path(f"/proc/{rank.pid}/environ").read_bytes():
+                pass
+        shared_memory.sweep(shm)
     assert names(shm) == {"mpich_shm_another_0"}
 
 
@@ -185,8 +238,9 @@ def test_a_rank_that_ends_well_takes_its_note_along_unless_its_starter_looks(
         capture_output=True,
     )
     assert bool(list(shm.glob(shared_memory.NOTE + "*"))) is waits
+    (shm / "Intel_MPI_another").touch()  # only a killed rank could have left it
     shared_memory.sweep(shm)
-    assert names(shm) == {"mpich_shm_another_0"}
+    assert names(shm) == {"mpich_shm_another_0", "Intel_MPI_another"}
 
 
 def test_a_run_removes_what_its_killed_command_left(shm, tmp_path_factory, monkeypatch):
