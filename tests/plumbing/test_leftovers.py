@@ -2,7 +2,6 @@
 
 import mmap
 import subprocess
-from pathlib import Path
 
 import pytest
 
@@ -32,19 +31,15 @@ def test_nothing_is_started_where_there_can_be_none(machine, variables):
     assert stale_segments.words(machine, variables) == []
 
 
-def test_only_what_no_process_uses_is_removed():
-    shared = Path("/dev/shm")
-    used, left = (shared / f"mpich_shm_test_leftovers_{name}" for name in "ab")
-    other = shared / "test_leftovers_of_somebody_else"
-    try:
-        for path in (used, left, other):
-            path.write_bytes(bytes(mmap.PAGESIZE))
-        with used.open("r+b") as file, mmap.mmap(file.fileno(), 0):
-            subprocess.run(["sh", "-c", stale_segments.REMOVE], check=True, timeout=60)
-        assert (used.exists(), left.exists(), other.exists()) == (True, False, True)
-    finally:
-        for path in (used, left, other):
-            path.unlink(missing_ok=True)
+def test_only_what_no_process_uses_is_removed(tmp_path):
+    # Not in /dev/shm itself, where the ranks of other tests make and remove such files.
+    remove = stale_segments.REMOVE.replace("/dev/shm", str(tmp_path))
+    used, left, other = (tmp_path / n for n in ("mpich_shm_a", "mpich_shm_b", "other"))
+    for path in (used, left, other):
+        path.write_bytes(bytes(mmap.PAGESIZE))
+    with used.open("r+b") as file, mmap.mmap(file.fileno(), 0):
+        subprocess.run(["sh", "-c", remove], check=True, timeout=60)
+    assert (used.exists(), left.exists(), other.exists()) == (True, False, True)
 
 
 def test_a_failure_is_said_and_does_not_stop_the_run(monkeypatch, capsys, tmp_path):
