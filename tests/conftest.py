@@ -16,9 +16,11 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Protocol, cast
 
+import numpy as np
 import pytest
 from threadpoolctl import threadpool_limits
 
+from dsgd_bench.arrays import blocks, vectors
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.host import environment
@@ -162,6 +164,14 @@ def device() -> Any:
     if not cuda.cupy.cuda.is_available():
         pytest.skip("there is no CUDA device, or no driver for it")
     return cuda.Gpu(0)
+
+
+@pytest.fixture
+def small_blocks(monkeypatch: pytest.MonkeyPatch) -> int:
+    """Let blocks have 32 bytes; return a length of float64 that has two of them."""
+    monkeypatch.setattr(vectors, "BLOCK_BYTES", 32)
+    assert len(blocks(np.zeros(6))) == 2
+    return 6
 
 
 @pytest.fixture(autouse=True, scope="session")

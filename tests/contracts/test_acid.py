@@ -8,7 +8,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-import test_replicas
 from conftest import Ranks
 from hostile import SCHEDULES, hostile
 from test_replicas import Hasty, nothing, on_schedules
@@ -23,8 +22,6 @@ from dsgd_bench.fabric.virtual.strict_window import StrictWordWindow
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.driving import bowl, flat, start_of, walk
 from dsgd_bench.trial.optimizer import Optimizer
-
-small_blocks = test_replicas.small_blocks
 
 QUICK = Network(latency=1e-12, bandwidth=1e18)
 """No exchange overlaps with another one, so gradients alone make the schedule."""
@@ -146,14 +143,15 @@ def test_ends_mixed_up_to_different_times_would_lose_the_sums(
 
 
 def test_exchanging_without_locks_would_lose_the_sums(
-    monkeypatch: pytest.MonkeyPatch, small_blocks: int
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    one_block = 6  # with two, the fabric first finds the buffer of a put overwritten
     monkeypatch.setattr(
         StrictWordWindow, "compare_and_swap", lambda self, old, new, rank, index: old
     )
     with pytest.raises(Exception, match=r"schedule|held it|inf|nan"):
         test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
-            small_blocks, range(SCHEDULES)
+            one_block, range(SCHEDULES)
         )
 
 

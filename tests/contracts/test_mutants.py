@@ -295,9 +295,6 @@ def test_averaging_without_locks_is_caught(
                 promise(kind, small_blocks)
 
 
-small_blocks = replica_contracts.small_blocks
-
-
 def test_gradients_left_in_the_accumulator_are_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

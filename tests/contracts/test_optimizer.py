@@ -8,7 +8,6 @@ from collections.abc import Iterator
 import numpy as np
 import pytest
 
-from dsgd_bench import arrays
 from dsgd_bench.arrays import Array
 from dsgd_bench.spec.trial import OptimizerSpec, ScheduleSpec
 from dsgd_bench.trial.optimizer import Optimizer, scale
@@ -62,10 +61,10 @@ def by_adam(s: OptimizerSpec, x: Array, gradients: list[Array]) -> Array:
 @pytest.mark.parametrize("dtype", ["float64", "float32"])
 @pytest.mark.parametrize("length", [1, 8, 9, 25])
 @pytest.mark.parametrize("spec", SETTINGS)
+@pytest.mark.usefixtures("small_blocks")
 def test_updates_follow_the_formula_in_any_number_of_blocks(
-    monkeypatch: pytest.MonkeyPatch, spec: OptimizerSpec, length: int, dtype: str
+    spec: OptimizerSpec, length: int, dtype: str
 ) -> None:
-    monkeypatch.setattr(arrays, "BLOCK_BYTES", 8 * np.dtype(dtype).itemsize)
     random = np.random.default_rng(0)
     gradients = [random.standard_normal(length).astype(dtype) for _ in range(6)]
     start = random.standard_normal(length).astype(dtype)

@@ -15,7 +15,7 @@ import pytest
 from conftest import Ranks
 from hostile import hostile
 
-from dsgd_bench import arrays, graphs
+from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.rng import Draws
@@ -61,13 +61,6 @@ UNDIRECTED = ("ring", "torus", "complete", "star", "bipartite-exponential")
 BRISK = {"adpsgd-waitfree": {"interval": 1e-5}, "adpsgd-coded": {"theta": 1.0}}
 """Settings with which an algorithm averages as often as `Hasty` computes, and
 remainders are often moved by as much as they tell."""
-
-
-@pytest.fixture
-def small_blocks(monkeypatch: pytest.MonkeyPatch) -> int:
-    """Models of this many elements have two blocks, arriving in two pieces each."""
-    monkeypatch.setattr(arrays, "BLOCK_BYTES", 4 * 8)
-    return 6
 
 
 class Hasty:

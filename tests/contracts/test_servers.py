@@ -237,7 +237,7 @@ def test_a_sequence_of_two_workers_computed_by_hand() -> None:
     )
 
 
-def test_the_adaptive_strength_is_scaled_by_the_mean_square(small_blocks: None) -> None:
+def test_the_adaptive_strength_is_scaled_by_the_mean_square(small_blocks: int) -> None:
     """Two calls by hand: M = 0.1 g^2 + 1e-7, then 0.9 M + 0.1 g'^2."""
     like = np.zeros(6)
     compensate = Compensation(like, "adaptive", 2.0, memory=0.9)
@@ -249,13 +249,6 @@ def test_the_adaptive_strength_is_scaled_by_the_mean_square(small_blocks: None) 
         expected = g + 2.0 / np.sqrt(mean + 1e-7) * g * g * (x - before)
         compensate(g, x, before)
         np.testing.assert_allclose(g, expected, rtol=1e-14)
-
-
-@pytest.fixture
-def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    from dsgd_bench import arrays
-
-    monkeypatch.setattr(arrays, "BLOCK_BYTES", 4 * 8)
 
 
 def test_a_bowl_is_left_less_late_with_compensation() -> None:
