@@ -86,7 +86,7 @@ def least_time(case: Case) -> Bound:
     Facts(
         paper="arXiv:2306.08289, Algorithm 1",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
-        vectors=6,
+        vectors=7,
         waits_for="none",
         models_sent=2,
         traffic="pairs",

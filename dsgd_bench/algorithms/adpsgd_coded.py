@@ -49,8 +49,8 @@ def sent(setup: Setup) -> tuple[float, float]:
 
 
 def held(setup: Setup) -> int:
-    """Return the vectors of a worker: three, and two of integers."""
-    return 5 if setup.settings["word"] == "whole" else 4
+    """Return the vectors of a worker: three, and three of integers."""
+    return {"whole": 6, "int16": 5, "int8": 4}[setup.settings["word"]]
 
 
 def least_time(case: Case) -> Bound:

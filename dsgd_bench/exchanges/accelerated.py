@@ -12,11 +12,12 @@ speeds and clocks of the hosts: the sums of x and of y are conserved to rounding
 """
 
 import math
+from collections.abc import Iterator
 
 import numpy as np
 
 from dsgd_bench.arrays import Array, Scratch, average, blocks, copy
-from dsgd_bench.exchanges.replicas import HISTORY, Replicas, Update
+from dsgd_bench.exchanges.replicas import HISTORY, Replicas, Update, arriving
 from dsgd_bench.exchanges.resumable import State
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import Spans
@@ -64,16 +65,12 @@ class AcceleratedReplicas(Replicas):
         self._record = np.zeros(3, np.int64)
         self._theirs = self._record.view(float)
         own, size, self._pairs = self._models.memory, x.size, []
-        parts = blocks(self._own)
-        scratch = [
-            (Scratch(self._own), Scratch(self._own)) for _ in range(min(2, len(parts)))
-        ]
-        # every other block has other scratch: a put still runs under the next get
-        for number, part in enumerate(parts):
+        # whole, since each block is put back from there, and lent until the flush
+        their_copy, self._copy_blocks = np.empty_like(self._own), []
+        for part in blocks(self._own):
             second = slice(size + part.start, size + part.stop)
-            for_x, for_y = scratch[number % len(scratch)]
-            pairs = ((own[part], own[second]), (for_x[part], for_y[part]))
-            self._pairs.append((part, second, *pairs))
+            self._pairs.append((part, second, (own[part], own[second])))
+            self._copy_blocks.append((second, their_copy[part]))
 
     def _fill(self, state: State) -> None:
         self._copy = state.keep("copy", self._x.copy())
@@ -96,7 +93,7 @@ class AcceleratedReplicas(Replicas):
         share = self._share(time - self._ours.item(TIME))
         self._ours[TIME] = time
         if share:
-            for part, _, pair, _ in self._pairs:
+            for part, _, pair in self._pairs:
                 mix(pair, share, self._difference[part])
 
     def _share(self, elapsed: float) -> float:
@@ -143,13 +140,8 @@ class AcceleratedReplicas(Replicas):
         """
         models, now = self._models, self._fabric.now
         reached, arithmetic = models.within_reach(neighbor), 0.0
-        for part, second, ours, theirs in self._pairs:
-            if reached is not None:
-                theirs = reached[part], reached[second]  # noqa: PLW2901
-            else:
-                models.get(neighbor, part, theirs[0])
-                models.get(neighbor, second, theirs[1])
-                models.flush(neighbor)
+        there = self._their_pairs(neighbor, reached)
+        for (part, second, ours), theirs in zip(self._pairs, there, strict=True):
             started = now()
             scratch = self._difference[part]
             mix(ours, our_share, scratch)
@@ -162,6 +154,15 @@ class AcceleratedReplicas(Replicas):
             models.put(ours[0], neighbor, part)
             models.put(theirs[1], neighbor, second)
         return arithmetic
+
+    def _their_pairs(self, neighbor: int, reached: Array | None) -> Iterator[Pair]:
+        """Return a neighbor's model and copy in blocks: in place, or as they arrive."""
+        if reached is not None:
+            return ((reached[part], reached[second]) for part, second, _ in self._pairs)
+        ahead = self._ahead(neighbor)
+        xs = arriving(self._models, neighbor, self._blocks[ahead], ahead)
+        ys = arriving(self._models, neighbor, self._copy_blocks, ahead)
+        return ((x, y) for (_, x), (_, y) in zip(xs, ys, strict=True))
 
     def _settle(self) -> None:
         """Mix on all ranks up to one time: only then are the sums what they were."""

@@ -19,7 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, blocks, copy, on_gpu
-from dsgd_bench.exchanges.replicas import HISTORY, STEP, Replicas, Update
+from dsgd_bench.exchanges.replicas import HISTORY, STEP, Replicas, Update, arriving
 from dsgd_bench.exchanges.resumable import State
 from dsgd_bench.fabric.base import Fabric, VectorWindow
 from dsgd_bench.fabric.columns import Spans
@@ -96,8 +96,9 @@ class CodedReplicas(Replicas):
         self._scaled = np.empty(longest, x.dtype)
         self._integers = np.empty(longest, np.promote_types(self._word, np.int32))
         self._half = np.empty(longest, self._word)
-        # a put still runs under the next get
-        self._theirs = np.empty((2, longest), self._word)
+        # whole, since each block is put back from there, and lent until the flush
+        theirs = np.empty(x.size, self._word)
+        self._theirs = [(part, theirs[part]) for part in slices]
         self._model_there = np.empty(longest, x.dtype)
         self._shown_there = np.empty(longest, self._word)
         self._show()
@@ -185,13 +186,12 @@ class CodedReplicas(Replicas):
         self._take_in_all()
         if reached is None:
             arithmetic = now() - started
-        for number, (part, ours) in enumerate(self._parts):
-            if reached is None:
-                there = self._theirs[number % 2, : ours.now.size]
-                models.get(neighbor, part, there)
-                models.flush(neighbor)
-            else:
-                there = reached[part]
+            # as many bytes under way as of a model that is not coded
+            ahead = self._ahead(neighbor) * self._values.itemsize // self._word.itemsize
+            theirs = arriving(models, neighbor, self._theirs, ahead)
+        else:
+            theirs = ((part, reached[part]) for part, _ in self._parts)
+        for (part, ours), (_, there) in zip(self._parts, theirs, strict=True):
             if full:
                 self._take_in_for(neighbor, part, there)
             started = now()

@@ -38,7 +38,9 @@ class DifferenceReplicas(SharedModels):
         self._before = np.empty_like(x)
         self._after = np.empty_like(x)
         super().__init__(fabric, x, update, state)
-        self._difference = Scratch(self._own)
+        # Two, since a difference leaves while the next block comes. No block is fetched
+        # further ahead: the older it is, the more averagings have changed it unseen.
+        self._differences = Scratch(self._own), Scratch(self._own)
 
     def read(self, out: Array) -> None:
         """Copy this rank's replica to `out`, again if it was changed meanwhile."""
@@ -78,8 +80,8 @@ class DifferenceReplicas(SharedModels):
         words, history = self._words, 0
         for rank in pair:
             history = words.add(1, rank, BEGUN)
-        for part in blocks(self._own):
-            half, ours = self._difference[part], self._scratch[part]
+        for number, part in enumerate(blocks(self._own)):
+            half, ours = self._differences[number % 2][part], self._scratch[part]
             models.fetch(neighbor, part, out=half)
             models.fetch(self._rank, part, out=ours)
             models.flush(neighbor)
@@ -92,7 +94,7 @@ class DifferenceReplicas(SharedModels):
             models.flush(self._rank)
             np.negative(half, out=half)
             models.accumulate(half, neighbor, part)
-            models.flush(neighbor)
+        models.flush(neighbor)
         for rank in pair:
             words.add(1, rank, ENDED)
         account.update += arithmetic

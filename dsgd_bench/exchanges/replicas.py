@@ -15,10 +15,12 @@ averages a momentum copy as well, `wait_free.HandoverReplicas` has two threads p
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Self
+from typing import Any, Self
+
+from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, Scratch, average, blocks, copy
 from dsgd_bench.arrays.updates import average_both
@@ -49,8 +51,27 @@ GIVES_WAY = 0.05
 """Share of the time for which a rank held two locks that it pauses before it takes two
 again, if another rank waited for them: longer than a try takes, over any network."""
 
+Block = tuple[slice, NDArray[Any]]
+"""A part of another rank's vector, and the buffer here that takes it."""
+
 Update = Callable[[Array, Array], None]
 """``update(x, g)`` moves the model `x` by the gradient `g`, in place."""
+
+
+def arriving(
+    window: VectorWindow, rank: int, wanted: Sequence[Block], ahead: int
+) -> Iterator[Block]:
+    """Get blocks of the vector of `rank`, and yield each one when it is here.
+
+    `ahead` blocks are under way at once, so a buffer may serve again that many blocks
+    later, unless it was lent to a put.
+    """
+    coming = deque(window.getting(rank, *block) for block in wanted[:ahead])
+    for later, block in enumerate(wanted, ahead):
+        coming.popleft()()
+        yield block
+        if later < len(wanted):
+            coming.append(window.getting(rank, *wanted[later]))
 
 
 class SharedModels(Resource):
@@ -85,13 +106,13 @@ class SharedModels(Resource):
         self._fill(state)
         self._models.sync()
         self._words.sync()
-        # views of every block, scratch and own, so that an exchange makes none
+        # the scratch of every block, by the number of blocks that are under way
         parts = blocks(self._own)
         most = min(AHEAD, len(parts))
         scratch = [self._scratch, *(Scratch(self._own) for _ in range(most - 1))]
         self._blocks = {
             ahead: [
-                (part, scratch[number % min(ahead, most)][part], self._own[part])
+                (part, scratch[number % min(ahead, most)][part])
                 for number, part in enumerate(parts)
             ]
             for ahead in (1, AHEAD)
@@ -144,13 +165,16 @@ class SharedModels(Resource):
         self._words.sync()
         self._settle()
         copy(self._model, self._x)
-        self._blocks.clear()  # no view may outlive the memory
-        del self._own, self._model
+        del self._own, self._model  # no view may outlive the memory
         self._models.free()
         self._words.free()
 
     def _settle(self) -> None:
         """Do what is left to do when no rank averages any more; collective."""
+
+    def _ahead(self, neighbor: int) -> int:
+        """Return how many blocks of a neighbor's model shall be under way at once."""
+        return 1 if neighbor in self._fabric.near else AHEAD
 
     def _note_age(self, history: int) -> None:
         """Note the age of a model of that history in own steps; none if it is ahead."""
@@ -257,20 +281,13 @@ class Replicas(SharedModels):
             average_both(reached[: self._own.size], self._own)
             return 0.0
         models, now = self._models, self._fabric.now
-        arithmetic = 0.0
-        ahead = 1 if neighbor in self._fabric.near else AHEAD
-        pieces = self._blocks[ahead]
-        coming = deque(
-            models.getting(neighbor, part, theirs) for part, theirs, _ in pieces[:ahead]
-        )
-        for number, (part, theirs, ours) in enumerate(pieces, ahead):
-            coming.popleft()()  # this block is here
+        arithmetic, ahead = 0.0, self._ahead(neighbor)
+        for part, theirs in arriving(models, neighbor, self._blocks[ahead], ahead):
+            ours = self._own[part]
             arithmetic -= now()
             average(theirs, ours)
             arithmetic += now()
             models.put(ours, neighbor, part)
-            for later, same, _ in pieces[number : number + 1]:
-                coming.append(models.getting(neighbor, later, same))
         return arithmetic
 
     def _holding(self, account: Spans, *ranks: int) -> "_Holding":
