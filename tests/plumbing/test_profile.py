@@ -1,6 +1,7 @@
 """Machine profiles: written, read, refused, and turned into simulated networks."""
 
 import json
+import lzma
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from dsgd_bench.spec import machine_profile
 from dsgd_bench.spec.machine_profile import Answer, GradientTime, Measured, Profile
 
 SMOKE = Path(__file__).parents[2] / "configs" / "smoke.toml"
+FIRST_PROFILE = Path(__file__).parents[1] / "earlier" / "profile.json.xz"
 
 
 def measured(seconds: float, rate: float, overhead: float = 0.0) -> Measured:
@@ -218,6 +220,32 @@ def test_fitted_ports_are_simulated_and_cores_are_shared_on_request(file):
         spec = each.trials[0].network
         assert spec is not None
         assert (spec.duplex, spec.crowded, spec.cpu_rate) == (1.5, 0.8, rate)
+
+
+def test_a_profile_of_the_first_probe_is_read(file):
+    file.write_bytes(lzma.decompress(FIRST_PROFILE.read_bytes()))
+    written = json.loads(file.read_text())
+    assert not {"updates", "sharing", "codecs"} & set(written)
+    spec = networks.simulated(read_study(SMOKE), str(file)).trials[0].network
+    assert spec is not None
+    assert spec.far.rate == written["pairs"]["far"]["send_receive"]["rate"]
+    assert (spec.ranks_per_node, spec.model, spec.update.rate) == (2, "flows", 0.0)
+
+
+@pytest.mark.parametrize(("per_node", "ports"), [(1, (1.5, 0.8)), (2, (2.0, 1.0))])
+def test_without_fitted_ports_rings_tell_of_them_if_each_rank_has_its_own(
+    per_node, ports
+):
+    """A port that carries 1.5 both ways lets 0.75 through each way.
+
+    On a ring two messages each way share the 0.8 of that which is left.
+    """
+    profile = a_profile(far=True)
+    each_way = 0.75 * profile.pairs["far"]["send_receive"].rate
+    rings = {2: measured(1e-6, each_way), 4: measured(1e-6, 0.8 * each_way / 2)}
+    profile = structs.replace(profile, ranks_per_node=per_node, neighborhood=rings)
+    spec = profile.network(4)
+    assert (spec.duplex, spec.crowded) == pytest.approx(ports)
 
 
 def test_cores_cannot_be_shared_where_that_was_not_measured(file):
