@@ -68,7 +68,7 @@ class Cost:
     trial : Trial
         The trial.
     model_bytes : int
-        Size of the model.
+        Size of the model; in a simulation, of the one that it stands for on the wire.
     bytes_per_step : float or None
         Handed over to be sent by one rank per gradient; None if it is a result.
     memory_per_rank : int
@@ -116,7 +116,7 @@ def cost(trial: Trial) -> Cost:
     """
     algorithm = ALGORITHMS[trial.algorithm.kind]
     problem = _dealt_out(trial, algorithm)
-    model = problem.dimension * problem.dtype.itemsize
+    model = _on_wire(trial, problem)
     settings = trial.algorithm.settings
     sent = algorithm.sent(settings, trial.ranks)
     graph = algorithm.setup(settings, trial.ranks).graph
@@ -165,6 +165,12 @@ def _dealt_out(trial: Trial, algorithm: Algorithm) -> problems.Problem:
     return problem
 
 
+def _on_wire(trial: Trial, problem: problems.Problem) -> int:
+    """Return the bytes of a model as the network carries it, and the trace has it."""
+    stands_for = trial.network.wire_bytes if trial.network else 0
+    return stands_for or problem.dimension * problem.dtype.itemsize
+
+
 def _memory(
     trial: Trial, problem: problems.Problem, algorithm: Algorithm, compute: float
 ) -> tuple[int, int | None]:
@@ -184,7 +190,7 @@ def _memory(
     steps = _steps(trial, problem.samples, algorithm, compute) or 0.0
     rank = (vectors + SIMULATED_VECTORS) * model + SIMULATED_RANK_BYTES
     rank += algorithm.peer_bytes * setup.workers
-    served = _served(trial, setup, steps, model)
+    served = _served(trial, setup, steps, _on_wire(trial, problem))
     rank += int(RECORD_BYTES * steps + TRACE_BYTES * max(steps, served))
     more += int(RECORD_BYTES * served * servers)
     return rank, trial.ranks * rank + more + process
@@ -200,7 +206,7 @@ def _served(trial: Trial, setup: Setup, steps: float, model: int) -> float:
     if not seconds or not network.far.rate:
         return most
     # a full port lets fewer through, but for the last of each worker and its own node
-    part = (network.wire_bytes or model) / setup.servers
+    part = model / setup.servers
     through_port = seconds * network.far.rate / (8 * part) + setup.workers
     return min(most, through_port + (network.ranks_per_node - 1) * each)
 

@@ -68,8 +68,11 @@ def test_a_model_that_stands_for_a_larger_one_is_accounted_as_that(
     tmp_path: Path,
 ) -> None:
     large = structs.replace(preset("ethernet-10"), wire_bytes=10_000_000)
-    (trace,) = simulate(tmp_path, trial("sgp", network=large))
-    assert trace.model_bytes == 10_000_000
+    asked = trial("sgp", network=large)
+    (trace,) = simulate(tmp_path, asked)
+    planned = plan.cost(asked)
+    assert trace.model_bytes == planned.model_bytes == 10_000_000
+    assert planned.bytes_per_step == 10_000_000
     # the push-sum weight travels with the model
     assert np.nanmax(trace["bytes_out"]) == pytest.approx(10_000_000 * 21 / 20)
 
