@@ -6,10 +6,9 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from dsgd_bench.analysis import labels
+from dsgd_bench.analysis import labels, recordings
 from dsgd_bench.cli.console import console, duration, print_whole, size
 from dsgd_bench.config import naming
-from dsgd_bench.fabric.virtual.changes import Rates
 from dsgd_bench.host import environment
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import plan
@@ -36,8 +35,8 @@ def print_plan(study: Study) -> None:
     print_whole(out, _plan_table(study, costs))
     for trial, reason in study.excluded:
         out.print(f"excluded: {naming.description(trial)}: {reason}", soft_wrap=True)
-    sentences = [*map(_evaluation, costs), *map(_short_rates, costs)]
-    for sentence in filter(None, dict.fromkeys(sentences)):
+    short = [sentence for cost in costs for sentence in _short_recordings(cost)]
+    for sentence in dict.fromkeys([*map(_evaluation, costs), *short]):
         out.print(sentence, soft_wrap=True)
     largest = max((cost.memory or 0 for cost in costs), default=0)
     if largest:
@@ -119,17 +118,14 @@ def _evaluation(cost: plan.Cost) -> str:
     )
 
 
-def _short_rates(cost: plan.Cost) -> str:
-    """Say that recorded rates end before a trial does; nothing where they do not."""
-    network = cost.trial.network
-    last = Rates(network.rates).last if network else 0.0
+def _short_recordings(cost: plan.Cost) -> list[str]:
+    """Say which recorded speeds and rates end before a trial does."""
     seconds = (cost.seconds or 0.0) - plan.START_SECONDS
-    if not 0 < last < seconds:
-        return ""
-    return (
-        f"network.rates: its lines end at {last:g} s of about {seconds:.4g}; every "
-        "port keeps its last rate"
-    )
+    return [
+        f"{each.key}: its lines end at {each.last:g} s of about {seconds:.4g}; "
+        f"{each.afterwards}"
+        for each in recordings.ending_before(seconds, labels.factors(cost.trial))
+    ]
 
 
 def _cases(trials: Sequence[Trial]) -> list[str]:

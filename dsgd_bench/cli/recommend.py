@@ -175,10 +175,11 @@ def _draw_map(
     asked = conditions.on_map(asked, arguments.map)
     study = conditions.map_of(asked, arguments.map, arguments.repeats or 1)
     outcome = simulate(study)
-    found = recommendation.results_of(outcome, study).report
+    found = recommendation.results_of(outcome, study)
     own = conditions.study(asked, 1).trials[0].flat()
-    lines = [recommendation.question(asked), *_map(found, own)]
-    lines += found.draw(outcome.folder, "winners")
+    lines = [recommendation.question(asked), *_map(found.report, own)]
+    lines += recommendation.short_recordings(found)
+    lines += found.report.draw(outcome.folder, "winners")
     return _print(recommendation.failures(outcome), lines)
 
 

@@ -14,7 +14,7 @@ from dsgd_bench.analysis.winners import ranked, seconds
 from dsgd_bench.config import conditions, naming
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.report import ranking, renderers
+from dsgd_bench.report import ranking, renderers, warnings
 from dsgd_bench.report.numbers import scaled
 from dsgd_bench.report.results import Results
 from dsgd_bench.spec.trial import Study
@@ -61,6 +61,7 @@ class Recommendation:
             question(self.asked),
             renderers.text(ranking.table(lines), renderers.width()),
             ranking.missed(lines),
+            *short_recordings(self.results),
             f"Not simulated: {', '.join(self.left_out)}." if self.left_out else "",
             self.verdict,
             self.changes,
@@ -134,6 +135,12 @@ def failures(outcome: StudyOutcome) -> tuple[str, ...]:
         f"{naming.label(trial.algorithm)} failed: {reason}"
         for trial, reason in outcome.failed
     )
+
+
+def short_recordings(found: Results) -> list[str]:
+    """Return the report's warnings that recorded speeds end before the trials do."""
+    cautions = (each for study in found.report.studies for each in study.cautions)
+    return [each.text for each in cautions if each.kind == warnings.SHORT_RECORDINGS]
 
 
 def question(asked: Conditions) -> str:

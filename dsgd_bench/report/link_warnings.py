@@ -1,9 +1,9 @@
-"""Warnings about links: those that a machine file names, and simulated ones."""
+"""Warnings about what users describe: links in a machine file, speeds and rates."""
 
 from collections.abc import Iterator
 
 from dsgd_bench.analysis.links import Links
-from dsgd_bench.fabric.virtual.changes import Rates
+from dsgd_bench.analysis.recordings import Recording, ending_before
 from dsgd_bench.io.escape import plain
 from dsgd_bench.report.evidence import Evidence
 from dsgd_bench.report.numbers import number
@@ -21,17 +21,17 @@ def strange_links(evidence: Evidence) -> Iterator[str]:
         )
 
 
-def short_rates(evidence: Evidence) -> Iterator[str]:
-    """Say that simulated runs were longer than the rates recorded for them."""
-    ends: dict[float, list[float]] = {}
+def short_recordings(evidence: Evidence) -> Iterator[str]:
+    """Say that runs were longer than the speeds or rates recorded for them."""
+    longer: dict[Recording, list[float]] = {}
     for row in evidence.rows:
-        last = Rates(row.trial.factors.get("network.rates") or ()).last
-        if last and row.quality.curve and row.quality.curve[-1][0] > last:
-            ends.setdefault(last, []).append(row.quality.curve[-1][0])
-    for last, seconds in sorted(ends.items()):
+        seconds = row.quality.curve[-1][0] if row.quality.curve else 0.0
+        for recording in ending_before(seconds, row.trial.factors):
+            longer.setdefault(recording, []).append(seconds)
+    for recording, runs in sorted(longer.items()):
         yield (
-            f"The lines of network.rates end at {number(last)} s, and"
-            f" {len(seconds)} of {len(evidence.rows)} runs went on, up to"
-            f" {number(max(seconds))} s: every port kept its last rate. If rates have"
-            " changed since, let the file reach as far as the runs."
+            f"The lines of {recording.key} end at {number(recording.last)} s, and"
+            f" {len(runs)} of {len(evidence.rows)} runs went on, up to"
+            f" {number(max(runs))} s: {recording.afterwards}. If that has changed"
+            " since, let the file reach as far as the runs."
         )

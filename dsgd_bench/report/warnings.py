@@ -13,12 +13,14 @@ from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.statistics import MIN_RUNS
 from dsgd_bench.io.trial_folder import JOB, LOG
 from dsgd_bench.report.evidence import Evidence
-from dsgd_bench.report.link_warnings import short_rates, strange_links
+from dsgd_bench.report.link_warnings import short_recordings, strange_links
 from dsgd_bench.report.numbers import number
 from dsgd_bench.report.provenance_warnings import mixed_machines, mixed_provenance
 
 PASSIVE = "passive"
 """The progress verdict under which one-sided operations need no help."""
+SHORT_RECORDINGS = "short-recordings"
+"""The kind of warning that a recommendation prints, too."""
 DOUBT = 2.0
 """Standard errors of a loss within which it may as well be on a target's other side."""
 COARSE = 0.1
@@ -307,7 +309,7 @@ CHECKS: dict[str, Callable[[Evidence], Iterator[str]]] = {
     "mixed-machines": mixed_machines,
     "known-bugs": known_bugs,
     "strange-links": strange_links,
-    "short-rates": short_rates,
+    SHORT_RECORDINGS: short_recordings,
     "unsaid": unsaid,
     "oversubscribed": oversubscribed,
     "shared-gpus": shared_gpus,

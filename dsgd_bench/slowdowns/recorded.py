@@ -44,6 +44,11 @@ class Recorded(Kind):
         return max((max(each) for each in self._factors.values()), default=1.0)
 
     @property
+    def last(self) -> float:
+        """When the last line begins; 0 where nothing changes after the start."""
+        return max((each[-1] for each in self._moments.values()), default=0.0)
+
+    @property
     def missing(self) -> str:
         """``speeds`` where there are none."""
         return "" if self.spec.speeds else "speeds"

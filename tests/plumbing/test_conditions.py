@@ -106,6 +106,14 @@ def test_a_file_says_who_is_slow_when(two_algorithms, tmp_path):
         conditions.map_of(asked, {"slow": (1, 2), "rate": (1e9, 1e10)}, 1)
 
 
+@pytest.mark.parametrize("more", [[], ["--map", "rate=1G:10G,latency=1e-5:1e-3"]])
+def test_speeds_that_end_too_early_are_named(more, two_algorithms, tmp_path, capsys):
+    (tmp_path / "speeds.csv").write_text("seconds,rank,factor\n0,0,1\n0.5,0,4\n")
+    words = ["recommend", "--ranks", "4", "--slow", "speeds.csv", "--repeats", "1"]
+    assert cli.main([*words, "-j", "1", *more]) == 0
+    assert "The lines of slowdown.speeds end at 0.500 s" in capsys.readouterr().out
+
+
 @pytest.mark.parametrize(
     ("text", "said"),
     [

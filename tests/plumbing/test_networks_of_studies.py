@@ -144,18 +144,26 @@ def test_lines_of_files_are_short_in_tables_and_differ(tmp_path):
     assert all(each.startswith("cables 3 lines ") for each in said)
 
 
-@pytest.mark.parametrize(("last", "short"), [(1.5, True), (60, False), (0, False)])
-def test_rates_that_end_before_a_trial_are_named(tmp_path, capsys, last, short):
-    table = f'[network]\npreset = "ethernet-10"\nrates = ["{last},0,1e9"]\n'
-    study = read(tmp_path, table, "study.budget={seconds=4.0, steps=999}")
-    print_plan(study)
-    assert ("network.rates: its lines end at 1.5 s" in capsys.readouterr().out) is short
+RECORDED = {
+    "network.rates": '[network]\npreset = "ethernet-10"\nrates = ["{},0,1e9"]\n',
+    "slowdown.speeds": '[slowdown]\nkind = "recorded"\nspeeds = ["{},0,2"]\n',
+}
 
-    toy = synthetic.trial(seconds=4.0)
-    toy = synthetic.run(structs.replace(toy, network=study.trials[0].network))
-    synthetic.save(toy, tmp_path / "toy")
+
+@pytest.mark.parametrize("key", RECORDED)
+@pytest.mark.parametrize(("last", "short"), [(1.5, True), (60, False), (0, False)])
+def test_recordings_that_end_before_a_trial_are_named(
+    tmp_path, capsys, key, last, short
+):
+    table = RECORDED[key].format(last)
+    study = read(tmp_path, table, "study.budget={seconds=4.0, steps=9999}")
+    print_plan(study)
+    assert (f"{key}: its lines end at {last} s" in capsys.readouterr().out) is short
+
+    asked, toy = study.trials[0], synthetic.trial(seconds=4.0)
+    toy = structs.replace(toy, network=asked.network, slowdown=asked.slowdown)
+    synthetic.save(synthetic.run(toy), tmp_path / "toy")
     (found,) = report.read_report(tmp_path / "toy").studies
-    said = [each.text for each in found.cautions if each.kind == "short-rates"]
-    assert ["end at 1.50 s, and 1 of 1 runs went on" in text for text in said] == (
-        [True] * short
-    )
+    said = [each.text for each in found.cautions if each.kind == "short-recordings"]
+    expected = f"{key} end at 1.50 s, and 1 of 1 runs went on"
+    assert [expected in text for text in said] == [True] * short
