@@ -185,7 +185,12 @@ class PricedVectorWindow(PricedWindow):
 
 
 class PricedWordWindow(PricedWindow):
-    """`base.WordWindow` over an `Interconnect`, parameters as for `PricedWindow`."""
+    """`base.WordWindow` over an `Interconnect`, parameters as for `PricedWindow`.
+
+    Locks are taken word by word, as on MPI. A queue in their place would be a second
+    protocol, for little: in `bench simulator`, AD-PSGD without any locks and with one
+    event per exchange was 1.7 times as fast, and a queue would gain less.
+    """
 
     def __init__(
         self, fabric: VirtualRank, parts: list[NDArray[Any]], network: Interconnect
