@@ -3,10 +3,13 @@
 The expected times are those of fair parts, written out by hand.
 """
 
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
+from msgspec import structs
 
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
@@ -17,6 +20,7 @@ from dsgd_bench.fabric.virtual.shared_links import SharedInterconnect, interconn
 from dsgd_bench.replay.scenes import faster
 from dsgd_bench.spec.network import (
     AllReduceSpec,
+    BackgroundSpec,
     LinkSpec,
     NetworkSpec,
     TopologySpec,
@@ -164,6 +168,51 @@ def test_a_port_has_the_rate_that_was_recorded(model: Any) -> None:
     assert there("0,1,4e7") == pytest.approx(40), "the last line holds to the end"
     assert there("0,1,1e12") == pytest.approx(20), "a port is never quicker than it is"
     assert there("0,2,4e7", "0,77,4e7") == pytest.approx(20)
+
+
+HALVED: dict[str, Any] = {
+    "far": LinkSpec(rate=4e7),
+    "rates": tuple(f"0,{node},4e7" for node in range(4)),
+    "background": BackgroundSpec(share=0.5, probability=1.0),
+}
+"""Three ways to say that all ports have half their rate."""
+
+
+def halved(key: str, **more: Any) -> NetworkSpec:
+    return structs.replace(network(**more), **{key: HALVED[key]})
+
+
+def all_reduces(spec: NetworkSpec, at_once: int) -> float:
+    """Return when so many all-reduces of four ranks are over, in ms."""
+
+    def work(fabric: Fabric) -> float:
+        with ExitStack() as under_way:
+            for x in np.zeros((at_once, BYTES // 8)):
+                under_way.enter_context(fabric.averaging(x))
+        return 1e3 * fabric.now()
+
+    return max(World(4, interconnect(spec, 4)).run(work))
+
+
+@pytest.mark.parametrize("key", HALVED)
+@pytest.mark.parametrize(("duplex", "ms"), [(2.0, 40), (1.6, 50), (1.0, 80)])
+def test_a_slower_port_is_slower_both_ways_at_once(
+    key: str, duplex: float, ms: float
+) -> None:
+    there = arrivals(halved(key, duplex=duplex), (0, 1), (1, 0))
+    assert there == pytest.approx([ms, ms])
+
+
+@pytest.mark.parametrize("key", HALVED)
+@pytest.mark.parametrize("model", ["flows", "ports"])
+@pytest.mark.parametrize("at_once", [1, 3])
+@pytest.mark.parametrize(("cap", "ms"), [(0.0, 60), (4e7, 60), (1.6e7, 100)])
+def test_all_reduces_take_the_longer_of_what_links_and_library_allow(
+    key: str, model: str, at_once: int, cap: float, ms: float
+) -> None:
+    """A ring sends 1.5 vectors through each port, in 60 ms; the caps take 40 and 100."""
+    spec = halved(key, model=model, allreduce=AllReduceSpec("ring", rate=cap))
+    assert all_reduces(spec, at_once) == pytest.approx(at_once * ms)
 
 
 def test_a_faster_network_has_faster_cables_and_rates() -> None:

@@ -287,11 +287,9 @@ class _Collective:
         """Send the values on their way over shared links: all ranks are there."""
         fabric, network = self._fabric, self._fabric.world.network
         if fabric.size > 1 and isinstance(network, SharedInterconnect):
-            seconds, _ = self._price(fabric.now())
-            if seconds:
-                self.meeting.passage = network.start_collective(
-                    self._kind, self.nbytes * network.scale, seconds
-                )
+            self.meeting.passage = network.start_collective(
+                self._kind, self.nbytes * network.scale, fabric.rank, fabric.now()
+            )
 
     def end(self) -> dict[int, NDArray[Any]]:
         """Wait until it is over; return what all ranks brought along."""

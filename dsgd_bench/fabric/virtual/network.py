@@ -294,14 +294,23 @@ class Interconnect:
         """
         if self.size == 1:
             return 0.0, 0.0
-        empty = self._taken(kind, 0.0, now).seconds[rank]
-        occupied = self._taken(kind, nbytes, now).seconds[rank] - empty
+        empty = float(self._taken(kind, 0.0, now).seconds[rank])
         if kind == "all-reduce":  # measured as a whole
-            spec = self.spec.allreduce
-            empty = max(empty, spec.seconds)
-            if spec.rate:
-                occupied = max(occupied, nbytes * BITS / spec.rate)
-        return float(occupied), float(empty)
+            empty = max(empty, self.spec.allreduce.seconds)
+        on_links = self._on_links(kind, nbytes, rank, now)
+        return max(on_links, self._capped(kind, nbytes)), empty
+
+    def _on_links(
+        self, kind: Collective, nbytes: float, rank: int, now: float
+    ) -> float:
+        """Return the seconds that its bytes add to a collective, by the links alone."""
+        empty = self._taken(kind, 0.0, now).seconds[rank]
+        return float(self._taken(kind, nbytes, now).seconds[rank] - empty)
+
+    def _capped(self, kind: Collective, nbytes: float) -> float:
+        """Return the seconds that they add at least, by `allreduce.rate`."""
+        rate = self.spec.allreduce.rate
+        return nbytes * BITS / rate if rate and kind == "all-reduce" else 0.0
 
     def _taken(self, kind: Collective, nbytes: float, now: float) -> Priced:
         """Return the quickest algorithm; priced once where it always takes as long."""

@@ -8,6 +8,7 @@ cdef class SharedInterconnect(Interconnect):
     cdef list _outward, _inward, _both
     cdef object _switches
     cdef dict _wires, _loads
+    cdef double _capped_until
 
     cpdef list route(self, source, target)
     cdef Flow _send(self, source, target, double nbytes, double at)

@@ -52,7 +52,9 @@ class SharedInterconnect(Interconnect):
         self._outward = [*map(self._link, self._out, left)]
         self._inward = [*map(self._link, self._in, left)]
         self._both = [
-            Link(link.rate * spec.duplex) if link and spec.duplex < 2 else None
+            Link(link.rate * spec.duplex, changing=link.changing)
+            if link and spec.duplex < 2
+            else None
             for link in self._outward
         ]
         self._switches = (
@@ -62,6 +64,7 @@ class SharedInterconnect(Interconnect):
         )
         self._wires: dict[tuple[int, int], Link] = {}
         self._loads: dict[str, tuple[list[Load], float]] = {}
+        self._capped_until = 0.0
 
     def _link(self, port: Port, left: Changing | None) -> Link | None:
         """Return a port of a node as a link; None where it has no limit."""
@@ -142,32 +145,39 @@ class SharedInterconnect(Interconnect):
         put = self._send(origin, target, nbytes, asked + one_way + alone * block)
         return Passage((came, put), self.carrier.end, 2 * one_way, now + alone)
 
-    def collective(
+    def _on_links(
         self, kind: Collective, nbytes: float, rank: int, now: float
-    ) -> tuple[float, float]:
-        """Return the seconds that links are occupied, and the latency on top."""
-        occupied, latency = super().collective(kind, nbytes, rank, now)
+    ) -> float:
+        """Return the seconds that its bytes add to a collective, on empty links."""
+        seconds = super()._on_links(kind, nbytes, rank, now)
         if kind == "all-to-all":  # the rounds of the others know their cables
             each = nbytes * self.size / len(self._out)
-            occupied = max(occupied, self._switches.between_all(each))
-        return occupied, latency
+            seconds = max(seconds, self._switches.between_all(each))
+        return seconds
 
     def start_collective(
-        self, kind: Collective, nbytes: float, seconds: float
+        self, kind: Collective, nbytes: float, rank: int, now: float
     ) -> Passage | None:
-        """Start the rounds of a collective that takes `seconds` on empty links.
+        """Start the rounds of a collective, which `rank` is the last one to enter.
 
-        Where that is more than its bytes explain, as `allreduce.rate` may say, all
-        rounds are longer in proportion. None is returned if no message leaves a node.
+        Where it takes longer on empty links than its bytes between nodes explain, all
+        rounds are longer in proportion. `allreduce.rate` is the library's limit, which
+        all-reduces pass one after the other, and no load on links: as longer rounds it
+        was slowed down again by links that still had room for the true ones.
+        None is returned if no message leaves a node.
         """
+        seconds = self._on_links(kind, nbytes, rank, now)
         loads, per_byte = self._rounds(self._taken(kind, nbytes, 0.0).algorithm)
-        if not loads:
+        if not loads or not seconds:
             return None
         flow = self.carrier.send((), 0.0, 0.0)  # ends at once, and starts the first
         for load in loads:
             flow.then = Flow(load.messages, load.share * seconds / per_byte)
             flow = flow.then
-        return Passage((flow,), self.carrier.end)
+        least = 0.0
+        if capped := self._capped(kind, nbytes):
+            least = self._capped_until = max(now, self._capped_until) + capped
+        return Passage((flow,), self.carrier.end, 0.0, least)
 
     def _seconds(
         self, algorithm: str, nbytes: float, links: Links
