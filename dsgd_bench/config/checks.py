@@ -4,12 +4,9 @@ from collections.abc import Iterator
 from operator import attrgetter
 
 from dsgd_bench import algorithms, slowdowns
+from dsgd_bench.config import network_checks
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.codecs import CODECS
-from dsgd_bench.fabric.virtual.cables import Cabling
-from dsgd_bench.fabric.virtual.changes import Rates
 from dsgd_bench.io.trial_folder import TRACE
-from dsgd_bench.spec.network import NetworkSpec, TopologySpec
 from dsgd_bench.spec.strict import keys_of
 from dsgd_bench.spec.trial import BudgetSpec, Trial
 
@@ -67,10 +64,9 @@ def check(trial: Trial) -> None:
         _servers,
         _slowdown,
         _times,
-        _simulated,
-        _ports,
         _precision,
         _links,
+        *network_checks.RULES,
         _ends,
     )
     for rule in rules:
@@ -228,96 +224,6 @@ def _times(trial: Trial) -> Iterator[tuple[object, str]]:
         c.mode == "resampled" and not c.trace,
         f"compute.trace is missing for mode resampled: name the {TRACE} of a real run",
     )
-
-
-def _simulated(trial: Trial) -> Iterator[tuple[object, str]]:
-    c = trial.compute
-    yield (
-        trial.network is not None and c.mode == "measured",
-        "compute.mode is measured, but in virtual time computing takes no time: set "
-        "compute.mode to emulated with compute.seconds, or draw times from the trace "
-        "of a real run with simulate --compute-from TRACE",
-    )
-    yield (
-        trial.network is not None and c.device != "cpu",
-        f"compute.device is {c.device}, but simulated ranks compute in one process on "
-        "the host: leave it out",
-    )
-    n = trial.network or NetworkSpec()
-    shared = next(_of_shared_links(n), "")
-    yield (
-        n.model == "ports" and shared,
-        f"network.{shared} is of messages that share links: set network.model to "
-        "flows, or leave it out",
-    )
-    yield (
-        n.model == "flows" and not n.far.rate and n.topology.kind != "switch",
-        "network.topology needs the rate of a node's port: set network.far.rate",
-    )
-    yield (
-        n.update.busy_rate and not n.update.rate,
-        "network.update.busy_rate is of updates beside transfers: set "
-        "network.update.rate, of those alone, too",
-    )
-    unknown = [name for name in n.update.codecs if name not in CODECS]
-    yield (
-        unknown,
-        f"network.update.codecs has {next(iter(unknown), '')!r}, which is no codec: "
-        f"choose among {', '.join(CODECS)}",
-    )
-
-
-def _ports(trial: Trial) -> Iterator[tuple[object, str]]:
-    n = trial.network or NetworkSpec()
-    kind, cables = n.topology.kind, n.topology.cables
-    usual = TopologySpec(kind, cables=cables)
-    idle = [key for key in keys_of(TopologySpec) if _differ(n.topology, usual, key)]
-    yield (
-        cables and kind != "cables",
-        f"network.topology.cables has no effect where network.topology.kind is {kind}: "
-        'set that to "cables"',
-    )
-    yield (
-        kind == "cables" and not cables,
-        "network.topology.cables is missing for kind cables: name a file of them",
-    )
-    yield (
-        kind == "cables" and idle,
-        f"network.topology.{next(iter(idle), '')} has no effect where "
-        "network.topology.kind is cables: leave it out",
-    )
-    yield (
-        n.rails > n.ranks_per_node,
-        f"network.rails is {n.rails} where network.ranks_per_node is "
-        f"{n.ranks_per_node}, and each rank uses one port: have as many ranks, or "
-        "fewer rails and a higher network.far.rate",
-    )
-    yield (
-        n.rates and not n.far.rate,
-        "network.rates needs the rate of a node's port: set network.far.rate",
-    )
-    yield (
-        n.cpu_rate and not n.far.rate,
-        "network.cpu_rate needs the rate of a node's port: set network.far.rate",
-    )
-    Rates(n.rates)  # they refuse by themselves
-    if kind == "cables":
-        Cabling(n, trial.ranks)
-
-
-def _of_shared_links(network: NetworkSpec) -> Iterator[str]:
-    """Yield the keys of a network that mean nothing where ports take turns."""
-    usual = NetworkSpec()
-    for key in ("duplex", "crowded", "cpu_rate"):
-        if _differ(network, usual, key):
-            yield key
-    for key in keys_of(TopologySpec):
-        if _differ(network.topology, usual.topology, key):
-            yield f"topology.{key}"
-
-
-def _differ(one: object, other: object, key: str) -> bool:
-    return bool(getattr(one, key) != getattr(other, key))
 
 
 def _precision(trial: Trial) -> Iterator[tuple[object, str]]:

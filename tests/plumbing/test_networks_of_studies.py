@@ -91,6 +91,20 @@ def test_trials_are_left_out_by_their_network(tmp_path):
         ("update.codecs.top.encode = -1", "network.update.codecs.top.encode"),
         ('topology = { kind = "ring" }', "network.topology.kind"),
         (
+            'preset = "ethernet-10"\ntopology = { oversubscription = 8 }',
+            'oversubscription has no effect .* switch: set that to "two-level" or',
+        ),
+        (
+            'preset = "ethernet-10"\ntopology = { kind = "two-level", spines = 2 }',
+            'spines has no effect .* set that to "fat-tree",',
+        ),
+        ("background = { share = 0.9 }", "say how often a port is crowded"),
+        ("ranks_per_node = 64\n[slowdown.links]\nrate = 1e6", "ranks are on one"),
+        (
+            'ranks_per_node = 2\n[slowdown.links]\nrate = 1e6\npairs = ["1-2", "2-3"]',
+            "names 2-3, which are on one simulated node",
+        ),
+        (
             'model = "flows"\ntopology = { kind = "fat-tree" }',
             "needs the rate of a node's port",
         ),

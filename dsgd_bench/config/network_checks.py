@@ -1,0 +1,135 @@
+"""The rules of `checks` for simulated trials: each yields what is broken, and why."""
+
+from collections.abc import Iterator
+
+from dsgd_bench.exchanges.codecs import CODECS
+from dsgd_bench.fabric.virtual.cables import Cabling
+from dsgd_bench.fabric.virtual.changes import Rates
+from dsgd_bench.spec.network import NetworkSpec, TopologySpec
+from dsgd_bench.spec.strict import keys_of
+from dsgd_bench.spec.trial import Trial
+
+GROUPS = ("group", "oversubscription")
+TOPOLOGY_KEYS = {
+    "switch": (),
+    "two-level": GROUPS,
+    "fat-tree": (*GROUPS, "spines"),
+    "dragonfly": GROUPS,
+    "cables": ("cables",),
+}
+"""Kind of topology -> the other keys that then count."""
+
+
+def _simulated(trial: Trial) -> Iterator[tuple[object, str]]:
+    c = trial.compute
+    yield (
+        trial.network is not None and c.mode == "measured",
+        "compute.mode is measured, but in virtual time computing takes no time: set "
+        "compute.mode to emulated with compute.seconds, or draw times from the trace "
+        "of a real run with simulate --compute-from TRACE",
+    )
+    yield (
+        trial.network is not None and c.device != "cpu",
+        f"compute.device is {c.device}, but simulated ranks compute in one process on "
+        "the host: leave it out",
+    )
+    n = trial.network or NetworkSpec()
+    shared = next(_of_shared_links(n), "")
+    yield (
+        n.model == "ports" and shared,
+        f"network.{shared} is of messages that share links: set network.model to "
+        "flows, or leave it out",
+    )
+    yield (
+        n.model == "flows" and not n.far.rate and n.topology.kind != "switch",
+        "network.topology needs the rate of a node's port: set network.far.rate",
+    )
+    yield (
+        n.update.busy_rate and not n.update.rate,
+        "network.update.busy_rate is of updates beside transfers: set "
+        "network.update.rate, of those alone, too",
+    )
+    unknown = [name for name in n.update.codecs if name not in CODECS]
+    yield (
+        unknown,
+        f"network.update.codecs has {next(iter(unknown), '')!r}, which is no codec: "
+        f"choose among {', '.join(CODECS)}",
+    )
+
+
+def _topology(trial: Trial) -> Iterator[tuple[object, str]]:
+    topology = (trial.network or NetworkSpec()).topology
+    for key in keys_of(TopologySpec):
+        kinds = [f'"{kind}"' for kind, keys in TOPOLOGY_KEYS.items() if key in keys]
+        counts = key == "kind" or key in TOPOLOGY_KEYS[topology.kind]
+        yield (
+            not counts and _differ(topology, TopologySpec(), key),
+            f"network.topology.{key} has no effect where network.topology.kind is "
+            f"{topology.kind}: set that to {' or '.join(kinds)}, or leave it out",
+        )
+    yield (
+        topology.kind == "cables" and not topology.cables,
+        "network.topology.cables is missing for kind cables: name a file of them",
+    )
+
+
+def _ports(trial: Trial) -> Iterator[tuple[object, str]]:
+    n = trial.network or NetworkSpec()
+    yield (
+        n.background.share and not n.background.probability,
+        "network.background.share has no effect where network.background.probability "
+        "is 0: say how often a port is crowded, or set the share to 0",
+    )
+    yield (
+        n.rails > n.ranks_per_node,
+        f"network.rails is {n.rails} where network.ranks_per_node is "
+        f"{n.ranks_per_node}, and each rank uses one port: have as many ranks, or "
+        "fewer rails and a higher network.far.rate",
+    )
+    yield (
+        n.rates and not n.far.rate,
+        "network.rates needs the rate of a node's port: set network.far.rate",
+    )
+    yield (
+        n.cpu_rate and not n.far.rate,
+        "network.cpu_rate needs the rate of a node's port: set network.far.rate",
+    )
+    Rates(n.rates)  # they refuse by themselves
+    if n.topology.kind == "cables":
+        Cabling(n, trial.ranks)
+
+
+def _slow_links(trial: Trial) -> Iterator[tuple[object, str]]:
+    """Slow links are those between nodes: within one a message passes no port."""
+    links = trial.slowdown.links
+    per_node = trial.network.ranks_per_node if trial.network else 1
+    yield (
+        links.label and 1 < trial.ranks <= per_node,
+        f"slowdown.links are simulated between nodes, and all {trial.ranks} ranks are "
+        f"on one: take more than {per_node} ranks, or a network with fewer per node",
+    )
+    for pair in links.pairs:
+        nodes = {int(rank) // per_node for rank in pair.split("-")}
+        yield (
+            len(nodes) == 1,
+            f"slowdown.links.pairs names {pair}, which are on one simulated node of "
+            f"{per_node} ranks: name ranks of two nodes",
+        )
+
+
+def _of_shared_links(network: NetworkSpec) -> Iterator[str]:
+    """Yield the keys of a network that mean nothing where ports take turns."""
+    usual = NetworkSpec()
+    for key in ("duplex", "crowded", "cpu_rate"):
+        if _differ(network, usual, key):
+            yield key
+    for key in keys_of(TopologySpec):
+        if _differ(network.topology, usual.topology, key):
+            yield f"topology.{key}"
+
+
+def _differ(one: object, other: object, key: str) -> bool:
+    return bool(getattr(one, key) != getattr(other, key))
+
+
+RULES = (_simulated, _topology, _ports, _slow_links)
