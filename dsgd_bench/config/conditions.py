@@ -13,7 +13,7 @@ from dsgd_bench.config.machine import load
 from dsgd_bench.config.shipped import study_file
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.network import DEFAULT, AllReduceSpec, NetworkSpec
+from dsgd_bench.spec.network import DEFAULT, LinkSpec, NetworkSpec, OperationSpec
 from dsgd_bench.spec.ranges import (
     AnyNumber,
     Count,
@@ -134,10 +134,33 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
                 f"{self.profile} all {self.ranks} ranks are on one: leave it out, or "
                 f"ask for more than {found.ranks_per_node} ranks"
             )
-        if given:  # what was measured of operations holds for the network as it is
-            far = structs.replace(found.far, operations={}, **given)
-            found = structs.replace(found, far=far, allreduce=AllReduceSpec())
+        if given:
+            found = _with_far(found, structs.replace(found.far, **given))
         return structs.replace(found, wire_bytes=self.bytes or 0)
+
+
+def _with_far(network: NetworkSpec, far: LinkSpec) -> NetworkSpec:
+    """Return a network with another latency and rate between nodes.
+
+    What was measured on it moves along: rates keep their share of the link's, and an
+    operation pays the latency there and back. The least time of an all-reduce only
+    shrinks, as its rounds pay a longer latency by themselves.
+    """
+    old, measured = network.far, network.allreduce
+    times = far.rate / old.rate if old.rate else 1.0
+    later = far.latency - old.latency
+    operations = {
+        kind: OperationSpec(max(0.0, cost.seconds + 2 * later), cost.rate * times)
+        for kind, cost in old.operations.items()
+    }
+    share = 1 + later / (old.latency + old.overhead) if later < 0 else 1.0
+    return structs.replace(
+        network,
+        far=structs.replace(far, operations=operations),
+        allreduce=structs.replace(
+            measured, seconds=measured.seconds * share, rate=measured.rate * times
+        ),
+    )
 
 
 def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:

@@ -14,7 +14,13 @@ from dsgd_bench.bench import flags
 from dsgd_bench.config import conditions
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.network import PRESETS, NetworkSpec
+from dsgd_bench.spec.network import (
+    PRESETS,
+    AllReduceSpec,
+    LinkSpec,
+    NetworkSpec,
+    OperationSpec,
+)
 from dsgd_bench.study import plan
 from dsgd_bench.study.plan import model_bytes
 
@@ -50,6 +56,27 @@ def test_latency_and_rate_take_the_place_of_those_of_the_profile():
     preset = PRESETS["ethernet-25"]
     assert (found.far.latency, found.far.rate) == (5e-3, preset.far.rate)
     assert found.near == preset.near
+
+
+@pytest.mark.parametrize(
+    ("latency", "rate", "get", "allreduce"),
+    [
+        (1e-5, 1e10, (1e-4, 8e9), (1e-3, 1e9)),  # its own values change nothing
+        (1e-5, 5e9, (1e-4, 4e9), (1e-3, 5e8)),
+        (1e-3, 1e10, (2.08e-3, 8e9), (1e-3, 1e9)),
+        (0.0, 1e10, (8e-5, 8e9), (5e-4, 1e9)),
+    ],
+)
+def test_what_a_profile_has_measured_follows_latency_and_rate(
+    monkeypatch, latency, rate, get, allreduce
+):
+    far = LinkSpec(1e-5, 1e-5, 1e10, {"get": OperationSpec(1e-4, 8e9)})
+    probed = NetworkSpec(far=far, allreduce=AllReduceSpec(seconds=1e-3, rate=1e9))
+    monkeypatch.setattr(conditions.networks, "named", lambda *_: probed)
+    found = Conditions(4, latency=latency, rate=rate).network()
+    moved = found.far.operations["get"]
+    assert (moved.seconds, moved.rate) == pytest.approx(get)
+    assert (found.allreduce.seconds, found.allreduce.rate) == pytest.approx(allreduce)
 
 
 def test_a_map_has_all_combinations_and_what_was_asked(two_algorithms):
