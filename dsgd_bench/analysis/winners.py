@@ -50,13 +50,14 @@ def surely(first: Line, other: Line) -> bool:
     Repeats share seeds: data, start, gradient times and slowdowns are those of the
     others, so times are compared within each.
     """
-    times = {row.trial.repeat: _seconds(row) for row in other.group.rows}
+    times = {row.trial.repeat: run_seconds(row) for row in other.group.rows}
     return all(
-        _seconds(row) < times.get(row.trial.repeat, inf) for row in first.group.rows
+        run_seconds(row) < times.get(row.trial.repeat, inf) for row in first.group.rows
     )
 
 
-def _seconds(row: Row) -> float:
+def run_seconds(row: Row) -> float:
+    """Return what one run took, as `seconds` does for a point."""
     found = row.target.seconds if row.trial.target else per_epoch(row)
     return inf if found is None else found
 
@@ -77,7 +78,7 @@ class Cell:
     def gain(self) -> float | None:
         """How many times sooner than the reference it is; None if that is unknown."""
         taken = [seconds(line) for line in self.lines if line.is_reference]
-        known = self.winner and taken and taken[0] < inf
+        known = taken and 0 < seconds(self.lines[0]) <= taken[0] < inf
         return taken[0] / seconds(self.lines[0]) if known else None
 
 

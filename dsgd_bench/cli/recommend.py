@@ -176,6 +176,7 @@ def _draw_map(
     study = conditions.map_of(asked, arguments.map, arguments.repeats or 1)
     outcome = simulate(study)
     found = recommendation.results_of(outcome, study)
+    recommendation.check_target(found)
     own = conditions.study(asked, 1).trials[0].flat()
     lines = [recommendation.question(asked), *_map(found.report, own)]
     lines += recommendation.short_recordings(found)

@@ -1,6 +1,6 @@
 """Which algorithm suits a machine and a job: for the verb, and for Python."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
 from pathlib import Path
@@ -10,10 +10,11 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.winners import ranked, seconds
+from dsgd_bench.analysis.winners import ranked, run_seconds, seconds
 from dsgd_bench.config import conditions, naming
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.report import ranking, renderers, warnings
 from dsgd_bench.report.numbers import scaled
 from dsgd_bench.report.results import Results
@@ -84,23 +85,26 @@ def recommend(asked: Conditions, repeats: int, simulate: Simulate) -> Recommenda
     Raises
     ------
     ConfigError
-        If the conditions cannot be simulated, or not in this computer's memory.
+        If the conditions cannot be simulated, or not in this computer's memory, or the
+        target is reached before the first step.
     TraceError
         If the results cannot be written, or no trial came to an end.
     """
     study = conditions.study(asked, repeats)
     outcome = simulate(study)
     found = results_of(outcome, study)
+    check_target(found)
     lines = _lines(found)
+    changes, failed_beside = _changes(asked, lines, simulate)
     kinds = {trial.algorithm.kind for trial in study.trials}
     return Recommendation(
         asked,
         tuple(line.algorithm for line in ranked(lines)),
         ranking.verdict(lines),
-        _changes(asked, lines, simulate),
+        changes,
         tuple(name for name in ALGORITHMS if name not in kinds),
         found,
-        failures(outcome),
+        failures(outcome) + failed_beside,
     )
 
 
@@ -135,6 +139,22 @@ def failures(outcome: StudyOutcome) -> tuple[str, ...]:
         f"{naming.label(trial.algorithm)} failed: {reason}"
         for trial, reason in outcome.failed
     )
+
+
+def check_target(found: Results) -> None:
+    """Refuse a target by which no algorithm can be first.
+
+    Raises
+    ------
+    ConfigError
+        If the initial model has reached it.
+    """
+    for study in found.report.studies:
+        if early := [line for line in study.lines if seconds(line) == 0]:
+            raise ConfigError(
+                f"the initial model has reached the target "
+                f"({early[0].group.first.trial.target}) already: name a harder one"
+            )
 
 
 def short_recordings(found: Results) -> list[str]:
@@ -172,27 +192,43 @@ def _lines(found: Results) -> tuple[Line, ...]:
     return found.report.studies[0].lines
 
 
-def _changes(asked: Conditions, lines: Sequence[Line], simulate: Simulate) -> str:
-    """Return in a sentence which change of a condition makes another one first.
+def _changes(
+    asked: Conditions, lines: Sequence[Line], simulate: Simulate
+) -> tuple[str, tuple[str, ...]]:
+    """Return in a sentence which change makes another algorithm first; and failures.
 
     All algorithms are simulated once, no longer than the first one should take there.
+    That is no bound where speeds change over time: if none has reached the target by
+    then, they get their whole budget.
     """
-    taken = seconds(ranked(lines)[0])
-    if taken == inf:
-        return ""
-    cells = conditions.variations(asked)
-    studies = [
-        conditions.ending(
-            conditions.study(each, 1),
-            MARGIN * taken * conditions.slower(asked, each),
-        )
-        for each in cells
-    ]
-    trials = tuple(trial for study in studies for trial in study.trials)
-    outcome = simulate(structs.replace(studies[0], trials=trials))
-    there = [_lines(results_of(outcome, study)) for study in studies]
-    words = [_difference(asked, each) for each in cells]
-    return ranking.changes(lines, dict(zip(words, there, strict=True)))
+    first = ranked(lines)[0]
+    if seconds(first) == inf:
+        return "", ()
+    # the repeat whose seed the variations have
+    taken = run_seconds(min(first.group.rows, key=lambda row: row.trial.repeat))
+    whole, limits = {}, {}
+    for each in conditions.variations(asked):
+        words = _difference(asked, each)
+        whole[words] = conditions.study(each, 1)
+        limits[words] = MARGIN * taken * conditions.slower(asked, each)
+    short = {words: conditions.ending(whole[words], limits[words]) for words in whole}
+    there, failed = _together(short, simulate)
+    # synchronous ones end steps after their limit, and may reach the target in these
+    late = [w for w in whole if min(map(seconds, there[w]), default=0.0) > limits[w]]
+    if late:
+        longer, more = _together({words: whole[words] for words in late}, simulate)
+        there, failed = there | longer, failed + more
+    return ranking.changes(lines, there), failed
+
+
+def _together(
+    studies: Mapping[str, Study], simulate: Simulate
+) -> tuple[dict[str, tuple[Line, ...]], tuple[str, ...]]:
+    """Simulate studies as one; return the lines of each, and which trials failed."""
+    trials = tuple(trial for study in studies.values() for trial in study.trials)
+    outcome = simulate(structs.replace(next(iter(studies.values())), trials=trials))
+    found = {name: _lines(results_of(outcome, each)) for name, each in studies.items()}
+    return found, failures(outcome)
 
 
 def _difference(asked: Conditions, other: Conditions) -> str:

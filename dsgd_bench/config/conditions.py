@@ -249,10 +249,11 @@ def variations(asked: Conditions) -> list[Conditions]:
     Gradients are quicker, and slower; no worker is slow, or one is. That of a network
     is not among them: one that is slower as a whole is as good as quicker gradients.
     """
+    slow = 1.0 if asked.slows else VARIATION
     return [
         structs.replace(asked, gradient=asked.gradient / VARIATION),
         structs.replace(asked, gradient=asked.gradient * VARIATION),
-        structs.replace(asked, slow=1.0 if asked.slows else VARIATION, speeds=""),
+        structs.replace(asked, slow=slow, slow_ranks=1, speeds=""),
     ]
 
 

@@ -82,9 +82,9 @@ def leaders(lines: Sequence[Line]) -> list[str]:
 
     Nothing if none reached the target in every repeat.
     """
-    first, *others = ranked(lines)
-    if seconds(first) == inf:
+    if min(map(seconds, lines), default=inf) == inf:
         return []
+    first, *others = ranked(lines)
     close = [line.algorithm for line in others if not surely(first, line)]
     return [first.algorithm, *close]
 
@@ -117,11 +117,16 @@ def changes(lines: Sequence[Line], beside: Mapping[str, Sequence[Line]]) -> str:
         The other conditions, in words, and what was found there.
     """
     here = leaders(lines)
-    firsts = {words: _another(here, found) for words, found in beside.items()}
-    others = [f"{name} with {words}" for words, name in firsts.items() if name]
-    if others:
-        return f"It would be {', and '.join(others)}."
-    return f"It would be no other with {', or with '.join(beside)}."
+    unknown = [words for words, found in beside.items() if not leaders(found)]
+    firsts = {w: _another(here, beside[w]) for w in beside if w not in unknown}
+    said = []
+    if others := [f"{name} with {words}" for words, name in firsts.items() if name]:
+        said.append(f"It would be {', and '.join(others)}.")
+    elif firsts:
+        said.append(f"It would be no other with {', or with '.join(firsts)}.")
+    if unknown:
+        said.append(f"None reaches the target with {', or with '.join(unknown)}.")
+    return " ".join(said)
 
 
 def _another(here: Sequence[str], lines: Sequence[Line]) -> str:

@@ -278,6 +278,8 @@ def test_a_study_of_ones_own_gives_the_job_and_not_the_machine(tmp_path):
         ("16", "--target 0", 0, "Not always at the target within the budget"),
         ("16", "", 2, "mine.toml has no target"),
         ("[8, 16]", "--target 1", 2, "mine.toml varies its problem"),
+        ("16", "--target 99", 2, "the initial model has reached the target"),
+        ("16", "--target 99 --map slow=1:2,rate=1G:2G", 2, "the initial model has"),
         ("16", "--target nan", 2, "target is NaN"),
         ("16", "--target 1 --links 100M", 2, "write 1:100M"),
         ("16", "--target 1 --links 5:100M", 2, "slowdown.links"),
@@ -290,3 +292,45 @@ def test_a_study_of_ones_own_is_ranked_or_refused(batch, words, status, said, ca
     with pytest.raises(SystemExit, match=str(status)):
         sys.exit(cli.main(command.split()))
     assert said in "".join(capsys.readouterr())
+
+
+LATER = """
+[study]
+ranks = 4
+budget = { steps = 20 }
+[problem]
+kind = "softmax"
+data = "generated"
+features = 20
+samples = 1000
+batch = 16
+[optimizer]
+lr = 1.5
+[algorithm]
+kind = ["sgp", "asgd"]
+[measure]
+target = { loss = 0.9 }
+"""
+
+
+def test_what_would_change_the_verdict_is_what_asking_there_gives(tmp_path):
+    """Workers become slow at a moment that only runs with slow gradients live to see."""
+    study, speeds = tmp_path / "mine.toml", tmp_path / "speeds.csv"
+    study.write_text(LATER)
+    speeds.write_text("seconds,rank,factor\n3,0,100\n3,1,10\n3,2,10\n")
+    here, there = (
+        db.recommend(
+            Conditions(4, bytes=10**8, gradient=gradient, study=study, speeds=speeds),
+            repeats=1,
+            results=tmp_path,
+            progress=False,
+        )
+        for gradient in (0.3, 1.2)
+    )
+    assert (here.order[0], there.order[0]) == ("sgp", "asgd")
+    assert "It would be asgd with gradients of 1.2 s" in here.changes
+
+
+def test_the_slow_worker_beside_none_is_one():
+    [*_, uneven] = conditions.variations(Conditions(4, slow_ranks=3))
+    assert (uneven.slow_ranks, uneven.slow) == (1, conditions.VARIATION)

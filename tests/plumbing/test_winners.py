@@ -62,6 +62,21 @@ def test_what_would_change_the_verdict_is_another_algorithm_clearly_ahead():
     assert said == "It would be no other with more of it."
 
 
+def test_where_none_reaches_the_target_the_verdict_is_not_said_to_hold():
+    here = lines("allreduce", ranks=(4,), factors=(1.0,))
+    never = lines("allreduce", ranks=(4,), factors=(1.0,), target=1e-9)
+    said = ranking.changes(here, {"this": here, "that": never, "failures": ()})
+    assert said == (
+        "It would be no other with this. "
+        "None reaches the target with that, or with failures."
+    )
+
+
+def test_there_is_no_gain_where_the_start_has_reached_the_target():
+    found = winners.winner_map(lines("allreduce", "adpsgd", target=1e3))
+    assert {cell.gain for cell in found.cells.values()} == {None}
+
+
 @pytest.mark.parametrize(
     "found",
     [
