@@ -141,7 +141,7 @@ def add(verbs: Verbs) -> None:
 def _add_job(verb: argparse.ArgumentParser) -> None:
     """Add the flags that say what is trained."""
     add = verb.add_argument
-    model = "size of the model, with K, M or G (100M: ResNet-50; or that of --study)"
+    model = "size of the model, with K, M or G (ResNet-50's 100 MB; or of --study)"
     add("--model-bytes", type=flags.simulated_size, metavar="B", help=model)
     gradient = "seconds that a gradient takes (0.3)"
     add("--gradient", type=flags.seconds, default=0.3, metavar="S", help=gradient)

@@ -33,6 +33,9 @@ STUDY = "recommend"
 MODEL_BYTES = 10**8
 """What its model stands for by default: ResNet-50 in single precision."""
 
+MACHINE = ("ranks", "compute.", "slowdown.", "network.")
+"""How the keys of a user's study begin that conditions take the place of."""
+
 SAMPLES = 64
 """Of every worker at least: four batches."""
 
@@ -180,6 +183,12 @@ def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:
         If they cannot be simulated.
     """
     network = asked.network()
+    for what, count in (("workers", asked.slow_ranks), ("links", asked.slow_links)):
+        if count > asked.ranks:
+            raise ConfigError(
+                f"{count} slow {what} are asked for among {asked.ranks} ranks: ask for "
+                "fewer, or for more ranks"
+            )
     changes = {
         "study.ranks": asked.ranks,
         "study.repeats": repeats,
@@ -210,6 +219,11 @@ def _own_study(asked: Conditions, changes: Mapping[str, Any]) -> Study:
     own, ours = read_study(asked.study), load(study_file(STUDY))
     tables = own.tables | {name: ours[name] for name in ("compute", "slowdown")}
     tables.pop("network", None)
+    zipped = [
+        [key for key in keys if not key.removeprefix("study.").startswith(MACHINE)]
+        for keys in tables["study"].get("zip", [])
+    ]
+    tables["study"] = tables["study"] | {"zip": [keys for keys in zipped if keys]}
     if asked.target is not None:  # emptied first, or an accuracy would stay beside it
         tables = sweep.override(tables, {"measure.target": []})
     name = f"recommend-{own.name}"

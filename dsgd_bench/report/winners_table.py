@@ -67,6 +67,12 @@ def of(study: Study) -> WinnerMap | None:
     return winner_map(study.lines)
 
 
+def _setting(key: str, found: float) -> str:
+    """Return a setting with its value, as a sentence has it."""
+    amount = value(key, found)
+    return f"{amount} ranks" if key == "ranks" else f"a {name(key)} of {amount}"
+
+
 def border(found: WinnerMap, place: Place) -> list[str]:
     """Return who is first at a place of the map, and the nearest change of that.
 
@@ -75,10 +81,10 @@ def border(found: WinnerMap, place: Place) -> list[str]:
     if place not in found.cells:
         return []
     here = zip(found.keys, place, strict=True)
-    at = " and ".join(f"a {name(key)} of {value(key, each)}" for key, each in here)
+    at = " and ".join(_setting(key, each) for key, each in here)
     said = f"With {at} it is {found.cells[place].winner or NONE}"
     near = found.border(place)
     if near is None:
         return [f"{said}; no other value of one of them on this map changes that."]
-    changed = f"a {name(near.key)} of {value(near.key, near.value)}"
+    changed = _setting(near.key, near.value)
     return [f"{said}; the nearest change is {changed}, where it is {near.winner}."]

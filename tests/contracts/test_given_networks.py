@@ -210,7 +210,7 @@ def test_a_slower_port_is_slower_both_ways_at_once(
 def test_all_reduces_take_the_longer_of_what_links_and_library_allow(
     key: str, model: str, at_once: int, cap: float, ms: float
 ) -> None:
-    """A ring sends 1.5 vectors through each port, in 60 ms; the caps take 40 and 100."""
+    """A ring sends 1.5 vectors through each port, in 60 ms; caps take 40 and 100."""
     spec = halved(key, model=model, allreduce=AllReduceSpec("ring", rate=cap))
     assert all_reduces(spec, at_once) == pytest.approx(at_once * ms)
 

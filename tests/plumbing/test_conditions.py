@@ -235,6 +235,7 @@ OWN = """
 [study]
 ranks = [2, 8]
 budget = { epochs = 1.0 }
+zip = [["ranks", "network.preset"]]
 [problem]
 kind = "softmax"
 data = "generated"
@@ -282,7 +283,8 @@ def test_a_study_of_ones_own_gives_the_job_and_not_the_machine(tmp_path):
         ("16", "--target 99 --map slow=1:2,rate=1G:2G", 2, "the initial model has"),
         ("16", "--target nan", 2, "target is NaN"),
         ("16", "--target 1 --links 100M", 2, "write 1:100M"),
-        ("16", "--target 1 --links 5:100M", 2, "slowdown.links"),
+        ("16", "--target 1 --links 5:100M", 2, "5 slow links are asked for among 2"),
+        ("16", "--target 1 --slow 5:2", 2, "5 slow workers are asked for among 2"),
     ],
 )
 @pytest.mark.usefixtures("two_algorithms")
@@ -314,7 +316,7 @@ target = { loss = 0.9 }
 
 
 def test_what_would_change_the_verdict_is_what_asking_there_gives(tmp_path):
-    """Workers become slow at a moment that only runs with slow gradients live to see."""
+    """Workers become slow at a moment that only runs with slow gradients reach."""
     study, speeds = tmp_path / "mine.toml", tmp_path / "speeds.csv"
     study.write_text(LATER)
     speeds.write_text("seconds,rank,factor\n3,0,100\n3,1,10\n3,2,10\n")

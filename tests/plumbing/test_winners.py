@@ -47,6 +47,9 @@ def test_the_gain_is_that_of_the_times_per_epoch():
 def test_the_nearest_border_is_the_smallest_change():
     found = winners.winner_map(lines("allreduce", "adpsgd"))
     assert found.border((4, 10.0)) == ("slowdown.factor", 1.0, "allreduce")
+    assert winners_table.border(found, (4, 10.0))[0].startswith(
+        "With 4 ranks and a slow"
+    )
     assert found.border((8, 1.0)) == ("slowdown.factor", 4.0, "adpsgd")
     alone = winners.winner_map(lines("allreduce", "adpsgd", factors=(4.0, 10.0)))
     assert alone.border((8, 4.0)) is None
