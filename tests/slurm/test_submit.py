@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from small_study import on_two_nodes, small_study
-from virtual_cluster import FAMILY, GOOD, LAUNCHERS, ROOT, Slurm, until
+from virtual_cluster import FAMILY, GOOD, JOB_SECONDS, LAUNCHERS, ROOT, Slurm, until
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
@@ -57,9 +57,9 @@ def folders(slurm: Slurm, study: Path, *changes: str) -> list[Path]:
     return [slurm.folder / "results" / study.stem / trial_id(trial) for trial in trials]
 
 
-def long_study(slurm: Slurm, algorithm: str) -> tuple[Path, Path]:
+def long_study(slurm: Slurm, algorithm: str, step: float = 0.015) -> tuple[Path, Path]:
     """Write a study of one long trial; return it and the trial's folder."""
-    text = on_two_nodes(algorithm, budget=f"steps = {STEPS}", seconds=0.015)
+    text = on_two_nodes(algorithm, budget=f"steps = {STEPS}", seconds=step)
     study = slurm.write("long.toml", text)
     (folder,) = folders(slurm, study)
     return study, folder
@@ -106,7 +106,7 @@ def test_jobs_of_an_array_share_a_folder_and_run_every_trial_once(slurm):
 def test_a_job_that_is_told_to_stop_is_requeued_and_resumed(slurm, algorithm):
     study, folder = long_study(slurm, algorithm)
     (job,) = submit(slurm, study, machine(slurm, LAUNCHER, restarts=1))
-    until(lambda: growing(folder), 60, slurm.report(job))
+    until(lambda: growing(folder), JOB_SECONDS, slurm.report(job))
     slurm.ask("scancel", "--batch", "--signal=USR1", job)
     slurm.wait(job, "PENDING", seconds=60)
     assert not (folder / READY).exists()
@@ -141,17 +141,21 @@ def assert_complete(folder: Path, algorithm: str) -> None:
 
 
 def test_a_job_stops_before_its_time_limit_and_what_is_left_is_sent_again(slurm):
-    study, folder = long_study(slurm, "allreduce")
-    # one minute, Slurm's shortest, less 48 seconds: stops in the middle of the trial
-    path = machine(slurm, LAUNCHER, margin=48, time="1")
-    (job,) = submit(slurm, study, path)
-    ended = slurm.wait(job, seconds=55)
+    """The limit comes near once the trial runs, however long the ranks took to start.
+
+    Slurm looks at limits every 30 s, and then sends its signal; the trial takes 48 s.
+    """
+    study, folder = long_study(slurm, "allreduce", step=0.08)
+    (job,) = submit(slurm, study, machine(slurm, LAUNCHER, margin=240, time="20"))
+    until(lambda: growing(folder), JOB_SECONDS, slurm.report(job))
+    slurm.ask("scontrol", "update", f"jobid={job}", "TimeLimit=4")
+    ended = slurm.wait(job)
     assert ended["JobState"] == "FAILED", "by itself, before Slurm's TIMEOUT"
     assert ended["ExitCode"] == "75:0", slurm.report(job)()
     assert not (folder / READY).exists()
-    assert re.search(r"1 +stopped", slurm.dsgd_bench("status", "results/long").stdout)
-    path = machine(slurm, LAUNCHER)
-    (again,) = submit(slurm, study, path)
+    said = slurm.dsgd_bench("status", "results/long").stdout
+    assert re.search(r"1 +stopped", said), said + slurm.output(job)
+    (again,) = submit(slurm, study, machine(slurm, LAUNCHER))
     ended = slurm.wait(again)
     assert ended["JobState"] == "COMPLETED", slurm.report(again)()
     assert_complete(folder, "allreduce")
