@@ -205,11 +205,9 @@ def _run_one(
     trial = job.trial
     folder = outcome.places.of(trial)
     if folder.outcome == Outcome.FINISHED:
-        if outcome.helped and marked_since(folder.ready, outcome.since):
+        if _by_a_helper(folder, outcome):
             display.starting(trial, *place)
-            note(outcome, trial, FINISHED, display)
-        else:
-            pass_over(Decision.SKIP, folder, outcome, trial, display)
+        pass_over(Decision.SKIP, folder, outcome, trial, display)
         return True
     display.starting(trial, *place)
     try:
@@ -236,7 +234,9 @@ def pass_over(
     display: Display,
 ) -> None:
     """Note a trial that is not run now, by what was decided of it."""
-    if decision is Decision.SKIP:
+    if decision is Decision.SKIP and _by_a_helper(folder, outcome):
+        note(outcome, trial, FINISHED, display)
+    elif decision is Decision.SKIP:
         outcome.skipped.append(trial)
         display.ended(trial, "skipped")
     elif decision is Decision.LEAVE:
@@ -245,6 +245,11 @@ def pass_over(
         note(outcome, trial, failed(folder.reason), display)
     else:
         note(outcome, trial, STOPPED, display)
+
+
+def _by_a_helper(folder: TrialFolder, outcome: StudyOutcome) -> bool:
+    """Tell whether a finished trial is the work of another process of this run."""
+    return outcome.helped and marked_since(folder.ready, outcome.since)
 
 
 def _started(start: Start, job: Job, folder: TrialFolder) -> Ended:

@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,10 @@ import numpy as np
 import pytest
 
 from dsgd_bench.config import read_study
-from dsgd_bench.study import simulation
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.io.trial_folder import READY
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import runner, simulation
 from dsgd_bench.study.helpers import Silent
 
 STUDY = """
@@ -131,6 +135,30 @@ def test_several_processes_leave_what_one_leaves(tmp_path: Path) -> None:
     for name, one in traces[1].items():
         for variable, values in traces[9][name].items():
             np.testing.assert_array_equal(values, one[variable], err_msg=variable)
+
+
+def test_a_trial_that_a_helper_finishes_just_before_its_turn_counts_as_finished(
+    tmp_path: Path,
+) -> None:
+    study = read_study("smoke")
+
+    class Late(Noting):
+        def starting(self, *words: Any) -> None:
+            folder = tmp_path / study.name / trial_id(words[0])
+            folder.mkdir()
+            (folder / READY).touch()
+            later = time.time() + 1  # than this run began, on any file system's clock
+            os.utime(folder / READY, (later, later))
+
+    def start(*_: Any) -> Any:
+        pytest.fail("a finished trial is run again")
+
+    display = Late()
+    outcome = runner.run_study(
+        study, Machine(), tmp_path, display, start, helped=lambda: False
+    )
+    assert set(display.ends) == {"finished"}
+    assert (outcome.finished, outcome.skipped) == (len(study.trials), [])
 
 
 @pytest.mark.parametrize(
