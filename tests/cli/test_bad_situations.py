@@ -62,7 +62,7 @@ def ran_again(folder: Path) -> bool:
 @pytest.mark.library
 def test_a_rank_that_stops_answering_is_ended_by_the_watchdog(dsgd_bench):
     study = dsgd_bench.study()
-    machine = dsgd_bench.machine("watchdog = 4.0\n")
+    machine = dsgd_bench.machine("watchdog = 8.0\n")
     change = 'algorithm.kind="allreduce"'  # the others wait for it
     folder = dsgd_bench.folder_of(study, LONG, change)
     broken = dsgd_bench.sabotage("stop", 1, folder / "rank-0001.h5")
@@ -70,7 +70,7 @@ def test_a_rank_that_stops_answering_is_ended_by_the_watchdog(dsgd_bench):
     done = dsgd_bench(*words, **broken)
     assert done.returncode == 1
     log = (folder / "log.txt").read_text()
-    assert "watchdog: rank 0 has not moved for 4 s" in log
+    assert "watchdog: rank 0 has not moved for 8 s" in log
     assert "most recent call first" in log, "the stack of the waiting rank"
     assert "has not moved" in (folder / ERROR).read_text()
 
@@ -107,7 +107,7 @@ def test_results_that_cannot_be_written_are_refused_at_once(dsgd_bench):
 @pytest.mark.library
 def test_a_full_disk_is_said_in_a_sentence(dsgd_bench):
     study = dsgd_bench.study()
-    changes = ("study.budget={seconds=4}", "compute.seconds=1e-5")  # many rows
+    changes = ("study.budget={seconds=10}", "compute.seconds=1e-5")  # many rows
     folder = dsgd_bench.folder_of(study, *changes)
     broken = dsgd_bench.sabotage("full", 1, folder / "rank-0001.h5")
     words = ("run", study, "--set", changes[0], "--set", changes[1])

@@ -5,6 +5,7 @@ is full for everything: traces, the log, the file ERROR, the report.
 """
 
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -112,7 +113,8 @@ def test_numbers_are_printed_where_no_report_can_be_written(dsgd_bench, on_disk)
 
 
 def test_trials_before_the_disk_was_full_are_still_reported(dsgd_bench, on_disk):
-    kinds = SMALL + '\n[[algorithm]]\nkind = "localsgd"\n'
+    long = small_study("allreduce", budget="seconds = 3", seconds=0.01)
+    kinds = long + '\n[[algorithm]]\nkind = "localsgd"\n'
     study = dsgd_bench.study(text=kinds)
     # whichever trial is the first: the disk is filled when it is finished
     filler = (
@@ -123,7 +125,8 @@ def test_trials_before_the_disk_was_full_are_still_reported(dsgd_bench, on_disk)
     done = on_disk("2m", *command, before=f"{{ {filler}; }}")
     assert done.returncode == 1, done.stderr
     assert done.stdout.count("FOM time_per_epoch[") == 1
-    assert "failed: cannot write" in done.stderr or "cannot be written" in done.stderr
+    # the second trial finds it full when it begins, or when a rank flushes
+    assert re.search(r"cannot (write|be written)", done.stderr), done.stderr
 
 
 FULL = "dd if=/dev/zero of=disk/ballast status=none 2>/dev/null; true"

@@ -17,7 +17,7 @@ from dsgd_bench.io.trial_folder import ERROR, READY
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
 
-MACHINE = "watchdog = 4.0\n"
+MACHINE = "watchdog = 8.0\n"  # which is also what ranks get to make their problem
 LONG = "study.budget={seconds=60}"
 SOON = 240.0
 """Seconds: far more than the watchdog and its margins on a busy machine, and less than
@@ -43,8 +43,9 @@ def test_a_rank_that_hangs_after_all_was_done_does_not_spoil_the_trial(dsgd_benc
 @pytest.mark.library
 def test_a_launcher_that_was_stopped_does_not_hold_up_the_study(dsgd_bench):
     study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
-    folder = dsgd_bench.folder_of(study)
-    running = dsgd_bench.start("run", study, "--machine", machine)
+    change = "study.budget={seconds=5}"  # time to find the launcher
+    folder = dsgd_bench.folder_of(study, change)
+    running = dsgd_bench.start("run", study, "--machine", machine, "--set", change)
     wait_until((folder / "rank-0001.h5").exists)
     launched = {pid for pid, _ in launched_by(running.pid)}
     (launcher,) = process_table.children(running.pid) & launched
@@ -75,9 +76,9 @@ def test_ranks_that_all_stop_are_ended_with_their_launcher(dsgd_bench):
 
 @pytest.mark.library
 def test_ctrl_c_to_a_single_rank_ends_the_trial_without_a_traceback(dsgd_bench):
-    study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
+    study = dsgd_bench.study()
     folder = dsgd_bench.folder_of(study, LONG)
-    running = dsgd_bench.start("run", study, "--machine", machine, "--set", LONG)
+    running = dsgd_bench.start("run", study, "--set", LONG)
     wait_until((folder / "rank-0001.h5").exists)
     ranks = [
         pid
@@ -118,7 +119,7 @@ def test_a_rank_that_stops_between_the_trials_of_one_job_ends_it(dsgd_bench):
 @pytest.mark.slow
 def test_a_job_that_stood_still_as_a_whole_goes_on(dsgd_bench):
     """As `scontrol suspend` does it: no process has been silent longer than another."""
-    study, machine = dsgd_bench.study(), dsgd_bench.machine("watchdog = 8.0\n")
+    study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
     change = "study.budget={seconds=2}"
     folder = dsgd_bench.folder_of(study, change)
     running = dsgd_bench.start("run", study, "--machine", machine, "--set", change)

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import numpy as np
 import pytest
 from command_line import SECONDS, Command
 from small_study import small_study
@@ -73,7 +74,8 @@ def test_two_machines_of_one_name_are_measured_as_two_of_two_names(dsgd_bench):
     assert len(set(of_two.provenance["hosts"])) == 2
     # Steps are long, so that a busy machine hardly matters. Staleness is 0 where clocks
     # are taken for one.
-    assert value(one, "waiting") == pytest.approx(value(two, "waiting"), abs=0.05)
+    typical = [np.nanmedian(found["waiting"]) for found in (of_one, of_two)]
+    assert typical[0] == pytest.approx(typical[1], abs=0.005), "seconds of a step"
     for said in (one, two):
         assert value(said, "staleness_mean") == pytest.approx(1, abs=0.5)
         assert "DSGD_BENCH_RESULT OK" in said

@@ -5,6 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from command_line import SECONDS
 
 from dsgd_bench.spec import machine_profile
 from dsgd_bench.spec.machine import Machine
@@ -25,7 +26,7 @@ def probe(dsgd_bench, ranks: int, *words: str) -> subprocess.CompletedProcess[st
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=100,
+        timeout=SECONDS,
         check=False,
     )
 

@@ -12,7 +12,7 @@ SLOW = """
 [slowdown]
 kind = "constant"
 ranks = [2]
-factor = 4
+factor = 12
 """
 
 STUDY = small_study("allreduce", ranks=3, budget="steps = 40", seconds=0.01) + SLOW

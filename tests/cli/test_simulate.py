@@ -6,6 +6,7 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
+from small_study import small_study
 
 from dsgd_bench.trace import Trace, open_trace
 
@@ -130,7 +131,7 @@ def test_a_seed_gives_a_trace_bit_by_bit_and_another_one_another_interleaving(
 
 
 def test_gradient_times_are_drawn_from_a_real_run(dsgd_bench):
-    study = dsgd_bench.study()
+    study = dsgd_bench.study(text=small_study("allreduce", budget="steps = 30"))
     assert dsgd_bench("run", study).returncode == 0
     real = folders(dsgd_bench.folder / "results" / "tiny")[0] / "trace.h5"
     words = ("--ranks", "5", "--compute-from", real, "--results", "virtual")

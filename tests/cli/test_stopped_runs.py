@@ -8,7 +8,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from command_line import launched_by, wait_until
+from command_line import SECONDS, launched_by, wait_until
 from small_study import small_study
 
 from dsgd_bench import trace
@@ -26,13 +26,13 @@ def under_way(folder: Path) -> Callable[[], bool]:
 @pytest.mark.library
 @pytest.mark.parametrize("kind", ["allreduce", "adpsgd-waitfree"])
 def test_a_stopped_trial_goes_on_where_it_was(dsgd_bench, kind):
-    study = dsgd_bench.study(text=small_study(kind, budget="steps = 150", seconds=0.02))
+    study = dsgd_bench.study(text=small_study(kind, budget="steps = 150", seconds=0.04))
     stop = dsgd_bench.folder / "STOP"
     results = dsgd_bench.folder / "results" / "tiny"
     running = dsgd_bench.start("run", study, **{stopping.FILE: str(stop)})
     wait_until(under_way(results))
     stop.touch()
-    output, errors = running.communicate(timeout=60)
+    output, errors = running.communicate(timeout=SECONDS)
     assert running.returncode == 75, errors
     assert "the same command goes on" in output
     (folder,) = results.iterdir()
@@ -78,9 +78,9 @@ def test_a_killed_launcher_leaves_no_orphan_and_no_trial_behind(dsgd_bench):
     other = dsgd_bench.start("run", study, *change)
     wait_until(lambda: len(list(launched_by(other.pid))) > 2)
     os.kill(victim.pid, signal.SIGKILL)
-    victim.communicate(timeout=90)
+    victim.communicate(timeout=SECONDS)
     wait_until(lambda: not list(launched_by(victim.pid)))
-    output, errors = other.communicate(timeout=90)
+    output, errors = other.communicate(timeout=SECONDS)
     assert other.returncode == 0, errors
     ready = [path.parent for path in results.glob(f"*/{READY}")]
     assert len(ready) == 4, output + errors

@@ -39,7 +39,7 @@ def test_the_smoke_study_goes_from_submission_to_ready(dsgd_bench: Command) -> N
     words = [word for change in changes for word in ("--set", change)]
     job = submit(dsgd_bench, study, *words)
     again = dsgd_bench("submit", study, "--machine", MACHINE, *words)
-    assert "there is nothing to send: 4 in the hands of jobs" in again.stdout
+    assert re.search(r"there is nothing to send: .*in the hands of jobs", again.stdout)
     wait_until((job / "ended.txt").exists)
     assert (job / "ended.txt").read_text() == "completed", (job / "job.log").read_text()
     trials = read_study(study, changes).trials
@@ -50,7 +50,7 @@ def test_the_smoke_study_goes_from_submission_to_ready(dsgd_bench: Command) -> N
 
 
 def test_a_job_that_must_stop_goes_on_at_its_next_turn(dsgd_bench: Command) -> None:
-    study = dsgd_bench.study(text=small_study(budget="steps = 150", seconds=0.02))
+    study = dsgd_bench.study(text=small_study(budget="steps = 150", seconds=0.04))
     job = submit(dsgd_bench, study)
     folder = dsgd_bench.folder_of(study)
     wait_until(

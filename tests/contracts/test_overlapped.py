@@ -12,6 +12,9 @@ from dsgd_bench.fabric.columns import Spans
 SECONDS = 0.02
 """That a piece of work takes."""
 
+PATIENCE = 20.0
+"""Seconds after which a thread gives up waiting for another."""
+
 
 def communicating(fabric: Fabric) -> Any:
     """Return work that takes a while and books it."""
@@ -26,28 +29,37 @@ def communicating(fabric: Fabric) -> Any:
 
 def test_work_is_booked_apart_and_the_wait_for_it_where_it_ends(world: Ranks) -> None:
     def work(fabric: Fabric) -> Any:
-        overlapped, waited = Overlapped(fabric), []
+        overlapped, waited, running = Overlapped(fabric), [], []
+
+        def after_the_look(account: Spans) -> None:
+            """On a busy machine it would otherwise have ended before anybody looks."""
+            ends = fabric.now() + PATIENCE
+            while not running and fabric.now() < ends:
+                fabric.pause(SECONDS / 10)
+            communicating(fabric)(account)
 
         def book(started: float) -> None:
-            waited.append(fabric.now() - started)
+            waited.append((started, fabric.now()))
 
-        began = fabric.now()
-        with overlapped.during(communicating(fabric), book):
+        with overlapped.during(after_the_look, book):
             fabric.pause(SECONDS / 4)
-            computed, running = fabric.now() - began, overlapped.running
-        blocked, ended = waited[0], overlapped.running
+            computed = fabric.now()
+            running.append(overlapped.running)
+        running.append(overlapped.running)
         overlapped.join()  # nothing is left, so this returns at once
         overlapped.close()
         ledger = fabric.ledger
         booked = ledger.overlapped.transfer, ledger.training.transfer
-        return computed, blocked, booked, (running, ended)
+        return computed, waited, booked, running
 
-    for computed, blocked, (beside, front), states in world.together(1, work):
-        assert computed + blocked >= SECONDS
-        assert blocked > 0.0
-        assert beside >= SECONDS
-        assert front == 0.0
-        assert states == (True, False)
+    for computed, [(started, ended)], booked, running in world.together(1, work):
+        assert computed <= started < ended
+        assert ended - computed >= 0.999 * SECONDS
+        assert booked[0] >= 0.999 * SECONDS
+        assert booked[1] == 0.0
+        assert running == [True, False]
+        if world.kind == "virtual":
+            assert started < computed + SECONDS / 2, "booked from before the wait"
 
 
 def test_a_piece_of_work_begins_when_the_last_one_has_ended(world: Ranks) -> None:

@@ -102,6 +102,8 @@ def there_and_back(fabric: Any, nbytes: str, times: str) -> list[float]:
 def answering(fabric: Any, mode: str, busy: str) -> dict[str, Any]:
     """Measure whether a busy target answers, with busy phases of so many seconds."""
     preflight.BUSY_SECONDS = float(busy)
+    # a target that leaves the barrier later than that answers from within it
+    preflight.HEAD_START_SECONDS = float(busy) / 10
     return msgspec.to_builtins(preflight.preflight(fabric, mode))
 
 

@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from virtual_hosts import CANNOT, ROOT, SCRIPT, Hosts, up
+from virtual_hosts import CANNOT, ROOT, SCRIPT, Hosts, eventually, up
 
 
 @pytest.fixture
@@ -67,6 +67,7 @@ def test_down_ends_what_runs_and_leaves_nothing(all_hosts):
     with subprocess.Popen(
         [SCRIPT, "--prefix", own.prefix, "run", "host1", "sleep", "100"]
     ) as sleeper:
+        assert eventually(lambda: sleeper.pid in own.processes())
         own.script("down")
         assert sleeper.wait(20) != 0
     assert own.namespaces() == []

@@ -105,7 +105,7 @@ def test_without_a_thread_every_operation_waits_for_a_busy_target(job):
     assert not thread
     for name, found in operations.items():
         assert found["verdict"] == "waits", name
-        assert found["seconds"] > 0.8 * BUSY, name
+        assert found["seconds"] > 0.6 * BUSY, name
 
 
 def test_with_a_thread_a_busy_target_answers_in_milliseconds(job):

@@ -366,7 +366,12 @@ def test_the_preflight_notices_a_window_that_waits_for_its_target(
         monkeypatch.setattr(
             fabric, "words", lambda count: MpiWordWindow(mpi, count, created)
         )
-        return preflight.preflight(fabric, "none")
+        # On crowded cores a target may still be in the barrier, and answer from there.
+        for _ in range(5):
+            verdict = preflight.preflight(fabric, "none")
+            if verdict.pairs["same_node"].waits:  # equal on all ranks
+                break
+        return verdict
 
     verdict = all_ranks(work)[0]
     found = verdict.pairs["same_node"].operations

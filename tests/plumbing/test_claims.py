@@ -4,14 +4,16 @@ import json
 import multiprocessing
 import os
 import signal
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from dsgd_bench.errors import TraceError
-from dsgd_bench.io import trial_folder
+from dsgd_bench.io import files, trial_folder
 from dsgd_bench.study import lock
 
 pytestmark = pytest.mark.timeout(60)
@@ -126,15 +128,23 @@ def test_a_holder_touches_its_claim(
             time.sleep(0.01)
 
 
-def test_of_many_who_take_over_from_a_dead_one_at_most_one_succeeds(
-    tmp_path: Path,
+def test_of_many_who_take_over_from_a_dead_one_at_once_one_succeeds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without locks, as on a file system that has none."""
     of_another_host(tmp_path, age=lock.STALE + 1)
-    context = multiprocessing.get_context("spawn")
-    with context.Pool(4) as pool:
-        won = pool.starmap(claim, [(tmp_path, number) for number in range(4)])
-    assert sum(won) <= 1
+    together, alone = threading.Barrier(4, timeout=30), threading.Lock()
+    write = files.write_text
+
+    def at_once(path: Path, text: str) -> None:
+        together.wait()  # all have seen that the holder is dead
+        with alone:
+            write(path, text)
+        together.wait()
+
+    monkeypatch.setattr(files, "write_text", at_once)
+    with ThreadPoolExecutor(4) as pool:
+        assert sum(pool.map(claim, [tmp_path] * 4, range(4))) == 1
 
 
 def test_a_folder_that_cannot_be_written_is_said_in_a_sentence(tmp_path: Path) -> None:

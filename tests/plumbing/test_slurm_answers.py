@@ -71,10 +71,10 @@ def fake(tmp_path, monkeypatch):
     return fake_slurm.installed(tmp_path, monkeypatch)
 
 
-@pytest.fixture(autouse=True)
-def soon(monkeypatch):
-    """Do not wait long for what does not answer."""
-    monkeypatch.setattr(calls, "TIMEOUT_SECONDS", 2.0)
+def impatient_with(answer, monkeypatch):
+    """Do not wait long for what does not answer; all others may take their time."""
+    if answer.startswith("sleep"):
+        monkeypatch.setattr(calls, "TIMEOUT_SECONDS", 4.0)
 
 
 @pytest.mark.parametrize("answer", ACCEPTED.values(), ids=ACCEPTED)
@@ -91,7 +91,8 @@ def test_a_job_is_accepted_whatever_stands_around_its_number(fake, answer, capsy
 
 
 @pytest.mark.parametrize("answer", UNCLEAR.values(), ids=UNCLEAR)
-def test_a_job_that_is_queued_is_found_by_its_name(fake, answer, capsys):
+def test_a_job_that_is_queued_is_found_by_its_name(fake, answer, capsys, monkeypatch):
+    impatient_with(answer, monkeypatch)
     fake.answers(f"queued; {answer}")
     assert fake.submit() == 0
     assert "job 101: 3 trials" in capsys.readouterr().out
@@ -108,6 +109,7 @@ def test_after_an_unclear_answer_the_folder_stays_and_nothing_is_sent_again(
     capsys,
     monkeypatch,
 ):
+    impatient_with(answer, monkeypatch)
     fake.answers(answer)
     assert fake.submit() == cli.REFUSED
     said = capsys.readouterr().err
@@ -197,8 +199,10 @@ def test_nothing_is_sent_while_it_is_not_known_which_jobs_there_are(
     fake,
     body,
     capsys,
+    monkeypatch,
 ):
     assert fake.submit() == 0
+    impatient_with(body, monkeypatch)
     (fake.folder / "queue-says").write_text(body)
     assert fake.submit() == cli.REFUSED
     assert "squeue" in capsys.readouterr().err

@@ -57,9 +57,7 @@ def test_up_and_down_may_be_repeated_and_leave_nothing(other):
 def test_a_cluster_that_came_up_in_part_is_taken_down_whole(other, tmp_path):
     folder = other["STATE_DIR"]
     before = HOSTS.read_text()
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 17820))
-        taken.listen()
+    with socket.create_server(("127.0.0.1", 17820)):  # also just after a daemon had it
         done = script("up", check=False, **other)
         assert done.returncode == 1
         assert "port 17820 is taken" in done.stderr

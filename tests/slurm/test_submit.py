@@ -66,6 +66,7 @@ def long_study(slurm: Slurm, algorithm: str, step: float = 0.015) -> tuple[Path,
 
 
 @pytest.mark.library
+@pytest.mark.timeout(700, method="signal")  # 100 s on two busy cores
 @pytest.mark.parametrize("name", LAUNCHERS)
 def test_the_smoke_study_goes_from_template_to_ready(slurm, name):
     study = ROOT / "configs" / "smoke.toml"
@@ -73,9 +74,9 @@ def test_the_smoke_study_goes_from_template_to_ready(slurm, name):
     short = ["study.budget={seconds=0.5}", "slowdown.factor=1"]
     changes = short if FAMILY == "mpich" else []
     words = [word for change in changes for word in ("--set", change)]
-    path = machine(slurm, LAUNCHERS[name])
+    path = machine(slurm, LAUNCHERS[name], time="15")
     (job,) = submit(slurm, study, path, *words)
-    ended = slurm.wait(job, seconds=200)
+    ended = slurm.wait(job, seconds=600)
     assert ended["ExitCode"] in GOOD, slurm.report(job)()
     finished = folders(slurm, study, *changes)
     assert len(finished) == (4 if changes else 8)

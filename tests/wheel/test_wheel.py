@@ -27,7 +27,7 @@ OLDEST = re.compile(r"([\w-]+)>=([\d.]+)")
 
 SHORT = (
     "--set=slowdown.factor=1",
-    "--set=study.budget.seconds=1",
+    "--set=study.budget={steps=200}",
     "--set=algorithm.kind=['allreduce', 'adpsgd']",
 )
 
