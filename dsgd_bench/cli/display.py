@@ -27,6 +27,9 @@ from dsgd_bench.study.simulation import Simulated
 REFRESH = 0.25
 """Seconds between two looks at a simulation."""
 
+SILENCE = 60.0
+"""Seconds between two lines in a log about a simulation that has not ended."""
+
 SHORTEST = 0.05
 """Seconds that are printed; no trial takes less, unless another process ran it."""
 
@@ -44,12 +47,13 @@ def described(what: Trial | Stage) -> str:
 
 
 class Lines:
-    """One plain line per trial, for logs and pipes."""
+    """For logs and pipes: a line per trial, and one a minute of a long simulation."""
 
     def __init__(self) -> None:
         self._started = time.monotonic()
         self._heading = "[-]"
         self._simulated: Simulated | None = None
+        self._over = threading.Event()
 
     def starting(self, _: Trial | Stage, number: int, of: int) -> None:
         """Note the time; the line is written when the trial has ended."""
@@ -58,14 +62,24 @@ class Lines:
         self._simulated = None
 
     def running(self, progress: Simulated) -> None:
-        """Take note of a simulation; the line says how quick it was."""
+        """Say now and then how far a simulation is, and at its end how quick it was."""
         self._simulated = progress
+        self._over = over = threading.Event()
+        name = f"{self._heading} {described(progress.trial)}"
+
+        def watch() -> None:
+            while not over.wait(SILENCE):
+                said = f"{progress.share:.0%} done, {state(progress)}"
+                printing.complain(f"{name}: {said}")
+
+        threading.Thread(target=watch, daemon=True).start()
 
     def evaluating(self, *_: object) -> None:
         """Show nothing: there is one line per trial."""
 
     def ended(self, trial: Trial | Stage, outcome: str) -> None:
         """Write the line."""
+        self._over.set()
         if outcome == "skipped":
             return
         seconds = time.monotonic() - self._started
@@ -103,8 +117,7 @@ class Bar:
 
         def watch() -> None:
             while not over.wait(REFRESH):
-                done = progress.evaluated
-                said = evaluation(*done) if done else speed(progress)
+                said = state(progress)
                 self._bar.update(task, completed=progress.share, description=said)
             self._bar.remove_task(task)
 
@@ -168,6 +181,12 @@ def stages_display(
 def evaluation(done: int, of: int) -> str:
     """Return how far an evaluation is."""
     return f"evaluated {done} of {of} points"
+
+
+def state(progress: Simulated) -> str:
+    """Return how far a simulation is, or its evaluation once that has begun."""
+    done = progress.evaluated
+    return evaluation(*done) if done else speed(progress)
 
 
 def speed(progress: Simulated) -> str:

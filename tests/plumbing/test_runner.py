@@ -1,8 +1,11 @@
 """What a run does with each trial's folder, before any rank is started."""
 
 import os
+import queue
 import sys
+import threading
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -186,3 +189,23 @@ def test_what_another_process_ran_is_not_said_to_take_no_time(
     lines.ended(TRIAL, "finished")
     monkeypatch.undo()
     assert capsys.readouterr().err.endswith(f"repeat 0: finished{more}\n")
+
+
+def test_a_log_shows_how_far_a_long_simulation_is_until_it_has_ended(monkeypatch):
+    written = queue.Queue()
+    monkeypatch.setattr(display, "SILENCE", 0.01)
+    monkeypatch.setattr(display.printing, "complain", written.put)
+    progress = SimpleNamespace(
+        trial=TRIAL, share=0.25, time=2.0, steps=5000, steps_per_second=80.0
+    )
+    progress.evaluated = None
+    before, lines = set(threading.enumerate()), display.Lines()
+    lines.starting(TRIAL, 1, 2)
+    lines.running(progress)
+    (watching,) = set(threading.enumerate()) - before
+    first = written.get(timeout=30)
+    lines.ended(TRIAL, "finished")
+    watching.join(30)
+    assert first.startswith("[1/2] allreduce")
+    assert first.endswith(": 25% done, 2 virtual s, 5,000 steps, 80 a second")
+    assert not watching.is_alive()
