@@ -147,13 +147,14 @@ def check_target(found: Results) -> None:
     Raises
     ------
     ConfigError
-        If the initial model has reached it.
+        If the initial model of any repeat has reached it.
     """
     for study in found.report.studies:
-        if early := [line for line in study.lines if seconds(line) == 0]:
+        rows = (row for line in study.lines for row in line.group.rows)
+        if early := [row for row in rows if run_seconds(row) == 0]:
             raise ConfigError(
                 f"the initial model has reached the target "
-                f"({early[0].group.first.trial.target}) already: name a harder one"
+                f"({early[0].trial.target}) already: name a harder one"
             )
 
 

@@ -25,7 +25,7 @@ from dsgd_bench.spec.ranges import (
     Slower,
 )
 from dsgd_bench.spec.strict import keys_of, read_value
-from dsgd_bench.spec.trial import SlowdownSpec, Study
+from dsgd_bench.spec.trial import SlowdownSpec, Study, Trial
 
 STUDY = "recommend"
 """The study that is filled in."""
@@ -279,11 +279,13 @@ def slower(asked: Conditions, other: Conditions) -> float:
 
 def ending(study: Study, seconds: float) -> Study:
     """Return the study with all trials ended after so many seconds, if not before."""
-    trials = tuple(
-        structs.replace(trial, budget=structs.replace(trial.budget, seconds=seconds))
-        for trial in study.trials
-    )
-    return structs.replace(study, trials=trials)
+
+    def ended(trial: Trial) -> Trial:
+        first = min(seconds, trial.budget.seconds or seconds)
+        budget = structs.replace(trial.budget, seconds=first)
+        return structs.replace(trial, budget=budget)
+
+    return structs.replace(study, trials=tuple(map(ended, study.trials)))
 
 
 def map_of(

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench import cli
+from dsgd_bench import cli, problems
 from dsgd_bench.bench import flags
-from dsgd_bench.config import conditions
+from dsgd_bench.config import conditions, read_study
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.network import (
@@ -294,6 +294,26 @@ def test_a_study_of_ones_own_is_ranked_or_refused(batch, words, status, said, ca
     with pytest.raises(SystemExit, match=str(status)):
         sys.exit(cli.main(command.split()))
     assert said in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize(("own", "ends"), [("steps = 9", 20), ("seconds = 5", 5)])
+def test_a_study_that_is_cut_short_never_gets_more_than_its_budget(own, ends, tmp_path):
+    (tmp_path / "two.toml").write_text(TWO.replace("steps = 10", own) + "factor = 2")
+    short = conditions.ending(read_study(tmp_path / "two.toml"), 20.0)
+    assert {trial.budget.seconds for trial in short.trials} == {ends}
+
+
+def test_a_target_that_one_repeat_of_three_starts_at_is_refused(tmp_path, capsys):
+    study = tmp_path / "mine.toml"
+    study.write_text(LATER.replace("softmax", "mlp").replace("20 }", "1 }"))
+    losses = []
+    for trial in conditions.study(Conditions(ranks=2, study=str(study)), 3).trials:
+        problem = problems.make(trial.problem, trial.seed)
+        losses.append(problem.evaluate([problem.initial()])[0].loss)
+    target = sum(sorted(set(losses))[:2]) / 2
+    words = f"recommend --ranks 2 -j 1 --target {target}".split()
+    assert cli.main([*words, f"--study={study}", f"--results={tmp_path}"]) == 2
+    assert "the initial model has reached the target" in capsys.readouterr().err
 
 
 LATER = """
