@@ -6,7 +6,7 @@ Among all ranks: one after the other without a pause, so each begins when the la
 is over, and the mean of all ranks counts.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -14,6 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench import graphs
+from dsgd_bench.arrays import Scratch, axpy
 from dsgd_bench.exchanges.neighbors import Exchange
 from dsgd_bench.fabric.base import VectorWindow, WordWindow
 from dsgd_bench.probe.samples import (
@@ -146,30 +147,49 @@ def neighborhood(group: "MpiFabric", options: ProbeOptions) -> Series:
 
 def update(group: "MpiFabric", options: ProbeOptions) -> Series:
     """Time x <- x - lr g on vectors of the largest size, all ranks at once."""
-    vectors = np.ones((3, max(options.lengths)), np.float32)
-    return _by_all(group, options, partial(_descended, group, list(vectors)))
+    return _by_all(group, options, _descending(group, options))
 
 
 def busy_update(group: "MpiFabric", options: ProbeOptions) -> Series:
-    """Time the same while every rank sends a vector to the next one."""
-    *vectors, out, into = np.ones((5, max(options.lengths)), np.float32)
+    """Time the same while every rank sends a vector to the next one.
+
+    Ranks update one after the other, spread over the first half of the transfer. All at
+    its start, they met each other and the filling of empty sockets, which few updates
+    of a run do.
+    """
+    descend = _descending(group, options)
+    out, into = np.ones((2, max(options.lengths)), np.float32)
     after, before = (group.rank + 1) % group.size, (group.rank - 1) % group.size
     with Exchange(group) as exchange:
+        transfer = partial(exchange.overlapped, [(out, after)], [(into, before)])
+        for _ in range(2):  # the first one connects
+            group.barrier()
+            begun = group.now()
+            with transfer():
+                pass
+            seconds = group.now() - begun
+        turn = seconds / 2 * (group.rank + 0.5) / group.size
 
         def once() -> Sample:
-            with exchange.overlapped([(out, after)], [(into, before)]):
-                return _descended(group, vectors)
+            with transfer():
+                group.pause(turn)
+                return descend()
 
         return _by_all(group, options, once)
 
 
-def _descended(group: "MpiFabric", vectors: Sequence[Vector]) -> Sample:
-    x, g, scratch = vectors
-    begun = group.now()
-    np.multiply(g, LR, out=scratch)
-    np.subtract(x, scratch, out=x)
-    whole = group.now() - begun
-    return whole, whole
+def _descending(group: "MpiFabric", options: ProbeOptions) -> Callable[[], Sample]:
+    """Return what times one update, block by block as optimizers do it."""
+    x, g = np.ones((2, max(options.lengths)), np.float32)
+    scratch = Scratch(x)
+
+    def once() -> Sample:
+        begun = group.now()
+        axpy(-LR, g, x, scratch)
+        whole = group.now() - begun
+        return whole, whole
+
+    return once
 
 
 def _together(
