@@ -112,7 +112,7 @@ class Inbox(Slots):
             return None
         account = self._ledger.training
         looked = self._fabric.now()
-        with self._ledger.updating:
+        with self._ledger.copying:
             stamp = self._copy(place, self._taken[place], out)
         copied = self._fabric.now()
         self._taken[place] += 1

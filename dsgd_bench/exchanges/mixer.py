@@ -96,11 +96,10 @@ class Mixer(Resource):
 
     def _combine(self, phase: int) -> None:
         fabric, x, row = self._fabric, self.x, self._rows[phase]
-        updating = fabric.ledger.updating  # entered for each pass over the model
-        with updating:
+        with fabric.ledger.copying:
             x *= row[fabric.rank]
         for theirs, rank in self._theirs[phase]:
-            with updating:
+            with fabric.ledger.updating:
                 axpy(row[rank], theirs, x, self._scratch)
                 finish(x)
         self._step += 1

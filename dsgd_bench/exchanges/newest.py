@@ -76,7 +76,7 @@ class Newest(Slots):
 
     def newest(self, source: int, out: Array) -> int:
         """Copy the newest whole model of `source` to `out`; return its stamp."""
-        with self._ledger.updating:
+        with self._ledger.copying:
             return self._newest(self._place[source], out)
 
     def _newest(self, place: int, out: Array) -> int:
@@ -104,7 +104,7 @@ class Newest(Slots):
             self._ledger.counts["unpublished"] += 1
             return
         self._overlapped.join()
-        with self._ledger.updating:
+        with self._ledger.copying:
             self._outgoing[:] = x
         if self.targets:
             self._overlapped.begin(partial(self._publish_all, stamp))
@@ -120,7 +120,7 @@ class Newest(Slots):
         staleness the largest, that of the own model, 0, included.
         """
         ledger = self._ledger
-        with ledger.updating:
+        with ledger.copying:
             x *= weights[self._rank]
         for source in self.sources:
             stamp = self.newest(source, self._theirs)

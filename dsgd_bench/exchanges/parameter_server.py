@@ -355,7 +355,7 @@ class SynchronousCenter(Center):
                 ready.add(sender)
             self._receive(worker, self._one)
             self._add(self._one, worker)
-        with self._ledger.updating:
+        with self._ledger.copying:
             self._message *= 1 / self.workers
         return int(self._incoming[: self.workers, SENT_AT].argmax())
 

@@ -137,7 +137,7 @@ class PushSum(Resource):
             finish(packet)
 
     def _debias(self) -> None:
-        with self._ledger.updating:
+        with self._ledger.copying:
             self._sum.debias(self._z, self._weights)
             self._ledger.weight = self._sum.w
 
@@ -257,7 +257,7 @@ class MemoryPush(Resource):
     def debias(self) -> None:
         """Compute ``z <- x / w``; the ledger notes the weight."""
         if not self._debiased:  # without a `mix` in this step
-            with self._ledger.updating:
+            with self._ledger.copying:
                 model_of(self._sums.own, self._z, self._weights)
         self._debiased = False
         self._ledger.weight = self._sums.own.item(-1)

@@ -198,7 +198,7 @@ class Replicas(SharedModels):
 
     def read(self, out: Array) -> None:
         """Copy this rank's replica to `out`, whole even if averaged meanwhile."""
-        with self._holding(self._ledger.training, self._rank), self._ledger.updating:
+        with self._holding(self._ledger.training, self._rank), self._ledger.copying:
             copy(self._model, out)
             self._changes_read = self._words.memory.item(HISTORY) % STEP
 
@@ -232,7 +232,7 @@ class Replicas(SharedModels):
             history = self._words.memory.item(HISTORY)
             self._update(self._model, g)
             self._words.memory[HISTORY] = history + STEP + 1
-        with self._ledger.updating:
+        with self._ledger.copying:
             copy(self._model, out)
         changes = history % STEP
         self._steps += 1

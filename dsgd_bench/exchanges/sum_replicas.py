@@ -75,7 +75,7 @@ class SumReplicas(Resource):
 
     def read(self, out: Array) -> None:
         """Copy this rank's replica to `out`, with all that has arrived."""
-        with self._ledger.updating:
+        with self._ledger.copying:
             self._fetch_own(out)
 
     def _fetch_own(self, out: Array) -> None:

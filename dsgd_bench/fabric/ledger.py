@@ -82,16 +82,21 @@ class Updating:
     ledger : Ledger
         Whose clock and account these are.
     passing : callable, optional
-        Lets the time of one pass over the model go by, where none does by itself.
+        Lets the time of so many passes over the model go by, where none does by itself.
+
+    Attributes
+    ----------
+    passes : float
+        What the block that ends next counts as.
     """
 
-    __slots__ = ("_depth", "_ledger", "_pass", "_started")
+    __slots__ = ("_depth", "_ledger", "_pass", "_started", "passes")
 
     def __init__(
-        self, ledger: "Ledger", passing: Callable[[], None] | None = None
+        self, ledger: "Ledger", passing: Callable[[float], None] | None = None
     ) -> None:
         self._ledger, self._pass = ledger, passing
-        self._depth, self._started = 0, 0.0
+        self._depth, self._started, self.passes = 0, 0.0, 1.0
 
     def __enter__(self) -> None:
         if not self._depth:
@@ -100,7 +105,7 @@ class Updating:
 
     def __exit__(self, *_: object) -> None:
         if self._depth == 1 and self._pass is not None:
-            self._pass()
+            self._pass(self.passes)
         self._depth -= 1
         if not self._depth:
             ledger = self._ledger
@@ -128,6 +133,9 @@ class Ledger(Notes):
         the sum.
     updating : Updating
         A block of the training thread that is booked on `update`.
+    copying : context manager
+        The same for a block that only copies or scales a vector, which a simulated
+        network prices lower.
     computing : context manager
         A block around an emulated gradient, which a simulated network may prolong.
     coded : callable or None
@@ -164,6 +172,7 @@ class Ledger(Notes):
 
     def __post_init__(self) -> None:
         self.updating = Updating(self)
+        self.copying: AbstractContextManager[None] = self.updating
         self.computing: AbstractContextManager[None] = nullcontext()
         self.coded: Callable[[str, int, int], None] | None = None
         self._longest = 0.0

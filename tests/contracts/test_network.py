@@ -619,6 +619,22 @@ def test_an_update_takes_longer_while_its_node_receives(model: Any) -> None:
     assert receives == pytest.approx(5e-3)
 
 
+def test_a_copy_takes_half_of_an_update_and_nothing_more_within_one() -> None:
+    spec = NetworkSpec(far=FAR, update=UpdateSpec(rate=8e6))  # 1 ms
+
+    def work(fabric: Fabric) -> list[float]:
+        ledger, ends = fabric.ledger, []
+        with ledger.copying:
+            pass
+        ends.append(fabric.now())
+        with ledger.updating, ledger.copying:
+            pass
+        return [*ends, fabric.now(), ledger.training.update]
+
+    (found,) = World(1, interconnect(spec, 1, model_bytes=1000)).run(work)
+    assert found == pytest.approx([0.5e-3, 1.5e-3, 1.5e-3])
+
+
 # --- the algorithms on it
 
 NETWORKS: dict[str, dict[str, Any]] = {

@@ -1,6 +1,6 @@
-"""Gradients on the cores that move messages, too: they take longer beside transfers."""
+"""What work takes on simulated cores: gradients beside transfers, and copies."""
 
-from dsgd_bench.fabric.ledger import Spans
+from dsgd_bench.fabric.ledger import Spans, Updating
 from dsgd_bench.fabric.virtual.ports import per_byte
 from dsgd_bench.fabric.virtual.scheduler import Schedule
 from dsgd_bench.fabric.virtual.shared_links import SharedInterconnect
@@ -10,6 +10,9 @@ LOST_AT_MOST = 0.5
 
 NEGLIGIBLE = 1e-3
 """Share of a gradient's time that is not made up for any more."""
+
+COPY = 0.5
+"""What a copy or a scaling takes of an update, which multiplies and then adds."""
 
 
 class SharedCores:
@@ -55,3 +58,23 @@ class SharedCores:
         while kind is None and (lost := self._lost()) > least:
             self._world.sleep(lost)
             self._account.compute += lost
+
+
+class Copying:
+    """A block of `Updating` that counts as `COPY` of a pass over the model.
+
+    At the full price SWIFT, half of whose passes are such, was simulated too slow.
+    """
+
+    def __init__(self, updating: Updating) -> None:
+        self._updating = updating
+
+    def __enter__(self) -> None:
+        self._updating.__enter__()
+
+    def __exit__(self, *_: object) -> None:
+        self._updating.passes = COPY
+        try:
+            self._updating.__exit__()
+        finally:
+            self._updating.passes = 1.0

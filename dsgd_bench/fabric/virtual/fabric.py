@@ -31,7 +31,7 @@ from dsgd_bench.fabric.base import R, T, VectorWindow, WordWindow
 from dsgd_bench.fabric.ledger import Ledger, Updating
 from dsgd_bench.fabric.virtual.carrier import Carrier
 from dsgd_bench.fabric.virtual.collective_cost import Collective
-from dsgd_bench.fabric.virtual.cores import SharedCores
+from dsgd_bench.fabric.virtual.cores import Copying, SharedCores
 from dsgd_bench.fabric.virtual.messages import VirtualMessages
 from dsgd_bench.fabric.virtual.network import Interconnect, Network
 from dsgd_bench.fabric.virtual.priced_window import (
@@ -95,6 +95,7 @@ class VirtualFabric(VirtualRank):
         network = world.network
         if isinstance(network, Interconnect) and network.prices_updates:
             self.ledger.updating = Updating(self.ledger, self._update)
+            self.ledger.copying = Copying(self.ledger.updating)
             self.ledger.coded = self._coded
         if isinstance(network, SharedInterconnect) and network.spec.cpu_rate:
             account = self.ledger.training
@@ -117,12 +118,12 @@ class VirtualFabric(VirtualRank):
         if isinstance(network, Interconnect):
             self._coding += network.coding(codec, encoded, decoded)
 
-    def _update(self) -> None:
-        """Let the time of one pass over a model go by, and that of its codecs."""
+    def _update(self, passes: float) -> None:
+        """Let the time of passes over a model go by, and that of their codecs."""
         world, coding = self.world, self._coding
         self._coding = 0.0
         if isinstance(world.network, Interconnect):
-            world.sleep(world.network.update(self.rank, world.time) + coding)
+            world.sleep(passes * world.network.update(self.rank, world.time) + coding)
 
     def average(self, x: Array) -> None:
         """Replace `x` by its mean over all ranks, in place; everyone waits."""
@@ -345,5 +346,5 @@ class _Averaging:
         if fabric.size > 1:
             fabric.ledger.traffic.sent(self._collective.nbytes)
             fabric.ledger.traffic.received(self._collective.nbytes)
-        with fabric.ledger.updating:  # of the sum, the mean
+        with fabric.ledger.copying:  # of the sum, the mean
             np.copyto(x, meeting.result)
