@@ -205,7 +205,7 @@ def _run_one(
     trial = job.trial
     folder = outcome.places.of(trial)
     if folder.outcome == Outcome.FINISHED:
-        if _by_a_helper(folder, outcome):
+        if outcome.helped and marked_since(folder.ready, outcome.since):
             display.starting(trial, *place)
         pass_over(Decision.SKIP, folder, outcome, trial, display)
         return True
@@ -234,7 +234,8 @@ def pass_over(
     display: Display,
 ) -> None:
     """Note a trial that is not run now, by what was decided of it."""
-    if decision is Decision.SKIP and _by_a_helper(folder, outcome):
+    by_a_helper = outcome.helped and marked_since(folder.ready, outcome.since)
+    if decision is Decision.SKIP and by_a_helper:
         note(outcome, trial, FINISHED, display)
     elif decision is Decision.SKIP:
         outcome.skipped.append(trial)
@@ -245,11 +246,6 @@ def pass_over(
         note(outcome, trial, failed(folder.reason), display)
     else:
         note(outcome, trial, STOPPED, display)
-
-
-def _by_a_helper(folder: TrialFolder, outcome: StudyOutcome) -> bool:
-    """Tell whether a finished trial is the work of another process of this run."""
-    return outcome.helped and marked_since(folder.ready, outcome.since)
 
 
 def _started(start: Start, job: Job, folder: TrialFolder) -> Ended:

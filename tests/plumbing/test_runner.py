@@ -6,6 +6,7 @@ import sys
 import threading
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 import msgspec
 import pytest
@@ -195,7 +196,7 @@ def test_a_log_shows_how_far_a_long_simulation_is_until_it_has_ended(monkeypatch
     written = queue.Queue()
     monkeypatch.setattr(display, "SILENCE", 0.01)
     monkeypatch.setattr(display.printing, "complain", written.put)
-    progress = SimpleNamespace(
+    progress: Any = SimpleNamespace(
         trial=TRIAL, share=0.25, time=2.0, steps=5000, steps_per_second=80.0
     )
     progress.evaluated = None
