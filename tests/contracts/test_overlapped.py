@@ -54,8 +54,9 @@ def test_work_is_booked_apart_and_the_wait_for_it_where_it_ends(world: Ranks) ->
 
     for computed, [(started, ended)], booked, running in world.together(1, work):
         assert computed <= started < ended
-        assert ended - computed >= 0.999 * SECONDS
-        assert booked[0] >= 0.999 * SECONDS
+        least = SECONDS - 1e-9  # differences of clock readings are rounded
+        assert ended - computed >= least
+        assert booked[0] >= least
         assert booked[1] == 0.0
         assert running == [True, False]
         if world.kind == "virtual":
