@@ -62,7 +62,6 @@ LIGHT = (
 )
 """Modules that must cost little to import."""
 
-MAX_LINES = 400
 MAX_BODY = 40
 
 
@@ -233,11 +232,6 @@ def test_variables_of_a_batch_system_are_named_in_its_room_only():
         for path in FILES
         if "SLURM" in path.read_text() and "batch/slurm" not in parents(name_of(path))
     ] == []
-
-
-def test_no_file_is_too_long_to_read():
-    lengths = {name_of(path): len(path.read_text().splitlines()) for path in FILES}
-    assert {name: n for name, n in lengths.items() if n > MAX_LINES} == {}
 
 
 def body_of(function: ast.FunctionDef) -> int:

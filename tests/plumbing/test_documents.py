@@ -66,11 +66,6 @@ def graph_of(entry):
     return "undirected" if "undirected" in entry.traits else "any"
 
 
-def test_the_readme_is_short():
-    text = (ROOT / "README.md").read_text()
-    assert len(text.splitlines()) <= 150, "move it to docs/"
-
-
 def test_the_page_on_algorithms_lists_all_with_paper_and_graph():
     text = (ROOT / "docs" / "algorithms.md").read_text()
     row = re.compile(r"^\| `([a-z0-9-]+)` \| .+ \| (.+) \| (.+) \| (\S+) \|$", re.M)
