@@ -27,6 +27,8 @@ class Job(Struct, frozen=True, forbid_unknown_fields=True):
     earlier : str
         The trial of the same run that has finished last on as many ranks: its folder's
         name beside this one's. Empty without one.
+    input_copies : dict of str to str
+        Input files that have changed since submission -> the copies to read instead.
     """
 
     study: str
@@ -34,6 +36,7 @@ class Job(Struct, frozen=True, forbid_unknown_fields=True):
     machine: Machine
     largest: bool = True
     earlier: str = ""
+    input_copies: dict[str, str] = {}
 
     def write(self, path: Path) -> None:
         """Write the job as JSON, whole or not at all.
