@@ -16,21 +16,33 @@ from msgspec import Struct, structs
 
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.spec import own_code
+from dsgd_bench.spec.input_file import identifying
 from dsgd_bench.spec.strict import Keys, keys_of
 from dsgd_bench.spec.trial import AlgorithmSpec, ProblemSpec, Trial
 
 
 def trial_id(trial: Trial) -> str:
     """Return the name of a trial, 12 hexadecimal digits: a hash of what was `asked`."""
-    trial = structs.replace(trial, sources={})  # names of own code have their hashes
+    trial = structs.replace(
+        trial,
+        sources={},  # names of own code have their hashes
+        plugin_facts=None,
+        inputs=identifying(trial.inputs),
+    )
     content = msgspec.json.encode(asked(today(trial)), order="sorted")
     return hashlib.sha256(content).hexdigest()[:12]
+
+
+def unhashed_id(trial: Trial) -> str:
+    """Return the id that versions which did not hash input files gave to a trial."""
+    return trial_id(structs.replace(trial, inputs=()))
 
 
 def today(trial: Trial) -> Trial:
     """Return a trial that an earlier version wrote in the settings of this one."""
     spec = trial.algorithm
-    known = ALGORITHMS.get(spec.kind)
+    known = None if own_code.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
     if known is None or known.former_settings.keys().isdisjoint(spec.settings):
         return trial
     spec = structs.replace(spec, settings=known.today(spec.settings))

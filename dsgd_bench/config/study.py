@@ -21,6 +21,7 @@ from dsgd_bench.config.checks import check
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.machine import load
 from dsgd_bench.config.pinning import pinned
+from dsgd_bench.config.plugin_facts import evaluate_plugin_facts
 from dsgd_bench.config.shipped import study_file
 from dsgd_bench.config.study_keys import NETWORK, SECTIONS, STUDY, home
 from dsgd_bench.config.sweep import Table
@@ -218,6 +219,9 @@ def _trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
                 continue
             if not checked:  # what is checked is the same for all repeats
                 check(trial)
+                facts = evaluate_plugin_facts(trial)
+                first = structs.replace(first, plugin_facts=facts)
+                trial = structs.replace(trial, plugin_facts=facts)
                 checked = True
             kept[trial_id(trial)] = trial
     if not kept:

@@ -13,7 +13,9 @@ import msgspec
 from msgspec import Meta, Struct
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec.input_file import InputFile
 from dsgd_bench.spec.network import NetworkSpec
+from dsgd_bench.spec.plugin_facts import PluginFacts
 from dsgd_bench.spec.ranges import (
     AnyNumber,
     Concentration,
@@ -258,7 +260,9 @@ class Trial(
     """One run, with every default filled in: all that a worker needs to know.
 
     With a `network` it is simulated in virtual time; without one it runs on MPI. Code
-    of the user's own that it names is in `sources`, by its hash.
+    of the user's own that it names is in `sources`, by its hash, and `plugin_facts`
+    holds the facts of that code as data, for analysis. `inputs` lists the files that it
+    reads at run time, with their content hashes.
     """
 
     ranks: Ranks
@@ -273,6 +277,8 @@ class Trial(
     measure: MeasureSpec = MeasureSpec()
     network: NetworkSpec | None = None
     sources: dict[str, Source] = {}
+    plugin_facts: PluginFacts | None = None
+    inputs: tuple[InputFile, ...] = ()
 
     def to_json(self) -> str:
         """Return the trial as JSON with sorted keys."""
@@ -297,7 +303,10 @@ class Trial(
     def flat(self) -> dict[str, Any]:
         """Return every value under its dotted name, as study files name it."""
         names: dict[str, Any] = {}
-        _flatten(msgspec.structs.replace(self, sources={}), "", names)
+        _flatten(
+            msgspec.structs.replace(self, sources={}, plugin_facts=None), "", names
+        )
+        del names["plugin_facts"], names["inputs"]
         for what in ("loss", "accuracy"):
             names[f"measure.target.{what}"] = names.pop(f"measure.target_{what}")
         return names

@@ -1,0 +1,43 @@
+"""The record of an input file in a trial."""
+
+from collections.abc import Iterable
+
+from msgspec import Struct
+
+SHORT_HASH_DIGITS = 8
+
+
+class InputFile(Struct, frozen=True, forbid_unknown_fields=True):
+    """A file or directory that a trial reads at run time.
+
+    Attributes
+    ----------
+    section : str
+        The table of the study that names it: ``problem``, ``algorithm`` or ``compute``.
+    path : str
+        As the study names it.
+    sha256 : str
+        Hash of its content.
+    assumed : bool
+        Whether results that recorded no hash are assumed to come from this content. The
+        hash is then left out of the trial id, so that those results are found.
+    """
+
+    section: str
+    path: str
+    sha256: str
+    assumed: bool = False
+
+
+def identifying(inputs: Iterable[InputFile]) -> tuple[InputFile, ...]:
+    """Return the inputs whose hash is part of the trial id."""
+    return tuple(each for each in inputs if not each.assumed)
+
+
+def short_hashes(inputs: Iterable[InputFile]) -> dict[str, str]:
+    """Return identifying hashes by section: ``{"problem.inputs": "3fa2c17b"}``."""
+    hashes: dict[str, list[str]] = {}
+    for each in identifying(inputs):
+        key = f"{each.section}.inputs"
+        hashes.setdefault(key, []).append(each.sha256[:SHORT_HASH_DIGITS])
+    return {key: "+".join(values) for key, values in hashes.items()}
