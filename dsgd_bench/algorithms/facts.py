@@ -35,6 +35,7 @@ TRAITS = {
     "sgd": "moves models by gradients itself, too: no Adam, no clipping",
     "drops": "a gradient that comes late may change nothing",
     "own-momentum": "has a momentum of its own: the optimizer's must be off",
+    "lossy": "compresses or alters gradients, so a single worker is not plain SGD",
 }
 """Promises; each has a contract test that every algorithm claiming it must pass."""
 
