@@ -1,22 +1,49 @@
-"""Graphs read from a file of edges.
+"""Graphs read from an edge list.
 
 One edge per line, the sender first: ``FROM TO``, or ``FROM TO SHARE`` with the share of
 its mass that the sender gives away, the rest of which it keeps. ``#`` begins a comment.
-A graph is undirected if no line has a share and every edge is there both ways.
+A graph is undirected if no line has a share and every edge is there both ways. The line
+``undirected`` adds the reverse of every edge.
 """
 
+import ast
+import math
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs.base import Graph
-from dsgd_bench.io import user_text
+from dsgd_bench.io import user_table, user_text
+from dsgd_bench.io.user_numbers import ERROR_VALUES, is_number
+from dsgd_bench.io.user_table import Column, Layout, Record
 
 LARGEST_FILE = 64 * 2**20
 """Bytes: some millions of edges."""
 
 SHOWN = 80
 """Characters of a line that a sentence shows."""
+
+UNDIRECTED = "undirected"
+"""The line that makes every edge go both ways."""
+
+_RANK = "a rank, counted from 0"
+EDGES = Layout(
+    (
+        Column(("from", "source", "v1"), "integer", -math.inf, expected=_RANK),
+        Column(("to", "target", "v2"), "integer", -math.inf, expected=_RANK),
+        Column(
+            ("share", "weight", "v3"),
+            expected="a share above 0 and below 1",
+            optional=True,
+        ),
+    ),
+    "0,1",
+)
+"""The columns, also under the names that networkx and R give them."""
+
+PANDAS_HEADERS = {",0,1": ",from,to", ",0,1,2": ",from,to,share"}
+"""Headers of a data frame without column names -> their meaning."""
 
 Row = dict[int, float | None]
 """What one rank sends: target -> share, or None for an equal one."""
@@ -32,22 +59,102 @@ def file(size: int, *path: str) -> Graph:
         of the graph. Whether every rank can be reached is not examined.
     """
     name = ":".join(path)
-    lines = user_text.read(Path(name), limit=LARGEST_FILE).splitlines()
+    lines = user_text.read_export(Path(name), limit=LARGEST_FILE).splitlines()
+    declared = [line.strip(' ",;\t').lower() == UNDIRECTED for line in lines]
+    lines = ["" if flag else line for line, flag in zip(lines, declared, strict=True)]
+    edges = _edges(lines, name)
     listed = _Listed([{} for _ in range(size)], [0.0] * size)
-    for number, line in enumerate(lines, start=1):
-        words = line.partition("#")[0].split()
-        if words:
-            try:
-                _add(listed, words)
-            except ConfigError as error:
-                text = " ".join(words)[:SHOWN]
-                raise ConfigError(
-                    f"is wrong at {name}:{number}: '{text}' {error}"
-                ) from None
+    for edge in edges:
+        _add_record(listed, edge, name)
+    if any(declared) or _implies_undirected(listed, edges):
+        for edge in edges:
+            sender, target, share = edge.cells
+            if int(sender) not in listed.rows[int(target)]:
+                _add_record(listed, edge._replace(cells=[target, sender, share]), name)
     rows = [sorted(row.items()) for row in listed.rows]
-    edges = tuple(tuple(target for target, _ in row) for row in rows)
+    targets = tuple(tuple(target for target, _ in row) for row in rows)
     shares = tuple(tuple(s for _, s in row if s is not None) for row in rows)
-    return Graph("", (edges,), shares if any(shares) else None)
+    return Graph("", (targets,), shares if any(shares) else None)
+
+
+def _edges(lines: list[str], name: str) -> list[Record]:
+    """Return the rows of an edge list, with or without a header."""
+    if lines:
+        lines = [PANDAS_HEADERS.get(lines[0], lines[0]), *lines[1:]]
+    header = user_table.find_header(lines, EDGES)
+    # A comment such as "# to from" does not reorder the columns.
+    if header is None or lines[header.at].lstrip().startswith("#"):
+        found = list(_without_header(lines, name))
+    else:
+        found = user_table.records(lines, header, EDGES)
+    edges = list(user_table.normalize(found, EDGES))
+    if len(edges) > 1 and all(float(edge.cells[2] or 0) == 1 for edge in edges):
+        # An unweighted graph that was made from its adjacency matrix.
+        return [edge._replace(cells=[*edge.cells[:2], ""]) for edge in edges]
+    return edges
+
+
+def _without_header(lines: Sequence[str], name: str) -> Iterator[Record]:
+    for number, line in enumerate(lines, start=1):
+        text = _without_comment(line)
+        if user_table.is_blank(text) or text.lower().startswith("sep="):
+            continue
+        ends, brace, attributes = text.partition("{")
+        cells = user_table.split(ends.strip(), _separator(ends))
+        while cells and not cells[-1]:
+            cells.pop()
+        if brace:
+            cells.append(_weight(brace + attributes))
+        numbers = all(is_number(cell) or cell[:1] == "#" for cell in cells if cell)
+        if not (numbers and 2 <= len(cells) <= 3):
+            fix = "is no edge: write FROM TO or FROM TO SHARE, in numbers"
+            raise _wrong(name, Record(number, text, cells), fix)
+        yield Record(number, text, [*cells, ""][:3])
+
+
+def _without_comment(line: str) -> str:
+    """Return a line up to its comment; a spreadsheet error does not begin one."""
+    start = line.find("#", line.rfind("}") + 1 if "{" in line.partition("#")[0] else 0)
+    if start < 0:
+        return line.strip()
+    before, comment = line[:start].strip(), line[start:]
+    word = comment.replace(",", " ").replace(";", " ").split()[0].rstrip('"')
+    in_cell = before.endswith((",", ";")) or not before
+    is_row = in_cell and not user_table.is_comment(comment, _separator(comment))
+    return line.strip() if is_row or word in ERROR_VALUES else before
+
+
+def _separator(text: str) -> str:
+    """Return the separator of a row: a comma only where it ends the first cell."""
+    if ";" in text:
+        return ";"
+    first, second, *_ = [*text.split(), "", ""]
+    return "," if "," in first or second.startswith(",") else " "
+
+
+def _weight(attributes: str) -> str:
+    """Return the weight in networkx's attributes; all of them if they are malformed."""
+    if attributes == "{}":
+        return ""
+    try:
+        tree = ast.parse(attributes, mode="eval").body
+        if isinstance(tree, ast.Dict):
+            for key, value in zip(tree.keys, tree.values, strict=True):
+                if isinstance(key, ast.Constant) and key.value in ("share", "weight"):
+                    # NumPy 2 prints its scalars as np.float64(0.5).
+                    inner = value.args[0] if isinstance(value, ast.Call) else value
+                    return str(ast.literal_eval(inner))
+            return ""
+    except (
+        SyntaxError,
+        ValueError,
+        TypeError,
+        IndexError,
+        RecursionError,
+        MemoryError,
+    ):
+        pass
+    return attributes
 
 
 @dataclass
@@ -59,20 +166,58 @@ class _Listed:
     shared: bool | None = None
 
 
-def _add(listed: _Listed, words: list[str]) -> None:
-    """Add an edge; what is raised follows the line."""
+def _implies_undirected(listed: _Listed, edges: Sequence[Record]) -> bool:
+    """Return whether the edges are those of an undirected graph of networkx.
+
+    networkx lists each edge of such a graph once, in a direction that leaves no cycle.
+    No valid directed graph looks like that.
+
+    Raises
+    ------
+    ConfigError
+        If the edges look like that, but the file is not in networkx's default format.
+    """
+    incoming = [0] * len(listed.rows)
+    for edge in edges:
+        incoming[int(edge.cells[1])] += 1
+    ordered = [rank for rank, count in enumerate(incoming) if not count]
+    for rank in ordered:  # a topological sort, which extends the list
+        for target in listed.rows[rank]:
+            incoming[target] -= 1
+            if not incoming[target]:
+                ordered.append(target)
+    if not edges or len(ordered) < len(incoming):
+        return False
+    if all(edge.text.endswith("}") for edge in edges):
+        return True
+    sender, target, _ = edges[0].cells
+    raise ConfigError(
+        f"never carries news from rank {target} to rank {sender}, as each edge is "
+        f"listed in one direction only: add the line '{UNDIRECTED}' to the file, or "
+        "list the edges that lead back"
+    )
+
+
+def _wrong(name: str, edge: Record, problem: str) -> ConfigError:
+    text = " ".join(edge.text.split())[:SHOWN]
+    return ConfigError(f"is wrong at {name}:{edge.line}: '{text}' {problem}")
+
+
+def _add_record(listed: _Listed, edge: Record, name: str) -> None:
+    sender, target, share = edge.cells
     try:
-        sender, target = int(words[0]), int(words[1])
-        share = float(words[2]) if len(words) > 2 else None
-        whole = len(words) <= 3
-    except (IndexError, ValueError):
-        whole = False
-    if not whole:
-        raise ConfigError("is no edge: write FROM TO or FROM TO SHARE, in numbers")
+        _add(listed, int(float(sender)), int(float(target)), share)
+    except ConfigError as error:
+        raise _wrong(name, edge, str(error)) from None
+
+
+def _add(listed: _Listed, sender: int, target: int, cell: str) -> None:
+    """Add an edge; what is raised follows the line."""
+    share = float(cell) if cell else None
     last = len(listed.rows) - 1
-    for rank, word in ((sender, words[0]), (target, words[1])):
+    for rank in (sender, target):
         if not 0 <= rank <= last:
-            raise ConfigError(f"names rank {word[:20]}: name ranks from 0 to {last}")
+            raise ConfigError(f"names rank {rank:g}: name ranks from 0 to {last}")
     if sender == target:
         raise ConfigError("leads back to its sender: leave it out, it keeps the rest")
     if target in listed.rows[sender]:

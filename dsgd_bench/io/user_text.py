@@ -57,14 +57,64 @@ def read(path: Path, *, limit: int = LIMIT) -> str:
     ConfigError
         If it cannot be read, is too large, or is no text in UTF-8.
     """
+    return decode(_content(path, limit))
+
+
+def read_data(path: Path, *, limit: int = LIMIT) -> str:
+    """Return the text of a UTF-8 file that may be compressed with gzip, bzip2 or xz.
+
+    Raises
+    ------
+    ConfigError
+        As `read`; `limit` also applies after decompression.
+    """
+    return decode(_unpacked(path, limit))
+
+
+def read_export(path: Path, *, limit: int = LIMIT) -> str:
+    """Return the text of a table, which may also be UTF-16, UTF-32 or Windows-1252.
+
+    Numbers and separators are ASCII in other code pages too, so taking those for
+    Windows-1252 only changes the spelling of names.
+
+    Raises
+    ------
+    ConfigError
+        As `read_data`.
+    """
+    content = _unpacked(path, limit)
+    encoding = next((name for mark, name in MARKS if content.startswith(mark)), "")
+    if encoding:
+        content = content.decode(encoding, errors="replace").encode()
+    try:
+        text = decode(content)
+    except ConfigError:
+        if b"\0" in content or _binary_type(content):
+            raise
+        text = content.removeprefix(codecs.BOM_UTF8).decode("cp1252", errors="replace")
+    return text.replace("\ufeff", "")  # concatenated files have several marks
+
+
+def _content(path: Path, limit: int) -> bytes:
     try:
         pipe = path.is_fifo() and path.resolve().name.startswith("pipe:[")
-        content = _drained(path, limit) if pipe else files.read_bytes(path, limit=limit)
+        return _drained(path, limit) if pipe else files.read_bytes(path, limit=limit)
     except OSError as error:
         raise ConfigError(f"cannot be read: {error.strerror or error}") from None
     except ValueError as error:  # no name has a NUL character
         raise ConfigError(f"cannot be read: {error}") from None
-    return decode(content)
+
+
+def _unpacked(path: Path, limit: int) -> bytes:
+    from dsgd_bench.io import file_types  # most ranks never need it
+
+    return file_types.decompress(_content(path, limit), limit)
+
+
+def _binary_type(content: bytes) -> str:
+    from dsgd_bench.io import file_types  # most ranks never need it
+
+    return file_types.describe(content)
 
 
 def is_there(path: Path) -> bool:
@@ -88,12 +138,16 @@ def decode(content: bytes) -> str:
     try:
         text = content.decode("utf-8-sig")
     except UnicodeDecodeError as error:
+        if binary := _binary_type(content):
+            raise ConfigError(binary) from None
         before = error.object[: error.start].decode("utf-8", errors="replace")
         byte = error.object[error.start]
         raise ConfigError(
             f"is not UTF-8 at {_place(before)} (byte 0x{byte:02x}): save it as UTF-8"
         ) from None
     before, nul, _ = text.partition("\0")
+    if nul and (binary := _binary_type(content)):
+        raise ConfigError(binary)
     if nul and 4 * text.count("\0") > len(text):
         raise ConfigError("has a NUL at every other place, as UTF-16: save it as UTF-8")
     if nul:

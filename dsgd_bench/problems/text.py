@@ -29,7 +29,8 @@ def load(file: str, length: int) -> Data:
     Parameters
     ----------
     file : str
-        A text in UTF-8; nothing for the language reference that is part of Python.
+        A text in UTF-8, which may be compressed; empty for the language reference that
+        is part of Python.
     length : int
         Bytes of an excerpt.
 
@@ -66,7 +67,7 @@ def chapters(samples: int) -> NDArray[np.int64]:
 
 def _read(path: Path) -> str:
     try:
-        return user_text.read(path, limit=LIMIT)
+        return user_text.read_data(path, limit=LIMIT)
     except ConfigError as error:
         raise ConfigError(f"problem setting file is {path}, which {error}") from None
 

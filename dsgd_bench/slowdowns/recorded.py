@@ -1,16 +1,20 @@
 """Slowdowns that were recorded: how slow each rank was, and when."""
 
-import re
 from bisect import bisect_right
+from contextlib import suppress
+from dataclasses import replace
+from math import inf
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.slowdowns.kinds import Kind
 from dsgd_bench.spec.strict import exact
+from dsgd_bench.spec.table_layouts import FACTOR, LARGEST_FACTOR, RANK, SECONDS
 from dsgd_bench.spec.trial import SlowdownSpec
 
-LINE = re.compile(r"([0-9.]{1,12}),([0-9]{1,9}),([0-9.]{1,12})")
+ANY_SECONDS = replace(SECONDS, most=inf)
+"""Stored trials may have Unix timestamps, which are rejected only in a study."""
 
-MOST = 1e4
+MOST = LARGEST_FACTOR
 """The largest factor."""
 
 
@@ -89,12 +93,10 @@ def _read(line: str) -> tuple[float, int, float]:
     ConfigError
         If it is not that, or the factor is none.
     """
-    found = LINE.fullmatch(line.replace(" ", ""))
-    try:
-        if found and 1.0 <= float(found[3]) <= MOST:
-            return float(found[1]), int(found[2]), float(found[3])
-    except ValueError:
-        pass  # two points in a number
+    with suppress(ValueError):
+        seconds, rank, factor = line.split(",")
+        moment = ANY_SECONDS.number(seconds)
+        return moment, int(RANK.number(rank)), FACTOR.number(factor)
     raise ConfigError(
         f'slowdown.speeds has "{line[:40]}": write seconds, a rank and a factor '
         f'from 1 to {MOST:g}, such as "60,3,4": after a minute rank 3 is 4 times slower'

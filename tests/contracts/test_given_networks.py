@@ -253,7 +253,7 @@ def test_what_files_say_is_in_the_trial(folder: Path) -> None:
     ("cables", "said"),
     [
         ("none.csv", "network.topology.cables: none.csv cannot be read"),
-        ("rates.csv", 'begins with "seconds,node,rate": let its first line be "from,'),
+        ("rates.csv", 'begins with "seconds,node,rate" and has no header: let its'),
         ([], "network.topology.cables is missing for kind cables"),
         (["0-3,a,fast"], 'has "0-3,a,fast": write two ends'),
         (["3-0,a"], 'has "3-0,a": write two ends'),

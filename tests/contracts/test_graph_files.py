@@ -18,7 +18,7 @@ def listed(tmp_path: Path) -> Callable[..., Graph]:
     """Return a function that makes a graph of a file with this text."""
 
     def read(text: str, size: int) -> Graph:
-        (tmp_path / "edges.txt").write_text(text)
+        (tmp_path / "edges.txt").write_text(text, encoding="utf-8")
         return graphs.make(f"file:{tmp_path / 'edges.txt'}", size)
 
     return read
@@ -47,6 +47,48 @@ def test_a_file_may_say_how_much_mass_goes_where(listed: Callable[..., Graph]) -
     assert graph.directed, "unequal shares need push-sum although edges go both ways"
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "0 1 {}\n1 2 {}\n2 0 {}\n",  # networkx
+        "0,1,{}\n1,2,{'color': '#ff0000', 'km': 3}\n2,0,{}\n",
+        "0 1 {'weight': 1.0}\n1 2 {'weight': 1}\n2 0 {'weight': 1}\n",
+        "0,1\r\n1, 2\r\n2 , 0 # last\r\n",
+        'sep=;\n0;1;\n"1";"2";\n2;0;\n;;\n',
+        "# to from\n### 1\n0\t1\n1 2 #NOTE!\n2\xa00\n",
+        "0.000e+00 1.000e+00\n1.000e+00 2.000e+00\n2.000e+00 0.000e+00\n",  # NumPy
+        ",source,target\n0,0,1\n1,1,2\n2,2,0\n",  # pandas
+        ",0,1\n0,0,1\n1,1,2\n2,2,0\n",
+        '"V1" "V2"\n"1" 0 1\n"2" 1 2\n"3" 2 0\n',  # R
+        "A ring\nTo;From;Note\n1;0;a\n2;1;b\n0;2;c\n",
+    ],
+)
+def test_exported_edge_lists_give_the_same_graph(listed, text):
+    graph = listed(text, 3)
+    assert graph.phases == (((1,), (2,), (0,)),)
+    np.testing.assert_array_equal(graph.shares()[:, 0], [0.5, 0.5, 0])
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "0 1 {'weight': 0.25}\n1 0 {'km': 3, 'weight': np.float64(0.5)}\n",
+        "0;1;0,25\n1;0;0,5\n",
+        "0\t1\t0,25\n1\t0\t0,5\n",
+        "source,target,weight\n0,1,0.25\n1,0,5E-01\n",
+    ],
+)
+def test_exported_weights_are_shares(listed, text):
+    np.testing.assert_array_equal(listed(text, 2).shares(), [[0.75, 0.5], [0.25, 0.5]])
+
+
+@pytest.mark.parametrize(
+    "text", ["0 1 {}\n0 3 {}\n1 2 {}\n2 3 {}\n", "undirected\n0 1\n1 0\n1 2\n2 3\n3 0"]
+)
+def test_an_undirected_graph_may_list_each_edge_once(listed, text):
+    assert listed(text, 4).phases == (((1, 3), (0, 2), (1, 3), (0, 2)),)
+
+
 def test_a_path_may_have_colons(tmp_path: Path) -> None:
     path = tmp_path / "a:b.txt"
     path.write_text("0 1\n1 0\n")
@@ -62,7 +104,16 @@ WRONG_FILES = [
     ("0 1\n1 1\n", 2, ":2: '1 1' leads back to its sender"),
     ("0 1\n1 0\n0 1\n", 2, ":3: '0 1' is there twice"),
     ("0 1 0\n", 2, "above 0 and below 1"),
-    ("0 1 nan\n", 2, "above 0 and below 1"),
+    ("0 1 nan\n", 2, ":1: '0 1 nan' is no edge"),
+    ("0 1\n1 0\n#N/A 1\n", 2, '"#N/A" at line 3 in column from'),
+    ("0,1\n1,0\n#\xa1REF!,1\n", 2, "at line 3 in column from"),
+    ("0\t1\t#DIV/0!\n1\t0\t#DIV/0!\n", 2, '"#DIV/0!" at line 1 in column share'),
+    ("0 1.5\n", 2, '"1.5" at line 1 in column to, which is not an integer'),
+    ("0,1,0,5\n", 2, ":1: '0,1,0,5' is no edge"),
+    ("0 1 {'weight': \n", 2, "is no edge"),
+    ("0 1 {'weight': 3}\n", 2, "above 0 and below 1"),
+    ("from,to,w\n0,1,0.5\n1,0,0.5\n", 2, 'has a column "w"'),
+    ("0 1\n0 2\n1 2\n", 3, "add the line 'undirected'"),
     ("0 1 1\n", 2, "above 0 and below 1"),
     ("0 1 0.5\n0 2 0.5\n", 3, ":2: '0 2 0.5' leaves nothing to rank 0"),
     ("0 1 0.5\n1 0\n", 2, ":2: '1 0' differs from the lines above"),

@@ -5,21 +5,20 @@ switches are names, and "0-15,leaf0,10e9" connects each of 16 nodes. Without a r
 cable is as fast as the port of a node, `far.rate`.
 """
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import TypeAlias
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.ports import per_byte
+from dsgd_bench.io import user_table
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.ranges import FASTEST, MOST_RANKS, SLOWEST
+from dsgd_bench.spec.table_layouts import CABLE_RATE, NODE
 
 KEY = "network.topology.cables"
 """What sentences call the lines."""
-
-_END = r"([0-9]{1,6}(?:-[0-9]{1,6})?|[A-Za-z][\w.-]{0,63})"
-LINE = re.compile(rf"{_END},{_END}(?:,([0-9.e+]{{0,24}}))?", re.ASCII)
 
 End: TypeAlias = range | str
 """Nodes, each with a cable of its own, or a switch."""
@@ -183,14 +182,10 @@ def _read(line: str) -> tuple[End, End, float]:
     ConfigError
         If it is not that.
     """
-    found = LINE.fullmatch(line.replace(" ", ""))
-    try:
-        if found:
-            rate = float(found[3] or 0)
-            if not rate or SLOWEST <= rate <= FASTEST:
-                return _end(found[1]), _end(found[2]), rate
-    except ValueError:
-        pass  # two points in a number, or nodes from 5 to 3
+    with suppress(ValueError):
+        cells = line.replace(" ", "").split(",")
+        one, other, rate = [*cells, ""] if len(cells) == 2 else cells
+        return _end(one), _end(other), CABLE_RATE.number(rate or "0")
     raise ConfigError(
         f'{KEY} has "{line[:80]}": write two ends, the number of a node or the name of '
         f"a switch, and bit/s from {SLOWEST:g} to {FASTEST:g}, such as "
@@ -206,10 +201,12 @@ def _end(word: str) -> End:
     ValueError
         If it has no nodes, or none that a trial could have.
     """
-    if not word[0].isdigit():
-        return word
-    first, _, last = word.partition("-")
-    nodes = range(int(first), int(last or first) + 1)
+    if word[:1].isalpha():
+        return user_table.label(word)
+    first, dash, last = word.partition("-")
+    nodes = range(
+        int(NODE.number(first)), int(NODE.number(last if dash else first)) + 1
+    )
     if not nodes or nodes[-1] >= MOST_RANKS:
         raise ValueError(word)
     return nodes

@@ -1,8 +1,8 @@
 """How much is left of the rate of simulated ports: others use them, or it changes."""
 
-import re
 from bisect import bisect_right
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from math import inf
 
@@ -12,10 +12,9 @@ from dsgd_bench.fabric.virtual.flows import Changing
 from dsgd_bench.fabric.virtual.ports import BITS
 from dsgd_bench.spec.network import BackgroundSpec, NetworkSpec
 from dsgd_bench.spec.ranges import FASTEST, SLOWEST
+from dsgd_bench.spec.table_layouts import LATEST_SECONDS, NODE, RATE, SECONDS
 
-LINE = re.compile(r"([0-9.]{1,24}),([0-9]{1,6}),([0-9.e+]{1,24})", re.ASCII)
-
-LATEST = 1e9
+LATEST = LATEST_SECONDS
 """Seconds; the time of day, counted from 1970, is later."""
 
 
@@ -120,14 +119,9 @@ def _read(line: str) -> tuple[float, int, float]:
     ConfigError
         If it is not that.
     """
-    found = LINE.fullmatch(line.replace(" ", ""))
-    try:
-        if found:
-            seconds, node, rate = float(found[1]), int(found[2]), float(found[3])
-            if seconds <= LATEST and SLOWEST <= rate <= FASTEST:
-                return seconds, node, rate
-    except ValueError:
-        pass  # two points in a number
+    with suppress(ValueError):
+        seconds, node, rate = line.split(",")
+        return SECONDS.number(seconds), int(NODE.number(node)), RATE.number(rate)
     raise ConfigError(
         f'network.rates has "{line[:40]}": write seconds since the start, a node '
         f'and bit/s from {SLOWEST:g} to {FASTEST:g}, such as "60,3,1e9": after a '

@@ -1,0 +1,106 @@
+"""Numbers in table cells: decimal commas, digit grouping and spreadsheet errors."""
+
+import math
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+ERROR_VALUES = frozenset(
+    "#N/A #DIV/0! #VALUE! #REF! #NAME? #NUM! #NULL! #SPILL! #CALC! #ERROR! "  # noqa: SIM905
+    "#GETTING_DATA #NV #N/D #N/B #N/V #I/T #YOK #HIÁNYZIK #NENÍ_K_DISPOZICI "
+    "#NEDOSTUPNÝ #Н/Д #Δ/Υ #WERT! #BEZUG! #ZAHL! #VALEUR! #NOM? #NOMBRE!".split()  # noqa: RUF001
+)
+"""Spreadsheet error values that are recognized wherever they occur."""
+
+_MARKS = str.maketrans(
+    dict.fromkeys("\xa0\u2009\u202f\u2019\u066c'", " ") | {"\u066b": "."}
+)
+"""Thousands separators that are never a decimal mark, and the Arabic decimal mark."""
+
+
+def is_error_value(cell: str) -> bool:
+    """Return whether a cell looks like a spreadsheet error, in any language."""
+    if cell in ERROR_VALUES or (len(cell) > 2 and not cell.strip("#")):
+        return True
+    shouted = cell.startswith("#") and cell.isupper() and " " not in cell
+    return shouted and cell.endswith(("!", "?"))
+
+
+def is_number(cell: str) -> bool:
+    """Return whether a cell is a number with either decimal mark."""
+    return any(_without_grouping(cell, decimal) for decimal in ".,")
+
+
+@dataclass(frozen=True)
+class Notation:
+    """The number format of one file.
+
+    Attributes
+    ----------
+    decimal : str
+        The decimal mark; empty if no cell determines it.
+    grouped : bool
+        Whether some cell proves that the other mark separates thousands.
+    """
+
+    decimal: str = ""
+    grouped: bool = False
+
+    @classmethod
+    def infer(cls, cells: Iterable[str]) -> "Notation":
+        """Return the notation of the first cells that have only one reading."""
+        decimal, grouped = "", False
+        for cell in cells:
+            if "," not in cell and "." not in cell:
+                continue
+            marks = [mark for mark in ".," if _without_grouping(cell, mark)]
+            if len(marks) == 1 and decimal in ("", marks[0]):
+                decimal = marks[0]
+                grouped = grouped or _other(decimal) in cell
+        return cls(decimal, grouped)
+
+    def plain(self, cell: str) -> str:
+        """Return a cell as a finite number that `float` reads.
+
+        Raises
+        ------
+        ValueError
+            If it is not a number or is ambiguous. The message follows the cell.
+        """
+        decimal = self.decimal or "."
+        text = _without_grouping(cell, decimal)
+        if text and (self.grouped or _other(decimal) not in cell):
+            return text
+        if text:
+            fraction = float(_without_grouping(cell, _other(decimal)) or "nan")
+            raise ValueError(f"is ambiguous: write {text} or {fraction:.4f}")
+        if is_number(cell):
+            raise ValueError(
+                "has another decimal mark than other numbers in the file: write all "
+                "numbers with a decimal point"
+            )
+        if is_error_value(cell):
+            raise ValueError("is a spreadsheet error: fix the cell or delete the row")
+        raise ValueError("is not a finite number: write a number without a unit")
+
+
+def _other(mark: str) -> str:
+    return "," if mark == "." else "."
+
+
+def _without_grouping(cell: str, decimal: str) -> str:
+    """Return a cell with a decimal point and no grouping; "" if it is not a number."""
+    whole, mark, fraction = cell.translate(_MARKS).partition(decimal)
+    if _other(decimal) in whole and " " in whole:  # two kinds of grouping
+        return ""
+    first, *groups = whole.replace(_other(decimal), " ").split() or [""]
+    if _other(decimal) in whole or (groups and groups[0].isdecimal()):
+        leading = first.isdecimal() and len(first) <= 3 and int(first) > 0
+        # Indian grouping has two digits in all groups but the last.
+        sizes = groups and len(groups[-1]) == 3 and {*map(len, groups)} <= {2, 3}
+        if not (leading and sizes and "".join(groups).isdecimal()):
+            return ""
+    text = "".join([first, *groups, "." * bool(mark), fraction.strip()])
+    try:
+        return text if math.isfinite(float(text)) else ""
+    except ValueError:
+        return ""
