@@ -7,7 +7,8 @@ many systems let only root read it. NVIDIA's driver counts it for GPUs since Vol
 import ctypes
 import math
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from dsgd_bench.host.counters import number, text
@@ -16,6 +17,9 @@ POWERCAP = Path("/sys/class/powercap")
 COUNTED = ("package", "dram")
 """Beginnings of the names of zones that add up; the others are parts of a package, or
 the whole platform."""
+
+MSR_DRIVER = "intel-rapl"
+"""The preferred powercap control type; AMD processors use it too."""
 
 NVML = "libnvidia-ml.so.1"
 MICRO, MILLI = 1e-6, 1e-3
@@ -28,7 +32,8 @@ class Meter:
     """Adds up what all counters of this host say from now on.
 
     Counters of processors begin anew every few minutes, when they are full: `read` must
-    be called more often than that.
+    be called more often than that. GPUs without an energy counter are left out, unless
+    `require_gpus` was called.
 
     Parameters
     ----------
@@ -41,10 +46,21 @@ class Meter:
     def __init__(self, powercap: Path = POWERCAP, library: str = NVML) -> None:
         zones = [_Zone(path) for path in _zones(powercap)]
         self._counters: list[Counter] = [zone.read for zone in zones]
-        self._counters += _gpus(library) if zones else []
+        gpus = _gpus(library) if zones else {}
+        counted = [read for read in gpus.values() if not math.isnan(read())]
+        self._counters += counted
+        self._covers_gpus = 0 < len(counted) == len(gpus)
         self._reading = threading.Lock()
         self._start = 0.0
         self._start = self.read()
+
+    def require_gpus(self) -> None:
+        """Report NaN from here on unless every accessible GPU has an energy counter.
+
+        For a run on GPUs, the energy of the processors alone would be misleading.
+        """
+        if not self._covers_gpus:
+            self._counters = []
 
     def read(self) -> float:
         """Return the joules since the meter was made; NaN where any is not counted."""
@@ -69,47 +85,64 @@ class _Zone:
         return (now + self._rounds * self._full) * MICRO
 
 
-def why_not(powercap: Path = POWERCAP) -> str:
-    """Return why energy is not counted here; empty where it is."""
-    zones = [*_zones(powercap)]
+def why_not(powercap: Path = POWERCAP, library: str = NVML) -> str:
+    """Return why some or all runs on this host report no energy; empty if all do."""
+    zones = _zones(powercap)
     if not zones:
         return f"this system shows no counters of its processors under {powercap}"
-    closed = [path for path in zones if math.isnan(number(path / "energy_uj"))]
-    if closed:
+    for zone in zones:
+        for file in (zone / "energy_uj", zone / "max_energy_range_uj"):
+            if math.isnan(number(file)):
+                return (
+                    f"{file} cannot be read: ask for chmod a+r, which many systems "
+                    "leave to root"
+                )
+    gpus = _gpus(library)
+    if missing := [str(index) for index, read in gpus.items() if math.isnan(read())]:
         return (
-            f"{closed[0]}/energy_uj cannot be read: ask for chmod a+r, which many "
-            "systems leave to root"
+            f"NVML has no energy counter for GPU {', '.join(missing)} (it needs Volta "
+            "or later): CPU runs report energy without it, GPU runs report none"
         )
     return ""
 
 
-def _zones(powercap: Path) -> Iterator[Path]:
-    """Yield the zones that add up to what processors and their memory use."""
+def _zones(powercap: Path) -> list[Path]:
+    """Return the package and DRAM zones of a single powercap control type.
+
+    Several drivers can expose the same counter, such as ``intel-rapl:0`` and
+    ``intel-rapl-mmio:0``.
+    """
+    by_driver: dict[str, list[Path]] = {}
     for path in sorted(powercap.glob("*:*")):
         if text(path / "name").startswith(COUNTED):
-            yield path
+            by_driver.setdefault(path.name.partition(":")[0], []).append(path)
+    return by_driver.get(MSR_DRIVER) or next(iter(by_driver.values()), [])
 
 
-def _gpus(name: str) -> list[Counter]:
-    """Return a counter for every GPU that NVIDIA's driver counts energy of."""
+def _gpus(name: str) -> dict[int, Counter]:
+    """Return a counter for every GPU that this process may open, by NVML index.
+
+    NVML also counts GPUs that belong to other jobs, but returns no handle for them.
+    """
+    count = ctypes.c_uint(0)
     try:
         library = ctypes.CDLL(name)
-    except OSError:
-        return []
-    found: list[Counter] = []
-    count = ctypes.c_uint(0)
-    if library.nvmlInit_v2() or library.nvmlDeviceGetCount_v2(ctypes.byref(count)):
-        return []
-    for place in range(count.value):
+        if library.nvmlInit_v2() or library.nvmlDeviceGetCount_v2(ctypes.byref(count)):
+            return {}
+    except (OSError, AttributeError):
+        return {}
+    counters: dict[int, Counter] = {}
+    for index in range(count.value):
         device = ctypes.c_void_p()
-        library.nvmlDeviceGetHandleByIndex_v2(place, ctypes.byref(device))
+        if not library.nvmlDeviceGetHandleByIndex_v2(index, ctypes.byref(device)):
+            counters[index] = partial(_gpu_joules, library, device)
+    return counters
 
-        def read(device: ctypes.c_void_p = device) -> float:
-            used = ctypes.c_ulonglong(0)
-            failed = library.nvmlDeviceGetTotalEnergyConsumption(
-                device, ctypes.byref(used)
-            )
-            return math.nan if failed else used.value * MILLI
 
-        found.append(read)
-    return found
+def _gpu_joules(library: ctypes.CDLL, device: ctypes.c_void_p) -> float:
+    """Return a GPU's energy counter; NaN if the GPU or an old driver has none."""
+    query = getattr(library, "nvmlDeviceGetTotalEnergyConsumption", None)
+    millijoules = ctypes.c_ulonglong(0)
+    if query is None or query(device, ctypes.byref(millijoules)):
+        return math.nan
+    return millijoules.value * MILLI

@@ -1,5 +1,6 @@
 """Counters of energy, in folders and of a driver that are made up."""
 
+import ctypes
 import math
 import shutil
 import subprocess
@@ -16,13 +17,17 @@ FULL = 1000
 DRIVER = """
 int nvmlInit_v2(void) { return 0; }
 int nvmlDeviceGetCount_v2(unsigned *count) { *count = 2; return 0; }
-int nvmlDeviceGetHandleByIndex_v2(unsigned number, void **device) {
+int nvmlDeviceGetHandleByIndex_v2(int number, void **device) {
+    if (number == FORBIDDEN) return 4;
     *device = (void *)(long)(number + 1);
     return 0;
 }
+static long joules = 7;
+void consume(int more) { joules += more; }
 int nvmlDeviceGetTotalEnergyConsumption(void *device, unsigned long long *used) {
-    static unsigned long long calls;
-    *used = 1000 * ++calls * (unsigned long long)(long)device;
+    if (!device) return 2;
+    if ((long)device - 1 == UNSUPPORTED) return 3;
+    *used = 1000 * joules * (long)device;
     return 0;
 }
 """
@@ -82,15 +87,75 @@ def test_what_is_not_counted_or_closed_is_unknown_and_said(system):
     assert "cannot be read: ask for chmod" in energy.why_not(system.powercap)
 
 
-@pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler here")
-def test_gpus_are_added_where_the_driver_counts_them(system, tmp_path):
-    source, library = tmp_path / "nvml.c", tmp_path / "libnvml.so"
-    source.write_text(DRIVER)
-    subprocess.run(["cc", "-shared", "-fPIC", source, "-o", library], check=True)
+@pytest.mark.parametrize(
+    "drivers", [("intel-rapl", "intel-rapl-mmio"), ("intel-rapl-mmio",)]
+)
+def test_a_zone_exposed_by_several_drivers_counts_once(system, drivers):
+    def set_counters(joules):
+        for driver in drivers:
+            system.zone(f"{driver}:0", "package-0", joules)
+            system.zone(f"{driver}:0:0", "dram", joules / 10)
+
+    set_counters(0)
+    meter = system.meter()
+    set_counters(100)
+    assert meter.read() == pytest.approx(110)
+
+
+def test_an_unreadable_counter_range_is_reported(system):
+    system.zone("intel-rapl:0", "package-0", 1)
+    (system.powercap / "intel-rapl:0/max_energy_range_uj").unlink()
+    assert math.isnan(system.meter().read())
+    assert "max_energy_range_uj cannot be read" in energy.why_not(system.powercap)
+
+
+@pytest.fixture
+def nvml(tmp_path):
+    """Return a function that builds a mock NVML with two GPUs."""
+    if shutil.which("cc") is None:
+        pytest.skip("there is no C compiler here")
+
+    def build(*, forbidden=-1, unsupported=-1, symbol=True):
+        source, library = tmp_path / "nvml.c", tmp_path / "libnvml.so"
+        source.write_text(DRIVER if symbol else DRIVER.replace("TotalEnergy", "Other"))
+        flags = [f"-DFORBIDDEN={forbidden}", f"-DUNSUPPORTED={unsupported}"]
+        command = ["cc", "-shared", "-fPIC", *flags, source, "-o", library]
+        subprocess.run(command, check=True)
+        return str(library)
+
+    return build
+
+
+@pytest.mark.parametrize(
+    ("driver", "cpu_run", "gpu_run", "missing"),
+    [
+        ({}, 310, 310, ""),
+        ({"forbidden": 0}, 210, 210, ""),
+        ({"unsupported": 1}, 110, math.nan, "GPU 1 "),
+        ({"symbol": False}, 10, math.nan, "GPU 0, 1 "),
+    ],
+)
+def test_a_gpu_without_a_counter_affects_gpu_runs_only(
+    system, nvml, driver, cpu_run, gpu_run, missing
+):
+    library = nvml(**driver)
     system.zone("intel-rapl:0", "package-0", 1)
     meter = system.meter(library)
-    # calls 1 and 2 were the start: 1 * 1 + 2 * 2 J; calls 3 and 4 are 3 * 1 + 4 * 2 J
-    assert meter.read() == pytest.approx(11 - 5)
+    system.zone("intel-rapl:0", "package-0", 11)
+    ctypes.CDLL(library).consume(100)
+    assert meter.read() == pytest.approx(cpu_run)
+    meter.require_gpus()
+    assert meter.read() == pytest.approx(gpu_run, nan_ok=True)
+    reason = energy.why_not(system.powercap, library)
+    assert missing in reason
+    assert bool(reason) == bool(missing)
+
+
+def test_a_gpu_run_without_nvml_reports_no_energy(system):
+    system.zone("intel-rapl:0", "package-0", 1)
+    meter = system.meter()
+    meter.require_gpus()
+    assert math.isnan(meter.read())
 
 
 def test_a_ledger_tells_what_was_used_since_the_clock_started():
