@@ -1,5 +1,7 @@
 """How ranks wait that share cores: they wake soon, and leave the cores to others."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 
@@ -18,6 +20,9 @@ class Waiting(Communicator):
     def __init__(self) -> None:
         self.time, self.polls = 0.0, 0
         self.now = lambda: self.time
+        self.size = self.node_ranks = 2
+        self.beats, self.probes = 0, []
+        self.comm = SimpleNamespace(Iprobe=lambda *_: self.probes.append(self.time))
 
     def pause(self, seconds: float) -> None:
         self.time += seconds
@@ -36,7 +41,7 @@ class Waiting(Communicator):
 def test_a_rank_with_a_core_of_its_own_never_sleeps() -> None:
     """It would notice late that another rank has stored to memory."""
     waiting = Waiting()
-    waiting.crowded, waiting.beats = False, 0
+    waiting.crowded = False
     waiting.until(lambda: waiting._look() >= 0.1)
     assert waiting.time - 0.1 <= LOOK_SECONDS
     assert waiting.beats == 1  # a sign of life
@@ -56,3 +61,16 @@ def test_a_rank_that_waits_long_polls_ever_more_rarely() -> None:
     """In the second second ten ranks take less than 2 % of one core."""
     (_, first), (_, both) = Waiting().noticed(1.0), Waiting().noticed(2.0)
     assert 10 * (both - first) * LOOK_SECONDS < 0.02
+
+
+@pytest.mark.parametrize("crowded", [False, True])
+@pytest.mark.parametrize(
+    ("size", "delay"), [(5, 0.0), (2, communicator.PROGRESS_DELAY_SECONDS)]
+)
+def test_a_rank_that_waits_on_shared_memory_drives_mpi_progress(crowded, size, delay):
+    """The awaited rank may be blocked in a flush that needs this rank to enter MPI."""
+    waiting = Waiting()
+    waiting.crowded, waiting.size = crowded, size
+    waiting.until(lambda: waiting._look() >= 0.1)
+    assert waiting.probes[0] == pytest.approx(delay, abs=2 * LOOK_SECONDS)
+    assert waiting.probes[-1] > 0.09

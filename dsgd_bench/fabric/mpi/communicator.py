@@ -36,6 +36,10 @@ hardly faster than with this one, and a barrier ends later by 10 % of the wait a
 it has several rounds, and each waits for a poll.
 """
 
+PROGRESS_DELAY_SECONDS = 1e-3
+"""Seconds that a rank of a single-node job polls shared memory before it also enters
+MPI. Most libraries need no progress within a node, so short waits avoid the call."""
+
 
 class Communicator:
     """What windows and messages need of a rank; `MpiFabric` is one with accounts.
@@ -138,11 +142,26 @@ class Communicator:
         """Wait until ``done()``, which others bring about by storing to memory.
 
         With a core of its own a rank never sleeps, as in `wait`: it would notice late.
+
+        The awaited rank may be flushing a one-sided operation on this one, which MPI
+        need not complete until the target enters the library. So the wait drives MPI
+        progress: from the start with several nodes, after `PROGRESS_DELAY_SECONDS` on
+        a single node.
         """
+        delay = PROGRESS_DELAY_SECONDS if self.node_ranks == self.size else 0.0
+        progress_from = self.now() + delay
+
+        def poll() -> bool:
+            if done():
+                return True
+            if self.now() >= progress_from:
+                self.comm.Iprobe(MPI.ANY_SOURCE, MPI.ANY_TAG)
+            return False
+
         if self.crowded:
-            self._poll(done)
+            self._poll(poll)
         else:
-            while not done():
+            while not poll():
                 os.sched_yield()  # helper threads of this rank may run
         self.beats += 1
 
