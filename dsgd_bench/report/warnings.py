@@ -12,6 +12,7 @@ from dsgd_bench.analysis.comparison import Line, is_synchronous
 from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.statistics import MIN_RUNS
 from dsgd_bench.io.trial_folder import JOB, LOG
+from dsgd_bench.report.divergence import divergence_advice
 from dsgd_bench.report.evidence import Evidence
 from dsgd_bench.report.link_warnings import short_recordings, strange_links
 from dsgd_bench.report.numbers import number
@@ -88,10 +89,10 @@ def unfinished(evidence: Evidence) -> Iterator[str]:
 def diverged(evidence: Evidence) -> Iterator[str]:
     """Name runs whose loss left the finite numbers."""
     for line, rows in _with_status(evidence, "diverged"):
+        advice = divergence_advice(rows[0].trial.algorithm, rows[0].trial.settings)
         yield (
             f"{_name(line)}: {_runs(rows, line)} diverged. Its time per epoch measures"
-            " arithmetic on useless numbers. Lower optimizer.lr, for all algorithms"
-            " alike."
+            f" arithmetic on useless numbers. {advice}"
         )
 
 

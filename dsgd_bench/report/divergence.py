@@ -1,0 +1,42 @@
+"""Advice for diverged runs: causes other than the learning rate come first."""
+
+from collections.abc import Mapping
+from typing import Any
+
+LOWER_LR = "optimizer.lr, for all algorithms alike."
+
+GOSSIP_WITH_STEP_SIZE = ("choco", "sgp-coded")
+SPARSE_OR_SIGN = ("sign", "top", "stride")
+
+
+def divergence_advice(algorithm: str, settings: Mapping[str, Any]) -> str:
+    """Return what to change after a run of `algorithm` with `settings` diverged."""
+    if cause := _compression_cause(algorithm, settings):
+        return f"{cause} If it still diverges, lower {LOWER_LR}"
+    return f"Lower {LOWER_LR}"
+
+
+def _compression_cause(algorithm: str, settings: Mapping[str, Any]) -> str:
+    """Return how compression can make this run diverge at a safe learning rate."""
+    codec = settings.get("codec")
+    if codec == "half":
+        return (
+            "The codec half (fp16) overflows above 65,504, whatever the learning rate:"
+            ' set algorithm.codec = "bfloat16", or normalize the data.'
+        )
+    if algorithm in GOSSIP_WITH_STEP_SIZE and codec in SPARSE_OR_SIGN:
+        return (
+            "Compressed gossip is unstable if its consensus step size is too large:"
+            " lower algorithm.gamma."
+        )
+    if algorithm == "adpsgd-coded":
+        return (
+            "Models that differ by more than algorithm.theta are driven apart: raise"
+            " it."
+        )
+    if settings.get("feedback") is False and codec in SPARSE_OR_SIGN:
+        return (
+            f"The codec {codec} need not converge without error feedback: set"
+            " algorithm.feedback = true."
+        )
+    return ""
