@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 
 import msgspec
+import numpy as np
 
 from dsgd_bench import arrays
 from dsgd_bench.batch import around
@@ -17,6 +18,7 @@ from dsgd_bench.errors import ConfigError, GpuError, LaunchError
 from dsgd_bench.fabric import preflight
 from dsgd_bench.host import (
     cgroups,
+    cma,
     energy,
     environment,
     mpi_bugs,
@@ -32,6 +34,8 @@ from dsgd_bench.study import capacity, launch, rank_process
 GOOD, NOTE, BAD = "ok", "note", "bad"
 ANSWER = "DSGD_BENCH_DOCTOR "
 GIB, MIB = 2**30, 2**20
+LARGE_MESSAGE_BYTES = 2 * MIB
+"""Size of a test all-reduce, large enough for the rendezvous and single-copy paths."""
 
 
 @dataclass(frozen=True)
@@ -62,6 +66,8 @@ class Answer(msgspec.Struct, frozen=True):
         Of the preflight.
     known_bugs : list of str
         A sentence for each that can be met.
+    cma_forbidden : bool
+        Whether any rank may not call ``process_vm_readv``.
     """
 
     mpi_library: str
@@ -73,6 +79,7 @@ class Answer(msgspec.Struct, frozen=True):
     environment: dict[str, str]
     progress: preflight.Verdict
     known_bugs: list[str]
+    cma_forbidden: bool = False
 
 
 def examine(machine: Machine, ranks: int) -> list[Finding]:
@@ -177,6 +184,7 @@ def _in_job(machine: Machine, ranks: int) -> list[Finding]:
         said = said or " ".join(complaints[-3:]) or "no word"
         if capacity.killed_by_memory(status, complaints):
             said = capacity.too_little_shared_memory(ranks) or said
+        said = cma.explain_failure(complaints) or said
         return [*found, Finding("ranks", f"status {status}: {said}", BAD)]
     return [*found, *_judge(answers[0], ranks)]
 
@@ -218,6 +226,13 @@ def _judge_library(answer: Answer) -> list[Finding]:
     if hidden := environment.shadowed(answer.libmpi_path, answer.environment):
         sure = environment.site_mpi(answer.environment)
         findings.append(Finding("site's MPI", hidden, BAD if sure else NOTE))
+    if answer.cma_forbidden:
+        text = (
+            "process_vm_readv is forbidden, as in many containers, so ranks turn CMA "
+            "off and large messages within a node take an extra copy; CAP_SYS_PTRACE "
+            "allows it"
+        )
+        findings.append(Finding("cross-memory attach", text, NOTE))
     if not answer.known_bugs:
         text = "none of those we know can be met on these nodes"
         findings.append(Finding("known bugs", text, GOOD))
@@ -260,6 +275,7 @@ def on_rank(ranks: int, mode: str) -> int:
         return rank_process.REFUSED
     with rank_process.answering(fabric):
         described, path = fabric.describe(), environment.libmpi()
+        fabric.sum(np.zeros(LARGE_MESSAGE_BYTES // 4, np.float32))
         answer = Answer(
             mpi_library=described["mpi_library"],
             mpi_version=described["mpi_version"],
@@ -270,6 +286,7 @@ def on_rank(ranks: int, mode: str) -> int:
             environment=provenance.recorded_variables() | _site_variables(),
             progress=preflight.preflight(fabric, mode),
             known_bugs=mpi_bugs.on_these_ranks(described, path),
+            cma_forbidden=any(fabric.gather(cma.is_forbidden())),
         )
         if fabric.rank == 0:
             printing.lines([ANSWER + json.dumps(msgspec.to_builtins(answer))])

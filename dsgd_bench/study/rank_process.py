@@ -23,13 +23,14 @@ import msgspec
 
 from dsgd_bench.errors import DsgdError, LaunchError
 from dsgd_bench.host import (
+    cma,
     environment,
     milestones,
     processes,
     provenance,
     shared_memory,
 )
-from dsgd_bench.io import files, printing
+from dsgd_bench.io import files, input_files, printing
 from dsgd_bench.io.trial_folder import TRACE, TrialFolder
 from dsgd_bench.spec import own_code
 from dsgd_bench.spec.job import Job
@@ -205,6 +206,7 @@ def run_trial(
 
     `evaluating` is told on rank 0 how far the evaluation is.
     """
+    input_files.redirect(job.input_copies)
     machine = job.machine
     with stopping.Watch(machine.stop_margin) as watch:
         origin = fabric.describe()
@@ -291,6 +293,7 @@ def connect(ranks: int | None = None) -> "MpiFabric":
         that was loaded, and started so many jobs of one rank each.
     """
     shared_memory.begin()
+    cma.disable_if_forbidden(os.environ)
     try:
         from dsgd_bench.fabric.mpi.fabric import world
     except (ImportError, RuntimeError) as error:
