@@ -19,6 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, blocks, gpu, on_gpu
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.ledger import Ledger
 
 Bytes = NDArray[np.uint8]
@@ -30,6 +31,9 @@ PAIR = 8
 
 SINGLE = 4
 """Bytes of a number in single precision."""
+
+MAX_TOP_ELEMENTS = 2**31 - 1
+"""Length of the longest vector that `Top` encodes: its indices are int32."""
 
 BITS = np.unpackbits(np.arange(256, dtype=np.uint8)).reshape(256, 8)
 """The eight bits of every byte."""
@@ -188,6 +192,12 @@ class Top:
     """
 
     def __init__(self, like: Array, share: float) -> None:
+        if like.size > MAX_TOP_ELEMENTS:
+            raise ConfigError(
+                f"the codec 'top' sends 32-bit indices and cannot encode {like.size:,} "
+                f"elements (at most {MAX_TOP_ELEMENTS:,}): use a smaller model or "
+                "another algorithm.codec"
+            )
         self._count = min(like.size, max(1, round(share * like.size)))
         self.nbytes = PAIR * self._count
         self._parts = blocks(like)

@@ -7,6 +7,7 @@ import pytest
 from conftest import Ranks
 
 from dsgd_bench.arrays import BLOCK_BYTES, Array
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.codecs import CODECS, CodecName, buffer, share_of_bytes
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
@@ -90,6 +91,12 @@ def test_of_equal_elements_the_top_has_the_first(dtype: Any, zeros: float) -> No
     expected = np.zeros_like(x)
     expected[largest] = x[largest]
     np.testing.assert_array_equal(there_and_back("top", x), expected)
+
+
+def test_top_rejects_vectors_whose_indices_exceed_int32() -> None:
+    huge = np.broadcast_to(np.float32(0), 2**31)
+    with pytest.raises(ConfigError, match=r"32-bit indices .* 2,147,483,648 elements"):
+        CODECS["top"](huge, SHARE)
 
 
 def test_strides_come_to_every_element_in_turn() -> None:

@@ -14,6 +14,7 @@ from mpi4py import MPI
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.mpi.communicator import Communicator
+from dsgd_bench.fabric.mpi.counts import check_count
 
 POLL_SECONDS = 1e-3
 """Between two polls of a rank that idles."""
@@ -42,6 +43,7 @@ class BareMean:
     """
 
     def __init__(self, comm: MPI.Intracomm, x: Array) -> None:
+        check_count(x.size)
         self._comm, self._sum = comm, np.empty_like(x)
 
     def step(self, g: Array, x: Array, lr: float) -> None:
@@ -71,6 +73,7 @@ class BarePair:
     """
 
     def __init__(self, comm: MPI.Intracomm, x: Array) -> None:
+        check_count(x.size)
         self._rank, self._neighbor = comm.rank, 1 - comm.rank
         self._type = MPI.Datatype.fromcode(x.dtype.char)
         self._models = MPI.Win.Allocate(x.nbytes, x.itemsize, comm=comm)

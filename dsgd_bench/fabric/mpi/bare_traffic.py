@@ -8,6 +8,7 @@ from mpi4py import MPI
 
 from dsgd_bench.arrays import rng
 from dsgd_bench.fabric.mpi.communicator import Communicator
+from dsgd_bench.fabric.mpi.counts import check_count
 
 
 class BareTraffic:
@@ -22,6 +23,7 @@ class BareTraffic:
     """
 
     def __init__(self, comm: MPI.Intracomm, nbytes: int) -> None:
+        check_count(nbytes // 4)
         self._comm = comm
         self._next, self._last = (comm.rank + 1) % comm.size, comm.size - 1
         self._before = (comm.rank - 1) % comm.size

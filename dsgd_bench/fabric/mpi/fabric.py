@@ -21,11 +21,12 @@ import numpy as np
 from mpi4py import MPI
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import Array, finish
+from dsgd_bench.arrays import HOST, Array, finish
 from dsgd_bench.errors import FabricError
 from dsgd_bench.fabric.base import R, T
 from dsgd_bench.fabric.ledger import Ledger
 from dsgd_bench.fabric.mpi.communicator import Communicator
+from dsgd_bench.fabric.mpi.counts import check_count
 from dsgd_bench.fabric.mpi.helper_thread import HelperThread
 from dsgd_bench.fabric.mpi.messages import MpiMessages
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow, MpiWordWindow
@@ -98,12 +99,25 @@ class MpiFabric(Communicator):
             )
         super().__init__(comm)
         self.broken = False
-        self.ledger = Ledger(self.now, network_counters.read, energy.Meter().read)
+        self._meter = energy.Meter()
+        self.ledger = Ledger(self.now, network_counters.read, self._meter.read)
         self.offsets = [0.0] * self.size
         self.reach = frozenset({self.rank})
         self.transport = Transport("mpi", "as the library does it")
         self._progress: _ProgressThread | None = None
+        self._select_device: Callable[[], None] = HOST.use
         sys.setswitchinterval(SWITCH_SECONDS)
+
+    def attach_gpu(self, select_device: Callable[[], None]) -> None:
+        """Declare that this rank computes on the GPU that `select_device` selects.
+
+        The current CUDA device is a property of each thread, and the progress thread
+        may advance transfers of GPU buffers. Energy must include the GPUs, too.
+        """
+        self._select_device = select_device
+        if self._progress is not None:
+            self._progress.select_device = select_device
+        self._meter.require_gpus()
 
     def average(self, x: Array) -> None:
         """Replace `x` by its mean over all ranks (``MPI_Allreduce``, in place).
@@ -117,6 +131,7 @@ class MpiFabric(Communicator):
 
     def sum(self, x: Array) -> None:
         """Replace `x` by its sum over all ranks; nothing is booked."""
+        check_count(x.size)
         self._begin_together(x.nbytes)
         self.comm.Allreduce(MPI.IN_PLACE, x, op=MPI.SUM)
 
@@ -136,6 +151,7 @@ class MpiFabric(Communicator):
         at 200 Mbit/s, by half on one node.
         """
         entered = self.now()
+        check_count(values.size // self.size)
         self._begin_together(values.nbytes)
         self.comm.Alltoall(values, out)
         self._met_others(values.nbytes, entered)
@@ -143,6 +159,7 @@ class MpiFabric(Communicator):
     def all_gather(self, values: NDArray[Any]) -> None:
         """Send this rank's part of `values` to all, and receive theirs."""
         entered = self.now()
+        check_count(values.size // self.size)
         self._begin_together(values.nbytes)
         self.comm.Allgather(MPI.IN_PLACE, values)
         self._met_others(values.nbytes, entered)
@@ -171,6 +188,7 @@ class MpiFabric(Communicator):
 
     def averaging(self, x: Array) -> "_Averaging":
         """Start the mean on entry (``MPI_Iallreduce``), finish it on exit."""
+        check_count(x.size)
         return _Averaging(self, x)
 
     def zeros_like(self, x: Array) -> Array:
@@ -278,7 +296,9 @@ class MpiFabric(Communicator):
         across nodes everywhere.
         """
         if self._progress is None:
-            self._progress = _ProgressThread(self.comm.Dup(), period)
+            self._progress = _ProgressThread(
+                self.comm.Dup(), period, self._select_device
+            )
 
     def part(self, ranks: Collection[int]) -> "MpiFabric | None":
         """Return a fabric of these `ranks`, or None on the others; collective.
@@ -371,14 +391,21 @@ class _Averaging:
 class _ProgressThread:
     """Enters MPI on a communicator of its own, so that targets answer while busy."""
 
-    def __init__(self, comm: MPI.Intracomm, period: float) -> None:
+    def __init__(
+        self, comm: MPI.Intracomm, period: float, select_device: Callable[[], None]
+    ) -> None:
         self._comm, self._period = comm, period
+        self.select_device = select_device
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
     def _run(self) -> None:
+        selected = None
         while not self._stopped.wait(self._period):
+            if selected is not self.select_device:
+                selected = self.select_device
+                selected()
             self._comm.Iprobe(MPI.ANY_SOURCE, MPI.ANY_TAG)
 
     def stop(self) -> None:

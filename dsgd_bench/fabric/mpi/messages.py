@@ -8,6 +8,7 @@ from mpi4py import MPI
 from numpy.typing import NDArray
 
 from dsgd_bench.fabric.mpi.communicator import Communicator
+from dsgd_bench.fabric.mpi.counts import check_count
 
 
 class MpiMessages:
@@ -21,11 +22,13 @@ class MpiMessages:
         self._status = MPI.Status()
 
     def send(self, values: NDArray[Any], rank: int) -> None:
+        check_count(values.size)
         self._sends.append(self._comm.Isend(values, rank))
 
     send_words = send
 
     def receive(self, out: NDArray[Any], rank: int) -> None:
+        check_count(out.size)
         self._receives.append(self._comm.Irecv(out, rank))
 
     def arrive(self, landings: Sequence[Callable[[], None] | None] = ()) -> None:

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.errors import FabricError
 from dsgd_bench.fabric.mpi.communicator import Communicator
+from dsgd_bench.fabric.mpi.counts import MAX_INT_COUNT, check_count
 from dsgd_bench.host import shared_memory
 
 LONG = 32 * 1024
@@ -149,7 +150,10 @@ class MpiWindow:
             self._note(rank, request)
 
     def _target(self, part: slice) -> tuple[int, int, MPI.Datatype]:
-        return (part.start, part.stop - part.start, self._type)
+        count = part.stop - part.start
+        if count > MAX_INT_COUNT:  # inline, since a call would cost on every transfer
+            check_count(count)
+        return (part.start, count, self._type)
 
     def fetch(self, rank: int, part: slice, out: NDArray[Any]) -> None:
         # MPI ignores the origin buffer of MPI_NO_OP, mpi4py wants one all the same

@@ -1,0 +1,38 @@
+"""The limit on element counts in MPI libraries without large-count support."""
+
+from functools import cache
+
+from mpi4py import MPI
+
+from dsgd_bench.errors import FabricError
+
+MAX_INT_COUNT = 2**31 - 1
+"""Largest count of an MPI call before MPI 4.0, where counts are C ints."""
+
+
+def check_count(count: int) -> None:
+    """Reject a transfer of `count` elements if the MPI library cannot express it.
+
+    Raises
+    ------
+    FabricError
+        If the count needs large-count support and the library has none.
+    """
+    if count > MAX_INT_COUNT and not supports_large_counts():
+        name, version = MPI.get_vendor()
+        raise FabricError(
+            f"a transfer of {count:,} elements (bytes, if compressed) exceeds the "
+            f"limit of {MAX_INT_COUNT:,} in {name} {'.'.join(map(str, version))}: use "
+            "a smaller model, or an MPI library with large counts such as MPICH 4 or "
+            "later"
+        )
+
+
+@cache
+def supports_large_counts() -> bool:
+    """Return whether the library accepts counts beyond a C int."""
+    try:
+        MPI.BYTE.Create_contiguous(2**31).Free()
+    except (MPI.Exception, OverflowError):
+        return False
+    return True
