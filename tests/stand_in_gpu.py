@@ -5,6 +5,10 @@ does. What is computed or copied in place only starts, as on a stream, and is ca
 out when its thread finishes, or asks for a number: what is handed to MPI or to another
 thread too early is garbage here. Kernels are the host's forms of the same operations.
 Memory shared by IPC is shared memory of the host.
+
+Only `finish` and reading a value on the host synchronize the stream; a new vector holds
+garbage until then. Copies and kernels work on raw pointers on a real GPU, so here they
+reject operands of the wrong dtype, size, layout or alignment.
 """
 
 import fcntl
@@ -58,30 +62,40 @@ class Vector(NDArrayOperatorsMixin):
             bare = tuple(map(_bare, out))
             _stream().append(lambda: compute(*operands, out=bare, **options))
             return out[0]
-        finish()
-        return _dressed(compute(*operands, **options))
+        return _deferred(lambda: compute(*operands, **options), operands)
 
     def __array_function__(
         self, function: Any, _types: Any, args: Any, options: Any
     ) -> Any:
-        finish()
+        operands = [*map(_bare, args)]
         bare = {key: _bare(value) for key, value in options.items()}
-        return _dressed(function(*map(_bare, args), **bare))
+        if function is np.copyto or options.get("out") is not None:
+            _stream().append(lambda: function(*operands, **bare))
+            return options.get("out")
+        return _deferred(lambda: function(*operands, **bare), operands)
 
     def __array__(self, *_: Any, **__: Any) -> Any:
         raise TypeError("implicit conversion of a vector on the GPU to NumPy")
 
     def __getitem__(self, key: Any) -> "Vector":
         keys = key if isinstance(key, tuple) else (key,)
-        return Vector(self.values[*keys, ...])  # a view, of a single element too
+        if not any(each is Ellipsis for each in keys):
+            keys = (*keys, ...)  # a view, of a single element too
+        return Vector(self.values[keys])
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        target, source = self.values[key], _bare(value)
+        target, source = self[key].values, _bare(value)
         _stream().append(lambda: np.copyto(target, source))
 
     def __float__(self) -> float:
         finish()
         return float(self.values)
+
+    def __int__(self) -> int:
+        return int(self.item())
+
+    def __bool__(self) -> bool:
+        return bool(self.item())
 
     def __len__(self) -> int:
         return len(self.values)
@@ -100,10 +114,10 @@ class Vector(NDArrayOperatorsMixin):
         return self.values.copy()
 
     def copy(self) -> "Vector":
-        finish()
-        return Vector(self.values.copy())
+        return _deferred(self.values.copy, [])
 
     def view(self, dtype: Any) -> "Vector":
+        _check_aligned(self.values, np.dtype(dtype).itemsize)
         return Vector(self.values.view(dtype))
 
     def fill(self, value: float) -> None:
@@ -126,8 +140,63 @@ def _bare(value: Any) -> Any:
     return value.values if isinstance(value, Vector) else value
 
 
-def _dressed(value: Any) -> Any:
-    return Vector(np.asarray(value)) if isinstance(value, np.ndarray) else value
+def _garbage(shape: tuple[int, ...], dtype: Any) -> NDArray[Any]:
+    """Return an array with all bits set, which is NaN in floating-point types."""
+    array = np.empty(shape, dtype)
+    array.reshape(-1).view(np.uint8)[:] = 0xFF
+    return array
+
+
+def _deferred(compute: Callable[[], Any], operands: list[Any]) -> Any:
+    """Return the result of `compute` as a vector that the stream fills in later.
+
+    A first evaluation, on data that may be stale, gives its shape and dtype.
+    """
+    with np.errstate(all="ignore"):
+        sample = compute()
+    if isinstance(sample, list):  # views, such as those of np.split
+        return [*map(Vector, sample)]
+    if not isinstance(sample, np.ndarray | np.generic):  # metadata, such as a shape
+        return sample
+    arrays = (operand for operand in operands if isinstance(operand, np.ndarray))
+    if any(np.may_share_memory(sample, array) for array in arrays):
+        return Vector(np.asarray(sample))
+    result = _garbage(sample.shape, sample.dtype)
+    _stream().append(lambda: np.copyto(result, compute()))
+    return Vector(result)
+
+
+def _check_aligned(array: NDArray[Any], nbytes: int) -> None:
+    if array.size and array.ctypes.data % nbytes:
+        raise ValueError(f"an address is not aligned to {nbytes} bytes")
+
+
+def _check_contiguous(*arrays: NDArray[Any]) -> None:
+    if not all(array.flags.c_contiguous for array in arrays):
+        raise ValueError("a copy or kernel got an array that is not contiguous")
+
+
+def _check_alike(*arrays: NDArray[Any]) -> None:
+    """Require contiguous arrays of one dtype and size."""
+    _check_contiguous(*arrays)
+    if len({array.dtype for array in arrays}) > 1:
+        raise TypeError(f"dtypes differ: {[array.dtype.name for array in arrays]}")
+    if len({array.size for array in arrays}) > 1:
+        raise ValueError(f"sizes differ: {[array.size for array in arrays]}")
+
+
+def _check_kernel_operands(name: str, operands: list[Any]) -> None:
+    """Require what the kernels assume without checking."""
+    arrays = [operand for operand in operands if isinstance(operand, np.ndarray)]
+    _check_contiguous(*arrays)
+    for array in arrays:  # coded bytes are read as 32-bit words
+        _check_aligned(array, max(array.itemsize, 4))
+    vectors = [array for array in arrays if array.dtype != np.uint8]
+    if any(vector.dtype.char not in "fd" for vector in vectors):
+        raise TypeError("kernels exist for float32 and float64 only")
+    if name == "debias":  # the weight has one element
+        _check_alike(vectors.pop(1), np.empty(1, vectors[0].dtype))
+    _check_alike(*vectors)
 
 
 CODECS = {"bfloat16": "bfloat16", "half": "half", "signs": "sign", "largest": "top"}
@@ -163,6 +232,7 @@ class Kernels:
 
         def launch(*operands: Any) -> None:
             bare = [*map(_bare, operands)]
+            _check_kernel_operands(name, bare)
             if name == "compensate_adaptively":  # its constant is the host form's own
                 bare[-1] = bare[-1][:2]
             scratch = inspect.signature(host_form).parameters.get("scratch")
@@ -201,15 +271,14 @@ class Gpu:
         """Nothing to do."""
 
     def put(self, values: Any) -> Vector:
-        return Vector(np.array(values))
+        return _deferred(np.array(values).copy, [])
 
     def finish(self) -> None:
         finish()
 
 
 def load(values: NDArray[Any], out: Vector) -> None:
-    source = values.copy()
-    _stream().append(lambda: np.copyto(out.values, source))
+    start_copy(values.copy(), out)
 
 
 def _memory(x: Any) -> NDArray[Any]:
@@ -218,7 +287,8 @@ def _memory(x: Any) -> NDArray[Any]:
 
 def start_copy(values: Any, out: Any) -> None:
     source, target = _memory(values), _memory(out)
-    _stream().append(lambda: np.copyto(target, source))
+    _check_alike(source, target)
+    _stream().append(lambda: np.copyto(target.reshape(-1), source.reshape(-1)))
 
 
 def copy(values: Any, out: Any) -> None:
@@ -232,11 +302,11 @@ def chunks(x: Any) -> list[slice]:
 
 
 def pinned(like: Any) -> NDArray[Any]:
-    garbage = np.full(like.nbytes, 0xFF, np.uint8)  # of floating-point type no number
-    return garbage.view(like.dtype)
+    return _garbage((like.size,), like.dtype)
 
 
 def arriving(values: Any, out: NDArray[Any]) -> Iterator[slice]:
+    _check_alike(_memory(values), out)
     finish()
     for part in chunks(values):  # one by one: the others are still to come
         np.copyto(out[part], _memory(values)[part])
@@ -245,6 +315,7 @@ def arriving(values: Any, out: NDArray[Any]) -> Iterator[slice]:
 
 class Mapped:
     def __init__(self, memory: NDArray[Any]) -> None:
+        _check_contiguous(memory)
         self.view = Vector(memory)
 
     def close(self) -> None:
@@ -303,3 +374,55 @@ def install() -> None:
     for module in (cuda, memory):
         sys.modules[module.__name__] = module
         setattr(arrays, module.__name__.rpartition(".")[2], module)
+
+
+@contextmanager
+def installed() -> Iterator[None]:
+    """Install the stand-in for one block, in a process that also runs other tests."""
+    from dsgd_bench import arrays
+
+    def unload() -> dict[str, types.ModuleType]:
+        arrays.gpu.cache_clear()
+        prefixes = tuple(
+            f"dsgd_bench.{name}"
+            for name in ("arrays.cuda.", "arrays.memory.", "fabric.gpu.")
+        )
+        names = [name for name in sys.modules if f"{name}.".startswith(prefixes)]
+        for name in ("cuda", "memory"):
+            vars(arrays).pop(name, None)
+        return {name: sys.modules.pop(name) for name in names}
+
+    before = unload()
+    install()
+    try:
+        yield
+    finally:
+        _stream().clear()
+        unload()
+        sys.modules.update(before)
+        for name, module in before.items():
+            parent, _, child = name.rpartition(".")
+            setattr(sys.modules[parent], child, module)
+
+
+GPU_AWARE_CALLS = ("Allreduce", "Allgather", "Alltoall", "Isend", "Irecv")
+"""The calls we use that CUDA-aware Open MPI supports; ``Iallreduce`` is not one."""
+
+
+def make_gpu_aware(fabric: Any) -> None:
+    """Make an `MpiFabric` act as if its library were CUDA-aware Open MPI.
+
+    `GPU_AWARE_CALLS` accept stand-in vectors, without synchronizing the stream. Any
+    other MPI call raises a TypeError on one.
+    """
+    from mpi4py import MPI
+
+    def accepting_vectors(name: str) -> Callable[..., Any]:
+        def call(comm: Any, *args: Any, **options: Any) -> Any:
+            return getattr(MPI.Intracomm, name)(comm, *map(_memory, args), **options)
+
+        return call
+
+    methods = {name: accepting_vectors(name) for name in GPU_AWARE_CALLS}
+    fabric.comm = type("GpuAwareComm", (MPI.Intracomm,), methods)(fabric.comm)
+    fabric.claims_gpu = lambda: True

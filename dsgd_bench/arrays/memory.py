@@ -132,7 +132,12 @@ class Opened:
 def _view(
     where: int, length: int, dtype: np.dtype[Any], owner: object = None
 ) -> NDArray[Any]:
-    """Return the vector at an address that CuPy did not allocate."""
-    memory = cupy.cuda.UnownedMemory(where, max(1, length) * dtype.itemsize, owner)
+    """Return the vector at an address that CuPy did not allocate.
+
+    It is attributed to the current device, which has the address mapped. Otherwise
+    CuPy would attribute a peer's memory to the peer, and its ufuncs would warn.
+    """
+    nbytes = max(1, length) * dtype.itemsize
+    memory = cupy.cuda.UnownedMemory(where, nbytes, owner, runtime.getDevice())
     pointer = cupy.cuda.MemoryPointer(memory, 0)
     return cupy.ndarray(length, dtype, pointer)  # type: ignore[no-any-return]

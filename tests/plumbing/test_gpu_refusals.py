@@ -129,3 +129,23 @@ def test_other_errors_of_the_driver_are_not_taken_for_memory(tmp_path):
         "        print(error)"
     )
     assert said(tmp_path, code) == "cudaErrorLaunch"
+
+
+def test_a_peers_memory_is_attributed_to_the_current_device(tmp_path):
+    """CuPy's ufuncs warn about arrays of another device."""
+    stub(tmp_path)
+    with (tmp_path / "cupy.py").open("a") as file:
+        file.write(
+            "import sys\n"
+            "sys.modules['cupy.cuda'] = cuda\n"
+            "cuda.runtime.getDevice = lambda: 3\n"
+            "cuda.runtime.ipcOpenMemHandle = lambda handle, flags: 4096\n"
+            "cuda.UnownedMemory = lambda ptr, size, owner, device_id=-1: device_id\n"
+            "cuda.MemoryPointer = lambda memory, offset: memory\n"
+            "ndarray = lambda shape, dtype, pointer: pointer\n"
+        )
+    code = (
+        "from dsgd_bench.arrays import memory\n"
+        "    print(memory.Opened(b'', 4, 'float32').vector)"
+    )
+    assert said(tmp_path, code) == "3"

@@ -9,14 +9,16 @@ Two ways exist for windows and two for messages and collectives:
     Windows lie on the GPUs, and kernels work on those of neighbors: one host only.
 ``gpu-aware``
     Messages and collectives are handed to MPI as they are. Not windows: no library
-    performs all of their operations on a GPU's memory.
+    performs all of their operations on a GPU's memory. ``MPI_Iallreduce`` is always
+    staged: CUDA-aware Open MPI reduces its buffers on the CPU and crashes, so support
+    cannot be tested at run time.
 
 Whatever is chosen, this thread's work on the GPU is finished before anybody else may
 see its result: before a library call, and before and after a helper's work.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, cast
 
@@ -41,8 +43,10 @@ Asked = Literal["auto", "staged", "gpu-aware", "ipc"]
 PROBE = 1024
 """Elements that are sent to prove a way."""
 
-ADDITIONS = 100
-"""Sums into every neighbor's memory that must all be there."""
+ROUNDS, ADDITIONS = 4, 25
+"""Rounds of the IPC atomicity test, and additions by each rank to each vector in one.
+
+A barrier precedes every round, so that the kernels of different ranks overlap."""
 
 
 @dataclass(frozen=True)
@@ -116,11 +120,11 @@ def _no_ipc(fabric: Fabric) -> str:
     except RuntimeError as error:
         failed = f"the driver refuses to share memory ({error})"
     handles = fabric.gather(own and own.handle)
-    if all(handles):
-        failed = _add_to([h for rank, h in enumerate(handles) if rank != fabric.rank])
+    if own and all(handles):
+        failed = _add_concurrently(fabric, own, handles)
     failures = fabric.gather(failed)  # every rank has added to every rank
     if own and not any(failures):
-        total = ADDITIONS * (fabric.size - 1)
+        total = ROUNDS * ADDITIONS * fabric.size
         right = bool((arrays.host(own.vector) == total).all())
         failed = "" if right else "sums into a neighbor's memory are not atomic"
     failures += fabric.gather(failed)
@@ -129,26 +133,50 @@ def _no_ipc(fabric: Fabric) -> str:
     return next(filter(None, failures), "")
 
 
-def _add_to(handles: list[bytes]) -> str:
-    """Add 1 to others' vectors again and again; return why it fails, if it does.
+def _add_concurrently(fabric: Fabric, own: memory.Shared, handles: list[bytes]) -> str:
+    """Add 1 repeatedly to every rank's vector; return the error, if any. Collective.
 
-    All ranks do so at once: where sums between two GPUs are not atomic some are lost.
+    Without native peer atomics, an addition to a peer's memory is a read and a write,
+    and loses updates only if another rank adds at the same time. So the owner adds
+    too: with two ranks it is the only other writer.
     """
-    opened: list[memory.Opened] = []
-    one = memory.Shared(PROBE, np.float32)
+    with ExitStack() as mappings:
+        try:
+            one = mappings.enter_context(closing(memory.Shared(PROBE, np.float32)))
+            peers = [
+                own
+                if rank == fabric.rank
+                else mappings.enter_context(
+                    closing(memory.Opened(handle, PROBE, np.float32))
+                )
+                for rank, handle in enumerate(handles)
+            ]
+            one.vector[...] = 1.0
+        except RuntimeError as error:
+            failed = f"the driver refuses to open a neighbor's memory ({error})"
+        else:
+            failed = _add(0.0, one, peers, 1)  # the first launch compiles the kernel
+        for _ in range(ROUNDS):
+            fabric.barrier()
+            failed = failed or _add(1.0, one, peers, ADDITIONS)
+    return failed
+
+
+def _add(
+    factor: float,
+    source: memory.Shared,
+    targets: "Sequence[memory.Shared | memory.Opened]",
+    times: int,
+) -> str:
+    """Add `factor` times `source` to each target repeatedly; return the error."""
+    scratch = Scratch(source.vector)
     try:
-        one.vector[...] = 1.0
-        opened.extend(memory.Opened(handle, PROBE, np.float32) for handle in handles)
-        for _ in range(ADDITIONS):
-            for theirs in opened:
-                accumulate(1.0, one.vector, theirs.vector, Scratch(one.vector))
+        for target in targets:  # in the same order on all ranks, so that they contend
+            for _ in range(times):
+                accumulate(factor, source.vector, target.vector, scratch)
         cuda.finish()
     except RuntimeError as error:
-        return f"the driver refuses to open a neighbor's memory ({error})"
-    finally:
-        for theirs in opened:
-            theirs.close()
-        one.close()
+        return f"the driver refuses to add to a neighbor's memory ({error})"
     return ""
 
 
@@ -197,6 +225,7 @@ class DeviceFabric(WrappedFabric):
         self.transport = transport
         self._aware = transport.messages == "gpu-aware"
         self._staging = Staging()
+        fabric.attach_gpu(gpu.use)
 
     def average(self, x: Array) -> None:
         """Replace `x` by its mean over all ranks, in place; everyone waits.
@@ -250,9 +279,12 @@ class DeviceFabric(WrappedFabric):
             arrays.copy(host, values)
 
     def averaging(self, x: Array) -> AbstractContextManager[None]:
-        """Start `average` on entry and finish it on exit; `x` is lent meanwhile."""
+        """Start `average` on entry and finish it on exit; `x` is lent meanwhile.
+
+        Staged under every transport: see the module's docstring.
+        """
         self.gpu.finish()
-        if self._aware or not on_gpu(x):
+        if not on_gpu(x):
             return self._fabric.averaging(x)
         return self._staged_averaging(x)
 
@@ -321,6 +353,8 @@ class _Finished:
         self._messages.wait()
 
     def take(self, out: NDArray[Any]) -> tuple[int, int]:
+        if on_gpu(out):
+            self._gpu.finish()
         return self._messages.take(out)
 
     def close(self) -> None:
