@@ -8,7 +8,7 @@ from matplotlib.lines import Line2D
 
 from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.labels import text as words
-from dsgd_bench.report import looks
+from dsgd_bench.report import looks, loss_axis
 from dsgd_bench.report.drawing import Kind, Lines, legend, lines_of, plain_log
 from dsgd_bench.report.records import Heading, Record, named
 
@@ -24,9 +24,6 @@ MANY = 4
 
 STEPS = 200
 """Points of a median."""
-
-LOG_RANGE = 5.0
-"""Losses that span more than this factor are shown on a log scale."""
 
 
 def has_data(lines: Lines) -> bool:
@@ -44,19 +41,19 @@ def loss_against_time(lines: Lines) -> Figure:
     figure = Figure(figsize=size, layout="constrained")
     grid = figure.subplots(rows, columns, sharey=True, squeeze=False)
     style = looks.series([line.algorithm for line in lines])
+    scale = _loss_scale(grid[0, 0], lines)
     for axes, slowdown in zip(grid.flat, slowdowns, strict=False):
         chosen = [line for line in lines if line.group.first.trial.slowdown == slowdown]
         for line in chosen:
-            _curves(axes, line, style[line.algorithm])
+            _curves(axes, line, style[line.algorithm], scale)
         name = "no slowdown" if slowdown == "none" else slowdown
         axes.set(title=name, xlim=(0, None))
         _target(axes, chosen)
     figure.supxlabel("time [s]", fontsize="medium")
     for axes in list(grid.flat)[len(slowdowns) :]:
         axes.set_visible(False)
-    scale = _loss_scale(grid[0, 0], lines)
     for axes in grid[:, 0]:
-        axes.set_ylabel(f"loss of the average model{scale}")
+        axes.set_ylabel("loss of the average model" + " (log scale)" * scale.log)
     handles = [
         Line2D([], [], color=look.color, linestyle=look.dash, label=name)
         for name, look in style.items()
@@ -68,15 +65,21 @@ def loss_against_time(lines: Lines) -> Figure:
     return figure
 
 
-def _curves(axes: Axes, line: Line, look: looks.Look) -> None:
+def _curves(
+    axes: Axes, line: Line, look: looks.Look, scale: loss_axis.LossAxis
+) -> None:
     """Draw every run; of many, the median and the range at each time."""
     color, _, dash = look
-    runs = [
-        np.array(row.quality.curve).T for row in line.group.rows if row.quality.curve
-    ]
+    rows = [row for row in line.group.rows if row.quality.curve]
+    runs = [np.array(row.quality.curve).T for row in rows]
+    for run in runs:
+        np.clip(run[1], *scale.drawable, out=run[1])
     if len(runs) >= MANY:
-        times = np.linspace(0.0, min(run[0][-1] for run in runs), STEPS)
-        losses = np.array([np.interp(times, *run) for run in runs])
+        # The curve of a diverged run ends early; afterwards it is above all others.
+        ends = [row.quality.curve[-1][0] for row in rows if row.status != "diverged"]
+        end = min(ends, default=max(run[0][-1] for run in runs))
+        times, above = np.linspace(0.0, end, STEPS), scale.drawable[1]
+        losses = np.array([np.interp(times, *run, right=above) for run in runs])
         low, high = losses.min(axis=0), losses.max(axis=0)
         axes.fill_between(times, low, high, color=color, alpha=0.25, linewidth=0.0)
         runs = [np.array([times, np.median(losses, axis=0)])]
@@ -106,24 +109,16 @@ def _target(axes: Axes, lines: Lines) -> None:
     )
 
 
-def _loss_scale(axes: Axes, lines: Lines) -> str:
-    """Choose the scale of the loss; return what the label says of it."""
-    runs = [
-        row.quality.curve
-        for line in lines
-        for row in line.group.rows
-        if row.quality.curve
-    ]
-    losses = [loss for curve in runs for _, loss in curve]
-    # A diverging run may not squeeze the others into a flat line.
-    start = max(curve[0][1] for curve in runs)
-    if max(losses) > 2.0 * start:
-        axes.set_ylim(top=2.0 * start)
-    if min(losses) <= 0.0 or max(losses) < LOG_RANGE * min(losses):
-        return ""
-    axes.set_yscale("log")
-    plain_log(axes.yaxis)
-    return " (log scale)"
+def _loss_scale(axes: Axes, lines: Lines) -> loss_axis.LossAxis:
+    """Set the scale and the limits of the loss axis, which all panels share."""
+    rows = [row for line in lines for row in line.group.rows]
+    targets = {row.trial.factors.get("measure.target.loss") for row in rows}
+    scale = loss_axis.fitted(rows, [loss for loss in targets if loss is not None])
+    axes.set(yscale="log" if scale.log else "linear")
+    axes.set_ylim(scale.bottom, scale.top)
+    if scale.log:
+        plain_log(axes.yaxis)
+    return scale
 
 
 def records(lines: Lines) -> list[Record]:

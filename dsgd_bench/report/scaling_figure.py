@@ -23,13 +23,15 @@ from dsgd_bench.analysis.scaling import (
 )
 from dsgd_bench.report import looks
 from dsgd_bench.report.drawing import Kind, legend
+from dsgd_bench.report.loss_axis import is_diverging
 from dsgd_bench.report.records import Heading, Record
 from dsgd_bench.report.study import Study
 
 CAPTION = (
     "excess loss, on average over the run, against the gradients of all workers: of"
     " their average model above, of their own models below; and how many times fewer"
-    " steps per worker, and less time, they need to the same excess."
+    " steps per worker, and less time, they need to the same excess. Diverging runs"
+    " are left out."
 )
 Style = dict[int, dict[str, Any]]
 """How the line of each number of workers is drawn."""
@@ -137,7 +139,8 @@ def _legend(style: Style) -> list[Line2D]:
 
 
 def _curves(study: Study) -> list[Curve]:
-    return curves(study.rows)
+    """Return the curves without diverging runs, which would flatten all others."""
+    return curves([row for row in study.rows if not is_diverging(row)])
 
 
 def records(curves: Sequence[Curve]) -> list[Record]:

@@ -1,0 +1,71 @@
+"""Figures of studies in which some runs diverge."""
+
+import numpy as np
+import pytest
+import synthetic
+from test_scaling_report import GRADIENTS, WORKERS
+from test_scaling_report import run as scaling_run
+
+from dsgd_bench.analysis.comparison import compare
+from dsgd_bench.analysis.summary import combine, summarize
+from dsgd_bench.report import loss_figure, scaling_figure, tables
+from dsgd_bench.report.study import Study
+
+POINTS = 20
+DIVERGING = {
+    "large": np.geomspace(1.0, 1e3, POINTS),
+    "huge": np.geomspace(1.0, 1e307, POINTS),
+    "overflow": np.array([1.0, 1e30, np.inf, *[np.nan] * (POINTS - 3)]),
+    "negative": np.array([1.0, -1e300, *[np.nan] * (POINTS - 2)]),
+}
+CONVERGING = {
+    "log": np.geomspace(1.0, 0.01, POINTS),
+    "linear": np.linspace(1.0, 0.6, POINTS),
+    "to zero": np.linspace(1.0, 0.0, POINTS),
+    "below zero": np.linspace(-1.0, -3.0, POINTS),
+}
+
+
+def row(kind, losses, repeat=0):
+    toy = synthetic.run(synthetic.trial(kind, repeat=repeat, target=None))
+    toy.arrays["loss_of_mean"] = losses
+    toy.status = "exhausted" if np.isfinite(losses[-1]) else "diverged"
+    return summarize(toy)
+
+
+def loss_axes(rows):
+    return loss_figure.loss_against_time(compare(combine(rows))).axes[0]
+
+
+@pytest.mark.parametrize("bad", DIVERGING)
+@pytest.mark.parametrize("good", CONVERGING)
+def test_the_converging_run_fills_much_of_the_loss_axis(good, bad):
+    losses = CONVERGING[good]
+    diverging = DIVERGING[bad] + (losses[0] - 1.0)
+    axes = loss_axes([row("allreduce", losses), row("adpsgd", diverging)])
+    to_fraction = axes.transData + axes.transAxes.inverted()
+    first, last = to_fraction.transform([(0.0, losses[0]), (0.0, losses[-1])])[:, 1]
+    assert 0.0 < last < last + 0.2 < first < 1.0
+    for line in axes.lines:
+        assert not np.isnan(to_fraction.transform(line.get_xydata())).any()
+
+
+@pytest.mark.parametrize("bad", DIVERGING)
+def test_one_diverging_repeat_does_not_shorten_the_median(bad):
+    rows = [row("allreduce", CONVERGING["log"], repeat) for repeat in range(4)]
+    (median,) = loss_axes([*rows, row("allreduce", DIVERGING[bad], 4)]).lines
+    assert tuple(median.get_xydata()[-1]) == pytest.approx(rows[0].quality.curve[-1])
+
+
+def test_the_loss_axis_has_a_range_if_every_run_diverges():
+    axes = loss_axes([row("allreduce", DIVERGING["huge"])])
+    assert axes.get_ylim() == pytest.approx((0.95, 2.05))
+
+
+def test_the_scaling_figure_leaves_out_a_diverging_run():
+    runs = [scaling_run(n, taken // n) for n in WORKERS for taken in GRADIENTS]
+    runs[2].arrays["loss_of_mean"] = np.geomspace(4.0, 1e30, 5)
+    lines = tuple(compare(combine(map(summarize, runs))))
+    study = Study("toy", lines, tables.results(lines), tables.work(lines), ())
+    figure = scaling_figure.FIGURE.draw(scaling_figure.FIGURE.data(study))
+    assert 0.1 < figure.axes[0].get_ylim()[1] < 1.0
