@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dsgd_bench.analysis.rows import SPANS
 from dsgd_bench.config import naming
@@ -16,7 +17,7 @@ from dsgd_bench.config import naming
 if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
 
-MICROSECONDS = 1e6
+MICROSECONDS, NANOSECONDS = 1e6, 1e9
 NOTES = ("loss", "staleness", "bytes_out", "age", "weight")
 """What a click on a step shows."""
 
@@ -69,26 +70,40 @@ def _slices(trace: "Trace", steps: int) -> Iterator[Event]:
     notes = [trace[name] for name in NOTES]
     for rank, node in enumerate(_nodes(trace)):
         track = {"ph": "X", "pid": node, "tid": rank}
-        for step in range(min(steps, starts.shape[1])):
-            start, duration = starts[rank, step], durations[rank, step]
-            if not np.isfinite(start + duration):
-                continue
+        for step, begin, end in _intervals(starts[rank], durations[rank], steps):
             told = zip(NOTES, (float(each[rank, step]) for each in notes), strict=True)
             args = {name: value for name, value in told if np.isfinite(value)}
-            yield track | _lasting(f"step {step}", start, duration) | {"args": args}
+            yield track | _slice(f"step {step}", begin, end) | {"args": args}
+            seconds, part_begin = starts[rank, step], begin
             for name, part in zip(SPANS, parts, strict=True):
-                seconds = part[rank, step]
-                if seconds > 0.0:
-                    yield track | _lasting(name, start, seconds)
-                    start += seconds
+                if not 0.0 < part[rank, step] < np.inf:
+                    continue
+                seconds += part[rank, step]
+                part_end = min(round(seconds * NANOSECONDS), end)
+                if part_end > part_begin:
+                    yield track | _slice(name, part_begin, part_end)
+                    part_begin = part_end
 
 
-def _lasting(name: str, start: float, seconds: float) -> Event:
-    return {
-        "name": name,
-        "ts": round(start * MICROSECONDS, 3),
-        "dur": round(seconds * MICROSECONDS, 3),
-    }
+def _intervals(
+    starts: NDArray[np.float64], durations: NDArray[np.float64], steps: int
+) -> Iterator[tuple[int, int, int]]:
+    """Yield number, start and end of a rank's first steps, in whole nanoseconds.
+
+    Perfetto drops slices that overlap without nesting, even by a nanosecond, so no step
+    starts before the previous one has ended.
+    """
+    end = None
+    for step in np.flatnonzero(np.isfinite(starts + durations)[:steps]).tolist():
+        begin = round(starts[step] * NANOSECONDS)
+        begin = begin if end is None else max(begin, end)
+        end = max(begin, round((starts[step] + durations[step]) * NANOSECONDS))
+        yield step, begin, end
+
+
+def _slice(name: str, begin: int, end: int) -> Event:
+    """Return a slice in microseconds, given its ends in nanoseconds."""
+    return {"name": name, "ts": begin / 1000, "dur": (end - begin) / 1000}
 
 
 def _arrows(trace: "Trace", steps: int) -> Iterator[Event]:

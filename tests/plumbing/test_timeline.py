@@ -2,6 +2,7 @@
 
 import json
 
+import numpy as np
 import pytest
 import synthetic
 
@@ -39,6 +40,27 @@ def test_the_parts_of_a_step_fill_it_one_after_the_other(toy, events):
             parts[event["name"]] += event["dur"]
         for name, spent in parts.items():
             assert spent == pytest.approx(toy[name][rank, :STEPS].sum() * MICRO, abs=1)
+
+
+@pytest.mark.parametrize("offset", [0.0, -0.3, 86400.0])
+@pytest.mark.parametrize("drift", [0.0, 1e-4])
+def test_slices_nest_exactly_in_nanoseconds(offset, drift):
+    """Perfetto drops the others. Clock corrections can make recorded steps overlap."""
+    toy = synthetic.run(synthetic.trial("allreduce", factor=3.0), noise=np.pi / 10)
+    toy.arrays["start"] = toy["start"] * (1 - drift) + offset
+    events = json.loads(text(toy, 1000))["traceEvents"]
+    for rank in range(toy.trial.ranks):
+        step_end = part_end = -np.inf
+        for event in lasting(events, rank):
+            begin = round(event["ts"] * 1000)
+            end = begin + round(event["dur"] * 1000)
+            if event["name"].startswith("step"):
+                assert step_end <= begin < end
+                step_end, part_end = end, begin
+            else:
+                assert part_end <= begin < end <= step_end
+                part_end = end
+        assert step_end > 0
 
 
 def test_only_the_first_steps_are_written(events):
