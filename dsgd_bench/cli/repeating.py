@@ -7,8 +7,9 @@ from functools import partial
 
 from msgspec import structs
 
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.summary import Group
+from dsgd_bench.analysis.comparison import Line, compare
+from dsgd_bench.analysis.rows import Row
+from dsgd_bench.analysis.summary import Group, combine
 from dsgd_bench.bench import flags
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import printing
@@ -83,18 +84,31 @@ def _addition(study: Study, outcome: StudyOutcome, most: int) -> Study | None:
     from dsgd_bench import report
 
     simulated = any(trial.network is not None for trial in study.trials)
-    lines = [
-        line
+    rows = [
+        row
         for each in report.read_report(outcome.folder).studies
         if each.folder == outcome.folder and each.simulated == simulated
-        for line in each.lines
+        for row in each.rows
     ]
+    lines = compare(combine(_requested(rows, study.trials)))
     trials = tuple(more_repeats(study.trials, lines, most))
     if not trials:
         return None
     open_ = ", ".join(dict.fromkeys(line.algorithm for line in lines if line.more))
     printing.complain(f"cannot be told yet: {open_}; {len(trials)} trials are added")
     return structs.replace(study, trials=trials)
+
+
+def _requested(rows: Sequence[Row], trials: Sequence[Trial]) -> list[Row]:
+    """Return `rows` without those repeats of the study's points that are not in it yet.
+
+    The folder may hold repeats that an earlier, perhaps killed, command has added.
+    Ignoring them until they are requested makes every command take the same decisions,
+    and so end with the same trials; finished ones are skipped as usual.
+    """
+    ids = {trial_id(trial) for trial in trials}
+    points = {row.trial.point for row in rows if row.trial.id in ids}
+    return [row for row in rows if row.trial.id in ids or row.trial.point not in points]
 
 
 def more_repeats(

@@ -1,5 +1,7 @@
 """Repeats that are added until they tell which algorithm is faster."""
 
+import shutil
+
 import pytest
 import synthetic
 from msgspec import structs
@@ -7,6 +9,7 @@ from msgspec import structs
 from dsgd_bench.analysis.comparison import compare
 from dsgd_bench.analysis.summary import combine, summarize
 from dsgd_bench.cli.repeating import FEW, more_repeats, repeated
+from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.runner import StudyOutcome
@@ -74,6 +77,24 @@ def test_a_study_is_repeated_until_it_is_told_or_has_enough(spread, tmp_path, ca
     kept = 6 if spread == 0.0 else 13
     assert outcome.finished == sum(rounds) == len(whole.trials) == 2 * kept
     assert "cannot be told yet: adpsgd" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("spread", [0.0, 0.9])
+def test_the_same_trials_are_counted_again_and_after_a_kill(spread, tmp_path):
+    def run(study):
+        for trial in study.trials:
+            if not (tmp_path / trial_id(trial)).exists():
+                synthetic.save(ran(trial, spread), tmp_path)
+        return StudyOutcome(tmp_path, 0.0, Machine(), finished=len(study.trials))
+
+    study = Study("toy", tmp_path, tuple(trials("allreduce", "adpsgd")))
+    first = repeated(study, run, most=8)[1].trials
+    assert len(first) > len(study.trials)
+    assert repeated(study, run, most=8)[1].trials == first
+    for unfinished in (first[-1:], first[3::2]):
+        for trial in unfinished:
+            shutil.rmtree(tmp_path / trial_id(trial))
+        assert repeated(study, run, most=8)[1].trials == first
 
 
 def test_nothing_is_added_after_a_failure_or_unasked(tmp_path):
