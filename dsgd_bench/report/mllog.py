@@ -1,4 +1,4 @@
-"""The lines of MLPerf's loggers, so that its tools can read a trial.
+"""MLPerf log lines (``:::MLLOG``) of a trial, for the parser of mlperf-logging.
 
 Own benchmark names, and own keys behind ``dsgd_``: nothing here is an MLPerf result.
 Format and keys: github.com/mlcommons/logging, rule set for training. A trial's trace
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.readings import at_target
 from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.config import naming
@@ -39,8 +40,12 @@ def lines(trace: "Trace") -> Iterator[str]:
     log, row = _Log(_wall_clock(trace)), summarize(trace)
     yield from _set_up(log, trace)
     yield log.event(START, "run_start", 0.0)
-    yield from _blocks(log, trace)
-    end = _end(trace)
+    # MLPerf scores run_stop - run_start, and takes the last evaluation as the one that
+    # met the target, so the log ends there although the trial used its whole budget.
+    end, points = _end(trace), len(trace["moment_time"])
+    if row.target.seconds is not None:
+        end, points = row.target.seconds, int(at_target(trace).argmax()) + 1
+    yield from _blocks(log, trace, points)
     success = row.reached or (row.trial.target is None and trace.status != "diverged")
     status = "success" if success else "aborted"
     yield log.event(END, "run_stop", end, status=status)
@@ -82,9 +87,10 @@ def _set_up(log: _Log, trace: "Trace") -> Iterator[str]:
     choices = {
         "seed": trial.seed,
         "global_batch_size": trial.problem.batch * workers,
-        "opt_name": "sgd",
+        "opt_name": trial.optimizer.kind,
         "opt_base_learning_rate": trial.optimizer.lr,
         "train_samples": trace.epoch_samples,
+        "eval_samples": _eval_samples(trace),
         "dsgd_trial": trial_id(trial),
         "dsgd_algorithm": naming.label(trial.algorithm),
         "dsgd_slowdown": labels.slowdown(trial),
@@ -98,18 +104,26 @@ def _set_up(log: _Log, trace: "Trace") -> Iterator[str]:
     yield log.event(END, "init_stop", 0.0)
 
 
-def _blocks(log: _Log, trace: "Trace") -> Iterator[str]:
-    """Yield a block from each evaluation point to the next, and what was found there.
+def _eval_samples(trace: "Trace") -> int | None:
+    """Return the number of held-out samples, or None if the trace lacks it."""
+    held = trace.provenance.get("held_out_samples")
+    return held if isinstance(held, int) else None
+
+
+def _blocks(log: _Log, trace: "Trace", points: int) -> Iterator[str]:
+    """Yield the first evaluation points, and a block from each of them to the next.
 
     Evaluation takes no time: it happens after the clock has stopped.
     """
     times, samples = trace["moment_time"], trace["moment_samples"]
     accuracy, losses = trace["accuracy_of_mean"], trace["loss_of_mean"]
-    for k in range(len(times)):
-        epochs = float(samples[k]) / trace.epoch_samples
-        done = {"samples_count": int(samples[k]), "epoch_num": round(epochs, 6)}
+    progress = [
+        {"samples_count": int(n), "epoch_num": round(n / trace.epoch_samples, 6)}
+        for n in samples[:points].tolist()
+    ]
+    for k, done in enumerate(progress):
         if k:
-            yield log.event(START, "block_start", times[k - 1], **done)
+            yield log.event(START, "block_start", times[k - 1], **progress[k - 1])
             yield log.event(END, "block_stop", times[k], **done)
         yield log.event(START, "eval_start", times[k], **done)
         if np.isfinite(accuracy[k]):

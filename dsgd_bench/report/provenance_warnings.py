@@ -19,6 +19,7 @@ VOLATILE = (
     "known_bugs",
     "transport_why",
     "gpus",  # one entry per rank; their kind is "gpu"
+    "held_out_samples",  # a property of the problem
     "bare_traffic",  # measured before each run
     "links",  # a condition of its own: points of other links are other points
 )

@@ -6,10 +6,13 @@ from datetime import datetime
 
 import pytest
 import synthetic
+from msgspec import structs
+from simulated import simulated
 
 from dsgd_bench import cli
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report import fom, mllog, read_report
+from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.trace import open_trace
 
 pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
@@ -110,7 +113,7 @@ def events(tmp_path, **more):
 
 
 def test_mllog_lines_have_the_fields_of_mlperf_and_go_by_time(tmp_path):
-    found = events(tmp_path)
+    found = events(tmp_path, target=None)
     fields = {"namespace", "time_ms", "event_type", "key", "value", "metadata"}
     for event in found:
         assert event.keys() == fields
@@ -138,11 +141,12 @@ def test_every_interval_of_mllog_is_closed_in_order(tmp_path):
 
 
 def test_mllog_has_what_mlperf_requires_once_and_one_value_per_evaluation(tmp_path):
-    found = events(tmp_path)
+    found = events(tmp_path, target=None)
     keys = [event["key"] for event in found]
     once = "submission_org submission_platform submission_division submission_status"
     once += " submission_benchmark cache_clear init_start init_stop run_start run_stop"
     once += " seed global_batch_size opt_name opt_base_learning_rate train_samples"
+    once += " eval_samples"
     assert {key: keys.count(key) for key in once.split()} == dict.fromkeys(
         once.split(), 1
     )
@@ -165,8 +169,38 @@ def test_mllog_says_whether_the_target_was_reached(tmp_path, target, status):
     assert stop["metadata"]["status"] == status
 
 
+def test_the_mlperf_score_is_the_time_to_target(tmp_path):
+    found = events(tmp_path, target=0.5)
+    last = {event["key"]: event for event in found}
+    score = last["run_stop"]["time_ms"] - last["run_start"]["time_ms"]
+    assert score == pytest.approx(1000 * last["dsgd_time_to_target"]["value"], abs=1)
+    assert max(event["time_ms"] for event in found) == last["run_stop"]["time_ms"]
+    losses = [event["value"] for event in found if event["key"] == "dsgd_loss"]
+    assert losses[-1] <= 0.5 < losses[-2]
+
+
+def test_an_mllog_block_starts_with_the_samples_at_its_start(tmp_path):
+    found = events(tmp_path, target=None)
+    starts, stops = (
+        [event["metadata"]["samples_count"] for event in found if event["key"] == key]
+        for key in ("block_start", "block_stop")
+    )
+    assert starts == [0, *stops[:-1]]
+
+
+@pytest.mark.parametrize("kind", ["sgd", "adam", "adamw"])
+def test_mllog_names_the_optimizer_and_counts_held_out_samples(kind, tmp_path):
+    trial = structs.replace(
+        synthetic.trial(ranks=2, seconds=0.1), optimizer=OptimizerSpec(kind=kind)
+    )
+    lines = mllog.lines(simulated(trial, tmp_path))
+    found = [json.loads(line.partition(" ")[2]) for line in lines]
+    values = {event["key"]: event["value"] for event in found}
+    assert values["opt_name"] == kind
+
+
 def test_report_prints_mllog_lines_on_request_only(tmp_path, capsys):
-    folder = study(tmp_path, synthetic.trial())
+    folder = study(tmp_path, synthetic.trial(target=None))
     words = ["report", str(folder), "--out", str(tmp_path / "out")]
     assert cli.main(words) == 0
     assert ":::MLLOG" not in capsys.readouterr().out
