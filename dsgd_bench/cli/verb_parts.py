@@ -12,6 +12,7 @@ from dsgd_bench.spec.machine import Machine
 
 if TYPE_CHECKING:
     from dsgd_bench.report import Standing
+    from dsgd_bench.report.fom import Spelling
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.study.runner import StudyOutcome
 
@@ -102,7 +103,7 @@ def conclude(outcome: "StudyOutcome", study: "Study", *, mllog: bool) -> int:
     """Write and print the report of what there is; say what failed."""
     from dsgd_bench import report
     from dsgd_bench.cli import earlier
-    from dsgd_bench.config import naming
+    from dsgd_bench.config import former_settings, naming
     from dsgd_bench.config.identity import trial_id
     from dsgd_bench.study import runner
 
@@ -125,7 +126,8 @@ def conclude(outcome: "StudyOutcome", study: "Study", *, mllog: bool) -> int:
     failed = {trial_id(trial) for trial, _ in outcome.failed}
     standing = found.standing(ids, failed, outcome.folder)
     printing.lines(earlier.sentences(outcome, standing.rows, len(ids)))
-    print_for_machines(standing, mllog=mllog)
+    former = former_settings.are_used(study.tables)
+    print_for_machines(standing, "former" if former else "current", mllog=mllog)
     whole = True
     if ended:
         written = found.write(outcome.folder)
@@ -150,9 +152,11 @@ def foresee_bugs(study: "Study", machine: Machine, nodes: int = 1) -> None:
         printing.complain(f"dsgd-bench: known bug: {sentence}")
 
 
-def print_for_machines(standing: "Standing", *, mllog: bool) -> None:
+def print_for_machines(
+    standing: "Standing", spelling: "Spelling" = "both", *, mllog: bool
+) -> None:
     """Print what other programs read, before anything is drawn or written."""
-    printing.lines(standing.lines())
+    printing.lines(standing.lines(spelling))
     if mllog:
         printing.lines(standing.mllog())
 

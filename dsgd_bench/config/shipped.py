@@ -18,6 +18,9 @@ STUDIES, MACHINES = (Path(__file__).parent / name for name in ("studies", "machi
 OWN = STUDIES / "own"
 """Code to begin with: an algorithm and a problem."""
 
+EMULATED = ("emulated-hosts", "emulated-hosts-slow")
+"""Former paths of the machine files in ``jobs/emulate/``, which need a checkout."""
+
 
 def studies() -> dict[str, Path]:
     """Return the studies that come with the package, name -> file."""
@@ -26,7 +29,8 @@ def studies() -> dict[str, Path]:
 
 def machines() -> dict[str, Path]:
     """Return the machine files that come with the package, name -> file."""
-    return _named(MACHINES)
+    named = _named(MACHINES)
+    return {name: path for name, path in named.items() if name not in EMULATED}
 
 
 def study_file(named: str | PathLike[str]) -> Path:

@@ -251,10 +251,10 @@ class Standing:
         """Whether a finished trial with a target did not reach it."""
         return any(row.trial.target and not row.reached for row in self.rows)
 
-    def lines(self) -> Iterator[str]:
+    def lines(self, spelling: fom.Spelling = "both") -> Iterator[str]:
         """Yield the figures of merit, see `fom.lines`."""
         states = [state for _, state in self.states]
-        return fom.lines(self.rows, self.verified, states)
+        return fom.lines(self.rows, self.verified, states, spelling)
 
     def mllog(self) -> Iterator[str]:
         """Yield the lines of MLPerf's loggers of every trial that is valid."""

@@ -1,7 +1,7 @@
 """The tables as Markdown, CSV and JSON."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
@@ -10,11 +10,13 @@ from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.findings import Answer
 from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.statistics import Estimate
+from dsgd_bench.config import former_settings
 from dsgd_bench.io.escape import markdown as safe
 from dsgd_bench.io.escape import plain
 from dsgd_bench.report import across, records, renderers, verdicts, verification
 from dsgd_bench.report.measures import MAXIMA, MEDIANS, PARTS, RUN
 from dsgd_bench.report.study import Study
+from dsgd_bench.trace.variables import FORMER
 
 SCHEMA = 1
 
@@ -60,8 +62,23 @@ def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> 
 
 def comma_separated(studies: Sequence[Study]) -> str:
     """Return one CSV line per point, every header with its unit."""
-    points = records.points(studies)
+    points = [point | _former_columns(point) for point in records.points(studies)]
     return records.comma_separated(points) if points else "study\n"
+
+
+def _former_columns(point: records.Record) -> records.Record:
+    """Return the columns that were renamed, once more under their former names."""
+    headings = {heading.name: heading for heading in point}
+    return {
+        headings[name]._replace(name=former): point[headings[name]]
+        for former, name in FORMER.items()
+    }
+
+
+def _with_former(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return `values` with every renamed key also under its former name."""
+    former = {old: values[name] for old, name in FORMER.items() if name in values}
+    return {**values, **former}
 
 
 def as_json(studies: Sequence[Study], command: str) -> str:
@@ -98,13 +115,13 @@ def _answer(answer: Answer) -> dict[str, Any]:
 
 def _point(line: Line) -> dict[str, Any]:
     group, row = line.group, line.group.first
+    former = former_settings.flat(row.trial.algorithm, row.trial.settings)
+    settings = {**row.trial.factors, **former}
     return {
         "case": line.case,
         "algorithm": line.algorithm,
         "slowdown": row.trial.slowdown,
-        "settings": {
-            name: labels.text(value) for name, value in row.trial.factors.items()
-        },
+        "settings": {name: labels.text(value) for name, value in settings.items()},
         "runs": len(group.rows),
         "reached": group.reached,
         "statuses": dict(group.statuses),
@@ -116,8 +133,8 @@ def _point(line: Line) -> dict[str, Any]:
         "own_slowdown": _estimate(line.against_baseline),
         "model_slowdown": line.predicted,
         "paper_slowdown": line.paper,
-        "shares": group.shares,
-        "medians": {each.name: group.median(each.of) for each in MEDIANS},
+        "shares": _with_former(group.shares),
+        "medians": _with_former({each.name: group.median(each.of) for each in MEDIANS}),
         "maxima": {each.name: group.maximum(each.of) for each in MAXIMA},
         "each": [_run(row) for row in group.rows],
     }
@@ -125,7 +142,8 @@ def _point(line: Line) -> dict[str, Any]:
 
 def _run(row: Row) -> dict[str, Any]:
     numbers = {each.name: each.of(row) for each in RUN}
-    return numbers | {name: of(row) for name, of in PARTS.items()}
+    parts = {name: of(row) for name, of in PARTS.items()}
+    return _with_former(numbers) | parts | {"seconds": _with_former(parts["seconds"])}
 
 
 def _estimate(found: Estimate | None) -> dict[str, Any] | None:

@@ -7,15 +7,19 @@ expressions of ReFrame, Ramble, JUBE and their like; docs/output.md describes th
 import hashlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from typing import Literal
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.checks import Verification
 from dsgd_bench.analysis.rows import Row
+from dsgd_bench.config import former_settings, naming
 from dsgd_bench.io.escape import token
 from dsgd_bench.io.trial_folder import Outcome
 from dsgd_bench.report.measures import FIGURES
 
 SENTINEL = "DSGD_BENCH_RESULT"
+
+Spelling = Literal["current", "former", "both"]
 
 COUNTED = {
     "finished": (Outcome.FINISHED,),
@@ -30,7 +34,10 @@ NOT_RUN = ("crashed", "unreadable")
 
 
 def lines(
-    rows: Sequence[Row], verified: Sequence[Verification], states: Sequence[str]
+    rows: Sequence[Row],
+    verified: Sequence[Verification],
+    states: Sequence[str],
+    spelling: Spelling = "both",
 ) -> Iterator[str]:
     """Yield the figures of merit of every trial, then those of all together.
 
@@ -42,13 +49,18 @@ def lines(
         Of those that finished.
     states : sequence of str
         What became of every trial, see `collect.Collected`.
+    spelling : str
+        Whether a renamed setting appears under its ``"current"`` name, its ``"former"``
+        one, or, in a line each, under ``"both"``.
     """
     ran = [row for row in rows if row.status not in NOT_RUN]
-    named = names(rows)
+    current, former = names(rows), names(rows, former=True)
+    spellings = {"current": [current], "former": [former], "both": [current, former]}
     for row in ran:
-        label = named[row.trial.study, row.trial.id]
-        for metric, value, unit in _metrics(row):
-            yield line(f"{metric}[{label}]", value, unit)
+        key = row.trial.study, row.trial.id
+        for label in dict.fromkeys(named[key] for named in spellings[spelling]):
+            for metric, value, unit in _metrics(row):
+                yield line(f"{metric}[{label}]", value, unit)
     aimed = [row for row in ran if row.trial.target]
     yield line("trials", len(states), "count")
     for state, of in COUNTED.items():
@@ -71,19 +83,22 @@ def sentinel(valid: bool, ids: Iterable[str]) -> str:
     return f"{SENTINEL} {'OK' if valid else 'FAIL'} id={digest}"
 
 
-def names(rows: Sequence[Row], *, seeds: bool = True) -> dict[tuple[str, str], str]:
+def names(
+    rows: Sequence[Row], *, seeds: bool = True, former: bool = False
+) -> dict[tuple[str, str], str]:
     """Return a name without blanks for every trial, by study and id.
 
     Algorithm with its settings, ranks, slowdown; whatever else differs between the
     trials; the seed, unless `seeds` are left out. The id follows where that is still
-    not enough.
+    not enough. With `former`, renamed settings have their former names.
     """
     different = _different(rows)
     several = len({row.trial.study for row in rows}) > 1
     found = {}
     for row in rows:
         words = [f"study={row.trial.study}"] if several else []
-        words += [word.replace(" ", "=", 1) for word in row.trial.label.split(", ")]
+        label = _former_label(row) if former else row.trial.label
+        words += [word.replace(" ", "=", 1) for word in label.split(", ")]
         words += [f"ranks={row.trial.ranks}", f"slowdown={row.trial.slowdown}"]
         words += [f"{name}={_value(row, name)}" for name in different]
         words += [f"seed={row.trial.seed}"] * seeds
@@ -93,6 +108,11 @@ def names(rows: Sequence[Row], *, seeds: bool = True) -> dict[tuple[str, str], s
         key: f"{name},id={token(key[1])}" if twice[name] > 1 else name
         for key, name in found.items()
     }
+
+
+def _former_label(row: Row) -> str:
+    algorithm = former_settings.respelled(row.trial.algorithm, row.trial.settings)
+    return row.trial.label if algorithm is None else naming.label(algorithm)
 
 
 def _value(row: Row, name: str) -> str:

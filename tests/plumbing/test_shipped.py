@@ -28,7 +28,7 @@ def test_all_of_configs_and_jobs_come_with_the_package():
         (shipped.machines(), "jobs"),
     ):
         assert {path.resolve() for path in shipped_there.values()} == {
-            *(ROOT / folder).glob("*.toml")
+            path for path in (ROOT / folder).glob("*.toml") if not path.is_symlink()
         }
 
 

@@ -1,0 +1,89 @@
+"""Former names of algorithm settings, such as OSGP's ``biased``.
+
+A study may use either name and gets the same trials. An algorithm declares its former
+settings in `Facts.former_settings`, as conversions to the current ones.
+"""
+
+from collections.abc import Mapping
+from typing import Any
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec.strict import Keys
+from dsgd_bench.spec.trial import AlgorithmSpec
+
+
+def converted(kind: str, table: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an ``[algorithm]`` table with former settings replaced by current ones.
+
+    Raises
+    ------
+    ConfigError
+        If the table gives a setting under both names.
+    """
+    algorithm = ALGORITHMS[kind]
+    for name, convert in algorithm.former_settings.items():
+        if name in table and (both := convert(table[name]).keys() & table.keys()):
+            raise ConfigError(
+                f"algorithm.{name} is the former name of algorithm.{min(both)}, and "
+                "both are given: remove one of them"
+            )
+    return algorithm.today(table)
+
+
+def switches(kind: str, settings: Mapping[str, Any]) -> dict[str, bool]:
+    """Return the former boolean settings that are equivalent to `settings`."""
+    if kind not in list(ALGORITHMS):  # looking up a plug-in would import it
+        return {}
+    algorithm = ALGORITHMS[kind]
+    defaults = {name: default for name, (_, default) in algorithm.settings.items()}
+    current = (defaults | dict(settings)).items()
+    return {
+        name: value
+        for name, convert in algorithm.former_settings.items()
+        for value in (False, True)
+        if convert(value).items() <= current
+    }
+
+
+def flat(kind: str, settings: Mapping[str, Any]) -> dict[str, bool]:
+    """Return `switches` under their dotted names, to extend `Trial.flat`."""
+    return {f"algorithm.{name}": on for name, on in switches(kind, settings).items()}
+
+
+def keys() -> Keys:
+    """Return the dotted names of all former boolean settings, for ``[[exclude]]``."""
+    return {
+        name: (bool, on) for kind in ALGORITHMS for name, on in flat(kind, {}).items()
+    }
+
+
+def respelled(kind: str, settings: Mapping[str, Any]) -> AlgorithmSpec | None:
+    """Return an algorithm under its former settings, or None if its label is the same.
+
+    Labels omit settings that have their default value.
+    """
+    defaults = switches(kind, {})
+    changed = {
+        name: value
+        for name, value in switches(kind, settings).items()
+        if value != defaults.get(name)
+    }
+    if not changed:
+        return None
+    algorithm = ALGORITHMS[kind]
+    replaced = algorithm.today(changed)
+    kept = {name: value for name, value in settings.items() if name not in replaced}
+    return AlgorithmSpec(kind, kept | changed, rule=algorithm.rule)
+
+
+def are_used(tables: Mapping[str, Any]) -> bool:
+    """Return whether the tables of a study use a former setting."""
+    given = tables.get("algorithm", [])
+    alternatives = [given] if isinstance(given, Mapping) else given
+    names = {name for table in alternatives for name in table}
+    kinds = [table.get("kind") for table in alternatives]
+    swept = [
+        kind for each in kinds for kind in (each if isinstance(each, list) else [each])
+    ]
+    return any(names & switches(str(kind), {}).keys() for kind in swept)
