@@ -1,19 +1,16 @@
 """How a benchmark is asked, in the manner of the OSU benchmarks; cheap to import."""
 
 import argparse
-import math
-import re
 from dataclasses import dataclass
 from pathlib import Path
 
+from dsgd_bench.bench import quantities
 from dsgd_bench.host import environment
 from dsgd_bench.spec.ranges import LARGEST_SEED, MOST_RANKS
 
 KIB, MIB, GIB = 1024, 1024**2, 1024**3
-UNITS = {"": 1, "K": KIB, "M": MIB, "G": GIB}
 LARGEST = 2**40
 """Bytes of anything that is measured."""
-SIZE = re.compile(r"([0-9]{1,15})([KMG]?)(?:I?B)?", re.IGNORECASE)
 
 MOST_SAMPLES = 10**7
 """Times that something is timed at most: all are kept in memory."""
@@ -181,6 +178,17 @@ def ranks(text: str) -> int:
     return whole(text, 1, MOST_RANKS)
 
 
+def rank_counts(text: str) -> list[int]:
+    """Read "128,1024" as numbers of ranks; "1,024" is not 1 and 24."""
+    words = text.split(",")
+    if any(len(word) == 3 and word.startswith("0") for word in words[1:]):
+        raise argparse.ArgumentTypeError(
+            f"{text[:SHOWN]!r} seems to have a thousands separator, but commas "
+            "separate numbers of ranks: write 1024 for 1,024"
+        )
+    return [ranks(word) for word in words]
+
+
 def rank(text: str) -> int:
     """Read the number of one rank."""
     return whole(text, 0, MOST_RANKS - 1)
@@ -192,11 +200,8 @@ def seed(text: str) -> int:
 
 
 def seconds(text: str) -> float:
-    """Read seconds above zero, at most a day."""
-    try:
-        value = float(text)
-    except ValueError:
-        value = math.nan
+    """Read seconds above zero, at most a day; the unit may be s, ms, us or ns."""
+    value = quantities.parse_seconds(text)
     if not 0 < value <= DAY:
         raise argparse.ArgumentTypeError(
             f"{text[:SHOWN]!r} is not a number of seconds above 0 and up to {DAY:g}"
@@ -214,19 +219,20 @@ def percentiles(text: str) -> tuple[float, ...]:
 
 def simulated_size(text: str) -> int:
     """Read "4M", "256KiB" or "1000" as bytes of something that is nowhere in memory."""
-    match = SIZE.fullmatch(text.strip())
-    if match is None or int(match[1]) == 0:
-        raise argparse.ArgumentTypeError(
-            f"{text[:SHOWN]!r} is not a size; write bytes, or a number with K, M or G"
-        )
-    found = int(match[1]) * UNITS[match[2].upper()]
+    found = quantities.parse_bytes(text)
     if found > LARGEST:
         raise argparse.ArgumentTypeError(f"{text} is more than {short(LARGEST)}")
     return found
 
 
+def model_size(text: str) -> int:
+    """Read the bytes of a simulated model, but not a number of parameters like "7B"."""
+    quantities.reject_parameter_count(text)
+    return simulated_size(text)
+
+
 def size(text: str) -> int:
-    """Read the same as bytes that must fit into the memory here."""
+    """Read a size in bytes that must fit into the memory here."""
     found, there = simulated_size(text), environment.available_memory()
     if there is not None and found > there:
         raise argparse.ArgumentTypeError(

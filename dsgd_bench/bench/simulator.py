@@ -17,7 +17,7 @@ from dsgd_bench.algorithms.adpsgd import adpsgd
 from dsgd_bench.analysis.statistics import median
 from dsgd_bench.arrays import rng
 from dsgd_bench.bench import bare_simulation
-from dsgd_bench.bench.flags import MIB, Options, Parser, count, ranks
+from dsgd_bench.bench.flags import MIB, Options, Parser, count, rank_counts, ranks
 from dsgd_bench.bench.output import Row, fom, header, spread, table
 from dsgd_bench.exchanges.termination import Board
 from dsgd_bench.fabric.base import Fabric
@@ -110,7 +110,7 @@ _WITHOUT_SERVERS = [name for name, a in ALGORITHMS.items() if not a.servers({}, 
 
 
 def _counts(text: str) -> tuple[int, ...]:
-    return tuple(ranks(word) for word in text.split(","))
+    return tuple(rank_counts(text))
 
 
 @dataclass

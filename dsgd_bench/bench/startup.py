@@ -11,7 +11,7 @@ from typing import Self
 
 from dsgd_bench.algorithms.allreduce import allreduce
 from dsgd_bench.analysis.statistics import median
-from dsgd_bench.bench.flags import Options, Parser, ranks
+from dsgd_bench.bench.flags import Options, Parser, rank_counts
 from dsgd_bench.bench.output import Row, command, fom, heading, spread, table
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import environment, milestones
@@ -64,7 +64,7 @@ class StartupOptions(Options):
 
 
 def _sizes(text: str) -> tuple[int, ...]:
-    return tuple(ranks(word) for word in text.split(","))
+    return tuple(rank_counts(text))
 
 
 @dataclass(frozen=True)

@@ -119,12 +119,18 @@ def _evaluation(cost: plan.Cost) -> str:
 
 
 def _short_recordings(cost: plan.Cost) -> list[str]:
-    """Say which recorded speeds and rates end before a trial does."""
+    """Say which recorded speeds and rates end before a trial does, or start after."""
     seconds = (cost.seconds or 0.0) - plan.START_SECONDS
-    return [
+    factors = labels.factors(cost.trial)
+    late = [
+        f"{each.key}: has no effect before {each.first:g} s, and a trial takes about "
+        f"{seconds:.4g} s; write times as seconds since the start of the run"
+        for each in recordings.starting_after(seconds, factors)
+    ]
+    return late + [
         f"{each.key}: its lines end at {each.last:g} s of about {seconds:.4g}; "
         f"{each.afterwards}"
-        for each in recordings.ending_before(seconds, labels.factors(cost.trial))
+        for each in recordings.ending_before(seconds, factors)
     ]
 
 

@@ -8,11 +8,12 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from dsgd_bench.bench import flags
+from dsgd_bench.bench import flags, quantities
 from dsgd_bench.cli.verb_parts import FAILED, Verbs, add_results
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing, user_text
 from dsgd_bench.spec.network import DEFAULT
+from dsgd_bench.spec.ranges import FASTEST, SLOWEST
 from dsgd_bench.spec.strict import nearest
 
 if TYPE_CHECKING:
@@ -31,8 +32,13 @@ def _factor(text: str) -> float:
 
 def _rate(text: str) -> float:
     """Read bit/s, with K, M or G."""
-    scale = {"K": 1e3, "M": 1e6, "G": 1e9}.get(text[-1:].upper())
-    return _number(text[:-1] if scale else text, least=1e-3, most=1e15) * (scale or 1.0)
+    rate = quantities.parse_bit_rate(text)
+    if not SLOWEST <= rate <= FASTEST:
+        raise argparse.ArgumentTypeError(
+            f"{text[: flags.SHOWN]!r} is not a number of bit/s from {SLOWEST:g} to "
+            f"{FASTEST:g}: write 10G for 10 Gbit/s"
+        )
+    return rate
 
 
 def _number(text: str, *, least: float, most: float) -> float:
@@ -52,7 +58,7 @@ AXES: dict[str, Callable[[str], float]] = {
     "rate": _rate,
     "slow": _factor,
     "ranks": flags.ranks,
-    "bytes": flags.simulated_size,
+    "bytes": flags.model_size,
     "gradient": flags.seconds,
 }
 """What a map can vary, and how a value of it is read."""
@@ -141,8 +147,8 @@ def add(verbs: Verbs) -> None:
 def _add_job(verb: argparse.ArgumentParser) -> None:
     """Add the flags that say what is trained."""
     add = verb.add_argument
-    model = "size of the model, with K, M or G (ResNet-50's 100 MB; or of --study)"
-    add("--model-bytes", type=flags.simulated_size, metavar="B", help=model)
+    model = "bytes of the model, with K, M or G (ResNet-50's 100 MB; or of --study)"
+    add("--model-bytes", type=flags.model_size, metavar="B", help=model)
     gradient = "seconds that a gradient takes (0.3)"
     add("--gradient", type=flags.seconds, default=0.3, metavar="S", help=gradient)
     study = "take problem, algorithms and target from this study (a stand-in)"

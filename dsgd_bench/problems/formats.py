@@ -11,15 +11,17 @@ import stat
 import tarfile
 import zlib
 from collections.abc import Mapping
-from importlib import import_module
 from pathlib import Path, PurePosixPath
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
+
+if TYPE_CHECKING:
+    from dsgd_bench.problems.libsvm_lines import Lines
 
 CLASSES = 10
 """Classes of the images that are read here."""
@@ -204,37 +206,44 @@ def _sparse(path: Path, dtype: np.dtype[Any]) -> Any:
             f"problem setting file is {path}, which scikit-learn reads, and that is "
             "not installed: pip install 'dsgd-bench[data]'"
         ) from error
+    from lzma import LZMAError  # scikit-learn has imported it
+
+    from dsgd_bench.problems.libsvm_lines import Lines, NotTextError
+
+    lines = None
     try:
         if not stat.S_ISREG(path.stat().st_mode):
             raise FormatError(f"{path} is no regular file")
-        return load_svmlight_file(str(path), dtype=dtype.type)
+        with path.open("rb") as file:
+            lines = Lines(file)
+            return load_svmlight_file(lines, dtype=dtype.type)
     except FileNotFoundError as error:
         raise FormatError(f"{path} does not exist") from error
-    except OverflowError as error:
-        raise FormatError(f"{path} has {_overflow(path)}") from error
+    except NotTextError as error:
+        raise FormatError(f"{path} {error}") from error
     except MemoryError as error:
         raise FormatError(
             f"{path} is larger than the memory of this machine"
         ) from error
-    except (OSError, EOFError, ValueError, zlib.error) as error:
-        if "integer string conversion" in str(error):  # thousands of digits
-            raise FormatError(f"{path} has {_overflow(path)}") from error
+    except (OSError, EOFError, zlib.error, LZMAError) as error:
         raise FormatError(f"{path} cannot be read as LIBSVM ({error})") from error
+    except (OverflowError, ValueError) as error:
+        too_long = "integer string conversion" in str(error)  # thousands of digits
+        if too_long or isinstance(error, OverflowError):
+            raise FormatError(f"{path} has {_overflow(lines)}") from error
+        cause = lines.explain(error) if lines else error
+        raise FormatError(f"{path} cannot be read as LIBSVM ({cause})") from error
 
 
-def _overflow(path: Path) -> str:
-    """Say which number of a LIBSVM file is too large for its reader, and where."""
-    packed = {".gz": "gzip", ".bz2": "bz2"}.get(path.suffix)
-    with import_module(packed).open(path, "rb") if packed else path.open("rb") as lines:
-        for number, line in enumerate(lines, start=1):
-            for word in line.partition(b"#")[0].split()[1:]:
-                index = word.partition(b":")[0].decode("ascii", errors="replace")
-                if len(index) > DIGITS or (
-                    index.isdecimal() and int(index) > LARGEST_INDEX
-                ):
-                    return (
-                        f"the index {index[:DIGITS]}{'...' * (len(index) > DIGITS)} at "
-                        f"line {number}, and the largest is {LARGEST_INDEX}, as sparse "
-                        "rows have indices of 32 bits: hash the features to fewer"
-                    )
+def _overflow(lines: "Lines | None") -> str:
+    """Say which number in the last line of a LIBSVM file is too large."""
+    number, line = (lines.number, lines.line) if lines else (0, b"")
+    for word in line.partition(b"#")[0].split()[1:]:
+        index = word.partition(b":")[0].decode("ascii", errors="replace")
+        if len(index) > DIGITS or (index.isdecimal() and int(index) > LARGEST_INDEX):
+            return (
+                f"the index {index[:DIGITS]}{'...' * (len(index) > DIGITS)} at line "
+                f"{number}, and the largest is {LARGEST_INDEX}, as sparse rows have "
+                "indices of 32 bits: hash the features to fewer"
+            )
     return "a number that is too large"

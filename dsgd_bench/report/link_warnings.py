@@ -1,9 +1,10 @@
 """Warnings about what users describe: links in a machine file, speeds and rates."""
 
+from collections import Counter
 from collections.abc import Iterator
 
 from dsgd_bench.analysis.links import Links
-from dsgd_bench.analysis.recordings import Recording, ending_before
+from dsgd_bench.analysis.recordings import Recording, ending_before, starting_after
 from dsgd_bench.io.escape import plain
 from dsgd_bench.report.evidence import Evidence
 from dsgd_bench.report.numbers import number
@@ -22,12 +23,23 @@ def strange_links(evidence: Evidence) -> Iterator[str]:
 
 
 def short_recordings(evidence: Evidence) -> Iterator[str]:
-    """Say that runs were longer than the speeds or rates recorded for them."""
+    """Say that runs were longer than the speeds or rates recorded for them.
+
+    Also warn about runs that ended before their recording had any effect.
+    """
+    late: Counter[Recording] = Counter()
     longer: dict[Recording, list[float]] = {}
     for row in evidence.rows:
         seconds = row.quality.curve[-1][0] if row.quality.curve else 0.0
         for recording in ending_before(seconds, row.trial.factors):
             longer.setdefault(recording, []).append(seconds)
+        late.update(starting_after(seconds, row.trial.factors))
+    for recording, count in sorted(late.items()):
+        yield (
+            f"{recording.key} has no effect before {number(recording.first)} s, and"
+            f" {count} of {len(evidence.rows)} runs ended earlier, so it slowed nothing"
+            " in them. Write its times as seconds since the start of the run."
+        )
     for recording, runs in sorted(longer.items()):
         yield (
             f"The lines of {recording.key} end at {number(recording.last)} s, and"

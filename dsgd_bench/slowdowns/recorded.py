@@ -48,6 +48,17 @@ class Recorded(Kind):
         return max((max(each) for each in self._factors.values()), default=1.0)
 
     @property
+    def first(self) -> float:
+        """When the first rank becomes slow; 0 if none ever does."""
+        slow = (
+            moment
+            for rank, moments in self._moments.items()
+            for moment, factor in zip(moments, self._factors[rank][1:], strict=True)
+            if factor > 1.0
+        )
+        return min(slow, default=0.0)
+
+    @property
     def last(self) -> float:
         """When the last line begins; 0 where nothing changes after the start."""
         return max((each[-1] for each in self._moments.values()), default=0.0)

@@ -172,12 +172,17 @@ def test_recordings_that_end_before_a_trial_are_named(
     table = RECORDED[key].format(last)
     study = read(tmp_path, table, "study.budget={seconds=4.0, steps=9999}")
     print_plan(study)
-    assert (f"{key}: its lines end at {last} s" in capsys.readouterr().out) is short
+    plan = capsys.readouterr().out
+    assert (f"{key}: its lines end at {last} s" in plan) is short
+    assert (f"{key}: has no effect before {last} s" in plan) is (last == 60)
 
     asked, toy = study.trials[0], synthetic.trial(seconds=4.0)
     toy = structs.replace(toy, network=asked.network, slowdown=asked.slowdown)
     synthetic.save(synthetic.run(toy), tmp_path / "toy")
     (found,) = report.read_report(tmp_path / "toy").studies
     said = [each.text for each in found.cautions if each.kind == "short-recordings"]
+    late = [text for text in said if text.startswith(f"{key} has no effect before 60")]
+    assert len(late) == (last == 60)
+    said = [text for text in said if text not in late]
     expected = f"{key} end at 1.50 s, and 1 of 1 runs went on"
     assert [expected in text for text in said] == [True] * short

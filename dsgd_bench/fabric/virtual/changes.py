@@ -65,6 +65,11 @@ class Rates:
             self._rates.setdefault(node, [inf]).append(rate)
 
     @property
+    def first(self) -> float:
+        """When the first line begins; 0 if there is none."""
+        return min((each[0] for each in self._moments.values()), default=0.0)
+
+    @property
     def last(self) -> float:
         """When the last line begins; 0 where nothing changes after the start."""
         return max((each[-1] for each in self._moments.values()), default=0.0)

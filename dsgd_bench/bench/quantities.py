@@ -1,0 +1,102 @@
+"""Command-line values with units: sizes, bit rates and times."""
+
+import argparse
+import math
+import string
+
+SHOWN = 40
+"""Characters of a value that a message quotes."""
+
+BYTE_UNITS = {
+    f"{prefix}{suffix}": 1024**power
+    for power, prefix in enumerate(["", "k", "m", "g", "t"])
+    for suffix in ("", "b", "ib")
+}
+"""Unit in lower case -> bytes."""
+
+RATE_UNITS = {
+    f"{prefix}{suffix}": 1000**power
+    for power, prefix in enumerate(["", "k", "m", "g", "t"])
+    for suffix in ("", "bit", "bit/s", "bps", "b/s")
+}
+"""Unit in lower case -> bit/s."""
+
+PER_SECOND = {"": 1, "s": 1, "ms": 10**3, "us": 10**6, "\u03bcs": 10**6, "ns": 10**9}
+"""Unit of time -> how many of it make a second."""
+
+MOST_BILLIONS = 2000
+"""Up to this number, the suffix B of a model size may mean billions of parameters."""
+
+
+def _split(text: str) -> tuple[float, str]:
+    """Return the number, or NaN if there is none, and the unit after it."""
+    text = text.strip().replace("\N{MICRO SIGN}", "\u03bc")
+    number = text.rstrip(f"{string.ascii_letters}/\u03bc")
+    try:
+        return float(number), text[len(number) :]
+    except ValueError:
+        return math.nan, text[len(number) :]
+
+
+def _error(text: str, problem: str) -> argparse.ArgumentTypeError:
+    return argparse.ArgumentTypeError(f"{text[:SHOWN]!r} {problem}")
+
+
+def parse_bytes(text: str) -> int:
+    """Return the bytes of "1000", "1e9", "256KiB" or "1.5G"; K is 1024.
+
+    Raises
+    ------
+    argparse.ArgumentTypeError
+        If it is not a size of at least one byte.
+    """
+    number, unit = _split(text)
+    scale = BYTE_UNITS.get(unit.lower(), math.nan)
+    # "1.000" is a thousand in some locales.
+    plain = "." not in text or "e" in text.lower()
+    whole = scale > 1 or (plain and number.is_integer())
+    if not (whole and 1 <= number * scale < math.inf):
+        raise _error(text, "is not a size; write bytes, or a number with K, M or G")
+    return round(number * scale)
+
+
+def reject_parameter_count(text: str) -> None:
+    """Reject a model size such as "7B", which is a number of parameters.
+
+    Raises
+    ------
+    argparse.ArgumentTypeError
+        If it looks like one.
+    """
+    number, unit = _split(text)
+    if unit.lower() in ("b", "bn") and 0 < number <= MOST_BILLIONS:
+        raise _error(
+            text,
+            f"looks like {number:g} billion parameters, but the size is in bytes: "
+            f"write {2 * number:g}e9 for 16-bit or {4 * number:g}e9 for 32-bit "
+            "parameters, or a number of bytes without B",
+        )
+
+
+def parse_bit_rate(text: str) -> float:
+    """Return the bit/s of "1e9", "100M" or "25Gbit/s", where K is 1000; else NaN.
+
+    Raises
+    ------
+    argparse.ArgumentTypeError
+        If the unit means, or may mean, bytes per second.
+    """
+    number, unit = _split(text)
+    if "B" in unit or unit.lower().endswith(("b", "ib/s")):
+        raise _error(
+            text,
+            "may be in bytes per second, but rates are in bit/s: write 8G for 1 GB/s, "
+            "and 1G for 1 Gbit/s",
+        )
+    return number * RATE_UNITS.get(unit.lower(), math.nan)
+
+
+def parse_seconds(text: str) -> float:
+    """Return the seconds of "0.3", "0.3s", "300ms" or "50us"; else NaN."""
+    number, unit = _split(text)
+    return number / PER_SECOND.get(unit, math.nan)

@@ -1,0 +1,77 @@
+"""The lines of a LIBSVM file, prepared for scikit-learn's parser and counted."""
+
+import codecs
+import io
+from collections.abc import Iterator
+from typing import BinaryIO
+
+from dsgd_bench.io import file_types, user_text
+from dsgd_bench.io.user_numbers import ERROR_VALUES
+
+SHOWN = 40
+"""Characters of a line that a message quotes."""
+
+
+class NotTextError(Exception):
+    """A file is binary or has a wide encoding; the message follows its name."""
+
+
+class Lines(io.RawIOBase):
+    """A file whose iterator remembers the last line, so that an error can name it.
+
+    The file may be compressed, begin with a byte order mark, and have any line ends.
+
+    Attributes
+    ----------
+    number : int
+        The number of the last line; 0 before the first.
+    line : bytes
+        The last line.
+    """
+
+    def __init__(self, file: BinaryIO) -> None:
+        super().__init__()
+        self._file = file_types.decompressing(file)
+        self.number, self.line = 0, b""
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Yield the lines.
+
+        Raises
+        ------
+        NotTextError
+            If the file is not text in an encoding that extends ASCII.
+        ValueError
+            If a line has a spreadsheet error, which would pass for a comment.
+        """
+        _check_text(self._file.read(file_types.HEAD_BYTES))
+        self._file.seek(0)
+        for piece in self._file:
+            for line in piece.removeprefix(codecs.BOM_UTF8).splitlines():
+                self.number, self.line = self.number + 1, line
+                if (start := line.find(b"#")) >= 0:
+                    word = line[start:].split()[0].decode(errors="replace")
+                    if word in ERROR_VALUES:
+                        raise ValueError(f"{word} is a spreadsheet error")
+                yield line
+
+    def explain(self, error: Exception) -> str:
+        """Return the parser's error with the line that caused it."""
+        text = self.line.decode(errors="replace")
+        if not text.expandtabs().isprintable():
+            return f"line {self.number} has binary data or control characters"
+        data = text.partition("#")[0]
+        cause = str(error)[: 3 * SHOWN]
+        if ":" not in data and ("," in data or ";" in data):
+            cause = "this is CSV, and LIBSVM has LABEL INDEX:VALUE INDEX:VALUE ..."
+        elif "," in data:
+            cause = "write decimal points, and spaces between the values"
+        return f'line {self.number} is "{text[:SHOWN]}": {cause}'
+
+
+def _check_text(head: bytes) -> None:
+    if kind := file_types.describe(head):
+        raise NotTextError(kind)
+    wide = next((name for mark, name in user_text.MARKS if head.startswith(mark)), "")
+    if wide:
+        raise NotTextError(f"is {wide}: save it as UTF-8")
