@@ -24,14 +24,14 @@ class DsgdBench(ExecutableApplication):
 
     workload("study", executables=["run"])
 
-    for name, default, description in (
-        ("study", "configs/smoke.toml", "Study file"),
+    for variable, default, description in (
+        ("study", "smoke", "Bundled study, or absolute path of a study file"),
         ("python", "python3", "Interpreter that has dsgd_bench"),
         ("results", "{experiment_run_dir}/results", "Results, shared by all nodes"),
         ("more", "", "More options, such as --set study.repeats=6"),
     ):
         workload_variable(
-            name, default=default, description=description, workloads=["study"]
+            variable, default=default, description=description, workloads=["study"]
         )
 
     trial = r"^FOM \w+\[(?P<trial>\S+)\] \S+ \S+$"

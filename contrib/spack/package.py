@@ -1,5 +1,6 @@
-# From the root of the repository, with this file as .../packages/py_dsgd_bench/
-# package.py in a Spack repository (`spack repo create`, `spack repo add`):
+# In a Spack repository (`spack repo create`, `spack repo add`), copy this file to
+# packages/py_dsgd_bench/package.py and py_msgspec.py to packages/py_msgspec/package.py.
+# Then, from the root of the dsgd_bench repository:
 #
 #   spack dev-build py-dsgd-bench@main
 from spack_repo.builtin.build_systems.python import PythonPackage

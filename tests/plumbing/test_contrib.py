@@ -82,7 +82,7 @@ def same_version(one, other):
 
 def test_every_file_is_short_and_the_page_has_its_command():
     page = (CONTRIB / "README.md").read_text()
-    assert len(FILES) == 6
+    assert len(FILES) == 7
     for path in FILES:
         assert len(path.read_text().splitlines()) <= 60
         assert f"({path.relative_to(CONTRIB).as_posix()})" in page
@@ -91,7 +91,7 @@ def test_every_file_is_short_and_the_page_has_its_command():
 @pytest.mark.parametrize(
     "path",
     [path for path in FILES if path.suffix == ".py"],
-    ids=lambda p: p.parent.name,
+    ids=lambda p: f"{p.parent.name}-{p.stem}",
 )
 def test_python_files_can_be_parsed_and_have_one_class(path):
     tree = ast.parse(path.read_text())
@@ -144,7 +144,9 @@ def test_the_reframe_test_runs_the_suite_and_reads_its_figures(load, output):
         assert unit in ("s", "1")
 
 
-def test_the_ramble_application_reads_every_trial_in_its_context(load, output):
+def test_the_ramble_application_reads_every_trial_in_its_context(
+    load, output, tmp_path, monkeypatch
+):
     asked = {}
 
     def directive(name):
@@ -154,7 +156,11 @@ def test_the_ramble_application_reads_every_trial_in_its_context(load, output):
     names += ["success_criteria", "workload", "workload_variable"]
     appkit = {name: directive(name) for name in names}
     appkit["ExecutableApplication"] = object
-    load(CONTRIB / "ramble" / "application.py", ramble={}, ramble__appkit=appkit)
+    path = CONTRIB / "ramble" / "application.py"
+    assert load(path, ramble={}, ramble__appkit=appkit).DsgdBench.name == "dsgd-bench"
+    defaults = {words[0]: more["default"] for words, more in asked["workload_variable"]}
+    monkeypatch.chdir(tmp_path)  # Ramble runs in the experiment's own directory
+    assert read_study(defaults["study"]).trials
     assert set(asked) == set(names)
     ((_, template), more) = asked["executable"][0]
     assert more == {"use_mpi": True}
@@ -173,8 +179,9 @@ def test_the_ramble_application_reads_every_trial_in_its_context(load, output):
     assert [line for line in lines if re.match(criterion["match"], line)] == lines[-1:]
 
 
-def test_the_spack_package_needs_what_setup_needs(load):
-    asked = []
+def spack_directives(load, name):
+    """Return the dependencies and the versions that a Spack recipe declares."""
+    asked, versions = [], {}
     context = SimpleNamespace(
         __enter__=lambda *_: None,
         __exit__=lambda *_: None,
@@ -185,11 +192,11 @@ def test_the_spack_package_needs_what_setup_needs(load):
         "depends_on": lambda spec, **_: asked.append(spec),
         "license": lambda *_: None,
         "variant": lambda *_, **__: None,
-        "version": lambda *_, **__: None,
+        "version": lambda number, **more: versions.update({number: more}),
         "when": lambda _: context,
     }
     load(
-        CONTRIB / "spack" / "package.py",
+        CONTRIB / "spack" / name,
         spack={},
         spack__package=package,
         spack_repo={},
@@ -197,6 +204,21 @@ def test_the_spack_package_needs_what_setup_needs(load):
         spack_repo__builtin__build_systems={},
         spack_repo__builtin__build_systems__python={"PythonPackage": object},
     )
+    return asked, versions
+
+
+def test_the_spack_recipe_of_msgspec_has_a_version_that_setup_accepts(load):
+    asked, versions = spack_directives(load, "py_msgspec.py")
+    assert {"c", "py-setuptools"} <= set(asked)
+    least = [int(part) for part in required()["msgspec"].split(".")]
+    assert versions
+    for number, source in versions.items():
+        assert [int(part) for part in number.split(".")] >= least
+        assert re.fullmatch("[0-9a-f]{64}", source["sha256"])
+
+
+def test_the_spack_package_needs_what_setup_needs(load):
+    asked, _ = spack_directives(load, "package.py")
     found = dict(re.findall(r"^py-([\w-]+)@([\d.]+):$", "\n".join(asked), re.MULTILINE))
     found.pop("setuptools")
     wanted = required() | required("report")
