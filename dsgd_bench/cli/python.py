@@ -8,14 +8,15 @@ from collections.abc import Sequence
 from os import PathLike
 from pathlib import Path
 
+from msgspec import structs
 from threadpoolctl import threadpool_limits
 
 from dsgd_bench import config
-from dsgd_bench.cli.recommendation import Recommendation, simulated
+from dsgd_bench.cli.recommendation import Recommendation, results_of, simulated
 from dsgd_bench.cli.recommendation import recommend as _recommend
 from dsgd_bench.config import given, networks
 from dsgd_bench.config.conditions import Conditions
-from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.host import environment
 from dsgd_bench.report.results import Results
@@ -85,7 +86,7 @@ def run(
     >>> results = db.run("smoke", ranks=2)  # doctest: +SKIP
     """
     from dsgd_bench.cli.display import study_display
-    from dsgd_bench.study import plan, runner
+    from dsgd_bench.study import plan, runner, unhashed_results
 
     environment.check_numbers()
     environment.check_working_folder()
@@ -98,9 +99,10 @@ def run(
     place = Machine() if machine is None else config.read_machine(machine)
     plan.check(chosen, place)
     config.check_measured(chosen)
+    chosen = unhashed_results.adopt(chosen, Path(results))
     with study_display(chosen, silent=not progress) as display:
         outcome = runner.run_study(chosen, place, Path(results), display)
-    return _results(outcome, chosen)
+    return results_of(outcome, chosen)
 
 
 def simulate(  # noqa: PLR0913 (each is a word of the verb)
@@ -164,7 +166,7 @@ def simulate(  # noqa: PLR0913 (each is a word of the verb)
     jobs = _count(jobs, "jobs")
     with threadpool_limits(1, "blas"):  # as in every rank, see `limit_threads`
         outcome = simulated(chosen, Path(results), jobs, silent=not progress)
-    return _results(outcome, chosen)
+    return results_of(outcome, chosen)
 
 
 def recommend(
@@ -257,10 +259,7 @@ def _count(value: int, name: str) -> int:
 def _study(study: AnyStudy, ranks: int | Sequence[int] | None) -> Study:
     """Return a study, read where that is needed, on as many ranks as are asked for."""
     if isinstance(study, Study) and ranks is None:
-        return study
+        if not study.tables:  # the trial of a trace, which keeps its recorded inputs
+            return study
+        return structs.replace(study, trials=with_inputs(study.trials))
     return read_study(study, {} if ranks is None else {"study.ranks": ranks})
-
-
-def _results(outcome: StudyOutcome, study: Study) -> Results:
-    """Return what there is of the trials of a study, and of no others beside them."""
-    return Results(outcome.folder, ids={trial_id(trial) for trial in study.trials})

@@ -121,15 +121,19 @@ def simulated(
         If the results folder cannot be written.
     """
     from dsgd_bench.cli.display import study_display
-    from dsgd_bench.study import plan, simulation
+    from dsgd_bench.study import plan, simulation, unhashed_results
 
     plan.check_memory(plan.costs(study), jobs)
+    study = unhashed_results.adopt(study, results)
     with study_display(study, silent=silent) as display:
         return simulation.simulate_study(study, results, display, jobs)
 
 
 def results_of(outcome: StudyOutcome, study: Study) -> Results:
     """Return what there is of the trials of a study."""
+    from dsgd_bench.study import unhashed_results
+
+    study = unhashed_results.match(study, outcome.folder)
     return Results(outcome.folder, ids={trial_id(trial) for trial in study.trials})
 
 

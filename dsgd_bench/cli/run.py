@@ -17,6 +17,7 @@ from dsgd_bench.cli.verb_parts import (
     read_measured,
 )
 from dsgd_bench.host import environment
+from dsgd_bench.spec.machine import Machine
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
@@ -56,9 +57,10 @@ def run(arguments: argparse.Namespace) -> int:
         environment.limit_threads()
         return _run_in_job(arguments)
     from dsgd_bench.cli.display import study_display
-    from dsgd_bench.study import runner
+    from dsgd_bench.study import runner, unhashed_results
 
-    study, machine = read_measured(arguments)
+    study, machine = _read(arguments)
+    study = unhashed_results.adopt(study, arguments.results)
 
     def run_all(study: "Study") -> "StudyOutcome":
         with study_display(study) as display:
@@ -68,15 +70,36 @@ def run(arguments: argparse.Namespace) -> int:
     return conclude(outcome, study, mllog=arguments.mllog)
 
 
+def _read(arguments: argparse.Namespace) -> tuple["Study", Machine]:
+    """Read study and machine; a submitted job takes its trials from its snapshot."""
+    from dsgd_bench import config
+    from dsgd_bench.study import job_snapshot, plan
+
+    study = job_snapshot.read(arguments.study, arguments.trials)
+    if study is None:
+        return read_measured(arguments)
+    if arguments.ranks:
+        study = config.on_ranks(study, arguments.ranks)
+    study = config.listed(study, arguments.trials)
+    machine = config.read_machine(arguments.machine) if arguments.machine else Machine()
+    plan.check(study, machine)
+    return study, machine
+
+
 def _run_in_job(arguments: argparse.Namespace) -> int:
     from dsgd_bench.cli.display import study_display
-    from dsgd_bench.study import inside_job, rank_process
+    from dsgd_bench.study import inside_job, rank_process, unhashed_results
 
     rank_process.prepare_process()
     fabric = rank_process.meet()
     status = 0
     try:
-        study, machine = read_measured(arguments)
+        study, machine = _read(arguments)
+        if any(trial.inputs for trial in study.trials):
+            with rank_process.busy(fabric):
+                if fabric.rank == 0:
+                    study = unhashed_results.adopt(study, arguments.results)
+                study = fabric.gather(None if fabric.rank else study)[0]
 
         def run_all(study: "Study") -> "StudyOutcome":
             with study_display(study, silent=fabric.rank > 0) as display:

@@ -75,7 +75,7 @@ def simulate(arguments: argparse.Namespace) -> int:
     environment.limit_threads()
     from dsgd_bench.cli.display import study_display
     from dsgd_bench.cli.plan_table import print_plan
-    from dsgd_bench.study import plan, simulation
+    from dsgd_bench.study import plan, simulation, unhashed_results
 
     study = _read(arguments)
     costs = plan.costs(study)  # refuses what cannot be built
@@ -83,6 +83,7 @@ def simulate(arguments: argparse.Namespace) -> int:
         print_plan(study)
         return 0
     plan.check_memory(costs, arguments.j)
+    study = unhashed_results.adopt(study, arguments.results)
 
     def run_all(study: "Study") -> "StudyOutcome":
         with study_display(study) as display:

@@ -40,9 +40,11 @@ def submit(arguments: argparse.Namespace) -> int:
     from dsgd_bench.batch.groups import Order
     from dsgd_bench.cli import submit_table
     from dsgd_bench.config import shipped
+    from dsgd_bench.study import unhashed_results
 
     study, machine = read_measured(arguments)
     changes, results = tuple(arguments.set), arguments.results.resolve()
+    study = unhashed_results.adopt(study, results, record=not arguments.dry_run)
     machine_file = shipped.machine_file(arguments.machine)
     order = Order(study, changes, machine, machine_file, results)
     foresee_bugs(study, machine, order.most_nodes)

@@ -18,7 +18,8 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import rng
 from dsgd_bench.config import given, study_keys, sweep
 from dsgd_bench.config.checks import check
-from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.identity import trial_id, unhashed_id
+from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.config.machine import load
 from dsgd_bench.config.pinning import pinned
 from dsgd_bench.config.plugin_facts import evaluate_plugin_facts
@@ -26,7 +27,7 @@ from dsgd_bench.config.shipped import study_file
 from dsgd_bench.config.study_keys import NETWORK, SECTIONS, STUDY, home
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io import user_text
+from dsgd_bench.io import input_files, user_text
 from dsgd_bench.slowdowns import KINDS
 from dsgd_bench.spec import own_code, strict
 from dsgd_bench.spec.network import NetworkSpec, preset
@@ -120,11 +121,13 @@ def read_study(
         raise ConfigError(
             f"a study is a file or a dictionary of tables, not {source!r:.80}"
         )
+    input_files.redirect({})
     try:
         if not user_text.is_utf_8(name):
             raise ConfigError("its name, which results get, is not UTF-8: rename it")
         tables = pinned(sweep.override(_tables(source), changes), path.parent)
-        trials, excluded, seed = _trials(tables)
+        kept, excluded, seed = _trials(tables)
+        trials = with_inputs(kept)
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
     order = rng.generator(seed, "order").permutation(len(trials))
@@ -170,7 +173,7 @@ def listed(study: Study, path: Path) -> Study:
     except ConfigError as error:
         raise ConfigError(f"the list of trials {path} {error}") from None
     ids = {line.partition(" ")[0] for line in lines}
-    kept = tuple(trial for trial in study.trials if trial_id(trial) in ids)
+    kept = tuple(t for t in study.trials if ids & {trial_id(t), unhashed_id(t)})
     if not kept:
         raise ConfigError(
             f"{path} lists no trial of {study.path}: the study, or this program, has "

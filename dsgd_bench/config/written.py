@@ -4,10 +4,11 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+from dsgd_bench.spec.input_file import INPUT_KEYS
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Trial
 
-UNWRITTEN = ("algorithm.rule", "repeat", "links")
+UNWRITTEN = ("algorithm.rule", "repeat", "links", *INPUT_KEYS)
 """What no study file has: it follows from it, or from the machine."""
 OF_STUDY = ("ranks", "seed", "budget")
 """Settings that a study file has in its table ``study``."""

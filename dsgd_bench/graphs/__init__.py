@@ -13,6 +13,7 @@ from functools import cache, lru_cache
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs.base import Graph
 from dsgd_bench.graphs.own import adopted
+from dsgd_bench.io import input_files
 from dsgd_bench.spec import own_code
 from dsgd_bench.spec.offers import Offers
 
@@ -87,7 +88,8 @@ def make(name: str, size: int) -> Graph:
     try:
         if base != "file" and not own_code.is_known(base):
             return _built(name, size)  # connected as it is built
-        graph = replace(GRAPHS[base](size, *words), name=name)
+        arguments = input_files.located([":".join(words)] if base == "file" else words)
+        graph = replace(GRAPHS[base](size, *arguments), name=name)
     except ConfigError as error:
         raise ConfigError(f"graph '{name}' {error}") from None
     graph.check_reached()

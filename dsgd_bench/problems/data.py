@@ -10,6 +10,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, rng
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io import input_files
 from dsgd_bench.problems import catalog, formats
 from dsgd_bench.problems.base import at_least, fits
 
@@ -165,7 +166,6 @@ def _scaled(
     return inputs, labels
 
 
-@lru_cache(maxsize=1)
 def libsvm(path: Path, dtype: np.dtype[Any]) -> Data:
     """Return the samples of a LIBSVM file as dense rows, their values as they are.
 
@@ -176,6 +176,11 @@ def libsvm(path: Path, dtype: np.dtype[Any]) -> Data:
     ConfigError
         If there is no such file, or it cannot be used.
     """
+    return _cached_libsvm(path, dtype, input_files.version(path))
+
+
+@lru_cache(maxsize=1)
+def _cached_libsvm(path: Path, dtype: np.dtype[Any], _version: tuple[int, ...]) -> Data:
     try:
         rows, labels, classes = formats.libsvm(path, dtype)
     except formats.FormatError as error:

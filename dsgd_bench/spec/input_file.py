@@ -6,6 +6,9 @@ from msgspec import Struct
 
 SHORT_HASH_DIGITS = 8
 
+INPUT_KEYS = ("algorithm.inputs", "compute.inputs", "problem.inputs")
+"""Keys that `short_hashes` can return."""
+
 
 class InputFile(Struct, frozen=True, forbid_unknown_fields=True):
     """A file or directory that a trial reads at run time.

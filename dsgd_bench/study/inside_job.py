@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dsgd_bench.errors import LaunchError, TraceError
+from dsgd_bench.errors import ConfigError, LaunchError, TraceError
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -49,8 +49,8 @@ def run_study_here(
             with _held_by_first(fabric, job, folder, outcome.since) as decided:
                 if decided is not Decision.SKIP:
                     display.starting(trial, number, len(study.trials))
-                if decided is Decision.RUN:
-                    informed = outcome.informed(job)
+                if isinstance(decided, Job):
+                    informed = outcome.informed(decided)
                     ended = _on_ranks(fabric, informed, folder, watchdog, display)
                     runner.note(outcome, trial, ended, display)
                 elif isinstance(decided, Ended):
@@ -87,9 +87,10 @@ def _on_ranks(
 @contextmanager
 def _held_by_first(
     fabric: "MpiFabric", job: Job, folder: TrialFolder, since: float
-) -> Iterator[Decision | Ended]:
+) -> Iterator[Job | Decision | Ended]:
     """Let rank 0 hold the folder and decide for all what becomes of the trial.
 
+    If it is to be run, its job is yielded, with verified inputs.
     It has failed, and the others are run, where the folder cannot be held or written:
     no rank has begun then.
     """
@@ -105,13 +106,20 @@ def _held_by_first(
         yield fabric.gather(decided)[0]
 
 
-def _readied(job: Job, folder: TrialFolder, decision: Decision) -> Decision | Ended:
+def _readied(
+    job: Job, folder: TrialFolder, decision: Decision
+) -> Job | Decision | Ended:
     """Make a folder that is held ready for its ranks, if the trial is to be run."""
-    if decision is Decision.RUN:
-        try:
-            runner.prepare(folder.path)
-            runner.clear(job, folder)
-            job.write(folder.job)
-        except TraceError as error:
-            return failed(folder.first_reason(str(error)))
-    return decision
+    if decision is not Decision.RUN:
+        return decision
+    try:
+        job = runner.with_verified_inputs(job, folder)
+    except ConfigError as error:
+        return failed(str(error))
+    try:
+        runner.prepare(folder.path)
+        runner.clear(job, folder)
+        job.write(folder.job)
+    except TraceError as error:
+        return failed(folder.first_reason(str(error)))
+    return job

@@ -18,16 +18,17 @@ from typing import Protocol
 from msgspec import structs
 
 from dsgd_bench import trace
-from dsgd_bench.config import naming
-from dsgd_bench.errors import DsgdError, HangError, TraceError
-from dsgd_bench.host import processes, shared_memory
-from dsgd_bench.io import files, printing
+from dsgd_bench.config import inputs, naming
+from dsgd_bench.errors import ConfigError, DsgdError, HangError, TraceError
+from dsgd_bench.host import cma, processes, shared_memory
+from dsgd_bench.io import files, input_files, printing
 from dsgd_bench.io.trial_folder import Outcome, TrialFolder, shards_in
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import (
     capacity,
+    job_snapshot,
     launch,
     lock,
     plan,
@@ -251,10 +252,27 @@ def pass_over(
 def _started(start: Start, job: Job, folder: TrialFolder) -> Ended:
     """Run a trial in its folder, which is held; return how it ended."""
     try:
+        job = with_verified_inputs(job, folder)
+    except ConfigError as error:  # not recorded: the trial itself has not failed
+        return failed(str(error))
+    try:
         prepare(folder.path)
         return start(job, folder)
     except TraceError as error:
         return failed(folder.first_reason(str(error)))
+
+
+def with_verified_inputs(job: Job, folder: TrialFolder) -> Job:
+    """Return the job with copies for inputs that changed, and redirect to those.
+
+    Raises
+    ------
+    ConfigError
+        If an input has changed since the study was read, and there is no copy.
+    """
+    copies = inputs.verify(job.trial, job_snapshot.input_store(folder.path.parent))
+    input_files.redirect(copies)
+    return structs.replace(job, input_copies=copies)
 
 
 def begun(folder: Path, machine: Machine) -> StudyOutcome:
@@ -341,6 +359,8 @@ def _why_ended(status: int, trial: Trial, folder: TrialFolder) -> str:
     """Say how the launcher ended, and that shared memory was too small if it was."""
     reason = f"the launcher ended with status {status}"
     lines = log_tail(folder).splitlines()
+    if cause := cma.explain_failure(lines):
+        return f"{reason}: {cause}"
     if capacity.killed_by_memory(status, lines):
         model = 0
         with suppress(DsgdError):  # the problem that its ranks could not build either

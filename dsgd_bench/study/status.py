@@ -2,17 +2,18 @@
 
 import time
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from dsgd_bench.batch import records, states, table
 from dsgd_bench.batch.groups import JOBS
-from dsgd_bench.config import naming
-from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config import inputs, naming
+from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.trial_folder import Outcome, TrialFolder
-from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import lock, submit
+from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.study import lock, submit, unhashed_results
 from dsgd_bench.trace import fabric_of, trials
 
 STATES = {
@@ -105,10 +106,23 @@ Known = dict[str, tuple[str, TrialFolder]]
 def _asked(folder: Path, study: Study) -> Known:
     """Return the trials of a study."""
     places = trials.Places(folder)
+    matched = unhashed_results.match(study, folder).trials
     return {
         trial_id(trial): (naming.description(trial), places.of(trial))
-        for trial in study.trials
+        for trial in _with_removed_inputs(matched, folder)
     }
+
+
+def _with_removed_inputs(asked: Sequence[Trial], folder: Path) -> Sequence[Trial]:
+    """Replace trials whose input files are gone by the stored ones that read them."""
+    if not any(any(inputs.candidates(trial)) for trial in asked):
+        return asked
+    stored = {
+        unhashed_id(trial): trial
+        for trial in filter(None, map(trials.trial_in, trials.find(folder)))
+        if any(inputs.resolve(file.path, trial) is None for file in trial.inputs)
+    }
+    return [stored.get(unhashed_id(trial), trial) for trial in asked]
 
 
 def _known(folder: Path, found: dict[Path, records.Record]) -> Known:

@@ -15,11 +15,10 @@ from dsgd_bench.batch.base import Answer, BatchSystem
 from dsgd_bench.batch.groups import JOBS, Group, Order
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.io import files
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import lock, plan
+from dsgd_bench.study import job_snapshot, lock, plan
 from dsgd_bench.trace import trials
 
 
@@ -230,14 +229,14 @@ def _keep(
     TraceError
         If it cannot be written.
     ConfigError
-        If the study cannot be read from there, as the job will.
+        If an input file has changed since the study was read.
     """
     made = False
     try:
         folder.mkdir(parents=True)
         made = True
         _fill(folder, order, group, text)
-        read_study(folder / script.study_place(order), order.changes)
+        job_snapshot.write(folder, group.trials)
         record.write(folder)
     except ConfigError:
         _take_back(folder)

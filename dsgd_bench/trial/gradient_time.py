@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import rng
 from dsgd_bench.errors import TraceError
-from dsgd_bench.io import user_text
+from dsgd_bench.io import input_files, user_text
 from dsgd_bench.spec.trial import ComputeSpec
 from dsgd_bench.trace import open_trace
 
@@ -129,9 +129,14 @@ def mean(spec: ComputeSpec) -> float:
     return spec.seconds
 
 
-@lru_cache(maxsize=2)  # thousands of ranks in one process draw from the same ones
 def _measured(path: str) -> tuple[Times, ...]:
     """Return what gradients took in a trace, worker by worker; its slowdowns aside."""
+    path = input_files.located(path)
+    return _cached_times(path, input_files.version(Path(path)))
+
+
+@lru_cache(maxsize=2)  # thousands of ranks in one process draw from the same ones
+def _cached_times(path: str, _version: tuple[int, ...]) -> tuple[Times, ...]:
     if user_text.is_there(Path(path)) and not Path(path).is_file():
         raise TraceError(
             f"{path} is a folder, a FIFO or a device, from which no gradient times are "

@@ -24,7 +24,7 @@ from dsgd_bench.host import mpi_bugs
 from dsgd_bench.io import trial_folder
 from dsgd_bench.spec.batch import SlurmSpec
 from dsgd_bench.spec.job import Job
-from dsgd_bench.study import status, submit
+from dsgd_bench.study import job_snapshot, status, submit
 
 HERE = Path(__file__).parents[2] / "jobs"
 TEMPLATES = sorted(
@@ -458,6 +458,21 @@ def test_a_signal_stops_the_ranks_and_usr1_puts_the_job_back(
     assert asked == ("requeue 7\n" if back else "")
 
 
+@pytest.mark.parametrize("job_id", ["36", "37"])  # the last task has the array's id
+def test_an_array_task_requeues_only_itself(files, slurm, monkeypatch, job_id):
+    change(files / "machine.toml", ("cores_per_rank = 2", "restarts = 2\narray = 3"))
+    monkeypatch.setattr(sys, "executable", shutil.which("python"))
+    (slurm / "status").write_text("75")
+    (slurm / "known").touch()
+    text = scripts_of(order_of(files))[0]
+    task = {"SLURM_ARRAY_JOB_ID": "36", "SLURM_ARRAY_TASK_ID": "3"}
+    env = {**os.environ, **task, "SLURM_JOB_ID": job_id}
+    done = subprocess.run(["bash", "-c", text], env=env, timeout=30, check=False)
+    assert done.returncode == 75
+    assert (slurm / "control").read_text() == "requeue 36_3\n"
+    assert 'squeue --noheader --job="$this_job"' in text
+
+
 @pytest.mark.parametrize("status", [0, 1, 2, 3, 4])
 def test_a_job_ends_as_its_program_does(job, slurm, status):
     (slurm / "status").write_text(str(status))
@@ -573,7 +588,7 @@ def test_a_job_keeps_what_it_reads_as_it_was(files, slurm):
     assert not list(folder.glob(".*"))
 
 
-def test_a_job_has_the_users_own_code_as_it_was(files, slurm, capsys):
+def test_a_job_has_the_users_own_code_as_it_was(files, slurm):
     own = files / "own"
     own.mkdir()
     code = own / "mine.py"
@@ -587,12 +602,15 @@ def test_a_job_has_the_users_own_code_as_it_was(files, slurm, capsys):
     trials = read_study(folder / "study.toml").trials
     listed = records.read_trials(folder / "trials.txt")
     assert set(listed) == {trial_id(trial) for trial in trials}
-    # code that the job would not find by its name
+    # code outside the study's folder
     code.write_text("def mine(x, worker):\n    yield x\n")
     (own / "study.toml").write_text(text.replace("mine.py", "../own/mine.py"))
-    assert cli.main(command) == cli.REFUSED
-    assert "give its whole path" in capsys.readouterr().err
-    assert sent(slurm) == ["0001-4-ranks"]
+    expected = set(map(trial_id, read_study(own / "study.toml").trials))
+    assert cli.main(command) == 0
+    code.unlink()
+    folder = folder.with_name(sent(slurm)[-1])
+    study = job_snapshot.read(folder / "study.toml", folder / "trials.txt")
+    assert set(map(trial_id, study.trials)) == expected
 
 
 def test_nothing_is_sent_twice_while_a_job_waits_or_runs(files, slurm, capsys):

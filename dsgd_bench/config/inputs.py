@@ -1,0 +1,164 @@
+"""Discovery and verification of the input files that trials read at run time.
+
+Tables (speeds, rates, cables), machine profiles and plug-in code are not handled here:
+their content is embedded in the trial when the study is read.
+"""
+
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from msgspec import structs
+
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.io import input_files, printing
+from dsgd_bench.spec import own_code
+from dsgd_bench.spec.input_file import InputFile
+from dsgd_bench.spec.trial import Trial
+
+OUTPUT_WORDS = frozenset(("out", "output", "log", "cache", "save", "tmp", "scratch"))
+"""A plug-in setting with one of these words in its name is not an input."""
+
+DIRECTORY_WORDS = frozenset(
+    ("dir", "directory", "folder", "path", "root", "data", "dataset")
+)
+"""A plug-in setting with one of these words in its name may name a directory."""
+
+
+def candidates(trial: Trial) -> Iterator[tuple[str, str, str]]:
+    """Yield (section, setting, text) for every text that may be an input's path."""
+    problem, algorithm = trial.problem, trial.algorithm
+    for setting, text in _texts(problem.settings):
+        if own_code.is_pinned(problem.kind) or setting == "file":
+            yield "problem", setting, text
+    for setting, text in _texts(algorithm.settings):
+        graph, _, arguments = text.partition(":")
+        if graph == "file":
+            yield "algorithm", setting, arguments
+        elif own_code.is_pinned(graph):
+            yield from (("algorithm", setting, word) for word in arguments.split(":"))
+        elif own_code.is_pinned(algorithm.kind):
+            yield "algorithm", setting, text
+    if trial.compute.trace:
+        yield "compute", "trace", trial.compute.trace
+
+
+def with_inputs(trials: Iterable[Trial]) -> tuple[Trial, ...]:
+    """Return the trials with the current content hashes of their input files.
+
+    Raises
+    ------
+    ConfigError
+        If an input file exists but cannot be read.
+    """
+    hash_once = cache(_hash)
+
+    def inputs_of(trial: Trial) -> Iterator[InputFile]:
+        for section, setting, text in candidates(trial):
+            path = resolve(text, trial)
+            if path and _is_input(setting, text, path) and hash_once(path):
+                yield InputFile(section, text, hash_once(path))
+
+    return tuple(
+        structs.replace(trial, inputs=tuple(dict.fromkeys(inputs_of(trial))))
+        for trial in trials
+    )
+
+
+def resolve(text: str, trial: Trial) -> Path | None:
+    """Return the existing path that `text` names, or None.
+
+    A relative path is looked up in the working directory, then beside the trial's
+    plug-ins, which may open it relative to their ``__file__``.
+    """
+    path = Path(os.path.expanduser(text))  # noqa: PTH111 (Path's raises for "~word")
+    places = (Path(source.place) for source in trial.sources.values())
+    folders = [Path(), *(place.parent for place in places if place.is_absolute())]
+    paths = (folder / path for folder in folders) if text else ()
+    return next(filter(os.path.exists, paths), None)
+
+
+def copy_path(store: Path, file: InputFile) -> Path:
+    """Return where `submit` keeps the copy of an input; it keeps its file name."""
+    return store / file.sha256 / (Path(file.path).name or "input")
+
+
+def verify(trial: Trial, store: Path) -> dict[str, str]:
+    """Check that a trial's inputs are unchanged; return copies of those that are not.
+
+    Parameters
+    ----------
+    trial : Trial
+        With the hashes taken when its study was read.
+    store : Path
+        The folder in which `submit` keeps copies.
+
+    Raises
+    ------
+    ConfigError
+        If an input has changed or is missing, and there is no copy of it.
+    """
+    copies = {}
+    for file in trial.inputs:
+        path, copy = resolve(file.path, trial), copy_path(store, file)
+        if _has_hash(path, file.sha256):
+            continue
+        if not _has_hash(copy, file.sha256):
+            change = "has changed" if path else "was removed"
+            raise ConfigError(
+                f"the input file {file.path} {change} after the study was read: "
+                "restore it, or run or submit the study again to use the new content"
+            )
+        copies[file.path] = str(copy.absolute())
+    return copies
+
+
+def _has_hash(path: Path | None, sha256: str) -> bool:
+    with suppress(OSError):
+        return path is not None and input_files.content_hash(path) == sha256
+    return False
+
+
+def _texts(value: Any, setting: str = "") -> Iterator[tuple[str, str]]:
+    """Yield every string in nested settings, with the name of its setting."""
+    if isinstance(value, str):
+        yield setting, value
+    elif isinstance(value, Mapping):
+        for key in sorted(value, key=str):
+            yield from _texts(value[key], f"{setting}.{key}" if setting else str(key))
+    elif isinstance(value, list | tuple):
+        for item in value:
+            yield from _texts(item, setting)
+
+
+def _is_input(setting: str, text: str, path: Path) -> bool:
+    words = set(re.split(r"[\W_]+", setting.lower()))
+    if words & OUTPUT_WORDS:
+        return False
+    if not path.is_dir():
+        return True
+    # A word such as "tests" may match a directory by chance, and the working directory
+    # holds results and much else that changes between runs.
+    named_as_directory = "/" in text or bool(words & DIRECTORY_WORDS)
+    return named_as_directory and not Path.cwd().is_relative_to(path.resolve())
+
+
+def _hash(path: Path) -> str:
+    """Return the content hash of an input, or "" if it cannot have one."""
+    try:
+        return input_files.content_hash(path)
+    except input_files.TooManyFilesError as error:
+        printing.complain(
+            f"dsgd-bench: warning: changes to the directory {path} are not detected, "
+            f"because {error}: use another --results folder after changing it"
+        )
+        return ""
+    except OSError as error:
+        raise ConfigError(
+            f"the input file {error.filename or path} cannot be read "
+            f"({error.strerror}): check its permissions"
+        ) from None

@@ -1,0 +1,118 @@
+"""Snapshot of a submitted job: its resolved trials, and copies of their input files.
+
+Resolved trials embed tables and plug-in code, so a job that runs them does not depend
+on where the study names those files or on later edits. Data files are copied once per
+content into a store that all jobs of the study share.
+"""
+
+import shutil
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.batch.groups import JOBS
+from dsgd_bench.config import inputs
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.io import files, input_files, printing
+from dsgd_bench.spec import own_code
+from dsgd_bench.spec.input_file import InputFile
+from dsgd_bench.spec.trial import Study, Trial
+
+SNAPSHOT = "trials.jsonl"
+"""File in a job's folder with one resolved trial per line."""
+
+MAX_COPIED_BYTES = 256 * 2**20
+"""Larger inputs are not copied; a job refuses to run if such an input has changed."""
+
+
+def input_store(study_folder: Path) -> Path:
+    """Return the folder with the copies of inputs, given a study's results folder."""
+    return study_folder / JOBS / "inputs"
+
+
+def write(job_folder: Path, trials: Sequence[Trial]) -> None:
+    """Write the trials of a job into its folder, and copy their inputs.
+
+    Raises
+    ------
+    OSError
+        If a file cannot be written.
+    ConfigError
+        If an input changes while it is being copied.
+    """
+    lines = "".join(f"{trial.to_json()}\n" for trial in trials)
+    files.write_text(job_folder / SNAPSHOT, lines)
+    store = input_store(job_folder.parents[1])
+    for file, trial in {file: t for t in trials for file in t.inputs}.items():
+        inputs.verify(trial, store)
+        original, copy = inputs.resolve(file.path, trial), inputs.copy_path(store, file)
+        if original is not None and not copy.exists():
+            _copy(original, copy, file)
+
+
+def read(study_file: Path, trial_list: Path | None) -> Study | None:
+    """Return the submitted trials if both files are those in a job's folder, or None.
+
+    Raises
+    ------
+    ConfigError
+        If the snapshot is damaged, or its trials cannot be run as submitted.
+    """
+    if trial_list is None:
+        return None
+    job_folder = trial_list.absolute().parent
+    path = job_folder / SNAPSHOT
+    if not path.is_file() or job_folder not in study_file.absolute().parents:
+        return None
+    try:
+        trials = msgspec.json.Decoder(Trial).decode_lines(path.read_bytes())
+    except (OSError, ValueError, RecursionError) as error:
+        raise ConfigError(
+            f"{path} cannot be read ({error}): submit the study again"
+        ) from None
+    copies: dict[str, str] = {}
+    for trial in trials:
+        own_code.trust(trial.sources)
+        copies |= inputs.verify(trial, input_store(job_folder.parents[1]))
+        _check_rule(trial, path)
+    input_files.redirect(copies)
+    return Study(study_file.stem, study_file, tuple(trials))
+
+
+def _check_rule(trial: Trial, path: Path) -> None:
+    spec = trial.algorithm
+    algorithm = ALGORITHMS.get(spec.kind)
+    if algorithm is not None and algorithm.rule != spec.rule:
+        raise ConfigError(
+            f"{path}: the algorithm {spec.kind} has changed since the job was "
+            "submitted: submit the study again"
+        )
+
+
+def _copy(original: Path, copy: Path, file: InputFile) -> None:
+    """Copy an input completely or not at all; if it is too large, warn instead."""
+    members = input_files.members(original)
+    if sum(member.stat().st_size for member in members) > MAX_COPIED_BYTES:
+        printing.complain(
+            f"dsgd-bench: {file.path} is larger than {MAX_COPIED_BYTES // 2**20} MiB "
+            "and is not copied: do not change it until the job has ended"
+        )
+        return
+    copy.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix=files.SCRATCH, dir=copy.parent) as scratch:
+        partial = Path(scratch) / copy.name
+        if original.is_dir():
+            partial.mkdir()
+        for member in members:
+            target = partial / member.relative_to(original)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(member, target)  # with its mode: a private file stays private
+        if input_files.content_hash(partial) != file.sha256:
+            raise ConfigError(
+                f"the input file {file.path} changed while it was being copied: "
+                "submit the study again"
+            )
+        partial.rename(copy)

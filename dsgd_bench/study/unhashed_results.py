@@ -1,0 +1,126 @@
+"""Reuse of results that recorded no content hash of their input files.
+
+Releases before input hashing identified a file by its path. The first run that finds
+such results writes the file's current hash to `RECORD` in the study's results folder.
+While the file has that content, its hash is left out of trial ids, so the results are
+reused and further trials are comparable with them. Any other content gives new ids.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+from msgspec import structs
+
+from dsgd_bench.batch import records
+from dsgd_bench.batch.groups import JOBS
+from dsgd_bench.config import inputs
+from dsgd_bench.config.identity import unhashed_id
+from dsgd_bench.errors import TraceError
+from dsgd_bench.io import files, printing
+from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.trace import trials
+
+RECORD = "assumed-inputs.json"
+"""Path of an input -> the hash that results without one are assumed to come from."""
+
+
+def adopt(study: Study, results: Path, *, record: bool = True) -> Study:
+    """Return the study with the ids under which `results` has its trials, and warn.
+
+    Parameters
+    ----------
+    study : Study
+        With the current hashes of its inputs.
+    results : Path
+        The folder in which the study has its own.
+    record : bool
+        Whether to write the assumed hashes; false for a dry run.
+
+    Raises
+    ------
+    TraceError
+        If the record is damaged.
+    """
+    folder = results / study.name
+    assumed = _assumed_hashes(study, folder)
+    if record and assumed and assumed != _read_record(folder):
+        with suppress(OSError):  # the run itself reports a folder that is not writable
+            files.write_bytes(folder / RECORD, msgspec.json.encode(assumed))
+    study = _marked(study, assumed)
+    used = {file.path for t in study.trials for file in t.inputs if file.assumed}
+    if used:
+        printing.complain(
+            f"dsgd-bench: warning: {folder} has results that recorded no hash of "
+            f"{', '.join(sorted(used))}; they are assumed to come from the current "
+            "content: if they do not, use another --results folder"
+        )
+    return study
+
+
+def match(study: Study, folder: Path) -> Study:
+    """Return the study as `adopt` does for its results `folder`, with no side effect.
+
+    Raises
+    ------
+    TraceError
+        If the record is damaged.
+    """
+    return _marked(study, _assumed_hashes(study, folder))
+
+
+def _marked(study: Study, assumed: dict[str, str]) -> Study:
+    def marked(trial: Trial) -> Trial:
+        marked_inputs = tuple(
+            structs.replace(file, assumed=assumed.get(file.path) == file.sha256)
+            for file in trial.inputs
+        )
+        return structs.replace(trial, inputs=marked_inputs)
+
+    return structs.replace(study, trials=tuple(map(marked, study.trials)))
+
+
+def _assumed_hashes(study: Study, folder: Path) -> dict[str, str]:
+    """Return the recorded hashes, and current ones for unhashed paths not recorded."""
+    current = {file.path: file.sha256 for t in study.trials for file in t.inputs}
+    if not current:
+        return {}
+    recorded = _read_record(folder)
+    if current.keys() <= recorded.keys():
+        return recorded
+    unhashed = {
+        path: sha256 or current[path]
+        for path, sha256 in sorted(_unhashed_paths(study, folder))
+        if path in current
+    }
+    return unhashed | recorded
+
+
+def _unhashed_paths(study: Study, folder: Path) -> Iterator[tuple[str, str]]:
+    """Yield paths that trials or queued jobs have no id for, with any assumed hash."""
+    for trial in filter(None, map(trials.trial_in, trials.find(folder))):
+        hashed = {file.path for file in trial.inputs}
+        named = {text for _, _, text in inputs.candidates(trial)}
+        yield from ((path, "") for path in named - hashed)
+        yield from ((file.path, file.sha256) for file in trial.inputs if file.assumed)
+    submitted: set[str] = set()
+    with suppress(TraceError):  # `submit` and `status` report damaged job records
+        jobs = records.read(folder / JOBS).values()
+        submitted = {name for job in jobs for name in job.trials}
+    for trial in study.trials if submitted else ():
+        if unhashed_id(trial) in submitted:
+            yield from ((file.path, "") for file in trial.inputs)
+
+
+def _read_record(folder: Path) -> dict[str, str]:
+    path = folder / RECORD
+    try:
+        return msgspec.json.decode(files.read_bytes(path), type=dict[str, str])
+    except (FileNotFoundError, NotADirectoryError):
+        return {}
+    except (OSError, ValueError, RecursionError) as error:
+        raise TraceError(
+            f"{path} cannot be read ({error}): remove it if the input files have not "
+            "changed, or use another --results folder"
+        ) from None
