@@ -16,7 +16,7 @@ from msgspec import Meta, Struct, structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import rng
-from dsgd_bench.config import given, study_keys, sweep
+from dsgd_bench.config import former_settings, given, study_keys, sweep
 from dsgd_bench.config.checks import check
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.config.inputs import with_inputs
@@ -216,6 +216,9 @@ def _trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
         for repeat in range(head["repeats"]):
             trial = structs.replace(first, repeat=repeat, seed=head["seed"] + repeat)
             values = trial.flat() if exclusions else {}
+            if exclusions:
+                spec = trial.algorithm
+                values |= former_settings.flat(spec.kind, spec.settings)
             reasons = [e.reason for e in exclusions if e.covers(values)]
             if reasons:
                 left_out[trial_id(trial)] = (trial, reasons[0])
@@ -236,7 +239,7 @@ def _exclusions(tables: Any) -> list[Exclusion]:
     """Read [[exclude]]; every value of `when` becomes the tuple of those it may be."""
     if not isinstance(tables, list):
         raise ConfigError("exclude must be a list of tables: write [[exclude]]")
-    known = study_keys.known()
+    known = study_keys.known() | former_settings.keys()
     found = []
     for table in tables:
         read = strict.read_table(table, strict.keys_of(Exclusion), "exclude")
@@ -356,7 +359,7 @@ def _section(name: str, table: Any) -> dict[str, Any]:
         "kind"
     ]
     if name == "algorithm":
-        _refuse_former(kind, table)
+        table = former_settings.converted(kind, table)
     return strict.read_table(
         table, study_keys.keys(name, [kind]), name, kind=kind, home=home
     )
@@ -368,15 +371,3 @@ def _with_settings(struct: type[Any], values: dict[str, Any]) -> Any:
     settings = {key: value for key, value in values.items() if key not in fields}
     own = {key: value for key, value in values.items() if key in fields}
     return struct(**own, settings=settings)
-
-
-def _refuse_former(kind: str, table: Table) -> None:
-    """Refuse a setting that an earlier version had, with what it is called today."""
-    for key, convert in ALGORITHMS[kind].former_settings.items():
-        if key in table:
-            now = convert(table[key])
-            said = ", ".join(f"{name} = {strict.show(now[name])}" for name in now)
-            raise ConfigError(
-                f"algorithm.{key} is a setting of {kind} no more: instead of {key} = "
-                f"{strict.show(table[key])} write {said}"
-            )
