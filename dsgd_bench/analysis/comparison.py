@@ -22,6 +22,9 @@ from dsgd_bench.analysis.summary import (
 REFERENCE = next(name for name, each in ALGORITHMS.items() if each.reference)
 """What the reference is called where no line is at hand."""
 
+IN_LABEL = ("optimizer.", "algorithm.")
+"""Prefixes of the settings that are shown with the algorithm, not with the case."""
+
 
 @dataclass(frozen=True)
 class Line:
@@ -85,7 +88,10 @@ class Line:
 
 def compare(groups: Sequence[Group]) -> list[Line]:
     """Return the lines of one study: by case, slowdown, then algorithm."""
-    varying = labels.differing([group.first.trial.factors for group in groups])
+    factors = [group.first.trial.factors for group in groups]
+    varying = labels.differing(factors)
+    if "algorithm.inputs" in labels.differing(factors, but=()):
+        varying.append("algorithm.inputs")  # two versions of one edge list
     lines = _judged([_line(group, groups, varying) for group in groups])
     seen = {kind: place for place, kind in enumerate(_kinds(groups))}
 
@@ -129,8 +135,8 @@ def is_reference(kind: str) -> bool:
 
 def _line(group: Group, groups: Sequence[Group], varying: Sequence[str]) -> Line:
     row = group.first
-    optimizer = [key for key in varying if key.startswith("optimizer.")]
-    other = [key for key in varying if not key.startswith("optimizer.")]
+    optimizer = [key for key in varying if key.startswith(IN_LABEL)]
+    other = [key for key in varying if not key.startswith(IN_LABEL)]
     words = (row.trial.label, labels.chosen(row.trial.factors, optimizer))
     reference = _reference(group, groups)
     baseline = _find(group, groups, ignore=("slowdown.",), factor=1.0)
@@ -139,7 +145,7 @@ def _line(group: Group, groups: Sequence[Group], varying: Sequence[str]) -> Line
         group=group,
         case=labels.chosen(row.trial.factors, other),
         algorithm=", ".join(word for word in words if word),
-        is_reference=is_reference(row.trial.algorithm),
+        is_reference=row.trial.is_reference,
         reference=reference,
         baseline=baseline,
         against_baseline=against_baseline,
@@ -153,7 +159,7 @@ def _reference(group: Group, groups: Sequence[Group]) -> Group | None:
 
     An algorithm has an optimizer of its own where it refuses that of the others.
     """
-    references = [each for each in groups if is_reference(each.first.trial.algorithm)]
+    references = [each for each in groups if each.first.trial.is_reference]
     if equal := _find(group, references, ignore=("algorithm.",)):
         return equal
     ignored = ("algorithm.", "optimizer.")
@@ -214,7 +220,7 @@ def _judged(lines: Sequence[Line]) -> list[Line]:
 
 
 def _predicted(group: Group) -> float | None:
-    row, together = group.first, keeps_step(group.first.trial.algorithm)
+    row, together = group.first, group.first.trial.keeps_step
     if row.trial.slow_factor is None or together is None:
         return None
     return straggler.predicted(
@@ -230,4 +236,5 @@ def _kinds(groups: Sequence[Group]) -> list[str]:
     found = {group.first.trial.algorithm for group in groups}
     table = [kind for kind in ALGORITHMS if kind in found]
     rest = sorted(found.difference(table))
-    return sorted(table + rest, key=lambda kind: not is_reference(kind))
+    references = {g.first.trial.algorithm for g in groups if g.first.trial.is_reference}
+    return sorted(table + rest, key=lambda kind: kind not in references)

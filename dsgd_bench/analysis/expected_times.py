@@ -6,9 +6,8 @@ exchange.
 
 from collections.abc import Iterator, Sequence
 
-from dsgd_bench import slowdowns
 from dsgd_bench.analysis import straggler
-from dsgd_bench.analysis.comparison import Line, keeps_step
+from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.findings import (
     HOLDS,
     TOLERANCE,
@@ -40,7 +39,7 @@ LOCKS = "with one thread an averaging waits for those that hold a replica of the
 def all_wait(lines: Sequence[Line]) -> Iterator[Finding]:
     """Compare the price of a slow worker with its own step, where all keep step."""
     for line, baseline, factor in slowed(lines):
-        if keeps_step(line.group.first.trial.algorithm) and line.against_baseline:
+        if line.group.first.trial.keeps_step and line.against_baseline:
             computing = baseline.shares.get("compute", 1.0)
             # t_m adds to s t_c, or hides behind it, in units of t_c + t_m
             low = factor * computing * (1 - TOLERANCE)
@@ -52,7 +51,7 @@ def rates_add_up(lines: Sequence[Line]) -> Iterator[Finding]:
     """Compare the price of a slow worker with its lost share, where none waits."""
     for line, baseline, factor in slowed(lines):
         row = line.group.first
-        if keeps_step(row.trial.algorithm) is False and line.against_baseline:
+        if row.trial.keeps_step is False and line.against_baseline:
             low, high = (
                 straggler.predicted(
                     row.trial.workers, row.trial.slow_ranks, s, synchronous=False
@@ -70,7 +69,7 @@ def rates_add_up(lines: Sequence[Line]) -> Iterator[Finding]:
 def share_of_work(lines: Sequence[Line]) -> Iterator[Finding]:
     """Compare how many steps the others take while a slow one takes one."""
     for line, baseline, factor in slowed(lines):
-        if keeps_step(line.group.first.trial.algorithm) is False:
+        if line.group.first.trial.keeps_step is False:
             slow, others = split(line, lambda row: row.times.steps_per_rank)
             low, high = slower(baseline, factor)
             own, theirs = mean(slow), mean(others)
@@ -101,11 +100,7 @@ def first_to_target(lines: Sequence[Line]) -> Iterator[Finding]:
     """Compare the time to the target with AllReduce-SGD's under a slowdown."""
     for line, _, factor in slowed(lines):
         row = line.group.first
-        if (
-            factor < CLEAR
-            or keeps_step(row.trial.algorithm) is not False
-            or not row.trial.target
-        ):
+        if factor < CLEAR or row.trial.keeps_step is not False or not row.trial.target:
             continue
         ratio = line.against_reference
         if ratio:
@@ -122,12 +117,7 @@ def first_to_target(lines: Sequence[Line]) -> Iterator[Finding]:
 def jitter(lines: Sequence[Line]) -> Iterator[Finding]:
     """Compare the price of random delays with AllReduce-SGD's."""
     shown = [line for line in lines if _claims(line, "absorbs-delays")]
-    kinds = (line.group.first.trial.factors["slowdown.kind"] for line in shown)
-    random = [
-        line
-        for line, kind in zip(shown, kinds, strict=True)
-        if kind in slowdowns.KINDS and slowdowns.KINDS[kind].random
-    ]
+    random = [line for line in shown if line.group.first.trial.random_slowdown]
     for line in random:
         row = line.group.first
         reference = next(

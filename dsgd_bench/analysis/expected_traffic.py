@@ -82,18 +82,22 @@ def servers(lines: Sequence[Line]) -> Iterator[Finding]:
         algorithm, row = entry(line), line.group.first
         if algorithm is None or not row.trial.servers:
             continue
+        low, high = algorithm.models(
+            algorithm.setup(row.trial.settings, row.trial.ranks)
+        )
+        if high == inf:  # undeclared, or declared to be a result of the run
+            continue
         for way, of in SERVER_WAYS.items():
             carried = line.group.median(of)
             if not row.traffic.model_bytes or carried is None:
                 yield unknown(line, NO_SIZE if carried is not None else "no run has it")
                 continue
-            expected, _ = models(algorithm, row, None)
-            slack = _slack(expected, row)
+            slack = _slack(high, row)
             found = judged(
                 line,
                 carried / row.traffic.model_bytes,
-                low=expected * (1 - EXACT) - slack,
-                high=expected * (1 + EXACT) + slack,
+                low=low * (1 - EXACT) - slack,
+                high=high * (1 + EXACT) + slack,
                 why="what servers and workers carried differs",
             )
             yield replace(found, subject=f"{found.subject}, {way}")

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.rows import Row
@@ -135,8 +134,8 @@ def name(line: Line) -> str:
 
 
 def entry(line: Line) -> Algorithm | None:
-    """Return what the table of algorithms says about the line's; None if unknown."""
-    return ALGORITHMS.get(line.group.first.trial.algorithm)
+    """Return the facts of the line's algorithm; None if they are unknown."""
+    return line.group.first.trial.facts
 
 
 def slowed(lines: Sequence[Line]) -> Iterator[tuple[Line, Group, float]]:

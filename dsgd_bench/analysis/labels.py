@@ -5,7 +5,10 @@ from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from dsgd_bench.config import naming
-from dsgd_bench.slowdowns import kind_of, slow_ranks
+from dsgd_bench.host.provenance_lookup import fact as fact  # noqa: PLC0414
+from dsgd_bench.slowdowns import kind_of
+from dsgd_bench.slowdowns.stored import slowed_workers
+from dsgd_bench.spec.input_file import short_hashes
 from dsgd_bench.spec.strict import exact
 
 if TYPE_CHECKING:
@@ -20,7 +23,7 @@ NETWORK = "network.name"
 
 def slowdown(trial: "Trial") -> str:
     """Return the slowdown in words; "none" where none of its ranks is there."""
-    if not slow_ranks(trial.slowdown, trial.ranks):
+    if not slowed_workers(trial, trial.ranks):
         return trial.slowdown.links.label or "none"
     return naming.slowdown(trial)
 
@@ -52,7 +55,7 @@ def factors(trial: "Trial") -> dict[str, Any]:
         name: _hashable(value)
         for name, value in trial.flat().items()
         if name not in ("seed", "repeat")
-    }
+    } | short_hashes(trial.inputs)
 
 
 def differing(
@@ -76,7 +79,18 @@ def differing(
         if not key.startswith(but)
         and len({each.get(key) for each in factors}) > 1
         and not (key.startswith("network.") and _follows(key, factors))
+        and not (key.endswith(".inputs") and _follows_from_settings(key, factors))
     ]
+
+
+def _follows_from_settings(key: str, factors: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether equal settings always come with equal hashes of input files."""
+    section = key.removesuffix("inputs")
+    hashes: dict[frozenset[tuple[str, Any]], set[Any]] = {}
+    for each in factors:
+        settings = (i for i in each.items() if i[0].startswith(section) and i[0] != key)
+        hashes.setdefault(frozenset(settings), set()).add(each.get(key))
+    return all(len(values) == 1 for values in hashes.values())
 
 
 def _follows(key: str, factors: Sequence[Mapping[str, Any]]) -> bool:
@@ -106,17 +120,6 @@ def chosen(settings: Mapping[str, Any], names: list[str]) -> str:
             alone = short in ("kind", "by") or name == NETWORK
             words.append(value if alone else f"{short} {value}")
     return ", ".join(words)
-
-
-def fact(provenance: Mapping[str, Any], name: str) -> Any:
-    """Return one provenance value, wherever it is nested; None if absent."""
-    waiting: list[Mapping[str, Any]] = [provenance]
-    while waiting:
-        section = waiting.pop()
-        if name in section:
-            return section[name]
-        waiting += [value for value in section.values() if isinstance(value, Mapping)]
-    return None
 
 
 def text(value: Any) -> str:

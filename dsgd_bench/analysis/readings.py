@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import speed
+from dsgd_bench.analysis.algorithm_facts import algorithm_facts
 from dsgd_bench.analysis.blocked import BLOCKED, BlockedMap
 from dsgd_bench.analysis.rows import (
     SPANS,
@@ -46,7 +46,7 @@ def time_per_epoch(trace: "Trace") -> float | None:
     samples, elapsed = trace["samples_done"][works], trace["elapsed"][works]
     ran = np.isfinite(elapsed) & (elapsed > 0.0)
     samples, elapsed = samples[ran], elapsed[ran]
-    known = ALGORITHMS.get(trace.trial.algorithm.kind)
+    known = algorithm_facts(trace.trial)
     if known and known.end_together and elapsed.size:
         # A worker that is some steps ahead at the end was not faster for that.
         elapsed = np.full_like(elapsed, elapsed.max())
@@ -171,7 +171,7 @@ def weights(trace: "Trace") -> Weights:
     together = found[:, np.isfinite(found).all(axis=0)]
     if not together.size:
         return Weights()
-    ran = ALGORITHMS.get(trace.trial.algorithm.kind)
+    ran = algorithm_facts(trace.trial)
     departures = np.abs(together.sum(axis=0) / len(found) - 1)
     return Weights(
         least=float(np.nanmin(found)),

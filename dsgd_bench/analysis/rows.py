@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
+from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import Bound
 from dsgd_bench.analysis.blocked import BlockedMap
 from dsgd_bench.analysis.origin import Origin
@@ -44,6 +45,10 @@ class Asked:
         Which of the runs of its group.
     target : str or None
         The target in words, such as "loss <= 0.3"; None where the trial has none.
+    facts : Algorithm or None
+        The facts of the algorithm; None if they are unknown.
+    random_slowdown : bool
+        Whether the slowdown differs from step to step.
     """
 
     study: str
@@ -61,6 +66,18 @@ class Asked:
     repeat: int
     seed: int
     target: str | None
+    facts: Algorithm | None = field(default=None, compare=False, repr=False)
+    random_slowdown: bool = False
+
+    @property
+    def keeps_step(self) -> bool | None:
+        """Whether one slow worker slows all workers; None if unknown."""
+        return None if self.facts is None else self.facts.keeps_step
+
+    @property
+    def is_reference(self) -> bool:
+        """Whether other algorithms are compared with this one."""
+        return self.facts is not None and self.facts.reference
 
     @property
     def slow_ranks(self) -> int:

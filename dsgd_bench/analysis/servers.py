@@ -151,5 +151,5 @@ def _without_servers(trace: "Trace") -> str:
     trial = trace.trial
     words = (f"servers {trial.algorithm.settings.get('servers')}", "")
     return ", ".join(
-        word for word in naming.label(trial.algorithm).split(", ") if word not in words
+        word for word in naming.algorithm_label(trial).split(", ") if word not in words
     )

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import amount
-from dsgd_bench.analysis.bounds import bound
+from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm, algorithm_facts
 from dsgd_bench.analysis.links import Links, payload
 from dsgd_bench.analysis.origin import Origin
 from dsgd_bench.analysis.rows import Limits
-from dsgd_bench.analysis.statistics import median
-from dsgd_bench.fabric.traffic import FORMS
+from dsgd_bench.spec import own_code
+from dsgd_bench.trace.bounds import run_bounds
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial
@@ -33,22 +33,13 @@ def limits(trace: "Trace") -> Limits:
     links = Links.of(trace.provenance)
     if links is None:
         return Limits()
-    slower = _bare(trace, links)
-    return Limits(
-        bound=bound(trace.trial, trace.model_bytes, links),
-        reached=bound(trace.trial, trace.model_bytes, slower) if slower else None,
-        links=links.label,
-    )
-
-
-def _bare(trace: "Trace", links: Links) -> Links | None:
-    """Return links that carry no more than the bare form of the traffic got through."""
-    bare = Origin.of(trace.provenance).bare_traffic
-    ranks = len(links.hosts)
-    if bare is None or bare.form not in FORMS or not bare.seconds or ranks < 2:
-        return None
-    line = links.busy(FORMS[bare.form].models(ranks) * trace.model_bytes).max()
-    return links.slower(median(bare.seconds) / float(line)) if line > 0 else None
+    Origin.of(trace.provenance)  # rejects values of the wrong type
+    algorithm = algorithm_facts(trace.trial)
+    if algorithm is None or isinstance(algorithm, StoredAlgorithm):
+        nominal, reached = trace.bounds
+    else:
+        nominal, reached = run_bounds(trace.trial, trace.model_bytes, trace.provenance)
+    return Limits(bound=nominal, reached=reached, links=links.label)
 
 
 def time_per_step(trace: "Trace") -> float | None:
@@ -74,7 +65,7 @@ def time_per_step(trace: "Trace") -> float | None:
 
 def _warm_up(trial: "Trial") -> int:
     """Return the steps at the start that are those of another algorithm."""
-    known = ALGORITHMS.get(trial.algorithm.kind)
+    known = algorithm_facts(trial)
     if known is None:
         return 0
     return int(
@@ -87,7 +78,8 @@ def counted_bytes(trace: "Trace") -> float | None:
 
     1 if both agree. The devices' counters include acknowledgments, and the headers of
     every frame, which are taken off. None without counters, or where ranks share a
-    host: what they send each other passes no device.
+    host: what they send each other passes no device. Also None where the algorithm's
+    facts do not determine its traffic on the links.
 
     Parameters
     ----------
@@ -97,14 +89,22 @@ def counted_bytes(trace: "Trace") -> float | None:
     counted = np.asarray(trace["link_bytes_out"], np.float64)
     trial, n = trace.trial, trace.trial.ranks
     sent = float(np.nansum(trace["bytes_out"]) + np.nansum(trace["drain_bytes_out"]))
-    if known := ALGORITHMS.get(trial.algorithm.kind):
-        if known.one_sided:
-            into = np.nansum(trace["bytes_in"]) + np.nansum(trace["drain_bytes_in"])
-            sent += float(into)
-        setup = known.setup(trial.algorithm.settings, n)
-        share = amount(known.all_reduced, setup)
-        sent *= (1 - share) + share * 2 * (n - 1) / n
+    known = algorithm_facts(trial)
+    if known is None or not _declares_traffic(known):
+        return None
+    if known.one_sided:
+        into = np.nansum(trace["bytes_in"]) + np.nansum(trace["drain_bytes_in"])
+        sent += float(into)
+    share = amount(known.all_reduced, known.setup(trial.algorithm.settings, n))
+    sent *= (1 - share) + share * 2 * (n - 1) / n
     alone = counted.size == n and bool((trace["node_ranks"] == 1).all())
     if not alone or not np.isfinite(counted).all() or not sent:
         return None
     return float(payload(trace.provenance) * counted.sum() / sent)
+
+
+def _declares_traffic(algorithm: Algorithm) -> bool:
+    """Return whether the facts tell how bytes that are sent become link traffic."""
+    if own_code.is_pinned(algorithm.name):
+        return bool(algorithm.traffic or algorithm.one_sided or algorithm.all_reduced)
+    return not isinstance(algorithm, StoredAlgorithm) or algorithm.complete

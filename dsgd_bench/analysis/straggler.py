@@ -7,6 +7,7 @@ without slowdown, so that machines of different speed can stand beside each othe
 from dataclasses import dataclass
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.analysis.rows import per_epoch
 from dsgd_bench.analysis.statistics import Estimate
 from dsgd_bench.analysis.summary import Group, seconds_per_epoch
@@ -45,7 +46,11 @@ def paper_points(algorithm: str) -> list[PaperPoint]:
 
     All forms of AD-PSGD are set beside the paper's one.
     """
-    known = ALGORITHMS.get(algorithm)
+    return published_points(ALGORITHMS.get(algorithm))
+
+
+def published_points(known: Facts | None) -> list[PaperPoint]:
+    """Return the paper's figures that an algorithm's facts name; empty if none."""
     if known is None or known.paper_times is None:
         return []
     table = known.paper_times
@@ -60,7 +65,7 @@ def paper_ratio(group: Group) -> float | None:
     row = group.first
     if row.trial.workers != PAPER_RANKS or row.trial.slow_ranks > PAPER_SLOW:
         return None
-    ratios = {point.factor: point.ratio for point in paper_points(row.trial.algorithm)}
+    ratios = {point.factor: point.ratio for point in published_points(row.trial.facts)}
     return (
         ratios.get(row.trial.slow_factor) if row.trial.slow_factor is not None else None
     )

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, TypeVar
 import numpy as np
 from msgspec.structs import replace
 
-from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import labels, readings, speed
+from dsgd_bench.analysis.algorithm_facts import algorithm_facts
 from dsgd_bench.analysis.origin import Origin
 from dsgd_bench.analysis.pairs import Paired, Time, difference, paired
 from dsgd_bench.analysis.rows import (
@@ -27,7 +27,7 @@ from dsgd_bench.analysis.rows import (
 from dsgd_bench.analysis.statistics import Estimate, estimate, median
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.slowdowns import slow_ranks
+from dsgd_bench.slowdowns.stored import slowdown_facts, slowed_workers
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial
@@ -150,8 +150,9 @@ def summarize(trace: "Trace") -> Row:
     """Return the row of one trace, whatever it holds."""
     with np.errstate(all="ignore"):  # a damaged one has infinities
         limits = speed.limits(trace)
+        servers = int(np.count_nonzero(trace["serves"] == 1.0))
         return Row(
-            trial=asked(trace.trial, trace.study, limits.links),
+            trial=asked(trace.trial, trace.study, limits.links, servers=servers),
             status=trace.status,
             reason=trace.reason,
             fabric=trace.fabric,
@@ -176,7 +177,7 @@ def labeled(
     return Row(asked(trial, study), status, reason, fabric)
 
 
-def asked(trial: "Trial", study: str, links: str = "") -> Asked:
+def asked(trial: "Trial", study: str, links: str = "", *, servers: int = 0) -> Asked:
     """Return what a trial asks for, in words.
 
     Parameters
@@ -187,29 +188,34 @@ def asked(trial: "Trial", study: str, links: str = "") -> Asked:
         Name of its study.
     links : str
         Rates of the links that it ran on: other links are another point.
+    servers : int
+        Number of parameter servers, used if the algorithm's facts are unknown.
     """
     factors = labels.factors(trial)
     if links:
         factors["links"] = links
-    algorithm = ALGORITHMS.get(trial.algorithm.kind)
+    algorithm = algorithm_facts(trial)
     settings = trial.algorithm.settings
-    servers = algorithm.servers(settings, trial.ranks) if algorithm else 0
+    servers = algorithm.servers(settings, trial.ranks) if algorithm else servers
+    slowdown = slowdown_facts(trial)
     return Asked(
         study=study,
         id=trial_id(trial),
-        point=trial_id(replace(trial, seed=0, repeat=0)),
+        point=trial_id(replace(trial, seed=0, repeat=0, inputs=())),
         factors=factors,
         algorithm=trial.algorithm.kind,
-        label=naming.label(trial.algorithm),
+        label=naming.algorithm_label(trial),
         slowdown=labels.slowdown(trial),
         settings=settings,
-        slow=slow_ranks(trial.slowdown, trial.ranks - servers),
-        slow_factor=labels.slow_factor(trial.slowdown),
+        slow=slowed_workers(trial, trial.ranks - servers),
+        slow_factor=None if trial.slowdown.links.label else slowdown.constant,
         ranks=trial.ranks,
         servers=servers,
         repeat=trial.repeat,
         seed=trial.seed,
         target=labels.target(trial.measure),
+        facts=algorithm,
+        random_slowdown=slowdown.random,
     )
 
 

@@ -51,7 +51,17 @@ def add(verbs: Verbs) -> None:
         metavar="FILE",
         help="also draw them: .png, .svg, .pdf or .pgf",
     )
+    _add_run_plugins(verb)
     verb.set_defaults(verb=replay)
+
+
+def _add_run_plugins(verb: argparse.ArgumentParser) -> None:
+    verb.add_argument(
+        "--run-plugins",
+        action="store_true",
+        help="execute the plug-in algorithm or graph that is stored in the trace; use "
+        "it only if you trust the trace's author",
+    )
 
 
 def replay(arguments: argparse.Namespace) -> int:
@@ -75,6 +85,7 @@ def replay(arguments: argparse.Namespace) -> int:
         network=over,
         without_slow=arguments.without_slow,
         times=arguments.faster_network,
+        run_plugins=arguments.run_plugins,
     )
     printing.lines(tables.lines(answers))
     if arguments.json is not None:

@@ -1,7 +1,10 @@
 """What trials are called in tables and messages."""
 
+from collections.abc import Container
+
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.slowdowns import kind_of
+from dsgd_bench.slowdowns.stored import slowdown_facts
+from dsgd_bench.spec import own_code
 from dsgd_bench.spec.trial import AlgorithmSpec, Trial
 
 
@@ -12,12 +15,30 @@ def label(algorithm: AlgorithmSpec) -> str:
     rule that is not today's is named as well.
     """
     known = ALGORITHMS.get(algorithm.kind)
-    defaults = {} if known is None else known.settings
-    words = [algorithm.kind]
-    if known is not None and algorithm.rule != known.rule:
-        words.append(f"rule {algorithm.rule}")
+    if known is None:
+        return _label(algorithm, ())
+    defaults = [
+        key
+        for key, (_, default) in known.settings.items()
+        if key in algorithm.settings and algorithm.settings[key] == default
+    ]
+    return _label(algorithm, defaults, old_rule=algorithm.rule != known.rule)
+
+
+def algorithm_label(trial: Trial) -> str:
+    """Return the `label` of a trial's algorithm without loading a plug-in."""
+    if not own_code.is_pinned(trial.algorithm.kind):
+        return label(trial.algorithm)
+    stored = trial.plugin_facts.algorithm if trial.plugin_facts else None
+    return _label(trial.algorithm, stored.default_settings if stored else ())
+
+
+def _label(
+    algorithm: AlgorithmSpec, omitted: Container[str], *, old_rule: bool = False
+) -> str:
+    words = [algorithm.kind, *[f"rule {algorithm.rule}"] * old_rule]
     for key, value in sorted(algorithm.settings.items()):
-        if key not in defaults or defaults[key][1] != value:
+        if key not in omitted:
             words.append(value if isinstance(value, str) else f"{key} {value}")
     return ", ".join(words)
 
@@ -28,13 +49,13 @@ def description(trial: Trial) -> str:
     slow = "" if named == "none" else f", slow {named}"
     over = f", {trial.network.name or 'a network'}" if trial.network else ""
     ranks = f"{trial.ranks} ranks{over}{slow}"
-    return f"{label(trial.algorithm)} on {ranks}, repeat {trial.repeat}"
+    return f"{algorithm_label(trial)} on {ranks}, repeat {trial.repeat}"
 
 
 def slowdown(trial: Trial) -> str:
     """Return the slowdown of a trial in a few words, for tables."""
     s = trial.slowdown
-    kind = kind_of(s)
+    kind = slowdown_facts(trial)
     if not kind.slows:
         return s.links.label or "none"
     where = f"rank{'s' * (len(kind.named) > 1)} {', '.join(map(str, kind.named))}"

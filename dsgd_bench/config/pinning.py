@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config import table_files
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs import GRAPHS
-from dsgd_bench.io import user_table, user_text
 from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.slowdowns import KINDS
 from dsgd_bench.spec import own_code
@@ -21,13 +21,6 @@ TABLES: dict[tuple[str, ...], Offers[Any]] = {
     ("slowdown", "kind"): KINDS,
 }
 """Key -> the table in which its names stand."""
-
-LINES = {
-    ("slowdown", "speeds"): ("seconds,rank,factor", "60,3,4"),
-    ("network", "rates"): ("seconds,node,rate", "60,3,1e9"),
-    ("topology", "cables"): ("from,to,rate", "0-15,leaf0,10e9"),
-}
-"""Key of lines that may be in a file -> the first line of that, and an example."""
 
 
 def pinned(value: Any, folder: Path | None, key: tuple[str, ...] = ()) -> Any:
@@ -56,8 +49,8 @@ def pinned(value: Any, folder: Path | None, key: tuple[str, ...] = ()) -> Any:
     if not isinstance(value, str):
         return value
     last = tuple(".".join(key).split("."))[-2:]  # exclude.when has dots in its keys
-    if last in LINES and "," not in value:
-        return _lines(value, folder, ".".join(key), *LINES[last])
+    if last in table_files.LAYOUTS:
+        return table_files.resolve(value, folder, ".".join(key))
     table = TABLES.get(last, GRAPHS if key[0] == "algorithm" else None)
     try:
         name = offered(table, value, folder)
@@ -66,24 +59,6 @@ def pinned(value: Any, folder: Path | None, key: tuple[str, ...] = ()) -> Any:
     except ConfigError as error:
         raise ConfigError(f"{'.'.join(key)}: {error}") from None
     return name
-
-
-def _lines(
-    name: str, folder: Path | None, key: str, first: str, example: str
-) -> list[str]:
-    """Return the lines of a file, without its heading.
-
-    Raises
-    ------
-    ConfigError
-        If there is no such file, or it is no table of these columns.
-    """
-    beside = (folder or Path()) / name
-    path = beside if user_text.is_there(beside) else Path(name)
-    try:
-        return user_table.rows(user_text.read(path), first, example)
-    except ConfigError as error:
-        raise ConfigError(f"{key}: {name} {error}") from None
 
 
 def offered(table: Offers[Any] | None, name: str, folder: Path | None = None) -> str:

@@ -5,6 +5,7 @@ from functools import cache
 from pathlib import Path
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.replay.permission import permit_plugins
 from dsgd_bench.replay.record import (
     NOTEWORTHY,
     Change,
@@ -72,6 +73,7 @@ def ask(
     network: NetworkSpec | None = None,
     without_slow: tuple[int, ...] = (),
     times: float | None = None,
+    run_plugins: bool = False,
 ) -> Answers:
     """Replay a run unchanged, and with one thing after the other changed.
 
@@ -86,13 +88,16 @@ def ask(
     times : float, optional
         A network so many times faster, above 0; together with `without_slow` in the
         same replay.
+    run_plugins : bool
+        Whether a plug-in algorithm or graph that is stored in the trace may be run.
 
     Raises
     ------
     TraceError
         If the trace lacks what a replay needs.
     ConfigError
-        If a rank is no worker, or `times` is not above 0.
+        If a rank is no worker, or `times` is not above 0, or the replay needs a
+        plug-in that may not be run.
     """
     if times is not None and not 0 < times < FREE:
         raise ConfigError(
@@ -105,6 +110,7 @@ def ask(
                 f"--without-slow names rank {rank}, which is no worker of {path}: name "
                 f"some of 0 to {record.workers - 1}"
             )
+    permit_plugins(record.trace, run_plugins=run_plugins)
     network = network or fitted(record)
 
     @cache

@@ -9,7 +9,6 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 from dsgd_bench.analysis import straggler
-from dsgd_bench.analysis.comparison import keeps_step
 from dsgd_bench.report import looks
 from dsgd_bench.report.drawing import Kind, Lines, legend, lines_of, plain_log
 from dsgd_bench.report.numbers import TIMES
@@ -38,7 +37,7 @@ def has_data(lines: Lines) -> bool:
 def epoch_against_slowdown(lines: Lines) -> Figure:
     """Draw time per epoch over its own value without slowdown, beside the models."""
     shown = _shown(lines)
-    free = [x for x in shown if keeps_step(x.group.first.trial.algorithm) is False]
+    free = [x for x in shown if x.group.first.trial.keeps_step is False]
     figure = Figure(figsize=(10 if free else 5.6, 4.6), layout="constrained")
     panels = figure.subplots(1, 2 if free else 1, squeeze=False)[0]
     style = looks.series([line.algorithm for line in lines])
@@ -87,7 +86,7 @@ def _models(
     row = max(
         (line.group.first for line in lines), key=lambda row: row.trial.slow_ranks
     )
-    kinds = {keeps_step(line.group.first.trial.algorithm) for line in lines}
+    kinds = {line.group.first.trial.keeps_step for line in lines}
     ink = mpl.rcParams["text.color"]
     for kind, name, dash in (
         (True, "model: all wait, s", "-"),
@@ -141,7 +140,7 @@ def _paper_points(axes: Axes, lines: Lines) -> None:
     ink = mpl.rcParams["text.color"]
     drawn = set()
     for line in lines:
-        points = straggler.paper_points(line.group.first.trial.algorithm)
+        points = straggler.published_points(line.group.first.trial.facts)
         if line.paper is None or points[0].algorithm in drawn:
             continue
         drawn.add(points[0].algorithm)
@@ -149,7 +148,7 @@ def _paper_points(axes: Axes, lines: Lines) -> None:
             [point.factor for point in points],
             [point.ratio for point in points],
             linestyle="",
-            marker="o" if keeps_step(line.group.first.trial.algorithm) else "D",
+            marker="o" if line.group.first.trial.keeps_step else "D",
             markersize=11,
             markerfacecolor="none",
             color=ink,

@@ -3,11 +3,12 @@
 A study says ``mine.py:my_sgd``. A trial says ``my_sgd@3fa2c17b``, after a hash of the
 file, and carries the file's text: a changed file makes other trials, every rank runs
 the same text on whatever host, and the trial can be repeated from its trace alone.
-(Paths alone were tried for PyTorch modules: an edited file was then taken for the old
-one, and every host needed the file in the same place.)
 
 A module of a package is imported as always, for it may need the rest of its package;
-its text is compared with that of the trial.
+its text is compared with that of the trial. The hash also covers the user's modules
+that the code imports.
+
+Code is loaded only after `pin` or `trust`, which reading results never calls.
 """
 
 import hashlib
@@ -81,10 +82,17 @@ def pin(reference: str, folder: Path | None = None) -> str:
             "'package.module:name'"
         )
     place, name, more = found["place"], found["name"], found["more"] or ""
-    source = _file(place, folder) if place.endswith(".py") else _module_text(place)
-    digest = hashlib.sha256(source.text.encode()).hexdigest()[:DIGITS]
+    source = _current_source(place, folder)
+    digest = source_digest(source)
     _known[digest] = source
     return f"{name}@{digest}{more}"
+
+
+def source_digest(source: Source) -> str:
+    """Return the hash in a pinned name: of the text and of the imported modules."""
+    imports = (f"\0{name}\0{value}" for name, value in sorted(source.imports.items()))
+    content = source.text + "".join(imports)
+    return hashlib.sha256(content.encode()).hexdigest()[:DIGITS]
 
 
 def load(name: str) -> Any:
@@ -136,10 +144,9 @@ def trust(sources: Mapping[str, Source]) -> None:
 
 
 def recognize(sources: Mapping[str, Source]) -> None:
-    """Let the code of a result be run if it lies here unchanged.
+    """Trust those sources whose file or module is on this machine, unchanged.
 
-    A report asks an algorithm for its bound, say. It must not run what somebody wrote
-    into a trace.
+    This imports packages that the sources name. Never call it to read results.
     """
     for digest, source in sources.items():
         if digest not in _known:
@@ -151,6 +158,47 @@ def recognize(sources: Mapping[str, Source]) -> None:
 
 def _digest(name: str) -> str:
     return name.partition("@")[2]
+
+
+def _current_source(place: str, folder: Path | None) -> Source:
+    """Return a plug-in as it is on disk, and evict outdated modules that it imports."""
+    from dsgd_bench.spec.module_imports import module_hash
+
+    file = _file(place, folder) if place.endswith(".py") else None
+    modules = _evict_edited(file.place, file.text) if file else _evict_edited(place, "")
+    source = file or _module_text(place)
+    imports = {
+        name: module_hash(path)
+        for name, path in modules.items()
+        if name != place and path.stat().st_size  # an empty __init__.py adds nothing
+    }
+    return Source(source.place, source.text, imports)
+
+
+def _check_imports(source: Source) -> None:
+    """Reject imported modules that differ from those the study was read with.
+
+    A module that is missing here fails only if the plug-in does import it.
+    """
+    from dsgd_bench.spec.module_imports import extra_folder, find_module, module_hash
+
+    extra = extra_folder(source.place, source.text)
+    for name, expected in source.imports.items():
+        if module_hash(find_module(name, extra)) not in ("", expected):
+            raise ConfigError(
+                f"{source.place} imports the module {name}, which has changed since "
+                "the study was read: restore that version, or run the study again"
+            )
+
+
+def _evict_edited(place: str, text: str) -> dict[str, Path]:
+    """Evict a plug-in's modules if one was edited; return their files by name."""
+    from dsgd_bench.spec import module_imports, module_reload  # few ranks need them
+
+    importlib.invalidate_caches()  # a module may have been created a moment ago
+    modules = module_imports.user_modules(place, text)
+    module_reload.evict_edited(modules)
+    return modules
 
 
 def _file(place: str, folder: Path | None) -> Source:
@@ -194,6 +242,10 @@ def _module_text(place: str) -> Source:
 def _imported(digest: str) -> ModuleType:
     """Return the module that a text makes, run once in a process."""
     source = _known[digest]
+    if source.imports:
+        _check_imports(source)
+    if not sys.modules.keys().isdisjoint((source.place, *source.imports)):
+        _evict_edited(source.place, source.text)
     if source.place.endswith(".py"):
         return _run(source, f"dsgd_bench_own_{digest}")
     if _text_at(source.place) != source.text:
@@ -210,7 +262,7 @@ def _imported(digest: str) -> ModuleType:
 def _run(source: Source, name: str) -> ModuleType:
     """Run a text as a module of its own; tracebacks show its lines on every host."""
     module = ModuleType(name)
-    module.__file__ = source.place
+    module.__file__, module.__package__ = source.place, ""
     lines = source.text.splitlines(keepends=True)
     linecache.cache[source.place] = (len(source.text), None, lines, source.place)
     sys.modules[name] = module  # classes look there for where they were defined
@@ -228,7 +280,26 @@ def _failure(place: str, error: BaseException) -> ConfigError:
     lines = [frame.lineno for frame in frames if frame.filename == place]
     lines += [error.lineno] if isinstance(error, SyntaxError) else []
     at = f", line {lines[-1]}," if lines else ""
-    return ConfigError(f"{place}{at} fails with {said(error)}: mend it")
+    return ConfigError(f"{place}{at} fails with {said(error)}: {_remedy(place, error)}")
+
+
+def _remedy(place: str, error: BaseException) -> str:
+    """Return what to do about an error in a plug-in."""
+    if not place.endswith(".py") or not isinstance(error, ImportError):
+        return "fix the error"
+    folder, top = Path(place).parent, (error.name or "").partition(".")[0]
+    if not top and "relative import" in str(error):
+        return (
+            "a plug-in file is not loaded as part of a package; name it as "
+            "'package.module:name'"
+        )
+    beside = top and ((folder / f"{top}.py").is_file() or (folder / top).is_dir())
+    if beside and isinstance(error, ModuleNotFoundError) and top not in sys.modules:
+        return (
+            f"{top} is beside it, but only one file is sent to the ranks; put the code "
+            f"in one file, install it as a package, or add {folder} to PYTHONPATH"
+        )
+    return "fix the error"
 
 
 def said(error: BaseException) -> str:

@@ -10,7 +10,7 @@ PINNED = rf"[A-Za-z_]\w*@[0-9a-f]{{{DIGITS}}}"
 as ``my_sgd@3fa2c17b``. A study names it by its place, as ``mine.py:my_sgd``."""
 
 
-class Source(Struct, frozen=True, forbid_unknown_fields=True):
+class Source(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A file, or a module of a package, that own code stands in.
 
     Attributes
@@ -20,7 +20,10 @@ class Source(Struct, frozen=True, forbid_unknown_fields=True):
         name of a module.
     text : str
         What it said.
+    imports : dict of str to str
+        SHA-256 hash of each other module of the user's that it imports, by name.
     """
 
     place: str
     text: str
+    imports: dict[str, str] = {}

@@ -16,18 +16,19 @@ import h5py
 import msgspec
 from numpy.typing import NDArray
 
+from dsgd_bench.algorithms.facts import Bound
 from dsgd_bench.config import identity
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import user_text
 from dsgd_bench.io.escape import plain
-from dsgd_bench.spec import own_code
+from dsgd_bench.spec.own_code import is_pinned
 from dsgd_bench.spec.strict import nearest
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import checkpoint, earlier, reading, shapes
 from dsgd_bench.trace.memory import Packed, ShardKeeper
 from dsgd_bench.trace.merging import merge, write_trace
 from dsgd_bench.trace.shard import Facts, Shard, ShardWriter
-from dsgd_bench.trace.variables import SCHEMA, VARIABLES
+from dsgd_bench.trace.variables import FORMER, SCHEMA, VARIABLES
 
 if TYPE_CHECKING:
     import xarray
@@ -77,6 +78,8 @@ class Trace:
         Samples of one epoch; size of one model or gradient, 0 if the file lacks it.
     optimum : float or None
         Lowest training loss, where it is known.
+    bounds : pair of Bound or None
+        Stored lower bounds of a trial with plug-ins; see `trace.bounds.Bounds`.
     """
 
     def __init__(self, path: Path) -> None:
@@ -102,7 +105,6 @@ class Trace:
 
     def _read_facts(self, facts: dict[str, Any]) -> None:
         trial = Trial.from_json(facts["dsgd_trial"])
-        own_code.recognize(trial.sources)
         self.trial = identity.today(trial)
         self.study = str(facts["dsgd_study"])
         self.status = str(facts["dsgd_status"])
@@ -117,15 +119,22 @@ class Trace:
         if (self.fabric, self.status) not in product(FABRICS, STATUSES):
             raise ValueError("its dsgd_fabric or dsgd_status is none of ours")
         kind = self.trial.algorithm.kind
-        self.staleness = str(facts.get("dsgd_staleness", earlier.family(kind)))
+        family = "none" if is_pinned(kind) else earlier.family(kind)
+        self.staleness = str(facts.get("dsgd_staleness", family))
         self.epoch_samples = int(facts["dsgd_epoch_samples"])
         self.model_bytes = int(facts.get("dsgd_model_bytes", 0))
         lowest = facts.get("dsgd_optimum")
         self.optimum = None if lowest is None else float(lowest)
+        self.bounds: tuple[Bound | None, Bound | None] = _decoded(
+            facts.get("dsgd_bounds", "[null, null]"), tuple[Bound | None, Bound | None]
+        )
+        if any(bound and not bound.seconds > 0 for bound in self.bounds):
+            raise ValueError("its dsgd_bounds are not positive")
         if self.epoch_samples < 1 or self.model_bytes < 0:
             raise ValueError("its epoch has no samples, or its model no bytes")
 
     def __getitem__(self, name: str) -> NDArray[Any]:
+        name = FORMER.get(name, name)
         if name in self._arrays:
             return self._arrays[name]
         if name not in VARIABLES:

@@ -7,6 +7,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -83,7 +84,8 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
     """
     facts = next(iter(shards.values())).facts
     arrays = _assemble(shards, facts)
-    status, reason = _status(arrays, Trial.from_json(json.dumps(facts["trial"])))
+    trial = Trial.from_json(json.dumps(facts["trial"]))
+    status, reason = _status(arrays, trial)
     attributes = {
         "Conventions": "CF-1.11",
         "title": f"dsgd_bench trace of study {facts['study']}",
@@ -103,8 +105,7 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
         "dsgd_counts": json.dumps(_sum_counts(shards)),
         "dsgd_interruptions": json.dumps(next(iter(shards.values())).interruptions),
     }
-    if (optimum := facts.get("optimum")) is not None:
-        attributes["dsgd_optimum"] = optimum
+    attributes |= _optional_attributes(trial, facts)
     path = folder / TRACE
     try:
         with files.replacing(path) as scratch:
@@ -116,6 +117,28 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
             "choose another --results folder"
         ) from None
     return path
+
+
+def _optional_attributes(trial: Trial, facts: dict[str, Any]) -> dict[str, Any]:
+    """Return the optimum, and the bounds that readers cannot compute themselves."""
+    attributes = {}
+    if (optimum := facts.get("optimum")) is not None:
+        attributes["dsgd_optimum"] = optimum
+    stored = trial.plugin_facts.algorithm if trial.plugin_facts else None
+    if stored and stored.has_bound:
+        from dsgd_bench.trace.bounds import run_bounds  # few trials need it
+
+        with suppress(Exception):  # a faulty plug-in bound must not lose the trace
+            bounds = run_bounds(trial, facts["model_bytes"], facts["provenance"])
+            attributes["dsgd_bounds"] = msgspec.json.encode(
+                [
+                    {"seconds": float(bound.seconds), "formula": str(bound.formula)}
+                    if bound and 0 < bound.seconds < np.inf
+                    else None
+                    for bound in bounds
+                ]
+            ).decode()
+    return attributes
 
 
 def _read_shards(folder: Path) -> tuple[dict[int, Shard], list[int]]:

@@ -14,10 +14,11 @@ from functools import cached_property
 from pathlib import Path
 
 import msgspec
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from dsgd_bench.config import identity
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.plugin_facts import evaluate_plugin_facts
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import BEGUN, JOB, TrialFolder
@@ -102,6 +103,7 @@ def again(path: Path) -> Study:
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
     own_code.trust(trial.sources)
+    trial = structs.replace(trial, plugin_facts=evaluate_plugin_facts(trial))
     return Study(name, path, (trial,))
 
 

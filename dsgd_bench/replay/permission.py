@@ -1,0 +1,36 @@
+"""Permission to run the plug-ins that a replay needs."""
+
+from dsgd_bench.config.plugin_facts import algorithm_plugins
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.escape import plain
+from dsgd_bench.spec import own_code
+from dsgd_bench.trace import Trace
+
+
+def permit_plugins(trace: Trace, *, run_plugins: bool) -> None:
+    """Make the trace's algorithm and graph loadable, if the user has allowed that.
+
+    A replay uses recorded times, so it needs neither the problem nor the slowdown.
+    Code that a study has named in this process needs no further permission.
+
+    Raises
+    ------
+    ConfigError
+        If a plug-in is needed and not allowed, or its source is not in the trace.
+    """
+    for name in algorithm_plugins(trace.trial.algorithm):
+        if own_code.is_known(name):
+            continue
+        digest = name.partition("@")[2]
+        source = trace.trial.sources.get(digest)
+        if source is None:
+            raise ConfigError(
+                f"{trace.path} lacks the source of the plug-in {name}: run the trial "
+                "again"
+            )
+        if not run_plugins:
+            raise ConfigError(
+                f"replaying {trace.path} executes the plug-in {name} "
+                f"({plain(source.place)}): pass --run-plugins if you trust its author"
+            )
+        own_code.trust({digest: source})

@@ -1,0 +1,44 @@
+"""The slowdown of a trial as analysis sees it, without running a plug-in."""
+
+from dsgd_bench.slowdowns.kinds import kind_of
+from dsgd_bench.spec import own_code
+from dsgd_bench.spec.plugin_facts import SlowdownFacts
+from dsgd_bench.spec.strict import exact
+from dsgd_bench.spec.trial import Trial
+
+
+def slowdown_facts(trial: Trial) -> SlowdownFacts:
+    """Return the properties of a trial's slowdown.
+
+    A plug-in without stored facts is described as a random slowdown, from which no
+    bound or expectation follows.
+    """
+    spec = trial.slowdown
+    if not own_code.is_pinned(spec.kind):
+        kind = kind_of(spec)
+        return SlowdownFacts(
+            slows=kind.slows,
+            random=kind.random,
+            constant=kind.constant,
+            named=kind.named,
+            amount=kind.amount,
+            words=kind.words,
+        )
+    if trial.plugin_facts and trial.plugin_facts.slowdown:
+        return trial.plugin_facts.slowdown
+    return SlowdownFacts(
+        slows=True,
+        random=True,
+        constant=None,
+        named=spec.ranks,
+        amount=f"{exact(spec.factor)}x",
+        words="",
+    )
+
+
+def slowed_workers(trial: Trial, workers: int) -> tuple[int, ...]:
+    """Return the slow ranks among the first `workers` ranks of a trial."""
+    facts = slowdown_facts(trial)
+    if not facts.slows:
+        return ()
+    return tuple(r for r in range(workers) if r in facts.named or not facts.named)

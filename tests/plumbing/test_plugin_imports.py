@@ -1,0 +1,121 @@
+"""The modules that a plug-in imports are part of its identity, and are reloaded."""
+
+import importlib
+import sys
+from pathlib import Path
+
+import pytest
+
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec import module_reload, own_code
+from dsgd_bench.spec.source import Source
+
+IMPORTS = [
+    "from lab.helper import VALUE\ndef f(): return VALUE",
+    "from .helper import VALUE\ndef f(): return VALUE",
+    "from . import helper\ndef f(): return helper.VALUE",
+    "import lab.helper\ndef f(): return lab.helper.VALUE",
+    "from lab.middle import *\ndef f(): return VALUE",
+    "def f():\n    from lab import helper\n    return helper.VALUE",
+]
+
+
+@pytest.fixture(autouse=True)
+def lab(tmp_path, monkeypatch):
+    """Make an importable package `lab` in the working folder."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(module_reload, "_hashes", {})
+    monkeypatch.setattr(sys, "dont_write_bytecode", False)
+    own_code._imported.cache_clear()
+    Path("lab").mkdir()
+    Path("lab/__init__.py").touch()
+    Path("lab/middle.py").write_text("from .helper import VALUE")
+    Path("lab/helper.py").write_text("VALUE = 1")
+    yield
+    for name in list(sys.modules):
+        if name.partition(".")[0] in ("lab", "sibling"):
+            del sys.modules[name]
+
+
+@pytest.mark.parametrize("namespace", [False, True])
+@pytest.mark.parametrize("text", IMPORTS)
+def test_an_edited_import_gives_a_new_name_and_new_code(text, namespace):
+    if namespace:
+        Path("lab/__init__.py").unlink()
+    Path("lab/main.py").write_text(text)
+    names = []
+    for value in (1, 2, 1):  # same size and same second: bytecode would look current
+        Path("lab/helper.py").write_text(f"VALUE = {value}")
+        names.append(own_code.pin("lab.main:f"))
+        assert own_code.load(names[-1])() == value
+    assert names[0] == names[2] != names[1]
+
+
+@pytest.mark.parametrize("imported_by_session", [False, True])
+def test_an_edited_module_is_reloaded(imported_by_session):
+    Path("lab/main.py").write_text("def f(): return 1")
+    if imported_by_session:
+        importlib.import_module("lab.main")
+    else:
+        own_code.load("lab.main:f")
+    Path("lab/main.py").write_text("def f(): return 2")
+    assert own_code.load("lab.main:f")() == 2
+
+
+def test_an_unedited_module_keeps_its_state():
+    Path("lab/main.py").write_text(IMPORTS[2])
+    own_code.load("lab.main:f")
+    sys.modules["lab.helper"].VALUE = 7
+    assert own_code.load("lab.main:f")() == 7
+
+
+def test_a_file_is_identified_by_its_imports_too():
+    Path("mine.py").write_text(IMPORTS[0])
+    assert own_code.load("mine.py:f")() == 1
+    Path("lab/helper.py").write_text("VALUE = 2")
+    assert own_code.load("mine.py:f")() == 2
+
+
+def test_a_file_may_put_its_folder_on_the_path():
+    Path("far").mkdir()
+    Path("far/mine.py").write_text(
+        "import os, sys\nsys.path.insert(0, os.path.dirname(__file__))\n"
+        "from sibling import VALUE\ndef f(): return VALUE"
+    )
+    for value in (1, 2):
+        Path("far/sibling.py").write_text(f"VALUE = {value}")
+        assert own_code.load("far/mine.py:f")() == value
+
+
+def test_libraries_and_unrelated_modules_do_not_change_the_name():
+    text = "import json, numpy, dsgd_bench.errors\ndef f(): pass"
+    Path("lab/main.py").write_text(text)
+    assert own_code.pin("lab.main:f") == f"f@{own_code.source_digest(Source('', text))}"
+
+
+def test_an_import_that_differs_on_a_rank_is_rejected():
+    Path("lab/main.py").write_text(IMPORTS[0])
+    name = own_code.pin("lab.main:f")
+    Path("lab/helper.py").write_text("VALUE = 2")
+    with pytest.raises(ConfigError, match=r"lab\.helper, which has changed"):
+        own_code.load(name)
+
+
+@pytest.mark.parametrize(
+    ("text", "remedy"),
+    [
+        (
+            "import sibling",
+            "in one file, install it as a package, or add .* PYTHONPATH",
+        ),
+        ("from sibling import VALUE", "sibling is beside it"),
+        ("from .sibling import VALUE", "name it as 'package.module:name'"),
+    ],
+)
+def test_a_failed_import_of_a_sibling_file_names_the_cause(text, remedy):
+    Path("far").mkdir()
+    Path("far/sibling.py").write_text("VALUE = 1")
+    Path("far/mine.py").write_text(text)
+    with pytest.raises(ConfigError, match=remedy):
+        own_code.load("far/mine.py:f")
