@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.comparison import Line, is_synchronous
+from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm
+from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.statistics import MIN_RUNS
 from dsgd_bench.io.trial_folder import JOB, LOG
@@ -227,7 +227,9 @@ def known_bugs(evidence: Evidence) -> Iterator[str]:
 def needs_help(evidence: Evidence) -> Iterator[str]:
     """Say whether a target that computes needed help to answer."""
     rows = [
-        row for row in evidence.rows if is_synchronous(row.trial.algorithm) is False
+        row
+        for row in evidence.rows
+        if row.trial.facts and not row.trial.facts.end_together
     ]
     verdicts = [verdict for row in rows if (verdict := _active(row.progress))]
     if not verdicts:
@@ -265,12 +267,13 @@ def interrupted(evidence: Evidence) -> Iterator[str]:
 
 def unsaid(evidence: Evidence) -> Iterator[str]:
     """Name algorithms that say less of themselves than is asked."""
-    for kind in dict.fromkeys(row.trial.algorithm for row in evidence.rows):
-        known = ALGORITHMS.get(kind)
-        if known is None:
+    facts = {row.trial.algorithm: row.trial.facts for row in evidence.rows}
+    for kind, known in facts.items():
+        if known is None or (isinstance(known, StoredAlgorithm) and not known.complete):
             yield (
-                f"The code of {kind} is not at hand as it ran, so nothing that it says"
-                " of itself is checked. Its trace holds it."
+                f"The results of {kind} do not store the facts of the algorithm or its"
+                " graph, so the checks and bounds that need them are left out. Run the"
+                " trials again in another results folder to get them."
             )
         elif known.unsaid:
             yield (
