@@ -71,9 +71,11 @@ def test_every_operation_checks_its_count(monkeypatch, name):
 def test_the_detection_agrees_with_the_library():
     """The buffer is never touched, so it takes no physical memory."""
     try:
-        MPI.COMM_SELF.Send(np.empty(2**31, np.uint8), MPI.PROC_NULL)
+        request = MPI.COMM_SELF.Irecv(np.empty(2**31, np.uint8), 0)
     except MPI.Exception:
         accepted = False
     else:
+        request.Cancel()
+        request.Wait()
         accepted = True
     assert counts.supports_large_counts() == accepted

@@ -2,6 +2,7 @@
 
 from functools import cache
 
+import numpy as np
 from mpi4py import MPI
 
 from dsgd_bench.errors import FabricError
@@ -30,9 +31,12 @@ def check_count(count: int) -> None:
 
 @cache
 def supports_large_counts() -> bool:
-    """Return whether the library accepts counts beyond a C int."""
+    """Return whether the library accepts counts beyond a C int.
+
+    The test is a persistent send that is never started, so its buffer is not touched.
+    """
     try:
-        MPI.BYTE.Create_contiguous(2**31).Free()
+        MPI.COMM_SELF.Send_init(np.empty(2**31, np.uint8), 0).Free()
     except (MPI.Exception, OverflowError):
         return False
     return True
