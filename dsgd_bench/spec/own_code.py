@@ -90,7 +90,9 @@ def pin(reference: str, folder: Path | None = None) -> str:
 
 def source_digest(source: Source) -> str:
     """Return the hash in a pinned name: of the text and of the imported modules."""
-    imports = (f"\0{name}\0{value}" for name, value in sorted(source.imports.items()))
+    imports = (
+        f"\0{name}\0{value}" for name, value in sorted((source.imports or {}).items())
+    )
     content = source.text + "".join(imports)
     return hashlib.sha256(content.encode()).hexdigest()[:DIGITS]
 
@@ -183,7 +185,7 @@ def _check_imports(source: Source) -> None:
     from dsgd_bench.spec.module_imports import extra_folder, find_module, module_hash
 
     extra = extra_folder(source.place, source.text)
-    for name, expected in source.imports.items():
+    for name, expected in (source.imports or {}).items():
         if module_hash(find_module(name, extra)) not in ("", expected):
             raise ConfigError(
                 f"{source.place} imports the module {name}, which has changed since "
@@ -244,7 +246,7 @@ def _imported(digest: str) -> ModuleType:
     source = _known[digest]
     if source.imports:
         _check_imports(source)
-    if not sys.modules.keys().isdisjoint((source.place, *source.imports)):
+    if not sys.modules.keys().isdisjoint((source.place, *(source.imports or ()))):
         _evict_edited(source.place, source.text)
     if source.place.endswith(".py"):
         return _run(source, f"dsgd_bench_own_{digest}")

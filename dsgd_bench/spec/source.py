@@ -20,10 +20,11 @@ class Source(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True
         name of a module.
     text : str
         What it said.
-    imports : dict of str to str
-        SHA-256 hash of each other module of the user's that it imports, by name.
+    imports : dict of str to str, or None
+        SHA-256 hash of each other module of the user's that it imports, by name;
+        None in trials of versions that did not record them.
     """
 
     place: str
     text: str
-    imports: dict[str, str] = {}
+    imports: dict[str, str] | None = None

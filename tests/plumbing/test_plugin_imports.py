@@ -5,10 +5,17 @@ import sys
 from pathlib import Path
 
 import pytest
+from msgspec import structs
 
+import dsgd_bench as db
+from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.slowdowns import kind_of
 from dsgd_bench.spec import module_reload, own_code
+from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.source import Source
+from dsgd_bench.study import unhashed_imports
 
 IMPORTS = [
     "from lab.helper import VALUE\ndef f(): return VALUE",
@@ -119,3 +126,37 @@ def test_a_failed_import_of_a_sibling_file_names_the_cause(text, remedy):
     Path("far/mine.py").write_text(text)
     with pytest.raises(ConfigError, match=remedy):
         own_code.load("far/mine.py:f")
+
+
+def test_results_without_import_hashes_are_reused_until_an_edit(capsys):
+    Path("lab/main.py").write_text(
+        "from .helper import VALUE\ndef slow(u, factor): return VALUE"
+    )
+    tables = {
+        "study": {"ranks": 2, "budget": {"steps": 3}},
+        "problem": {"kind": "quadratic", "dimension": 2},
+        "algorithm": {"kind": "allreduce"},
+        "compute": {"mode": "emulated", "seconds": 0.001},
+        "slowdown": {"kind": "lab.main:slow", "factor": 2},
+    }
+    study = db.read_study(tables)
+    (trial,) = study.trials
+    (source,) = trial.sources.values()
+    unhashed = Source(source.place, source.text)
+    digest = own_code.source_digest(unhashed)
+    slowdown = structs.replace(trial.slowdown, kind=f"slow@{digest}")
+    old = structs.replace(trial, slowdown=slowdown, sources={digest: unhashed})
+    folder = Path("results/study") / trial_id(old)
+    folder.mkdir(parents=True)
+    Job("study", old, Machine()).write(folder / "job.json")
+
+    def adopted_id():
+        (trial,) = unhashed_imports.adopt(db.read_study(tables), folder.parent).trials
+        assert kind_of(trial.slowdown).factor(0.0) == sys.modules["lab.helper"].VALUE
+        return trial_id(trial)
+
+    assert adopted_id() == adopted_id() == folder.name
+    assert "assumed to come from the current modules" in capsys.readouterr().err
+    Path("lab/helper.py").write_text("VALUE = 2")
+    assert adopted_id() != folder.name
+    assert capsys.readouterr().err == ""
