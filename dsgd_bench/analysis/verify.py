@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm, silent
+from dsgd_bench.algorithms.facts import Floats
 from dsgd_bench.analysis import labels, readings, values
+from dsgd_bench.analysis.algorithm_facts import algorithm_facts
 from dsgd_bench.analysis.checks import (
     ROUNDING,
     Check,
@@ -28,6 +29,7 @@ from dsgd_bench.analysis.values import RESOLUTION
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.exchanges.termination import COUNT_SHARE
+from dsgd_bench.spec import own_code
 
 if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
@@ -47,12 +49,11 @@ def verify(trace: "Trace") -> Verification:
     """
     trial = trace.trial
     words = [
-        f"{naming.label(trial.algorithm)} on {trial.ranks} ranks",
+        f"{naming.algorithm_label(trial)} on {trial.ranks} ranks",
         labels.slowdown(trial),
     ]
     label = f"{', '.join(words)}, seed {trial.seed}"
-    kind = trial.algorithm.kind
-    subject = _Subject(trace, ALGORITHMS.get(kind) or silent(kind))
+    subject = _Subject(trace, algorithm_facts(trial))
     checks: list[Check] = []
     with np.errstate(all="ignore"):  # of what is not even possible, see below
         for find in CHECKS:
@@ -68,8 +69,10 @@ def verify(trace: "Trace") -> Verification:
 class _Subject:
     """A trace, with what several checks want to know of it."""
 
-    def __init__(self, trace: "Trace", algorithm: Algorithm) -> None:
-        self.trace, self.trial, self.algorithm = trace, trace.trial, algorithm
+    def __init__(self, trace: "Trace", algorithm: Algorithm | None) -> None:
+        self.trace, self.trial = trace, trace.trial
+        self.has_facts = algorithm is not None
+        self.algorithm = algorithm or silent(trace.trial.algorithm.kind)
         self.works = np.asarray(trace["serves"] == 0.0)
         self.workers = int(self.works.sum())
         self.steps = trace["steps_done"][self.works]
@@ -168,7 +171,7 @@ def _budget(s: _Subject) -> Iterator[Check]:
     if limits:
         limit = min(limits)
         over = n - 1
-        if not s.algorithm.end_together:
+        if not (s.has_facts and s.algorithm.end_together):
             # a worker learns of the other gradients with its next report
             over = 2 * n * ceil(max(1.0, COUNT_SHARE * limit / n))
         yield at_most(
@@ -181,23 +184,44 @@ def _budget(s: _Subject) -> Iterator[Check]:
     if limits and not budget.seconds:
         why = "nothing else ends the run"
         yield at_least("budget used up", done, min(limits), "gradients", why)
-    lasted = np.nansum(s.trace["duration"], axis=1)[s.works]
-    if budget.seconds and not limits:
+    if not budget.seconds:
+        return
+    last_begun, lasted = _clock_readings(s)
+    if not limits:
         who = lasted[:1] if s.algorithm.end_together else lasted
         why = "nothing else ends the run"
         least = budget.seconds - RESOLUTION
         yield at_least("budget used up", who.min(), least, "s", why)
-    if budget.seconds and not s.algorithm.end_together:
-        last = s.steps.astype(int) - 1
-        final = s.trace["duration"][s.works][np.arange(n), last]
-        begun = float((lasted - final).max()) if (last >= 0).all() else 0.0
+    if not s.algorithm.end_together:
         yield at_most(
             "no step too late",
-            begun,
+            last_begun.max(),
             budget.seconds + RESOLUTION,
             "s before the last step",
             "a worker looks at its clock before it begins a step",
         )
+
+
+def _clock_readings(s: _Subject) -> tuple[Floats, Floats]:
+    """Return each worker's own clock at the start of its last step, and at its end.
+
+    After a stop, every clock resumes at the time when the last rank had stopped. The
+    sum of a worker's step durations lacks the time that it waited for that rank.
+    """
+    starts, durations = s.trace["start"][s.works], s.trace["duration"][s.works]
+    resumed = [float(stop.get("seconds", 0.0)) for stop in s.trace.interruptions]
+    origins = np.array([0.0, *resumed])
+    last_begun, ended = np.zeros(s.workers), np.full(s.workers, origins[-1])
+    for worker, (start, duration) in enumerate(zip(starts, durations, strict=True)):
+        taken = np.isfinite(duration)
+        if not taken.any():
+            continue
+        middles = start[taken] + duration[taken] / 2
+        segments = np.searchsorted(origins[1:], middles)
+        in_last_segment = duration[taken][segments == segments[-1]]
+        last_begun[worker] = origins[segments[-1]] + in_last_segment[:-1].sum()
+        ended[worker] = max(ended[worker], last_begun[worker] + in_last_segment[-1])
+    return last_begun, ended
 
 
 def _replicas(s: _Subject) -> Iterator[Check]:
@@ -258,9 +282,14 @@ def _weights(s: _Subject) -> Iterator[Check]:
 
 
 def _bytes(s: _Subject) -> Iterator[Check]:
-    """Compare the two sides' accounts, what was still under way at the end included."""
+    """Compare the two sides' accounts, what was still under way at the end included.
+
+    A plug-in may drop messages or transfer one-sidedly without declaring it, so only
+    what follows from its declared facts is checked.
+    """
     out, into = s.carried("out"), s.carried("in")
-    if s.trial.ranks > s.workers:
+    builtin = not own_code.is_pinned(s.trial.algorithm.kind)
+    if s.trial.ranks > s.workers and (builtin or "center" in s.algorithm.traits):
         for way, sent, got in (
             ("to servers", s.carried("out", works=True), s.carried("in", works=False)),
             (
@@ -275,7 +304,7 @@ def _bytes(s: _Subject) -> Iterator[Check]:
         why = "a message is booked by the rank that reads it, and some are never read"
         most = out * (1 + ROUNDING)
         yield at_most("nothing from nowhere", into, most, "bytes received", why)
-    else:
+    elif builtin:
         why = "both ends book every transfer, those that end after the run, too"
         yield equal("bytes in and out", into, out, "bytes received", why)
 

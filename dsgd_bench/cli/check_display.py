@@ -72,3 +72,5 @@ class CheckDisplay:
             if finding.on == "virtual":
                 again += f" --seed {case.seed}"
             self._console.print(f"  {again}")
+            if finding.contract.hint:
+                self._console.print(Text(f"  hint: {finding.contract.hint}"))

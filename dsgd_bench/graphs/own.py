@@ -1,11 +1,13 @@
 """Graphs that a function of the user's own makes."""
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs.base import Graph
 from dsgd_bench.spec import own_code
+from dsgd_bench.spec.seeding import seeded
 
 
 def adopted(name: str, build: Any) -> Callable[..., Graph]:
@@ -17,7 +19,8 @@ def adopted(name: str, build: Any) -> Callable[..., Graph]:
         What trials call it.
     build : callable
         ``build(size, *words)``: it returns a `Graph`, or for every rank those that it
-        sends to, such as ``[[1], [2], [0]]``.
+        sends to, such as ``[[1], [2], [0]]``. The global random number generators are
+        seeded for the call, so that a random graph is the same on every rank.
 
     Raises
     ------
@@ -30,12 +33,16 @@ def adopted(name: str, build: Any) -> Callable[..., Graph]:
             f"{name.partition('@')[0]}: a graph is a function of the number of ranks"
         )
 
+    @lru_cache(maxsize=8)  # simulated ranks share one graph
     def graph(size: int, *words: str) -> Graph:
         try:
-            made = build(size, *words)
+            with seeded(0):  # a generator function runs only inside `_of`
+                made = build(size, *words)
+                return made if isinstance(made, Graph) else _of(made, size)
+        except ConfigError:
+            raise
         except Exception as error:  # it is the user's code
             raise ConfigError(f"fails with {own_code.said(error)}: mend it") from error
-        return made if isinstance(made, Graph) else _of(made, size)
 
     return graph
 

@@ -5,6 +5,7 @@ from functools import cache
 
 from dsgd_bench.arrays import HOST, Host
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io import input_files
 from dsgd_bench.problems.base import Evaluation, Problem
 from dsgd_bench.problems.own import adopted
 from dsgd_bench.problems.shards import Batches
@@ -80,7 +81,7 @@ def make(spec: ProblemSpec, seed: int, *, device: Host = HOST) -> Problem:
                 f"problem {spec.kind!r} has no setting {name!r}{_use(name, known)}"
             )
     return PROBLEMS[spec.kind](
-        **spec.settings, dtype=spec.dtype, seed=seed, device=device
+        **input_files.located(spec.settings), dtype=spec.dtype, seed=seed, device=device
     )
 
 

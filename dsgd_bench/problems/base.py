@@ -72,8 +72,11 @@ class Problem(Protocol):
     samples: int
     held: int | None
     data_bytes: int
-    labels: NDArray[np.int64] | None
     optimum: float | None
+
+    @property
+    def labels(self) -> NDArray[np.int64] | None:
+        """Class of each training sample; see above."""
 
     @property
     def shapes(self) -> Sequence[tuple[int, ...]]:

@@ -1,8 +1,9 @@
-"""Problems of a user's own, which may leave out all but samples and gradient."""
+"""Adapter for plug-in problems, which need only samples, dimension and gradient."""
 
 import inspect
-from collections.abc import Callable, Sequence
-from functools import wraps
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import cached_property, wraps
 from typing import Any
 
 import numpy as np
@@ -12,6 +13,7 @@ from dsgd_bench.arrays import HOST, Array, Host
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems.base import Evaluation, Problem, Ready, dtype_of
 from dsgd_bench.spec import own_code
+from dsgd_bench.spec.seeding import seeded
 
 CHUNK = 1024
 """Samples that are evaluated at once."""
@@ -26,7 +28,8 @@ def adopted(name: str, build: Any) -> Callable[..., Problem]:
         What trials call it.
     build : callable
         A class, or a function that returns an object; its keyword-only arguments are
-        the settings. It gets ``seed`` and ``dtype`` if it has arguments called so.
+        the settings. It gets ``seed`` and ``dtype`` if it has arguments called so, and
+        runs with the global random number generators seeded by the trial's seed.
 
     Raises
     ------
@@ -45,15 +48,24 @@ def adopted(name: str, build: Any) -> Callable[..., Problem]:
         if device.kind != "cpu":
             raise ConfigError(f"problem {name} computes on the host: leave out device")
         given = {"seed": seed, "dtype": dtype}
-        try:
+        with seeded(seed), user_errors(f"problem {name}"):
             made = build(**settings, **{key: given[key] for key in wanted})
-        except Exception as error:  # it is the user's code
-            raise ConfigError(
-                f"problem {name} fails with {own_code.said(error)}: mend it"
-            ) from error
-        return Own(name, made, dtype_of(dtype))
+            return Own(name, made, dtype_of(dtype))
 
     return problem
+
+
+@contextmanager
+def user_errors(subject: str) -> Iterator[None]:
+    """Turn an exception in the user's code into a `ConfigError` about `subject`."""
+    try:
+        yield
+    except ConfigError:
+        raise
+    except (Exception, SystemExit) as error:
+        raise ConfigError(
+            f"{subject} fails with {own_code.said(error)}: fix the plug-in"
+        ) from error
 
 
 class Own:
@@ -74,7 +86,7 @@ class Own:
     Raises
     ------
     ConfigError
-        If it lacks something.
+        If an attribute is missing or has the wrong type.
     """
 
     def __init__(self, name: str, made: Any, dtype: np.dtype[Any]) -> None:
@@ -84,23 +96,81 @@ class Own:
                     f"problem {name} has no {wanted}: give it samples, dimension and "
                     "gradient(x, indices, out)"
                 )
-        self._made, self.dtype = made, dtype
-        self.samples, self.dimension = int(made.samples), int(made.dimension)
+        self.name, self._made, self.dtype = name, made, dtype
+        self.samples = self._count("samples", "training samples")
+        self.dimension = self._count("dimension", "model parameters")
         self.shapes = ((self.dimension,),)
         self.held: int | None = None
         self.data_bytes = sum(
-            value.nbytes for value in vars(made).values() if hasattr(value, "nbytes")
+            value.nbytes
+            for value in self.attributes().values()
+            if isinstance(getattr(value, "nbytes", None), int)
         )
-        labels = getattr(made, "labels", None)
-        self.labels: NDArray[np.int64] | None = (
-            None if labels is None else np.asarray(labels, np.int64)
+        self.optimum = self._optimum()
+        self.has_evaluate = hasattr(made, "evaluate")
+        # computed once: a random start would otherwise differ from call to call
+        self._initial = self._first_model()
+
+    def attributes(self) -> dict[str, Any]:
+        """Return the instance attributes of the user's object, including its slots."""
+        slots = inspect.getmembers(type(self._made), inspect.ismemberdescriptor)
+        in_slots = {name: getattr(self._made, name, None) for name, _ in slots}
+        return in_slots | getattr(self._made, "__dict__", {})
+
+    def _error(self, subject: str, value: object, remedy: str) -> ConfigError:
+        return ConfigError(
+            f"problem {self.name}: {subject} {_describe(value)}: {remedy}"
         )
-        self.optimum: float | None = getattr(made, "optimum", None)
+
+    def _count(self, attribute: str, counted: str) -> int:
+        value = getattr(self._made, attribute)
+        number = _as_number(value)
+        if number is None or number < 1 or not number.is_integer():
+            remedy = f"set it to the number of {counted}, a positive integer"
+            raise self._error(f"{attribute} is", value, remedy)
+        return int(number)
+
+    def _optimum(self) -> float | None:
+        value = getattr(self._made, "optimum", None)
+        number = _as_number(value)
+        if value is not None and (number is None or not np.isfinite(number)):
+            remedy = "set it to the lowest loss, a finite number, or to None"
+            raise self._error("optimum is", value, remedy)
+        return number
+
+    def _first_model(self) -> Array:
+        if not hasattr(self._made, "initial"):
+            return np.zeros(self.dimension, self.dtype)
+        with user_errors(f"problem {self.name}: initial()"):
+            initial = self._made.initial
+            value = initial() if callable(initial) else initial
+        with suppress(TypeError, ValueError, RuntimeError):
+            model: Array = np.array(value, self.dtype)
+            if model.shape == (self.dimension,) and np.isfinite(model).all():
+                return model
+        remedy = f"return a flat vector of dimension = {self.dimension} finite numbers"
+        raise self._error("initial() returns", value, remedy)
+
+    @cached_property
+    def labels(self) -> NDArray[np.int64] | None:
+        """Class of each sample, from integers, strings or one-hot rows.
+
+        Converted on first use: only non-IID sharding needs classes, and an attribute
+        of this name may otherwise hold anything, such as regression targets.
+        """
+        value = getattr(self._made, "labels", None)
+        if value is None:
+            return None
+        with suppress(TypeError, ValueError):
+            classes = _as_classes(np.asarray(value))
+            if classes.shape == (self.samples,):
+                return classes
+        remedy = f"give one class, an integer or a string, per sample ({self.samples})"
+        raise self._error("labels is", value, remedy)
 
     def initial(self) -> Array:
         """Return the object's first model, or zero."""
-        first = getattr(self._made, "initial", lambda: np.zeros(self.dimension))
-        return np.array(first(), self.dtype)
+        return self._initial.copy()
 
     def gradient(
         self,
@@ -110,7 +180,11 @@ class Own:
         ready: Ready | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
-        loss = float(self._made.gradient(x, indices, out))
+        returned = self._made.gradient(x, indices, out)
+        loss = None if returned is out else _as_number(returned)
+        if loss is None:
+            remedy = "write the gradient into out[:] and return the mean loss, a number"
+            raise self._error("gradient() returns", returned, remedy)
         if ready is not None:
             ready(slice(0, self.dimension))
         return loss
@@ -121,11 +195,66 @@ class Own:
         return [self._evaluation(x) for x in models]
 
     def _evaluation(self, x: Array) -> Evaluation:
-        if hasattr(self._made, "evaluate"):
-            found = np.atleast_1d(self._made.evaluate(x)).tolist()
-            return Evaluation(*found[:2]) if found[1:] else Evaluation(found[0], np.nan)
+        if self.has_evaluate:
+            return self._as_evaluation(self._made.evaluate(x))
         out, total = np.empty_like(x), 0.0
         for start in range(0, self.samples, CHUNK):
             some = np.arange(start, min(start + CHUNK, self.samples))
-            total += len(some) * float(self._made.gradient(x, some, out))
+            total += len(some) * self.gradient(x, some, out)
         return Evaluation(total / self.samples, np.nan)
+
+    def _as_evaluation(self, returned: Any) -> Evaluation:
+        parts = [returned]
+        if isinstance(returned, Mapping):
+            parts = [returned.get("loss"), returned.get("accuracy")]
+        elif isinstance(returned, Evaluation):
+            parts = [returned.loss, returned.accuracy]
+        elif isinstance(returned, tuple | list):
+            parts = list(returned)
+        elif getattr(returned, "shape", None) == (2,):
+            parts = [returned[0], returned[1]]
+        first, second = [*parts, None, None][:2]
+        loss = _as_number(first)
+        accuracy = np.nan if second is None else _as_number(second)
+        if loss is None or accuracy is None:
+            remedy = (
+                "return the mean loss, (loss, accuracy), or a dict with the keys "
+                "'loss' and, optionally, 'accuracy'"
+            )
+            raise self._error("evaluate() returns", returned, remedy)
+        if np.isfinite(loss) and (accuracy < 0 or accuracy > 1):
+            remedy = "return it as a fraction between 0 and 1"
+            raise self._error("evaluate() returns the accuracy", accuracy, remedy)
+        return Evaluation(loss, accuracy)
+
+
+def _as_number(value: Any) -> float | None:
+    """Return a real scalar, or an array of one element, as a float; else None."""
+    try:
+        if isinstance(value, float):
+            return float(value)
+        return float(value.item() if hasattr(value, "item") else value)
+    except (TypeError, ValueError, RuntimeError):
+        return None
+
+
+def _as_classes(labels: NDArray[Any]) -> NDArray[np.int64]:
+    """Return class indices; raise `ValueError` if the labels are not categorical."""
+    if labels.ndim == 2 and labels.shape[1] == 1:
+        labels = labels[:, 0]
+    elif labels.ndim == 2 and np.allclose(labels.sum(axis=1), 1):
+        labels = labels.argmax(axis=1)
+    if labels.dtype.kind not in "biuf":
+        labels = np.unique(labels, return_inverse=True)[1].reshape(labels.shape)
+    if (labels != np.round(labels.astype(float))).any():
+        raise ValueError("labels are not integers")
+    return labels.astype(np.int64)
+
+
+def _describe(value: object) -> str:
+    """Return a short description of a value for an error message."""
+    if value is None or isinstance(value, int | float | np.number):
+        return str(value)
+    if (shape := getattr(value, "shape", None)) is not None:
+        return f"an array of shape {shape}"
+    return f"an object of type {type(value).__name__}"

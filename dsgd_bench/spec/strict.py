@@ -7,6 +7,7 @@ tables.
 
 import json
 import math
+import re
 from collections.abc import Callable, Iterable
 from functools import cache
 from types import UnionType
@@ -44,6 +45,13 @@ SHOWN = 80
 
 SAYS = "says"
 """Key under which a type of text tells in words what it takes."""
+
+PLUGIN_SETTINGS = (
+    "; the settings of a plug-in are its keyword-only arguments (after * in the "
+    "signature, or in a @dataclass(kw_only=True)) whose default, if any, is a number, "
+    "string, list or dict"
+)
+"""Explanation that follows an unknown setting of a plug-in."""
 
 REQUIRED = msgspec.NODEFAULT
 """Stands where a key has no default."""
@@ -101,7 +109,9 @@ def names(kind: Any) -> tuple[str, ...]:
     return _names(_info(kind))
 
 
-def choose(name: str, allowed: Iterable[str], called: str, hint: str = "") -> None:
+def choose(
+    name: str, allowed: Iterable[str], called: str, hint: str = "", note: str = ""
+) -> None:
     """Refuse a name that is not one of `allowed`.
 
     Parameters
@@ -114,6 +124,8 @@ def choose(name: str, allowed: Iterable[str], called: str, hint: str = "") -> No
         What the sentence calls it.
     hint : str, optional
         What was meant, where the caller knows better than the nearest of `allowed`.
+    note : str, optional
+        Appended to the error message.
 
     Raises
     ------
@@ -124,7 +136,7 @@ def choose(name: str, allowed: Iterable[str], called: str, hint: str = "") -> No
     if name not in known:
         meant = nearest(name, known, hint)
         raise ConfigError(
-            f"{called}{meant} does not exist: choose one of {', '.join(known)}"
+            f"{called}{meant} does not exist: choose one of {', '.join(known)}{note}"
         )
 
 
@@ -220,7 +232,8 @@ def read_table(
         if key not in keys:
             hint = home(key) if home is not None else ""
             hint = "" if hint == dot + key else hint
-            choose(key, keys, f"the key {dot}{key}{owner}", hint)
+            note = PLUGIN_SETTINGS if re.fullmatch(PINNED, kind) else ""
+            choose(key, keys, f"the key {dot}{key}{owner}", hint, note)
     values = {}
     for key, (type_, default) in keys.items():
         if key not in table and default is REQUIRED:

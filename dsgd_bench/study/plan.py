@@ -1,6 +1,6 @@
 """What a study would cost: trials, ranks, traffic, memory and time; nothing is run."""
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
@@ -22,6 +22,7 @@ from dsgd_bench.spec import strict
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import ProblemSpec, Study, Trial
 from dsgd_bench.study import capacity, launch
+from dsgd_bench.study.plugin_checks import check_plugins
 from dsgd_bench.trial import gradient_time
 from dsgd_bench.trial.budget import rounds, samples_taken
 from dsgd_bench.trial.evaluation import Extent, extent
@@ -144,7 +145,7 @@ def _dealt_out(trial: Trial, algorithm: Algorithm) -> problems.Problem:
     """Return the problem of a trial, if its samples can be dealt out to the ranks."""
     spec, shards = trial.problem, trial.problem.shards
     try:
-        problem = _problem(msgspec.json.encode(spec), trial.seed)
+        problem = _problem(msgspec.json.encode(spec), trial.seed, trial.inputs)
         servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
         problems.Batches(
             problem,
@@ -230,13 +231,14 @@ def model_bytes(trial: Trial) -> int:
     ConfigError
         If the problem cannot be built as asked.
     """
-    problem = _problem(msgspec.json.encode(trial.problem), trial.seed)
+    problem = _problem(msgspec.json.encode(trial.problem), trial.seed, trial.inputs)
     return problem.dimension * problem.dtype.itemsize
 
 
 @lru_cache(maxsize=1)
-def _problem(spec: bytes, seed: int) -> problems.Problem:
+def _problem(spec: bytes, seed: int, inputs: Hashable) -> problems.Problem:
     """Build the problem that JSON describes; data of any size only once."""
+    del inputs  # part of the cache key, so that an edited input file is read again
     return problems.make(msgspec.json.decode(spec, type=ProblemSpec), seed)
 
 
@@ -388,6 +390,9 @@ def costs(study: Study) -> list[Cost]:
     for key, trial in by_problem:
         if key not in found:
             found[key] = cost(trial)
+    # After `cost`, so that this process builds each plug-in problem a second time: a
+    # generator that is seeded only on import gives other data then.
+    check_plugins(trial for _, trial in by_problem)
     return [
         replace(found[key], trial=trial)
         for key, trial in zip(alike, study.trials, strict=True)

@@ -8,6 +8,7 @@ from typing import Literal
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.testing import everybody, traits
 from dsgd_bench.testing.case import Case
+from dsgd_bench.trial import resume_probe
 
 
 @dataclass(frozen=True)
@@ -24,12 +25,18 @@ class Contract:
         Whether it is about a single rank.
     only : str
         ``"virtual"`` or ``"mpi"`` if it means something only there.
+    lossless : bool
+        Whether it compares with plain SGD, and so exempts the trait ``lossy``.
+    hint : str
+        Advice that ``check`` prints when it is broken.
     """
 
     holds: Callable[[Case], None]
     claims: frozenset[str] = frozenset()
     alone: bool = False
     only: Literal["", "virtual", "mpi"] = ""
+    lossless: bool = False
+    hint: str = ""
 
     @property
     def name(self) -> str:
@@ -43,7 +50,8 @@ class Contract:
 
     def lacks(self, algorithm: Algorithm) -> list[str]:
         """Return the traits that the algorithm would have to claim."""
-        return sorted(self.claims - algorithm.traits)
+        exempt = ["not lossy"] if self.lossless and "lossy" in algorithm.traits else []
+        return sorted(self.claims - algorithm.traits) + exempt
 
     def means_something(self, size: int, kind: str) -> bool:
         """Tell whether it can be tried on so many ranks of that kind."""
@@ -54,14 +62,25 @@ def _claimed(*names: str) -> frozenset[str]:
     return frozenset(names)
 
 
+LOSSY_HINT = (
+    "if the method compresses or alters gradients on purpose, name settings at which "
+    "it is exact, as in Facts(checked_with={'share': 1.0}), or add the trait 'lossy'"
+)
+
+FINAL_MODEL_HINT = (
+    "when the generator is closed, the array x that it was given must hold the final "
+    f"model; {LOSSY_HINT}"
+)
+
 CONTRACTS = {
     contract.name: contract
     for contract in (
         Contract(everybody.runs),
         Contract(everybody.first_model),
-        Contract(everybody.final_model),
-        Contract(everybody.one_worker, alone=True),
+        Contract(everybody.final_model, hint=FINAL_MODEL_HINT),
+        Contract(everybody.one_worker, alone=True, lossless=True, hint=LOSSY_HINT),
         Contract(everybody.reproducible, only="virtual"),
+        Contract(everybody.resumes, only="virtual", hint=resume_probe.REMEDY),
         Contract(everybody.accounts),
         Contract(everybody.traffic),
         Contract(everybody.memory, only="mpi"),
@@ -70,7 +89,12 @@ CONTRACTS = {
         Contract(traits.mean_preserving, _claimed("mean-preserving")),
         Contract(traits.consensus, _claimed("consensus")),
         Contract(traits.identical, _claimed("identical")),
-        Contract(traits.one_batch, _claimed("synchronous", "identical")),
+        Contract(
+            traits.one_batch,
+            _claimed("synchronous", "identical"),
+            lossless=True,
+            hint=LOSSY_HINT,
+        ),
         Contract(traits.eventually_identical, _claimed("eventually-identical")),
         Contract(traits.push_sum, _claimed("push-sum")),
         Contract(traits.per_gradient_lr, _claimed("per-gradient-lr")),

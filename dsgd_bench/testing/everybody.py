@@ -6,21 +6,25 @@ so many steps on models of size one.
 """
 
 import tracemalloc
+from contextlib import suppress
 from typing import Any, cast
 
 import numpy as np
 
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.arrays import Array
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import SPANS
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.base import Ready
+from dsgd_bench.spec.strict import REQUIRED
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, ScheduleSpec
 from dsgd_bench.testing.broken import ContractError, equal, equal_steps
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.driving import (
     SAMPLES,
+    Walk,
     a_trial,
     bowl,
     mean,
@@ -29,7 +33,7 @@ from dsgd_bench.testing.driving import (
     start_of,
     workers,
 )
-from dsgd_bench.trial import optimizer
+from dsgd_bench.trial import optimizer, resume_probe
 from dsgd_bench.trial.worker import Worker
 
 OPTIMIZERS = {
@@ -83,11 +87,24 @@ def final_model(case: Case) -> None:
     if case.algorithm.traits & exact and "drops" not in case.algorithm.traits:
         equal(what, moved, 0.1 * steps + 0 * moved, 1e-12, step=steps)
         return
+    if "lossy" in case.algorithm.traits or not case.algorithm.traits:
+        _check_lossy_final_model(case, walks, moved)
+        return
     # messages may be under way: its last step at least, and no step thrice
     wrong = (moved < 0.09) | (moved > 0.3 * steps)
     if wrong.any():
         came = f"{moved[wrong][0]:.6g}"
         raise ContractError(what, f"about {0.1 * steps:g}", came, step=steps)
+
+
+def _check_lossy_final_model(case: Case, walks: list[Walk], moved: Array) -> None:
+    """Require only descent, because a lossy method may skip elements or scale steps."""
+    steps = case.steps(5)
+    if not moved.sum() > 0:
+        what = "how far the final model went down a slope, summed over its elements,"
+        raise ContractError(what, "above 0", f"{moved.sum():.6g}", step=steps)
+    if case.size == 1 and not case.algorithm.free_running:  # nothing is in flight
+        equal("the final model", walks[0].final, walks[0].models[-1], 1e-12, step=steps)
 
 
 def one_worker(case: Case) -> None:
@@ -164,6 +181,23 @@ def reproducible(case: Case) -> None:
         equal_steps("the model of a second run", other.models, one.models, rank=rank)
         rows, same = (list(np.nan_to_num(np.array(w.rows))) for w in (one, other))
         equal_steps("the account of a second run", same, rows, rank=rank)
+
+
+def resumes(case: Case) -> None:
+    """Reach the same model after a stop and a resume as without them."""
+    checked = case.algorithm.checked_with
+    variants = [checked]
+    # `checked_with` often turns off the feature that has state, such as a momentum
+    defaults = {name: default for name, (_, default) in case.algorithm.settings.items()}
+    if checked and REQUIRED not in defaults.values():
+        with suppress(ConfigError):
+            case.algorithm.setup({}, case.size)
+            variants.append({})
+    for settings in variants if not case.seed else ():  # schedules change nothing
+        error = resume_probe.resume_error(case.kind, settings, case.size, case.together)
+        if error:
+            what = "the change of the final model by a stop and a resume"
+            raise ContractError(what, "0", f"{error:.3g}")
 
 
 def traffic(case: Case) -> None:

@@ -2,7 +2,7 @@
 
 import platform
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Literal
 
@@ -15,19 +15,24 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.arrays import Array, Host
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.exchanges.resumable import State
 from dsgd_bench.exchanges.termination import Board
 from dsgd_bench.fabric import preflight, slow_links
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.host import milestones
+from dsgd_bench.io import input_files, printing
 from dsgd_bench.problems import Problem
+from dsgd_bench.spec import own_code
 from dsgd_bench.spec.machine import GpuSpec
+from dsgd_bench.spec.seeding import seed_global_generators
 from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, SlowdownSpec, Trial
 from dsgd_bench.trace.checkpoint import Checkpoint
 from dsgd_bench.trial import bare_form, known_verdict, places
 from dsgd_bench.trial.budget import Budget, Service, samples_taken
 from dsgd_bench.trial.evaluation import Progress, Scope, evaluate, extent
+from dsgd_bench.trial.final_model import FinalModel
 from dsgd_bench.trial.snapshots import Snapshots
 from dsgd_bench.trial.together import Together
 from dsgd_bench.trial.worker import Worker, drive
@@ -131,6 +136,7 @@ class Run(Struct, frozen=True):
     def _run(self, fabric: Fabric, place: Host) -> bool:
         algorithm = ALGORITHMS[self.trial.algorithm.kind]
         problem = self._problem(place)
+        self._check_plugins(problem, fabric)
         asked = self.transport if place.kind == "cpu" else self.gpu.transport
         nbytes = problem.dimension * problem.dtype.itemsize
         found = bare_form.timed(fabric, self.trial, nbytes, self.provenance)
@@ -141,7 +147,8 @@ class Run(Struct, frozen=True):
         milestones.passed("preflight")
         self._warm_up(algorithm, problem, fabric)
         facts = self._facts(fabric, problem, verdict, origin | found)
-        before = self._last_checkpoint(fabric)
+        saved = self._last_checkpoint(fabric)
+        before = saved if saved and self._can_resume(fabric) else None
         started = fabric.clock_offset()
         with self._shard(fabric, facts, before) as shard:
             with np.errstate(all="ignore"):  # divergence is a result
@@ -155,6 +162,8 @@ class Run(Struct, frozen=True):
                 )
                 shard.finish(evaluations, *offsets)
             elif self.resumes and isinstance(shard, trace.ShardWriter):
+                if saved and not before:
+                    self._check_restart_advanced(fabric, saved)
                 self._save(fabric, shard, ended, offsets)
         fabric.barrier()  # every shard is closed
         if self.together is None:
@@ -188,7 +197,7 @@ class Run(Struct, frozen=True):
         return trace.Facts(
             trial=trial,
             study=self.study,
-            provenance=provenance,
+            provenance=provenance | {"held_out_samples": problem.held or 0},
             progress=verdict,
             epoch_samples=problem.samples,
             fabric=fabric.kind,
@@ -202,6 +211,47 @@ class Run(Struct, frozen=True):
         if self.together is not None:
             return self.together.problem
         return problems.make(self.trial.problem, self.trial.seed, device=place)
+
+    def _settings(self) -> Mapping[str, Any]:
+        """Return the algorithm's settings, with input files at their current place."""
+        settings: Mapping[str, Any] = input_files.located(self.trial.algorithm.settings)
+        return settings
+
+    def _check_plugins(self, problem: Problem, fabric: Fabric) -> None:
+        """Check that plug-ins gave every rank the same problem; collective."""
+        if self.trial.sources and self.together is None:
+            from dsgd_bench.trial import consistency  # other trials do not need it
+
+            consistency.check_ranks_agree(self.trial, problem, fabric)
+
+    def _can_resume(self, fabric: Fabric) -> bool:
+        """Return False for a plug-in algorithm that loses state at a stop; collective.
+
+        Built-in algorithms are covered by the contract ``resumes``.
+        """
+        kind = self.trial.algorithm.kind
+        if not own_code.is_pinned(kind):
+            return True
+        from dsgd_bench.trial import resume_probe  # it loads the simulator
+
+        loses_state = fabric.rank == 0 and resume_probe.loses_state(self.trial)
+        if loses_state:
+            printing.complain(
+                f"warning: algorithm {kind} loses state at a stop, so the trial "
+                f"restarts from step 0: {resume_probe.REMEDY}"
+            )
+        return not fabric.agree(loses_state, any)
+
+    def _check_restart_advanced(self, fabric: Fabric, discarded: Checkpoint) -> None:
+        """Fail a restarted trial that would be requeued without end; collective."""
+        from dsgd_bench.trial import resume_probe
+
+        if fabric.agree(fabric.ledger.steps - discarded.step, sum) <= 0:
+            raise AlgorithmError(
+                f"algorithm {self.trial.algorithm.kind} loses state at a stop, and the "
+                "restarted trial was stopped again without getting further: give the "
+                f"job enough time for the whole trial, or {resume_probe.REMEDY}"
+            )
 
     def _shard(
         self, fabric: Fabric, facts: trace.Facts, before: Checkpoint | None
@@ -248,9 +298,7 @@ class Run(Struct, frozen=True):
             snapshots = Snapshots(
                 problem.initial(), capacity=2, distance=1.0, by_step=True
             )
-            steps = algorithm.steps(
-                problem.initial(), worker, **trial.algorithm.settings
-            )
+            steps = algorithm.steps(problem.initial(), worker, **self._settings())
             budget = self._budget(WARM_UP, board, worker, algorithm)
             with np.errstate(all="ignore"):
                 drive(steps, worker, budget, snapshots, trial.problem.batch)
@@ -278,13 +326,20 @@ class Run(Struct, frozen=True):
         if before is not None:
             snapshots.unpack(before.copies)
         taken = fabric.agree(state.step, lambda steps: sum(steps[: worker.workers]))
+        final_model = None
+        if own_code.is_pinned(trial.algorithm.kind) and not worker.serves:
+            final_model = FinalModel(x, algorithm)
+        if own_code.is_pinned(trial.problem.kind):  # noise is independent between ranks
+            seed_global_generators(trial.seed, 1 + fabric.rank, state.step)
         with Board(fabric, taken) as board:
-            steps = algorithm.steps(x, worker, **trial.algorithm.settings)
+            steps = algorithm.steps(x, worker, **self._settings())
             budget = self._budget(
                 trial.budget, board, worker, algorithm, stop=self._stop(fabric)
             )
             with shard.recording():
                 elapsed = drive(steps, worker, budget, snapshots, trial.problem.batch)
+            if final_model is not None:
+                x = final_model.close(steps, worker.last_yielded)
             steps.close()
             shard.drained = fabric.ledger.drained()
             drained = fabric.now() - fabric.ledger.origin

@@ -53,6 +53,9 @@ class Worker:
         What the ranks of this process share, where it has them all.
     """
 
+    last_yielded: Array
+    """The array that the algorithm yielded last; set when `drive` returns."""
+
     def __init__(
         self,
         trial: Trial,
@@ -337,6 +340,11 @@ def drive(
     before, elapsed = worker.state.step, worker.state.elapsed
     timeless = 0
     x = _next(steps, worker)  # buffers and windows are made here
+    if getattr(x, "ndim", None) != 1:
+        raise AlgorithmError(
+            f"the algorithm yields an object of type {type(x).__name__} that is not a "
+            "flat model vector: write `yield x`"
+        )
     snapshots.take_if_due(x, step=worker.round(before), time=elapsed)
     fabric.barrier()
     ledger.open(before, elapsed)
@@ -358,6 +366,7 @@ def drive(
         started = fabric.now()
         if snapshots.take_if_due(x, step=worker.round(ledger.steps), time=elapsed):
             ledger.training.snapshot += fabric.now() - started
+    worker.last_yielded = x
     return elapsed
 
 

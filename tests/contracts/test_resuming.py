@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 from conftest import Ranks
+from msgspec import structs
 
 from dsgd_bench import trace
 from dsgd_bench.algorithms import ALGORITHMS
@@ -210,6 +211,31 @@ def test_a_trial_in_parts_has_one_whole_trace(kind: str, tmp_path: Path) -> None
     assert (staleness[np.isfinite(staleness)] >= 0).all()
     assert not trace.checkpoint.find(tmp_path)
     assert verify(parts).failed == ()
+
+
+@every
+@pytest.mark.parametrize("seconds", [0.12, 0.5])
+def test_a_resumed_trial_with_a_budget_in_seconds_is_valid(kind, seconds, tmp_path):
+    """Ranks stop at different times; the shorter budget may expire while they do."""
+    slow = SlowdownSpec("constant", ranks=(1,), factor=13.0)
+    trial = a_trial(kind, 3, slowdown=slow, budget=BudgetSpec(seconds=seconds))
+    for seed, stop in enumerate((2, 3, 10**6)):
+        if run(trial, tmp_path, At(stop), seed=seed):
+            break
+    resumed = trace.open_trace(tmp_path / "trace.h5")
+    assert resumed.interruptions or seconds < 0.5
+    assert verify(resumed).failed == ()
+
+
+@pytest.mark.parametrize(
+    ("seconds", "check"), [(0.3, "no step too late"), (0.7, "budget used up")]
+)
+def test_a_resumed_trial_that_misses_its_budget_is_invalid(seconds, check, tmp_path):
+    slow = SlowdownSpec("constant", ranks=(1,), factor=13.0)
+    trial = a_trial("adpsgd", 3, slowdown=slow, budget=BudgetSpec(seconds=0.5))
+    resumed = in_parts(trial, tmp_path, 2, 3)
+    resumed.trial = structs.replace(trial, budget=BudgetSpec(seconds=seconds))
+    assert [failed.name for failed in verify(resumed).failed] == [check]
 
 
 def stopped_and_resumed(

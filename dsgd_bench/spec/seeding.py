@@ -1,0 +1,36 @@
+"""Seeding of the global random number generators that plug-ins may draw from.
+
+These are the generators of `random`, `numpy.random` and, if it is loaded, PyTorch.
+"""
+
+import random
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import numpy as np
+
+
+def seed_global_generators(*entropy: int) -> None:
+    """Seed the global generators from non-negative integers, such as seed and rank."""
+    python, numpy, pytorch = np.random.SeedSequence(entropy).generate_state(3).tolist()
+    random.seed(python)
+    np.random.seed(numpy)  # noqa: NPY002
+    if torch := sys.modules.get("torch"):
+        torch.default_generator.manual_seed(pytorch)
+
+
+@contextmanager
+def seeded(*entropy: int) -> Iterator[None]:
+    """Seed the global generators for a block, and restore their state afterwards."""
+    torch = sys.modules.get("torch")
+    python, numpy = random.getstate(), np.random.get_state()  # noqa: NPY002
+    pytorch = torch.default_generator.get_state() if torch else None
+    seed_global_generators(*entropy)
+    try:
+        yield
+    finally:
+        random.setstate(python)
+        np.random.set_state(numpy)  # noqa: NPY002
+        if torch:
+            torch.default_generator.set_state(pytorch)

@@ -1,0 +1,65 @@
+"""Consistency of plug-ins across processes: same data, initial model and graph."""
+
+import zlib
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.graphs import Graph
+from dsgd_bench.problems import Problem
+from dsgd_bench.problems.fingerprint import Fingerprint, fingerprint, first_difference
+from dsgd_bench.spec import own_code
+from dsgd_bench.spec.trial import Trial
+
+REMEDY = (
+    "seed every random number generator, as in np.random.default_rng(seed), create it "
+    "inside the plug-in's class or function, and do not depend on the clock, the host "
+    "or the order of a set"
+)
+
+Fingerprints = dict[str, Fingerprint]
+"""Subject of an error message, such as ``"problem Line@3fa2c17b"`` -> fingerprint."""
+
+
+def graph_fingerprints(trial: Trial) -> Fingerprints:
+    """Return the fingerprints of the plug-in graphs of a trial."""
+    spec = trial.algorithm
+    graphs = ALGORITHMS[spec.kind].graphs(spec.settings, trial.ranks).values()
+    return {
+        f"graph {graph.name}": {"edges": [[0.0, _edge_checksum(graph)]]}
+        for graph in graphs
+        if own_code.is_pinned(graph.name.partition(":")[0])
+    }
+
+
+def problem_fingerprints(trial: Trial, problem: Problem) -> Fingerprints:
+    """Return the fingerprint of the problem of a trial."""
+    return {f"problem {trial.problem.kind}": fingerprint(problem, trial.problem.batch)}
+
+
+def _edge_checksum(graph: Graph) -> float:
+    edges = [[list(map(int, targets)) for targets in phase] for phase in graph.phases]
+    return float(zlib.crc32(repr(edges).encode()))
+
+
+def mismatch(one: Fingerprints, other: Fingerprints, where: str) -> str:
+    """Return an error message if two processes disagree, else an empty string."""
+    for subject, parts in one.items():
+        if part := first_difference(parts, other[subject]):
+            return f"{subject} has different {part} {where}: {REMEDY}"
+    return ""
+
+
+def check_ranks_agree(trial: Trial, problem: Problem, fabric: Fabric) -> None:
+    """Compare the problem and the plug-in graphs of all ranks; collective.
+
+    Raises
+    ------
+    ConfigError
+        On every rank, if any rank differs from rank 0.
+    """
+    local = problem_fingerprints(trial, problem) | graph_fingerprints(trial)
+    first = fabric.gather(local if fabric.rank == 0 else None)[0]
+    message = mismatch(first, local, f"on ranks 0 and {fabric.rank}")
+    if message := fabric.agree(message, lambda each: next(filter(None, each), "")):
+        raise ConfigError(message)

@@ -1,0 +1,61 @@
+"""Final model of a plug-in algorithm that does not yield the array it was given."""
+
+import numpy as np
+
+from dsgd_bench import arrays
+from dsgd_bench.algorithms.base import Algorithm, Steps
+from dsgd_bench.arrays import Array
+from dsgd_bench.errors import AlgorithmError
+
+
+class FinalModel:
+    """Closes a plug-in algorithm and determines the model that it ends with.
+
+    Built-in algorithms leave that model in the array `x` that they were given. A
+    plug-in may train in another array, rebind `x`, or yield an average of iterates.
+
+    Parameters
+    ----------
+    x : array of shape (dim,)
+        The array that the algorithm is about to be given.
+    algorithm : Algorithm
+        If it is asynchronous or has servers, updates may arrive while it is closed;
+        what it writes to `x` then is more recent than the last model yielded.
+    """
+
+    def __init__(self, x: Array, algorithm: Algorithm) -> None:
+        self._x = x
+        self._drains = not algorithm.end_together or "center" in algorithm.traits
+        self._start = arrays.host(x).copy()
+
+    def close(self, steps: Steps, yielded: Array) -> Array:
+        """Close `steps`, whose last model was `yielded`; return the model to evaluate.
+
+        If the algorithm never wrote to `x`, the model is also copied there, because a
+        checkpoint resumes from `x`.
+
+        Raises
+        ------
+        AlgorithmError
+            If `yielded` does not have the shape of a model.
+        """
+        x = self._x
+        if yielded is x:
+            steps.close()
+            return arrays.host(x)
+        if getattr(yielded, "shape", None) != x.shape:
+            raise AlgorithmError(
+                f"the algorithm yields an object of type {type(yielded).__name__} and "
+                f"shape {getattr(yielded, 'shape', ())}, not a model of shape "
+                f"{x.shape}: write `yield x`"
+            )
+        # copied first, because closing may free the window that holds it
+        last = arrays.host(yielded).astype(x.dtype)
+        before = arrays.host(x).copy() if self._drains else None
+        steps.close()
+        after = arrays.host(x)
+        if before is not None and not np.array_equal(before, after, equal_nan=True):
+            return after
+        if np.array_equal(after, self._start):
+            arrays.copy(last, x)
+        return last

@@ -1,0 +1,166 @@
+"""Resume probe: a small simulated run of an algorithm, with and without a stop.
+
+A generator cannot be saved. Its local variables start anew after a stop, unless they
+come from ``worker.state``. Comparing the two runs shows whether that changes results.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from dsgd_bench import problems
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.resumable import State
+from dsgd_bench.exchanges.termination import Board
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.io import input_files
+from dsgd_bench.spec.trial import (
+    AlgorithmSpec,
+    BudgetSpec,
+    ComputeSpec,
+    OptimizerSpec,
+    ProblemSpec,
+    Trial,
+)
+from dsgd_bench.trial.budget import Budget, Service
+from dsgd_bench.trial.final_model import FinalModel
+from dsgd_bench.trial.snapshots import Snapshots
+from dsgd_bench.trial.worker import Worker, drive
+
+REMEDY = (
+    "create every array that outlives a step with worker.state.keep(name, array), and "
+    "count steps from worker.state.step"
+)
+
+STOP_STEPS = (7, 11)
+"""Steps after which the probe is stopped; no period above 1 divides both."""
+
+LONGEST_PERIOD = 500
+"""Largest integer setting that is taken for a period, which the probe must outlast."""
+
+PROBE_WORKERS, MOST_RANKS = 4, 64
+"""Workers that a trial is scaled down to; ranks up to which it is probed as it is."""
+
+TOLERANCE = 1e-9
+"""Largest difference between two models of order one that is attributed to rounding."""
+
+PROBLEM = ProblemSpec(
+    "quadratic", batch=1, dtype="float64", settings={"dimension": 128, "samples": 128}
+)
+
+Launch = Callable[[Callable[[Fabric], Any]], list[Any]]
+"""Runs a function on every rank and returns the results by rank."""
+
+
+class _Segment(NamedTuple):
+    """Result of one rank between two stops."""
+
+    model: Array
+    state: State
+
+
+def resume_error(
+    kind: str, settings: Mapping[str, Any], ranks: int, launch: Launch | None = None
+) -> float:
+    """Return the largest change in an element of the final model that stops cause.
+
+    The result is 0 within rounding, and also where uninterrupted runs differ from each
+    other, because nothing can be concluded then. For that reason an asynchronous
+    algorithm is probed only on a single rank.
+
+    Parameters
+    ----------
+    kind, settings
+        The algorithm and its settings.
+    ranks : int
+        Number of ranks, including servers.
+    launch : callable, optional
+        Runs that many ranks; by default on an even simulated network.
+    """
+    algorithm = ALGORITHMS[kind]
+    if algorithm.free_running or (ranks > 1 and not algorithm.end_together):
+        return 0.0
+    trial = Trial(
+        ranks=ranks,
+        algorithm=AlgorithmSpec(kind, dict(settings)),
+        optimizer=OptimizerSpec(lr=0.01),
+        problem=PROBLEM,
+        compute=ComputeSpec("emulated", 0.003),
+        budget=BudgetSpec(steps=1),
+    )
+    values = algorithm.setup(settings, ranks).settings.values()
+    periods = [n for n in values if isinstance(n, int) and n <= LONGEST_PERIOD]
+    stops = sorted({*STOP_STEPS, max([0, *periods]) + STOP_STEPS[-1]})
+    end = 2 * stops[-1] + 1
+    launch = launch or (lambda work: World(ranks).run(work))
+    whole = _final_models(trial, [end], launch)
+    error = _distance(whole, _final_models(trial, [*stops, end], launch))
+    if not error:
+        return 0.0
+    jittery = World(ranks, Network(latency=1e-3, jitter=3.0), 1)
+    return 0.0 if _distance(whole, _final_models(trial, [end], jittery.run)) else error
+
+
+def loses_state(trial: Trial) -> bool:
+    """Return whether the probe shows that a trial's algorithm cannot be resumed."""
+    spec = trial.algorithm
+    algorithm = ALGORITHMS[spec.kind]
+    settings = input_files.located(spec.settings)
+    small = PROBE_WORKERS + algorithm.servers(spec.settings, trial.ranks)
+    sizes = (min(small, trial.ranks), trial.ranks) if algorithm.end_together else (1,)
+    for ranks in dict.fromkeys(size for size in sizes if size <= MOST_RANKS):
+        # the plug-in may need the real number of ranks, or the real problem
+        with suppress(Exception):
+            return resume_error(spec.kind, settings, ranks) > 0
+    return False
+
+
+def _distance(one: Array, other: Array) -> float:
+    distance = float(np.abs(one - other).max())
+    return distance if distance > TOLERANCE else 0.0
+
+
+def _final_models(trial: Trial, ends: Sequence[int], launch: Launch) -> Array:
+    """Run up to each step in `ends` in turn; return the last models, a row per rank."""
+    problem = problems.make(trial.problem, trial.seed)
+    states = [State() for _ in range(trial.ranks)]
+    for end in ends:
+        segments = launch(partial(_run_segment, trial, problem, states, end))
+        states = [segment.state for segment in segments]
+    return np.array([segment.model for segment in segments])
+
+
+def _run_segment(
+    trial: Trial,
+    problem: problems.Problem,
+    states: Sequence[State],
+    end: int,
+    fabric: Fabric,
+) -> _Segment:
+    """Run one rank from its saved state up to step `end`, as a trial does."""
+    algorithm, state = ALGORITHMS[trial.algorithm.kind], states[fabric.rank]
+    worker = Worker(trial, problem, fabric, state)
+    x = state.keep("model", problem.initial())
+    final = FinalModel(x, algorithm)
+    snapshots = Snapshots(x, capacity=2, distance=1e9, by_step=True)
+    with Board(fabric) as board, np.errstate(all="ignore"):
+        budget: Budget | Service = Service(1 / problem.samples)
+        if not worker.serves:
+            budget = Budget(
+                BudgetSpec(steps=end),
+                board,
+                batch=1,
+                epoch=problem.samples,
+                workers=worker.workers,
+                synchronous=True,
+            )
+        steps = algorithm.steps(x, worker, **trial.algorithm.settings)
+        elapsed = drive(steps, worker, budget, snapshots, 1)
+        model = final.close(steps, x if worker.serves else worker.last_yielded)
+    saved = {name: array.copy() for name, array in state.arrays.items()}
+    return _Segment(model.copy(), State(fabric.ledger.steps, elapsed, saved))

@@ -1,0 +1,196 @@
+"""Plug-in algorithms: their final model, resuming, and lossy methods under `check`."""
+
+import numpy as np
+import pytest
+
+from dsgd_bench import cli, trace
+from dsgd_bench.errors import AlgorithmError
+from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.spec import own_code
+from dsgd_bench.spec.trial import (
+    AlgorithmSpec,
+    BudgetSpec,
+    ComputeSpec,
+    ProblemSpec,
+    Trial,
+)
+from dsgd_bench.testing import CONTRACTS, Case, ContractError
+from dsgd_bench.trial.run import Run
+
+PLUGINS = """
+from itertools import count
+import numpy as np
+from dsgd_bench.algorithms.kit import Facts, algorithm
+
+def step(x, worker):
+    g = np.zeros_like(x)
+    worker.gradient(x, out=g)
+    worker.update(x, g)
+    worker.fabric.average(x)
+
+def in_place(x, worker):
+    while True:
+        yield x
+        step(x, worker)
+
+def other_array(x, worker):
+    y = x.copy()
+    while True:
+        yield y
+        step(y, worker)
+
+def rebinds(x, worker):
+    while True:
+        yield x
+        x = x.copy()
+        step(x, worker)
+
+def doubled(x, worker):
+    while True:
+        yield x
+        x *= 0.5
+        step(x, worker)
+        x *= 2
+
+def doubled_view(x, worker):
+    while True:
+        yield 2 * x
+        step(x, worker)
+
+def yields_loss(x, worker):
+    while True:
+        yield np.float32(1.0)
+        step(x, worker)
+
+def momentum(x, worker, velocity):
+    g = np.zeros_like(x)
+    while True:
+        yield x
+        worker.gradient(x, out=g)
+        velocity *= 0.9
+        velocity += g
+        worker.update(x, velocity)
+
+def kept_momentum(x, worker):
+    yield from momentum(x, worker, worker.state.keep("velocity", np.zeros_like(x)))
+
+def lost_momentum(x, worker):
+    yield from momentum(x, worker, np.zeros_like(x))
+
+lost_asynchronously = algorithm("async", Facts(traits={"asynchronous"}))(lost_momentum)
+
+def lost_counter(x, worker, *, every: int = 25):
+    g = np.zeros_like(x)
+    for number in count(1):
+        yield x
+        worker.gradient(x, out=g)
+        worker.update(x, g)
+        if number % every == 0:
+            worker.fabric.average(x)
+
+def top_k(x, worker, *, density: float = 0.05):
+    g, error = np.zeros_like(x), worker.state.keep("error", np.zeros_like(x))
+    while True:
+        yield x
+        worker.gradient(x, out=g)
+        error += g
+        largest = np.argsort(-np.abs(error))[: max(1, int(density * x.size))]
+        g[:] = 0
+        g[largest], error[largest] = error[largest], 0
+        worker.fabric.average(g)
+        worker.update(x, g)
+
+TRAITS = {"synchronous", "identical"}
+lossy = algorithm("lossy", Facts(traits=TRAITS | {"lossy"}))(top_k)
+exact = algorithm("exact", Facts(traits=TRAITS, checked_with={"density": 1.0}))(top_k)
+"""
+
+
+@pytest.fixture
+def place(tmp_path):
+    (tmp_path / "plugins.py").write_text(PLUGINS)
+    return f"{tmp_path}/plugins.py"
+
+
+@pytest.fixture
+def run(place, tmp_path):
+    """Return a function that runs a plug-in with stops and returns the trace."""
+
+    def run_with_stops(name, *stops, ranks=2):
+        trial = Trial(
+            ranks=ranks,
+            algorithm=AlgorithmSpec(own_code.pin(f"{place}:{name}")),
+            problem=ProblemSpec("quadratic", batch=4, settings={"dimension": 4}),
+            compute=ComputeSpec("emulated", 0.01),
+            budget=BudgetSpec(steps=30),
+        )
+        folder = tmp_path / f"{name}-{len(stops)}"
+        folder.mkdir()
+        for step in (*stops, 1000):
+            is_due = iter([False] * step + [True] * 1000).__next__
+            World(ranks).run(Run(trial, folder, "toy", "none", {}, is_due))
+        return trace.open_trace(folder / "trace.h5")
+
+    return run_with_stops
+
+
+@pytest.mark.parametrize("stops", [(), (5, 7)])
+@pytest.mark.parametrize(
+    ("name", "reference"),
+    [("other_array", "in_place"), ("rebinds", "in_place"), ("doubled_view", "doubled")],
+)
+def test_the_final_model_is_the_last_one_yielded(run, name, reference, stops):
+    result = run(name, *stops)
+    np.testing.assert_array_equal(
+        result["loss_of_mean"], run(reference)["loss_of_mean"]
+    )
+    assert len(result.interruptions) == len(stops)
+
+
+def test_yielding_something_other_than_a_model_is_an_error(run):
+    with pytest.raises(AlgorithmError, match="float32 that is not a flat model"):
+        run("yields_loss")
+
+
+@pytest.mark.parametrize(
+    ("name", "ranks", "resumed"),
+    [
+        ("kept_momentum", 2, True),
+        ("lost_momentum", 2, False),
+        ("lost_counter", 2, False),
+        ("lost_asynchronously", 1, False),
+    ],
+)
+def test_a_stop_does_not_change_the_result(run, capfd, name, ranks, resumed):
+    stopped, whole = run(name, 9, ranks=ranks), run(name, ranks=ranks)
+    np.testing.assert_array_equal(stopped["loss"], whole["loss"])
+    assert bool(stopped.interruptions) == resumed
+    assert ("worker.state.keep" in capfd.readouterr().err) != resumed
+
+
+def test_a_trial_is_not_restarted_without_end(run):
+    with pytest.raises(AlgorithmError, match="stopped again without getting further"):
+        run("lost_momentum", 9, 9)
+
+
+@pytest.mark.parametrize(
+    ("name", "ranks"),
+    [("lost_momentum", 1), ("lost_asynchronously", 1), ("lost_counter", 2)],
+)
+def test_check_finds_state_that_is_lost_at_a_stop(place, name, ranks):
+    with pytest.raises(ContractError, match="by a stop and a resume"):
+        CONTRACTS["resumes"].holds(Case(f"{place}:{name}", ranks))
+
+
+@pytest.mark.parametrize("name", ["lossy", "exact"])
+@pytest.mark.parametrize("ranks", ["1", "2"])
+def test_check_accepts_a_declared_lossy_method(place, name, ranks):
+    assert cli.main(["check", f"{place}:{name}", "--ranks", ranks, "--seed", "0"]) == 0
+
+
+def test_check_explains_how_to_declare_a_lossy_method(place, capsys):
+    assert cli.main(["check", f"{place}:top_k", "--ranks", "1", "--seed", "0"]) == 1
+    output = capsys.readouterr().out
+    assert output.count("is broken on") == 1
+    assert "checked_with" in output
+    assert "'lossy'" in output
