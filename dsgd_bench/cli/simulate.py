@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 def _ranks(text: str) -> list[int]:
     """Return the numbers in a word such as "128,1024,10000"."""
-    return [flags.ranks(word) for word in text.split(",")]
+    return flags.rank_counts(text)
 
 
 def add(verbs: Verbs) -> None:
