@@ -63,6 +63,8 @@ def file(size: int, *path: str) -> Graph:
     declared = [line.strip(' ",;\t').lower() == UNDIRECTED for line in lines]
     lines = ["" if flag else line for line, flag in zip(lines, declared, strict=True)]
     edges = _edges(lines, name)
+    if not edges and size > 1:
+        raise ConfigError("has no edges: write one per line, such as '0 1'")
     listed = _Listed([{} for _ in range(size)], [0.0] * size)
     for edge in edges:
         _add_record(listed, edge, name)

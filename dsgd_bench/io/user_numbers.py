@@ -12,9 +12,9 @@ ERROR_VALUES = frozenset(
 """Spreadsheet error values that are recognized wherever they occur."""
 
 _MARKS = str.maketrans(
-    dict.fromkeys("\xa0\u2009\u202f\u2019\u066c'", " ") | {"\u066b": "."}
+    dict.fromkeys("\xa0\u2009\u202f\u2019\u066c'", " ") | {"\u066b": ".", "\uff0e": "."}
 )
-"""Thousands separators that are never a decimal mark, and the Arabic decimal mark."""
+"""Thousands separators that are never a decimal mark, and other decimal points."""
 
 
 def is_error_value(cell: str) -> bool:

@@ -176,7 +176,7 @@ def toml(text: str) -> dict[str, Any]:
     try:
         table = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"is not TOML: {error}") from None
+        raise ConfigError(f"is not TOML: {error}{_toml_hint(text, error)}") from None
     except ValueError:  # from Python's whole numbers
         raise ConfigError(
             f"has a number of thousands of digits{_found(LONG_NUMBER, text)}: give it "
@@ -185,6 +185,32 @@ def toml(text: str) -> dict[str, Any]:
     except RecursionError:
         raise _deep(_found(DEEP, text)) from None
     return flat(table)
+
+
+def _toml_hint(text: str, error: Exception) -> str:
+    """Return the fix for a syntax error that an editor or a locale has caused."""
+    if "\r" in text.replace("\r\n", ""):
+        return "; lines end in a bare carriage return: save it with LF or CRLF"
+    number = str(error).rpartition("(at line ")[2].partition(",")[0]
+    line = text.split("\n")[int(number) - 1 if number.isdecimal() else -1]
+    code = line.partition("#")[0].strip(" \t\r")
+    value = code.partition("=")[2].strip()
+    if code.startswith("```"):
+        return "; remove the Markdown code fence"
+    if value.count(",") == 1 and value.replace(",", "").replace("e-", "").isdecimal():
+        return "; write numbers with a decimal point and no thousands separator"
+    if "\\" in value and value.startswith('"'):
+        return "; write a path with / or in single quotes"
+    unquoted = "".join(code.replace("'", '"').split('"')[::2])
+    if foreign := next((char for char in unquoted if not char.isascii()), ""):
+        import unicodedata
+
+        name = unicodedata.name(foreign, "unnamed").lower()
+        return (
+            f"; the line has U+{ord(foreign):04X} ({name}) outside quotes: use plain "
+            "spaces, quotes and hyphens"
+        )
+    return ""
 
 
 def flat(table: dict[str, Any]) -> dict[str, Any]:

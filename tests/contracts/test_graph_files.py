@@ -119,7 +119,7 @@ WRONG_FILES = [
     ("0 1 0.5\n1 0\n", 2, ":2: '1 0' differs from the lines above"),
     ("0 1\n", 2, "never carries news from rank 1 to rank 0"),
     ("0 1\n1 0\n", 3, "never carries news from rank 2 to rank 0"),
-    ("", 2, "never carries news"),
+    ("", 2, "has no edges"),
 ]
 
 

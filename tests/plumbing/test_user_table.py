@@ -90,7 +90,7 @@ def test_savetxt_is_read_to_the_last_digit(tmp_path, delimiter, comments):
         ("1,200.5", "1,00,00,00,000"),
         ("1\u202f200,500", "1\xa0000\xa0000\xa0000"),
         ("1'200.5", "1\u2019000\u2019000\u2019000"),
-        ("\uff11200.5", "1 000 000 000"),
+        ("\uff11200\uff0e5", "1 000 000 000"),
     ],
 )
 def test_numbers_are_read_in_any_locale(tmp_path, seconds, rate):
