@@ -7,14 +7,14 @@ import string
 SHOWN = 40
 """Characters of a value that a message quotes."""
 
-BYTE_UNITS = {
+BYTE_UNITS: dict[str, float] = {
     f"{prefix}{suffix}": 1024**power
     for power, prefix in enumerate(["", "k", "m", "g", "t"])
     for suffix in ("", "b", "ib")
 }
 """Unit in lower case -> bytes."""
 
-RATE_UNITS = {
+RATE_UNITS: dict[str, float] = {
     f"{prefix}{suffix}": 1000**power
     for power, prefix in enumerate(["", "k", "m", "g", "t"])
     for suffix in ("", "bit", "bit/s", "bps", "b/s")

@@ -192,9 +192,9 @@ def _implies_undirected(listed: _Listed, edges: Sequence[Record]) -> bool:
         return False
     if all(edge.text.endswith("}") for edge in edges):
         return True
-    sender, target, _ = edges[0].cells
+    source, sink, _ = edges[0].cells
     raise ConfigError(
-        f"never carries news from rank {target} to rank {sender}, as each edge is "
+        f"never carries news from rank {sink} to rank {source}, as each edge is "
         f"listed in one direction only: add the line '{UNDIRECTED}' to the file, or "
         "list the edges that lead back"
     )

@@ -369,8 +369,8 @@ def read(path: Path) -> Profile:
         )
     if version != VERSION:
         raise ConfigError(
-            f"{path}: this is a machine profile of schema {version}, and this version "
-            f"reads {VERSION}: {advice}"
+            f"{path}: this is a machine profile of schema {version!r}, and this "
+            f"version reads {VERSION}: {advice}"
         )
     try:
         profile = msgspec.convert(found, Profile, strict=False)
