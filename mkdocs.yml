@@ -39,6 +39,7 @@ nav:
   - Numbers:
       - docs/measuring.md
       - docs/over-time.md
+      - docs/sharing.md
       - docs/output.md
       - docs/trace-format.md
       - results/README.md

@@ -22,20 +22,33 @@ def add(verbs: Verbs) -> None:
         default=Path("archive.db"),
         help="the SQLite database; made if there is none (default: archive.db)",
     )
+    verb.add_argument(
+        "--include-names",
+        action="store_true",
+        help="store paths and the names of users, accounts, partitions and modules",
+    )
     verb.set_defaults(verb=archive)
 
 
 def archive(arguments: argparse.Namespace) -> int:
     """Add the runs of results folders to an archive; say how many are new."""
     from dsgd_bench.report import archive, runs
+    from dsgd_bench.report.publishing import Policy
 
+    policy = Policy(names=arguments.include_names)
     for folder in arguments.results:
         found = runs.read(folder)
-        added = archive.add(arguments.to, found)
+        added = archive.add(arguments.to, found, policy)
         new = runs.counted(added, "run")
         known = len(found.rows) - added
         printing.line(
             f"{new} of {folder} added to {arguments.to}, {known} known before"
         )
         printing.lines(found.left_out())
+    if unfiltered := archive.count_unfiltered(arguments.to):
+        printing.line(
+            f"warning: {arguments.to} has {runs.counted(unfiltered, 'run')} with an "
+            "unfiltered machine file from an earlier version, which may hold secrets: "
+            "archive the results into a new file before you share it"
+        )
     return 0

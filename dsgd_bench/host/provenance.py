@@ -40,7 +40,7 @@ PREFIXES = (
 SECRET = re.compile(
     r"KEY|TOKEN|SECRET|PASS(WORD|WD|PHRASE)|CREDENTIAL|COOKIE|JWT|AUTH", re.IGNORECASE
 )
-LOGIN = re.compile(r"(?<=://)[^/@\s]+(?=@)")
+LOGIN = re.compile(r"(?<=://)\S+(?=@)")
 WITHHELD, UNSET = "(withheld)", "unset"
 """What is shown of a setting that may be secret, and of one that is not there."""
 
@@ -252,13 +252,19 @@ def setting(key: str, flat: Mapping[str, Any]) -> str:
         return UNSET
     if SECRET.search(key):
         return WITHHELD
-    return plain(json.dumps(flat[key], ensure_ascii=False))
+    return plain(json.dumps(_without_logins(flat[key]), ensure_ascii=False))
 
 
 def texts(machine: msgspec.Struct) -> dict[str, str]:
     """Return all `settings` of a machine file as text, each as `setting` has it."""
     flat = settings(machine)
     return {plain(key): setting(key, flat) for key in flat}
+
+
+def _without_logins(value: Any) -> Any:
+    if isinstance(value, list | tuple):
+        return [_without_logins(item) for item in value]
+    return LOGIN.sub(WITHHELD, value) if isinstance(value, str) else value
 
 
 def _cpus() -> set[int]:

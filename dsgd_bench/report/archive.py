@@ -8,9 +8,12 @@ import json
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from math import isfinite
 from pathlib import Path
 from typing import Any
+
+import msgspec
 
 from dsgd_bench.analysis.changes import began
 from dsgd_bench.analysis.rows import Quality, Row, Target, Times
@@ -18,10 +21,11 @@ from dsgd_bench.analysis.summary import asked
 from dsgd_bench.config import identity
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files, user_text
+from dsgd_bench.io.escape import plain
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.provenance_warnings import facts
+from dsgd_bench.report.publishing import DEFAULT_POLICY, Policy
 from dsgd_bench.report.runs import Runs
-from dsgd_bench.spec import own_code
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import trials
 
@@ -50,7 +54,7 @@ COLUMNS = {
     "accuracy": ("REAL", "likewise"),
     "trial": ("TEXT", "all that was asked for, JSON"),
     "provenance": ("TEXT", "host, software and commit, JSON"),
-    "machine": ("TEXT", "the machine file, secrets withheld, JSON"),
+    "machine": ("TEXT", "the published part of the machine file, JSON"),
 }
 """Type and meaning of the columns of the table ``run``."""
 
@@ -60,21 +64,25 @@ WAIT = 10.0
 SHORTEST = 7
 """Characters of a day or a commit that are enough to select runs."""
 
+POINT = "original_point"
+"""Key in ``provenance`` for the id of a run's configuration before its paths were
+redacted, by which the run is matched with the runs of a results folder."""
 
-def add(path: Path, runs: Runs) -> int:
+
+def add(path: Path, runs: Runs, policy: Policy = DEFAULT_POLICY) -> int:
     """Add the runs of results folders to an archive; return how many are new.
 
-    The archive is made if there is none.
+    The archive is made if there is none. It stores only what `policy` publishes.
 
     Raises
     ------
     TraceError
         If the file is no archive of this version, or cannot be written.
     """
-    records = list(_records(runs))
+    records = list(_records(runs, policy))
     with _opened(path, "rwc") as base:
         base.execute("BEGIN IMMEDIATE")  # so that two processes do not both make it
-        if not base.execute("SELECT count(*) FROM sqlite_schema").fetchone()[0]:
+        if _is_empty(base):
             columns = ", ".join(f"{name} {kind}" for name, (kind, _) in COLUMNS.items())
             base.execute(f"CREATE TABLE run ({columns}, PRIMARY KEY (id, began, host))")
             base.execute(f"PRAGMA application_id = {APPLICATION}")
@@ -108,13 +116,17 @@ def read(path: Path, words: Sequence[str] = ()) -> Runs:
             for word in words
         )
 
-    with _opened(path, "ro") as base:
+    with _reading(path) as base:
+        if _is_empty(base):  # its first writer was killed
+            raise TraceError(_nothing(path, words, None))
         _check(base, path)
         base.row_factory = sqlite3.Row
         base.create_function("chosen", 3, chosen)
         where = "WHERE chosen(began, revision, host) ORDER BY began"
         found = base.execute(f"SELECT * FROM run {where}").fetchall()
         newest = base.execute("SELECT * FROM run ORDER BY began DESC").fetchone()
+    if newest is not None and not all(map(_is_well_typed, (newest, *found))):
+        raise TraceError(f"{path} {DAMAGED}")
     if not found:
         raise TraceError(_nothing(path, words, newest))
     name = "@".join([str(path), *words])
@@ -122,6 +134,30 @@ def read(path: Path, words: Sequence[str] = ()) -> Runs:
         return Runs(name, tuple(map(_row, found)))
     except ConfigError as error:
         raise TraceError(f"{path} has runs of a later version: {error}") from None
+    except (ValueError, RecursionError):
+        raise TraceError(f"{path} {DAMAGED}") from None
+
+
+def count_unfiltered(path: Path) -> int:
+    """Return the number of runs with machine settings that no policy publishes.
+
+    Earlier versions stored such runs, and adding to an archive does not change them.
+    """
+    policy = Policy(names=True)
+    with _reading(path) as base:
+        query = "SELECT machine, count(*) FROM run GROUP BY machine"
+        machines = base.execute(query).fetchall()
+    try:
+        return sum(
+            count
+            for text, count in machines
+            if any(
+                policy.machine_setting(key, value) != value
+                for key, value in _text_table(text).items()
+            )
+        )
+    except (ValueError, TypeError, RecursionError):
+        raise TraceError(f"{path} {DAMAGED}") from None
 
 
 def selection(text: str) -> tuple[Path, list[str]]:
@@ -147,21 +183,31 @@ def _begins(values: Sequence[str], word: str) -> bool:
     return day.startswith(word) or commit.startswith(word)
 
 
-def _records(runs: Runs) -> Iterator[dict[str, Any]]:
+def _records(runs: Runs, policy: Policy) -> Iterator[dict[str, Any]]:
     """Yield what the archive has of every run."""
     for row in runs.rows:
         trial = trials.trial_in(TrialFolder(runs.traces[row.trial.id].parent))
         if trial is None:
             continue  # removed meanwhile
+        settings = policy.trial(json.loads(trial.to_json()))
+        published = Trial.from_json(json.dumps(settings))
+        provenance = policy.provenance_facts(facts(row.provenance))
+        labels = row.trial
+        if identity.trial_id(published) != identity.trial_id(trial):
+            provenance[POINT] = row.trial.point
+            labels = asked(published, row.trial.study)
+        machine = {
+            key: policy.machine_setting(key, text) for key, text in row.machine.items()
+        }
         record = {
             "id": row.trial.id,
             "began": began(row),
             "host": facts(row.provenance).get("host.name", ""),
             "revision": revision(row),
             "study": row.trial.study,
-            "algorithm": row.trial.label,
+            "algorithm": labels.label,
             "ranks": row.trial.ranks,
-            "slowdown": row.trial.slowdown,
+            "slowdown": labels.slowdown,
             "fabric": row.fabric,
             "links": row.trial.factors.get("links", ""),
             "status": row.status,
@@ -170,9 +216,9 @@ def _records(runs: Runs) -> Iterator[dict[str, Any]]:
             "ended": next((at for at, _ in row.quality.curve[-1:]), None),
             "loss": row.quality.loss,
             "accuracy": row.quality.accuracy,
-            "trial": trial.to_json(),
-            "provenance": json.dumps(facts(row.provenance)),
-            "machine": json.dumps(dict(row.machine)),
+            "trial": published.to_json(),
+            "provenance": json.dumps(provenance),
+            "machine": json.dumps(machine),
         }
         yield {name: _stored(value) for name, value in record.items()}
 
@@ -182,18 +228,36 @@ def _stored(value: Any) -> Any:
     return None if isinstance(value, float) and not isfinite(value) else value
 
 
+def _is_well_typed(record: sqlite3.Row) -> bool:
+    """Return whether a record has every column, each with a value of its type."""
+    values = dict(record)
+    types = {"TEXT": (str,), "INTEGER": (int,), "REAL": (float, type(None))}
+    return all(
+        name in values and type(values[name]) in types[kind]
+        for name, (kind, _) in COLUMNS.items()
+    )
+
+
+def _text_table(text: str) -> dict[str, str]:
+    """Decode a JSON object of strings; raise `ValueError` for anything else."""
+    return msgspec.convert(json.loads(text), dict[str, str])
+
+
 def _row(found: sqlite3.Row) -> Row:
     """Return what the archive has of a run, as if it were read from its trace."""
     trial = identity.today(Trial.from_json(found["trial"]))
-    own_code.recognize(trial.sources)
+    provenance = _text_table(found["provenance"])
+    described = asked(trial, found["study"], found["links"])
+    if point := provenance.pop(POINT, ""):
+        described = replace(described, id=found["id"], point=point)
     ended, loss = found["ended"], found["loss"]
     return Row(
-        trial=asked(trial, found["study"], found["links"]),
+        trial=described,
         status=found["status"],
         reason="",
         fabric=found["fabric"],
-        provenance=json.loads(found["provenance"]) | {"time_utc": found["began"]},
-        machine=json.loads(found["machine"]),
+        provenance=provenance | {"time_utc": found["began"]},
+        machine=_text_table(found["machine"]),
         target=Target(seconds=found["time_to_target"]),
         times=Times(per_epoch=found["time_per_epoch"]),
         quality=Quality(
@@ -216,9 +280,13 @@ WRONG = {
     "folder that is there",
     sqlite3.SQLITE_CORRUPT: DAMAGED,
     sqlite3.SQLITE_NOTADB: NO_ARCHIVE,
+    sqlite3.SQLITE_READONLY: "is write-protected, or its folder is: use a copy",
     sqlite3.SQLITE_FULL: "cannot be written: free some space there",
 }
 """What is said of errors of the library, by their codes."""
+
+NO_ROLLBACK = (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR)
+"""Error codes of a journal that cannot be rolled back or removed."""
 
 
 @contextmanager
@@ -233,8 +301,33 @@ def _opened(path: Path, mode: str) -> Iterator[sqlite3.Connection]:
         raise TraceError(f"{path} cannot be used ({error.strerror})") from None
     except sqlite3.Error as error:
         code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # what is above says more
-        said = WRONG.get(code, f"cannot be used ({error})")
+        said = WRONG.get(code, f"cannot be used ({plain(str(error))})")
+        journal = Path(f"{path}-journal")
+        if code in NO_ROLLBACK and user_text.is_there(journal):
+            said = (
+                "has an interrupted transaction that cannot be rolled back without "
+                f"write access: copy it with {journal.name} to a writable folder"
+            )
         raise TraceError(f"{path} {said}") from None
+    except UnicodeDecodeError:  # the library's message quotes damaged text
+        raise TraceError(f"{path} {DAMAGED}") from None
+
+
+@contextmanager
+def _reading(path: Path) -> Iterator[sqlite3.Connection]:
+    """Open a database for queries only.
+
+    Mode ``ro`` could not roll back the journal of a writer that was killed. With mode
+    ``rw``, SQLite still opens a write-protected file for reading.
+    """
+    with _opened(path, "rw") as base:
+        base.execute("PRAGMA query_only = ON")
+        yield base
+
+
+def _is_empty(base: sqlite3.Connection) -> bool:
+    # SQLite before 3.33 knows its schema table by this name only.
+    return not base.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
 
 
 def _check(base: sqlite3.Connection, path: Path) -> None:
@@ -250,7 +343,8 @@ def _check(base: sqlite3.Connection, path: Path) -> None:
             f"{path} has schema {schema}, and this version of dsgd-bench reads up to "
             f"{SCHEMA}: update dsgd-bench"
         )
-    if state != "ok":
+    query = "SELECT type FROM sqlite_master WHERE name = 'run' COLLATE NOCASE"
+    if state != "ok" or [kind for (kind,) in base.execute(query)] != ["table"]:
         raise TraceError(f"{path} {DAMAGED}")
 
 

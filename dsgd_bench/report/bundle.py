@@ -1,64 +1,103 @@
-"""Results as one file for others: traces, report, description, checksums.
+"""Bundles: traces, report, description and checksums in one file, for publication.
 
-What a paper's artifact appendix asks for. A bundle is a compressed archive of one
-folder; `check` unpacks it elsewhere and makes the same table from its traces.
+A bundle is a compressed tar file of one folder. Its report is made from the published
+copies of the trials, so it can neither leak what they omit nor disagree with them.
 """
 
-import csv
 import hashlib
-import io
-import shutil
+import json
+import shlex
 import tarfile
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import chdir, contextmanager
 from dataclasses import dataclass
-from math import isclose
-from pathlib import Path, PurePosixPath
+from functools import cache
+from pathlib import Path
+
+import numpy as np
 
 from dsgd_bench import __version__
 from dsgd_bench.errors import TraceError
-from dsgd_bench.io import files
+from dsgd_bench.io import escape, files
 from dsgd_bench.io.trial_folder import ERROR, JOB, READY, TRACE
-from dsgd_bench.report import Report, exporters, read_report, renderers
-from dsgd_bench.report.names import CSV
-from dsgd_bench.report.study import Study
+from dsgd_bench.report import Report, _texts, bundle_unpacking, read_report, renderers
+from dsgd_bench.report.bundle_comparison import CLOSE, Comparison
+from dsgd_bench.report.bundle_staging import Staging
+from dsgd_bench.report.bundle_unpacking import SUMS
+from dsgd_bench.report.names import FIGURES, SERVERS, VALIDATION
+from dsgd_bench.report.publishing import DEFAULT_POLICY, Policy
+from dsgd_bench.trace import rewriting, trials
 
-SUMS, ABOUT = "SHA256SUMS", "README.md"
+__all__ = ["CLOSE", "SUMS", "Checked", "Written", "check", "create", "write"]
+
+ABOUT, MANIFEST = "README.md", "MANIFEST.json"
 RESULTS, REPORT = "results", "report"
 """Folders of a bundle: every trial's folder by study, and what was reported."""
 
 KEPT = (JOB, READY, ERROR, TRACE)
-"""What is taken of a trial's folder; what ranks recorded is in its trace."""
-
-CLOSE = 1e-6
-"""Relative difference up to which two numbers are the same: other versions of NumPy
-round otherwise."""
+"""Files of a trial's folder that a bundle contains."""
 
 FEW = 5
 """Differences that are named."""
 
+MAX_REPORT_BYTES = 2**30
+"""Size of the largest report file that is read into memory for comparison."""
+
 
 @dataclass(frozen=True)
-class Checked:
-    """What became of a bundle elsewhere.
+class Written:
+    """The contents of a new bundle.
 
     Attributes
     ----------
     report : Report
-        Made of its traces, here and now.
+        Of the original results.
+    members : mapping of str to int
+        Size in bytes of every file, by its path in the bundle.
+    plugins : tuple of str
+        Plug-ins whose source code is in the traces.
+    """
+
+    report: Report
+    members: Mapping[str, int]
+    plugins: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class Checked:
+    """The result of verifying a bundle.
+
+    Attributes
+    ----------
+    report : Report
+        Recomputed from its traces.
     files : int
         Files whose checksums agree.
     differences : tuple of str
-        Where the table is another one than that in the bundle, a sentence each.
+        Mismatches between the stored report and the recomputed one.
+    values : int
+        Number of values that were compared.
+    skipped : tuple of str
+        Parts of the stored report that were not compared.
     """
 
     report: Report
     files: int
     differences: tuple[str, ...]
+    values: int = 0
+    skipped: tuple[str, ...] = ()
 
 
 def write(folders: Sequence[Path], out: Path) -> Report:
-    """Write the results below `folders` to a bundle; return what it holds.
+    """Write a bundle with the default policy; return the report. See `create`."""
+    return create(folders, out).report
+
+
+def create(
+    folders: Sequence[Path], out: Path, policy: Policy = DEFAULT_POLICY
+) -> Written:
+    """Write the publishable part of the results below `folders` to a bundle.
 
     Raises
     ------
@@ -67,116 +106,105 @@ def write(folders: Sequence[Path], out: Path) -> Report:
     OSError
         If `out` cannot be written.
     """
-    report = read_report(*folders)
-    places = _places(report.studies)
-    top = out.name.partition(".")[0]
+    original = read_report(*folders)
     with tempfile.TemporaryDirectory() as scratch:
-        made = Path(scratch) / REPORT
-        report.write(made)
-        about = renderers.template("bundle.md.jinja").render(
-            report=report, places=places, version=__version__, table=renderers.markdown
-        )
-        (made.parent / ABOUT).write_text(about, encoding="utf-8")
-        contents = {ABOUT: made.parent / ABOUT}
-        contents |= {
-            f"{REPORT}/{path.relative_to(made).as_posix()}": path
-            for path in sorted(made.rglob("*"))
-            if path.is_file()
-        }
-        for study in report.studies:
-            for trial in study.states:
-                home = f"{places[study.folder]}/{trial.name}"
-                found = (trial.path / each for each in KEPT)
-                contents |= {f"{home}/{p.name}": p for p in found if p.is_file()}
-        with files.replacing(out) as part, tarfile.open(part, "w:gz") as archive:
-            sums = made.parent / SUMS
-            with sums.open("w", encoding="utf-8") as lines:
-                for each, path in contents.items():
-                    lines.write(f"{_add(archive, f'{top}/{each}', path)}  {each}\n")
-            _add(archive, f"{top}/{SUMS}", sums)
-    return report
+        root = Path(scratch).absolute()
+        staging = Staging(root / RESULTS, policy)
+        staging.add(original.studies)
+        with _published_report(root) as report:
+            if not (written := report.write(REPORT)).whole:
+                raise TraceError(written.remarks[-1])
+            (root / ABOUT).write_text(_readme(report), encoding="utf-8")
+        manifest = {"version": __version__, "code": code_digest()}
+        (root / MANIFEST).write_text(json.dumps(manifest) + "\n", encoding="utf-8")
+        members = _pack(root, out)
+    return Written(original, members, tuple(sorted(staging.plugins)))
 
 
-def _places(studies: Sequence[Study]) -> dict[Path, str]:
-    """Return where each folder of results lies in the bundle."""
-    folders = {study.folder: study.folder.resolve() for study in studies}
-    names = [path.name for path in folders.values()]
-    return {
-        folder: "/".join([RESULTS, *path.parts[-1 - (names.count(path.name) > 1) :]])
-        for folder, path in folders.items()
-    }
+def check(bundle: Path, max_bytes: int | None = None) -> Checked:
+    """Check a bundle's checksums, and compare its report with its traces.
 
-
-def _add(archive: tarfile.TarFile, name: str, path: Path) -> str:
-    """Add a file, without owner and time; return its checksum."""
-    member = tarfile.TarInfo(name)
-    member.size, member.mode = path.stat().st_size, 0o644
-    with path.open("rb") as file:
-        archive.addfile(member, file)
-    return _digest(path)
-
-
-def check(bundle: Path) -> Checked:
-    """Unpack a bundle, compare its checksums, and make its table again.
+    Parameters
+    ----------
+    bundle : Path
+        The file.
+    max_bytes : int, optional
+        Limit of its unpacked size; by default `bundle_unpacking.size_limit`.
 
     Raises
     ------
     TraceError
-        If it is no whole bundle, or a file in it has changed.
+        If it is damaged or too large, or a file in it has changed.
     """
     with tempfile.TemporaryDirectory() as scratch:
-        folder = Path(scratch)
+        root = Path(scratch).absolute()
+        count = bundle_unpacking.unpack(bundle, root, max_bytes)
+        for trial in trials.find(root / RESULTS):
+            if trial.trace.is_file():
+                rewriting.distrust_seal(trial.trace)
         try:
-            with tarfile.open(bundle) as archive:
-                for member in archive:
-                    _unpack(archive, member, folder)
-        except (tarfile.TarError, EOFError, OSError, ValueError) as error:
+            with _published_report(root) as report:
+                comparison = _compare(report, root)
+        except TraceError:
             raise TraceError(
-                f"{bundle} is no whole bundle ({error}): copy it again, or make one "
-                "with dsgd-bench bundle"
+                f"{bundle} contains no finished or failed trial: make it again with "
+                "dsgd-bench bundle"
             ) from None
-        count = _compare_sums(folder, bundle)
-        report = read_report(folder / RESULTS)
-        told = (folder / REPORT / CSV).read_text(encoding="utf-8")
-        found = tuple(_differences(told, exporters.comma_separated(report.studies)))
-        return Checked(report, count, found)
+    differences, skipped = tuple(comparison.differences), tuple(comparison.skipped)
+    return Checked(report, count, differences, comparison.values, skipped)
 
 
-def _unpack(archive: tarfile.TarFile, member: tarfile.TarInfo, folder: Path) -> None:
-    """Write a file of the archive's only folder below `folder`, and nowhere else."""
-    path = PurePosixPath(member.name)
-    content = archive.extractfile(member) if member.isfile() else None
-    if content is None or ".." in path.parts or len(path.parts) < 2:
-        raise ValueError(f"{member.name} is no file in a folder")
-    place = folder.joinpath(*path.parts[1:])
-    place.parent.mkdir(parents=True, exist_ok=True)
-    with content, place.open("wb") as file:
-        shutil.copyfileobj(content, file)
+@cache
+def code_digest() -> str:
+    """Return a hash of the code that computes and words a report."""
+    package = Path(__file__).parents[1]
+    digest = hashlib.sha256(np.__version__.encode())
+    for path in sorted(package.rglob("*")):
+        if path.suffix in (".py", ".jinja", ".css", ".js"):
+            digest.update(path.read_bytes())
+    return digest.hexdigest()
 
 
-def _compare_sums(folder: Path, bundle: Path) -> int:
-    """Return how many files have the checksums of the list; refuse others."""
-    sums = folder / SUMS
-    if not sums.is_file():
-        raise TraceError(f"{bundle} has no {SUMS}: it is no bundle of dsgd-bench")
-    lines = sums.read_text(encoding="utf-8").splitlines()
-    listed = dict(line.split("  ", 1)[::-1] for line in lines)
-    there = {
-        path.relative_to(folder).as_posix(): _digest(path)
-        for path in folder.rglob("*")
-        if path.is_file() and path != sums
-    }
-    wrong = sorted(
-        name
-        for name in listed.keys() | there.keys()
-        if name not in there or there[name] != listed.get(name)
+@contextmanager
+def _published_report(root: Path) -> Iterator[Report]:
+    """Read a bundle's results from within its folder, so all paths are relative."""
+    with chdir(root):
+        yield read_report(Path(RESULTS))
+
+
+def _readme(report: Report) -> str:
+    import jinja2  # slow to import
+
+    environment = jinja2.Environment(
+        loader=jinja2.FileSystemLoader(renderers.TEMPLATES),
+        undefined=jinja2.StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
     )
-    if wrong:
-        raise TraceError(
-            f"{bundle} was changed after it was made: {', '.join(wrong[:FEW])} "
-            f"{'is' if len(wrong) == 1 else 'are'} not what {SUMS} says; copy it again"
-        )
-    return len(there)
+    environment.filters |= {
+        "markdown": escape.markdown,
+        "shell": lambda path: shlex.quote(escape.plain(str(path))),
+    }
+    return environment.get_template("bundle.md.jinja").render(
+        report=report, version=__version__, table=renderers.markdown
+    )
+
+
+def _pack(root: Path, out: Path) -> dict[str, int]:
+    """Write a folder and its checksums to `out`; return the size of every file."""
+    paths = sorted(path for path in root.rglob("*") if path.is_file())
+    members = {path.relative_to(root).as_posix(): path for path in paths}
+    sums = "".join(f"{_digest(path)}  {name}\n" for name, path in members.items())
+    (root / SUMS).write_text(sums, encoding="utf-8")
+    members = {SUMS: root / SUMS} | members
+    top = out.name.partition(".")[0] or "bundle"
+    with files.replacing(out) as part, tarfile.open(part, "w:gz") as archive:
+        for name, path in members.items():
+            member = tarfile.TarInfo(f"{top}/{name}")  # has no owner and no time
+            member.size, member.mode = path.stat().st_size, 0o644
+            with path.open("rb") as file:
+                archive.addfile(member, file)
+    return {name: path.stat().st_size for name, path in members.items()}
 
 
 def _digest(path: Path) -> str:
@@ -184,20 +212,43 @@ def _digest(path: Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def _differences(told: str, found: str) -> Iterator[str]:
-    """Yield where two tables differ, column by column of every point."""
-    before, after = ([*csv.DictReader(io.StringIO(text))] for text in (told, found))
-    if len(before) != len(after):
-        yield f"the bundle's table has {len(before)} points, its traces {len(after)}"
-        return
-    for number, (one, other) in enumerate(zip(before, after, strict=True), 1):
-        for name in one.keys() & other.keys():
-            if not _same(one[name], other[name]):
-                yield f"point {number}, {name}: {one[name]} there, {other[name]} here"
+def _compare(report: Report, root: Path) -> Comparison:
+    """Compare every text file of a bundle's report with its recomputed form."""
+    has_manifest = (root / MANIFEST).exists()
+    comparison = Comparison(
+        report.studies,
+        same_code=_recorded_digest(root) == code_digest(),
+        needs_plugins=not has_manifest and _has_plugins(root),
+    )
+    with np.errstate(all="ignore"):  # damaged traces hold infinities
+        texts = _texts(report, (), root)
+    if has_manifest:  # earlier READMEs have no readable table
+        texts[ABOUT] = _readme(report)
+    for name, text in texts.items():
+        path = root / name if name == ABOUT else root / REPORT / name
+        if name in (SERVERS, VALIDATION) and not (
+            comparison.same_code or path.exists()
+        ):
+            continue
+        try:
+            comparison.add(name, files.read_text(path, limit=MAX_REPORT_BYTES), text)
+        except OSError as error:
+            comparison.differ(f"{name} cannot be read ({error.strerror})")
+    for path in sorted((root / REPORT).glob("*")):
+        if path.name == FIGURES:
+            comparison.skipped.append("the figures")
+        elif path.name not in texts:
+            comparison.skipped.append(f"{REPORT}/{path.name}")
+    return comparison
 
 
-def _same(one: str, other: str) -> bool:
+def _recorded_digest(root: Path) -> object:
     try:
-        return one == other or isclose(float(one), float(other), rel_tol=CLOSE)
-    except ValueError:
-        return False
+        return json.loads(files.read_bytes(root / MANIFEST))["code"]
+    except (OSError, ValueError, LookupError, TypeError, RecursionError):
+        return None
+
+
+def _has_plugins(root: Path) -> bool:
+    stored = map(trials.trial_in, trials.find(root / RESULTS))
+    return any(trial is not None and trial.sources for trial in stored)

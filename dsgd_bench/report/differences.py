@@ -8,9 +8,13 @@ from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.changes import began
 from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.summary import Group
+from dsgd_bench.host.provenance import UNSET
+from dsgd_bench.io.redaction import WITHHELD
 from dsgd_bench.report.numbers import NONE
 from dsgd_bench.report.provenance_warnings import facts, settings
+from dsgd_bench.report.publishing import DEFAULT_POLICY
 from dsgd_bench.report.tables import Column, Table
+from dsgd_bench.spec.input_file import INPUT_KEYS
 
 PATHS = ("libmpi_path", "software.libmpi")
 """Provenance that differs wherever an environment lies in another folder."""
@@ -59,7 +63,11 @@ def table(names: tuple[str, str], before: Sequence[Row], after: Sequence[Row]) -
 
 def between(before: Sequence[Row], after: Sequence[Row]) -> dict[str, Sides]:
     """Return the provenance and the settings of machines that are not the same."""
-    return dict(sorted(_facts(before, after))) | _settings(before, after)
+    return (
+        dict(sorted(_facts(before, after)))
+        | _settings(before, after)
+        | _inputs(before, after)
+    )
 
 
 def apart(before: Sequence[Group], after: Sequence[Group]) -> str:
@@ -100,7 +108,8 @@ def _facts(before: Sequence[Row], after: Sequence[Row]) -> Iterator[tuple[str, S
             for name, value in facts(row.provenance).items():
                 found[name, row.trial.ranks][side].add(" ".join(value.split()))
     merged: dict[str, Sides] = defaultdict(lambda: (set(), set()))
-    for (name, _), (old, new) in found.items():
+    for (name, _), sides in found.items():
+        old, new = _comparable_facts(name, sides)
         if name not in PATHS and (len(old | new) > 1 or not (old and new)):
             merged[name][0].update(old)
             merged[name][1].update(new)
@@ -110,11 +119,49 @@ def _facts(before: Sequence[Row], after: Sequence[Row]) -> Iterator[tuple[str, S
 def _settings(before: Sequence[Row], after: Sequence[Row]) -> dict[str, Sides]:
     """Return the keys of the machine files that are not the same in all runs."""
     known = sum(bool(row.machine) for row in before)
+    comparable = {
+        key: _comparable_settings(key, values)
+        for key, values in settings([*before, *after]).items()
+    }
     return {
         f"machine file: {key}": (set(values[:known]), set(values[known:]))
-        for key, values in settings([*before, *after]).items()
+        for key, values in comparable.items()
         if len(set(values)) > 1
     }
+
+
+def _inputs(before: Sequence[Row], after: Sequence[Row]) -> dict[str, Sides]:
+    """Return the content hashes of input files, where the two sides differ."""
+    differences = {}
+    for key in INPUT_KEYS:
+        old, new = (
+            {str(row.trial.factors[key]) for row in rows if key in row.trial.factors}
+            for rows in (before, after)
+        )
+        if old != new:
+            differences[f"hash of {key}"] = old, new
+    return differences
+
+
+def _comparable_facts(name: str, sides: Sides) -> Sides:
+    """Return the published form of all values if an archive withholds part of one."""
+    if not any(WITHHELD in value for side in sides for value in side):
+        return sides
+    old, new = (
+        {DEFAULT_POLICY.provenance_facts({name: value})[name] for value in side}
+        for side in sides
+    )
+    return old, new
+
+
+def _comparable_settings(key: str, values: list[str]) -> list[str]:
+    """Return the published form of all values if an archive withholds part of one."""
+    if not any(WITHHELD in value for value in values):
+        return values
+    return [
+        value if value == UNSET else DEFAULT_POLICY.machine_setting(key, value)
+        for value in values
+    ]
 
 
 def _shown(sides: Sides) -> list[str]:

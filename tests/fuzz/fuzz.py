@@ -2,10 +2,11 @@
 
     python tests/fuzz/fuzz.py [--seed N] [--scale X] [--only KIND:NUMBER]
 
-5,000 configurations, 2,000 damaged results folders, 500 checkpoints and shards, and 20
-checkpoints that a run with ranks goes on from, times the scale. No traceback, nothing
-that takes more than 10 s of a processor or 1 GB, no wrong count. The last lines are
-counts per kind; the exit status is 1 if anything was wrong.
+5,000 configurations, 2,000 damaged results folders, 500 checkpoints and shards, 1,000
+bundles, 1,000 archives, and 20 checkpoints that a run with ranks goes on from, times
+the scale. No traceback, nothing that takes more than 10 s of a processor or 1 GB, no
+wrong count. The last lines are counts per kind; the exit status is 1 if anything was
+wrong.
 """
 
 import argparse
@@ -23,9 +24,17 @@ for _name in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 import cases  # noqa: E402
+import published  # noqa: E402
 import workers  # noqa: E402
 
-SIZES = {"configurations": 5000, "folders": 2000, "pieces": 500, "resumes": 20}
+SIZES = {
+    "configurations": 5000,
+    "folders": 2000,
+    "pieces": 500,
+    "bundles": 1000,
+    "archives": 1000,
+    "resumes": 20,
+}
 """Cases of each kind, at scale 1; the last are whole commands with ranks."""
 
 SHOWN = 5
@@ -37,10 +46,14 @@ def fuzz(seed: int, kinds: dict[str, range], *, jobs: int) -> list[workers.Failu
     with tempfile.TemporaryDirectory(prefix="dsgd-fuzz-") as folder:
         home = Path(folder)
         cases.prepare(home)
+        if kinds.keys() & {"bundles", "archives"}:
+            published.prepare(home)
         work = {
             "configurations": partial(cases.configuration, home, seed),
             "folders": partial(cases.folder, home, cases.truth(home), seed),
             "pieces": partial(cases.piece, home, seed),
+            "bundles": partial(published.bundle, home, seed),
+            "archives": partial(published.archive, home, seed),
             "resumes": partial(cases.resume, home, seed),
         }
         workers.unlimited()

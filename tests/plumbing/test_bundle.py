@@ -92,21 +92,21 @@ def test_other_files_are_refused(tmp_path, kind):
     text = b"" if kind == "empty" else b"no archive" * 200
     path = tmp_path / "papers.tar.gz"
     path.write_bytes(gzip.compress(text) if kind == "packed text" else text)
-    with pytest.raises(TraceError, match="no whole bundle"):
+    with pytest.raises(TraceError, match="not a complete bundle"):
         bundle.check(path)
 
 
 def test_half_a_bundle_is_refused(whole, tmp_path):
     path = tmp_path / "half.tar.gz"
     path.write_bytes(whole.read_bytes()[: whole.stat().st_size // 2])
-    with pytest.raises(TraceError, match="no whole bundle"):
+    with pytest.raises(TraceError, match="not a complete bundle"):
         bundle.check(path)
 
 
 @pytest.mark.parametrize("name", ["papers/../../out", "/out", "out"])
 def test_nothing_is_written_outside_of_the_folder(tmp_path, name):
     path = packed({name: b"x"}, tmp_path / "papers.tar.gz")
-    with pytest.raises(TraceError, match=r"no file in a folder|no SHA256SUMS"):
+    with pytest.raises(TraceError, match="not a regular file in the bundle"):
         bundle.check(path)
     assert [*tmp_path.iterdir()] == [path]
 

@@ -7,9 +7,15 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-PIECES = {"configurations": (500, 2), "folders": (30, 2), "pieces": (50, 1)}
-"""Cases of each kind, and into how many tests they are split: a tenth of all, but for
-folders, each of which takes some tenths of a second of a processor."""
+PIECES = {
+    "configurations": (500, 2),
+    "folders": (30, 2),
+    "pieces": (50, 1),
+    "bundles": (30, 1),
+    "archives": (30, 1),
+}
+"""Cases of each kind, and into how many tests they are split: a tenth of all, or
+fewer of the kinds that take some tenths of a second of a processor each."""
 
 
 def shares():

@@ -1,0 +1,73 @@
+"""Tables parsed from the Markdown and HTML pages of a report."""
+
+import html
+import re
+from dataclasses import dataclass
+
+_MARKDOWN_RULE = re.compile(r"\|(?: :?-+:? \|)+")
+_MARKDOWN_SEPARATOR = re.compile(r"(?<!\\)\|")
+_MARKDOWN_ESCAPE = re.compile(r"\\(.)")
+_HTML_TAG = re.compile(r"<(/?)(\w+)[^<>]*>")
+_HTML_COMMENT = re.compile(r"<!--.*?(?:-->|\Z)", re.DOTALL)
+
+
+@dataclass(frozen=True)
+class PageColumn:
+    """One column as it is displayed; the header includes the unit."""
+
+    header: str
+    cells: tuple[str, ...]
+
+
+PageTable = list[PageColumn]
+
+
+def markdown_tables(page: str) -> list[PageTable]:
+    """Return the pipe tables of a Markdown page."""
+    tables = []
+    for block in _HTML_COMMENT.sub("", page).split("\n\n"):
+        lines = block.strip().split("\n")
+        if len(lines) > 1 and _MARKDOWN_RULE.fullmatch(lines[1]):
+            rows = [
+                [
+                    _MARKDOWN_ESCAPE.sub(r"\1", cell)
+                    for cell in _MARKDOWN_SEPARATOR.split(line)[1:-1]
+                ]
+                for line in (lines[0], *lines[2:])
+            ]
+            tables.append(_columns(rows))
+    return tables
+
+
+def html_tables(page: str) -> list[PageTable]:
+    """Return the tables of an HTML page that dsgd-bench wrote.
+
+    `html.parser` is not used because it takes quadratic time on malformed markup.
+    """
+    page = _HTML_COMMENT.sub("", page)
+    tables = []
+    rows: list[list[str]] = []
+    cell_start = 0
+    for tag in _HTML_TAG.finditer(page):
+        is_end, name = tag.groups()
+        if name == "table":
+            if is_end and rows:
+                tables.append(_columns(rows))
+            rows = []
+        elif name == "tr" and not is_end:
+            rows.append([])
+        elif name in ("td", "th") and rows:
+            if is_end:
+                rows[-1].append(_HTML_TAG.sub(" ", page[cell_start : tag.start()]))
+            cell_start = tag.end()
+    return tables
+
+
+def _columns(rows: list[list[str]]) -> PageTable:
+    """Transpose rows, of which the first holds the headers; short rows are padded."""
+    headers, *body = [[" ".join(html.unescape(c).split()) for c in row] for row in rows]
+    width = min(len(headers), 1000)
+    return [
+        PageColumn(headers[i], tuple(row[i] if i < len(row) else "" for row in body))
+        for i in range(width)
+    ]
