@@ -74,38 +74,66 @@ class Views:
 
     Attributes
     ----------
+    parameters : list of torch.nn.Parameter
+        The parameters, in that order.
     slices : list of slice
         Where each of them lies.
     """
 
     def __init__(self, parameters: Iterable[torch.nn.Parameter]) -> None:
-        self._parameters = list(parameters)
-        self._shapes = [parameter.shape for parameter in self._parameters]
+        self.parameters = list(parameters)
+        self._shapes = [parameter.shape for parameter in self.parameters]
         self.slices: list[slice] = []
         end = 0
-        for parameter in self._parameters:
+        for parameter in self.parameters:
             start, end = end, end + parameter.numel()
             self.slices.append(slice(start, end))
         self._kept: OrderedDict[int, Flat] = OrderedDict()
         self._model: Flat | None = None
         self._gradient: Flat | None = None
+        self._gradient_parts: list[torch.Tensor] = []
+        self._gradient_views: list[torch.Tensor] = []
 
-    def use(self, x: Array) -> None:
-        """Let the parameters have their values in `x`."""
+    def use(self, x: Array) -> list[torch.Tensor]:
+        """Bind the parameters to `x`, and return their views of it."""
         model = self._of(x)
         if model is not self._model:
-            for parameter, part in zip(self._parameters, model.parts, strict=True):
+            for parameter, part in zip(self.parameters, model.parts, strict=True):
                 parameter.data = part
             self._model = model
+        return model.parts
 
     def collect(self, out: Array) -> None:
         """Let backward passes add their gradients up in `out`, from zero."""
         gradient = self._of(out)
         if gradient is not self._gradient:
-            for parameter, part in zip(self._parameters, gradient.parts, strict=True):
+            # `.data` gives each part a version counter of its own, and keeps the cached
+            # views intact if a module assigns to `.grad.data`.
+            self._gradient_parts = [part.data for part in gradient.parts]
+            for parameter, part in zip(
+                self.parameters, self._gradient_parts, strict=True
+            ):
                 parameter.grad = part
-            self._gradient = gradient
+            self._gradient, self._gradient_views = gradient, gradient.parts
         gradient.whole.zero_()
+
+    def gradient(self, index: int) -> torch.Tensor:
+        """Return a parameter's part of the gradient vector, brought up to date.
+
+        If the module has replaced ``.grad``, as ``zero_grad`` does, the new gradient is
+        copied into the vector and ``.grad`` is bound to the vector again.
+        """
+        parameter, part = self.parameters[index], self._gradient_parts[index]
+        actual, view = parameter.grad, self._gradient_views[index]
+        if actual is not part or not part.is_set_to(view):
+            values = None if actual is None else actual.detach().to_dense()
+            part.data = view
+            if values is None:
+                part.zero_()
+            else:
+                part.copy_(values)
+            parameter.grad = part
+        return part
 
     def _of(self, x: Array) -> Flat:
         where = address(x)

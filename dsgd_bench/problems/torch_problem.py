@@ -8,17 +8,18 @@ Start     as the module's own code draws it, from seeded generators
 Optimum   unknown
 
 What a module draws while it computes (dropout) is a function of the trial's seed and of
-the batch. Buffers, such as the running statistics of batch norm, stay on their rank,
-have no part in training, and are estimated anew, from training samples, before a model
-is evaluated: so an evaluation is a function of the model alone. Convolutions of float32
+the batch. Buffers stay on their rank. Running statistics, such as batch norm's, are
+re-estimated from training samples before a model is evaluated, unless they are frozen.
+The module must not change its own trainable parameters. Convolutions of float32
 are not rounded to TF32, unless the study or the module's own code says so; for bfloat16
 the module runs under torch's autocast.
 
 PyTorch allocates what lies between the layers in every step.
 """
 
+import random
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -29,12 +30,15 @@ from numpy.typing import NDArray
 from torch.nn.functional import cross_entropy
 
 from dsgd_bench.arrays import Array, Host, on_gpu
-from dsgd_bench.errors import ConfigError
+from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.problems import text, torch_source
 from dsgd_bench.problems.base import Evaluation, Ready
 from dsgd_bench.problems.data import Data
 from dsgd_bench.problems.sampling import drawn, estimated
+from dsgd_bench.problems.torch_buffers import Buffers
+from dsgd_bench.problems.torch_hooks import BackwardPass
 from dsgd_bench.problems.torch_memory import Place, Views, allow_tf32, shared
+from dsgd_bench.problems.torch_parameters import ParameterGuard
 from dsgd_bench.spec import own_code
 
 SEED_BITS = 2**64 - 1
@@ -45,6 +49,18 @@ CHUNK = 256
 
 ESTIMATED = 4096
 """Training samples, at most, from which running statistics are estimated."""
+
+SETTLING_PASSES = 100
+"""Training passes that adapt statistics with an unknown update rule to a model."""
+
+SETTLING_BATCH = 64
+"""Samples in each of those passes."""
+
+PROBE_BATCHES = (2, 32, 96)
+"""Batch sizes tried in turn in training mode, where a module may need a minimum."""
+
+PROBE_STEP = 1e-3
+"""Largest change of a parameter between the models with which a module is probed."""
 
 
 @dataclass(frozen=True)
@@ -102,6 +118,7 @@ class TorchProblem:
             self.labels = text.chapters(self.samples)
         self.optimum: float | None = None
         self._shape = _checked_shape(shape, data.inputs.shape[1])
+        self._setting, self._classes = module, data.classes
         self._seed = seed
         self._device = device
         self._place = Place(device)
@@ -111,6 +128,8 @@ class TorchProblem:
         self._module.to(self._place.device, _torch_dtype(dtype)).train()
         trained = [p for p in self._module.parameters() if p.requires_grad]
         self._views = Views(trained)
+        self._guard = ParameterGuard(self._module, self._views, module)
+        self._backward = BackwardPass(self._views, self._guard)
         self.dimension = self._views.slices[-1].stop
         self.shapes = [tuple(parameter.shape) for parameter in trained]
         flat = torch.cat([p.detach().reshape(-1).cpu() for p in trained])
@@ -119,8 +138,9 @@ class TorchProblem:
         self._held = self._moved(data.held_inputs, data.held_labels)
         self.held: int | None = len(data.held_inputs)
         self._workspaces: dict[int, _Workspace] = {}
-        self._report = _Report(trained, self._views.slices)
-        self._probe(module, data.classes)
+        self._uses_global_generators = False
+        self._probe_batch = PROBE_BATCHES[0]
+        self._probe()
 
     def _moved(
         self, inputs: Array, labels: NDArray[np.int64]
@@ -148,17 +168,15 @@ class TorchProblem:
         with self._place.working():
             work = self._workspace(len(indices))
             np.copyto(work.seen, indices)
-            self._views.use(x)
-            self._views.collect(out)
-            seed = self._seed << 32 | zlib.crc32(work.seen.data)
-            self._place.seed(seed & SEED_BITS)
+            self._seed_draws(self._seed << 32 | zlib.crc32(work.seen.data))
             if work.moved is not work.positions:
                 work.moved.copy_(work.positions, non_blocking=True)
             torch.index_select(self._inputs, 0, work.moved, out=work.inputs)
             torch.index_select(self._labels, 0, work.moved, out=work.labels)
-            loss = cross_entropy(*_rows(self._scores(work.inputs), work.labels))
-            with self._report.to(ready):
-                loss.backward()
+            with self._guard.using(x):
+                self._views.collect(out)
+                loss = cross_entropy(*_rows(self._scores(work.inputs), work.labels))
+                self._backward.run(loss, ready)
             return float(loss.item())  # on a GPU: complete
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
@@ -180,10 +198,12 @@ class TorchProblem:
         if on_gpu(x) != (self._device.kind == "cuda"):
             x = self._device.put(x)
         self._views.forget()
-        with self._place.working(), torch.no_grad():
-            self._views.use(x)
-            self._estimate_buffers()
-            self._module.eval()
+        with (
+            self._place.working(),
+            self._buffers.preserved(),
+            self._guard.using(x, isolated=True),
+            self._evaluation_mode(),
+        ):
             losses = [
                 cross_entropy(*_rows(scores, right), reduction="none")
                 .double()
@@ -196,19 +216,65 @@ class TorchProblem:
                 int((scores.argmax(-1) == right).sum().item())
                 for scores, right in self._chunks(*self._held)
             )
-            self._module.train()
         self._views.forget()
         return torch.cat(losses).numpy(), correct / self._held[1].numel()
 
+    @contextmanager
+    def _evaluation_mode(self) -> Iterator[None]:
+        """Return a block in evaluation mode, with buffers that fit the bound model."""
+        self._seed_draws(self._seed)
+        with self._buffers.counters_preserved():
+            # Shows the guard writes that only happen in training mode.
+            self._scores(self._batch(self._probe_batch)[0])
+            with torch.no_grad():
+                self._estimate_buffers()
+        self._module.eval()
+        try:
+            with torch.no_grad():
+                yield
+        finally:
+            self._module.train()
+
+    def _seed_draws(self, seed: int) -> None:
+        """Seed the random number generators that the module uses."""
+        self._place.seed(seed & SEED_BITS)
+        if self._uses_global_generators:
+            random.seed(seed)
+            np.random.seed(divmod(seed & SEED_BITS, 2**32))  # noqa: NPY002
+
+    def _batch(self, size: int, number: int = 0) -> tuple[torch.Tensor, torch.Tensor]:
+        """Return a copy of a random batch that depends only on the arguments."""
+        indices = np.random.default_rng(number).integers(self.samples, size=size)
+        positions = shared(indices).to(self._inputs.device)
+        return self._inputs[positions], self._labels[positions]
+
     def _scores(self, inputs: torch.Tensor) -> torch.Tensor:
-        """Return what the module makes of `inputs`, in the model's element type."""
+        """Return the module's output for `inputs`, in the model's element type."""
         inputs = _numbers(inputs)
         if self._rounds:
             with torch.autocast(inputs.device.type, torch.bfloat16):
-                scores: torch.Tensor = self._module(inputs)
+                scores = self._module(inputs)
         else:
             scores = self._module(inputs)
+        self._check_scores(scores, len(inputs))
         return scores.to(_torch_dtype(self.dtype))
+
+    def _check_scores(self, scores: object, samples: int) -> None:
+        """Reject an output that is not one tensor with a score for every class."""
+        labels = (samples, *self._labels.shape[1:])
+        if isinstance(scores, torch.Tensor):
+            if scores.shape[:-1] == labels and scores.shape[-1] >= self._classes:
+                return
+            output = f"shape {tuple(scores.shape)}"
+        else:
+            output = f"type {type(scores).__name__}"
+        mode = "training" if self._module.training else "evaluation"
+        raise ConfigError(
+            f"problem setting module = {self._setting!r} makes {output} of {samples} "
+            f"samples in {mode} mode; it must make scores of shape "
+            f"{(*labels, self._classes)} in both modes, as one tensor without "
+            "auxiliary outputs"
+        )
 
     def _chunks(
         self, inputs: torch.Tensor, labels: torch.Tensor
@@ -216,25 +282,23 @@ class TorchProblem:
         """Yield scores and labels of some samples at a time."""
         chunks = zip(inputs.split(CHUNK), labels.split(CHUNK), strict=True)
         for some, right in chunks:
-            yield self._scores(some), right
+            yield self._scores(some.clone()), right  # a module may work in place
 
     def _estimate_buffers(self) -> None:
-        """Let running statistics be those of this model on training samples."""
-        norms = [m for m in self._module.modules() if _has_statistics(m)]
-        if not norms:
+        """Adapt running statistics to the bound model, using training samples."""
+        if self._buffers.statistics:
+            for number in range(SETTLING_PASSES):
+                size = max(SETTLING_BATCH, self._probe_batch)
+                self._scores(self._batch(size, number)[0])
+        if not self._buffers.norms:
             return
-        momenta = [norm.momentum for norm in norms]
-        for norm in norms:
-            norm.reset_running_stats()
-            norm.momentum = None  # the mean over all chunks
-        self._place.seed(self._seed)
+        self._seed_draws(self._seed)
         # Evenly from everywhere: files may be sorted by class.
         step = -(-self.samples // ESTIMATED)
         some = self._inputs[::step]
-        for chunk in some.tensor_split(-(-len(some) // CHUNK)):
-            self._scores(chunk)
-        for norm, momentum in zip(norms, momenta, strict=True):
-            norm.momentum = momentum
+        with self._buffers.averaging():
+            for chunk in some.tensor_split(-(-len(some) // CHUNK)):
+                self._scores(chunk.clone())
 
     def _workspace(self, batch: int) -> _Workspace:
         if batch not in self._workspaces:
@@ -248,94 +312,100 @@ class TorchProblem:
             )
         return self._workspaces[batch]
 
-    def _probe(self, module: str, classes: int) -> None:
-        """Refuse a module that cannot take these samples, or gives no scores."""
-        some, labels = self._inputs[:2], tuple(self._labels[:2].shape)
-        with self._place.working(), torch.no_grad():
+    def _probe(self) -> None:
+        """Try the module in both modes, and reject it if it cannot be trained."""
+        originals = [parameter.data for parameter in self._views.parameters]
+        generators = _global_generator_states()
+        scores = self._probe_evaluation()
+        self._buffers = Buffers(self._module)
+        with self._place.working():
+            self._buffers.classify(self._probe_training)
+        with self._place.working(), self._buffers.preserved():
+            if scores.isfinite().all():
+                self._reject_stale_views(originals)
+        self._uses_global_generators = generators != _global_generator_states()
+        self._views.forget()
+
+    def _probe_evaluation(self) -> torch.Tensor:
+        """Return the initial model's scores for two samples, on the host."""
+        x = self.initial()
+        with self._place.working(), self._guard.using(x, isolated=True):
             self._module.eval()
             try:
-                scores = self._module(_numbers(some))
+                with torch.no_grad():
+                    scores = self._scores(self._inputs[:2].clone()).cpu()
+            except DsgdError:
+                raise
             except Exception as error:  # it is the user's code
                 raise ConfigError(
-                    f"problem setting module = {module!r} cannot take samples of shape "
-                    f"{self._shape} ({own_code.said(error)}); set the problem "
+                    f"problem setting module = {self._setting!r} cannot take samples "
+                    f"of shape {self._shape} ({own_code.said(error)}); set the problem "
                     "setting shape to what it takes"
                 ) from error
             self._module.train()
-        given = tuple(getattr(scores, "shape", ()))
-        if given[:-1] != labels or given[-1] < classes:
-            what = f"shape {given}" if given else f"type {type(scores).__name__}"
-            raise ConfigError(
-                f"problem setting module = {module!r} makes {what} of {len(some)} "
-                f"samples; it must make scores of shape {(*labels, classes)}, one "
-                "for each class"
-            )
+        return scores
 
-
-class _Report:
-    """Tells which part of the gradient is final while a backward pass runs.
-
-    Parameters may become final in any order; told is what is final up to the end of the
-    vector. On the host a hook tells it at once. On a GPU, where hooks run in threads of
-    torch as soon as the work is queued, a hook only marks the place in the queue; the
-    calling thread then waits for one mark after the other.
-    """
-
-    def __init__(self, trained: list[torch.nn.Parameter], slices: list[slice]) -> None:
-        self._trained, self._slices = trained, slices
-        self._on_gpu = trained[0].is_cuda
-        self._hooked = False
-        self._ready: Ready | None = None
-        self._final = [False] * len(slices)
-        self._left = 0
-        self._marks: list[tuple[int, torch.cuda.Event]] = []
-
-    @contextmanager
-    def to(self, ready: Ready | None) -> Iterator[None]:
-        """Return a block that runs one backward pass and tells `ready` meanwhile."""
-        if ready is None:
-            yield
-            return
-        if not self._hooked:
-            for number, parameter in enumerate(self._trained):
-                parameter.register_post_accumulate_grad_hook(self._hook(number))
-            self._hooked = True
-        self._final = [False] * len(self._slices)
-        self._left = len(self._slices)  # so many are not told yet
-        self._marks.clear()
-        self._ready = ready
-        try:
-            yield
-            for number, mark in self._marks:
-                mark.synchronize()
-                self._tell(number)
-            self._final = [True] * len(self._slices)  # a loss may not depend on all
-            self._tell(0)
-        finally:
-            self._ready = None
-
-    def _hook(self, number: int) -> Callable[[torch.Tensor], None]:
-        def hook(_: torch.Tensor) -> None:
-            if self._ready is None:
-                return
-            if self._on_gpu:
-                mark = torch.cuda.Event()
-                mark.record()  # on the stream of the pass, current in this thread
-                self._marks.append((number, mark))
+    def _probe_training(self, number: int) -> None:
+        """Compute a gradient at the initial model or, after the first call, near it."""
+        start = self._start
+        if number:
+            step = np.random.default_rng(number).random(start.size, start.dtype)
+            start = start + 2 * PROBE_STEP * (step - 0.5)
+        x, out = self._device.put(start), self._device.put(start)
+        failures = []
+        for size in PROBE_BATCHES[PROBE_BATCHES.index(self._probe_batch) :]:
+            self._probe_batch = size
+            try:
+                with self._place.working(), self._guard.using(x, isolated=True):
+                    self._views.collect(out)
+                    inputs, labels = self._batch(size, number)
+                    loss = cross_entropy(*_rows(self._scores(inputs), labels))
+                    self._backward.calibrate(loss)
+            except DsgdError:
+                raise
+            except Exception as error:  # noqa: BLE001 (it is the user's code)
+                failures.append(error)
             else:
-                self._tell(number)
+                return
+        raise ConfigError(
+            f"problem setting module = {self._setting!r} fails in training mode "
+            f"({own_code.said(failures[0])}); make its forward and backward pass work "
+            "in a plain PyTorch training loop"
+        ) from failures[0]
 
-        return hook
+    def _reject_stale_views(self, originals: list[torch.Tensor]) -> None:
+        """Reject a module that still reads the memory in which a parameter was created.
 
-    def _tell(self, number: int) -> None:
-        """Note that one parameter is final, and tell what is final to the end."""
-        self._final[number] = True
-        before = self._left
-        while self._left and self._final[self._left - 1]:
-            self._left -= 1
-        if self._left < before and self._ready is not None:
-            first, last = self._slices[self._left], self._slices[before - 1]
-            self._ready(slice(first.start, last.stop))
+        Such a view, in a buffer or any attribute, would never see an update.
+        """
+        if not self._reads(originals):
+            return
+        for name, original in zip(self._guard.names, originals, strict=True):
+            if self._reads([original]):
+                raise self._guard.error(
+                    name,
+                    "is used through a view that was taken when the module was "
+                    "created and would not be updated; take the view in forward",
+                )
+
+    def _reads(self, tensors: list[torch.Tensor]) -> bool:
+        """Return whether NaN in `tensors` reaches the module's output."""
+        with self._place.working():
+            values = [tensor.clone() for tensor in tensors]
+            for tensor in tensors:
+                tensor.fill_(torch.nan)
+        try:
+            return bool(self._probe_evaluation().isnan().any())
+        finally:
+            with self._place.working():
+                for tensor, value in zip(tensors, values, strict=True):
+                    tensor.copy_(value)
+
+
+def _global_generator_states() -> tuple[object, ...]:
+    """Return the states of the global generators of Python and NumPy."""
+    _, key, *position = np.random.get_state()  # noqa: NPY002
+    return random.getstate(), np.asarray(key).tobytes(), position
 
 
 def _numbers(inputs: torch.Tensor) -> torch.Tensor:
@@ -364,13 +434,6 @@ def _checked_shape(shape: tuple[int, ...], features: int) -> tuple[int, ...]:
 
 def _torch_dtype(dtype: np.dtype[Any]) -> torch.dtype:
     return torch.float64 if dtype == np.float64 else torch.float32
-
-
-def _has_statistics(module: torch.nn.Module) -> bool:
-    """Tell batch norms, of any kind: evaluation uses their running statistics."""
-    return getattr(module, "running_mean", None) is not None and hasattr(
-        module, "reset_running_stats"
-    )
 
 
 def _keep_precision(precision: str) -> None:

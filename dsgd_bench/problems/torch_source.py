@@ -83,6 +83,7 @@ def _check(module: Any, name: str) -> None:
             f"problem setting module = {name!r} returns a {type(module).__name__}; it "
             "must return a torch.nn.Module"
         )
+    module.train()  # an override may freeze parameters
     trained = {key: p for key, p in module.named_parameters() if p.requires_grad}
     if not trained:
         raise ConfigError(
@@ -94,6 +95,11 @@ def _check(module: Any, name: str) -> None:
             raise ConfigError(
                 f"parameter {key} of problem setting module = {name!r} has no values "
                 "yet; give every layer its sizes, and make it on the CPU"
+            )
+        if p.layout != torch.strided:
+            raise ConfigError(
+                f"parameter {key} of problem setting module = {name!r} is sparse, but "
+                "the model is a dense vector; store it as a dense tensor"
             )
         if not p.is_floating_point():
             raise ConfigError(

@@ -43,8 +43,11 @@ DOORS = {
     "sklearn": {"problems/formats.py"},
     "torch": {
         "bench/torch_forms.py",
+        "problems/torch_buffers.py",
+        "problems/torch_hooks.py",
         "problems/torch_memory.py",
         "problems/torch_models.py",
+        "problems/torch_parameters.py",
         "problems/torch_problem.py",
         "problems/torch_source.py",
     },

@@ -1,0 +1,138 @@
+"""Buffers of a PyTorch module: running statistics, re-estimated for each evaluation."""
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import ExitStack, contextmanager
+from itertools import count
+
+import torch
+from torch.nn.modules.instancenorm import _InstanceNorm
+
+Snapshot = dict[str, torch.Tensor]
+"""Copies of buffers, by name."""
+
+
+class Buffers:
+    """Saves, restores and classifies the buffers of a module.
+
+    Parameters
+    ----------
+    module : torch.nn.Module
+        The module, after its first forward pass, so that lazy buffers exist.
+
+    Attributes
+    ----------
+    norms : list of torch.nn.Module
+        Batch and instance norm layers that have running statistics.
+    statistics : set of str
+        Other buffers whose updates depend on the model or the batch, such as the
+        singular vectors of spectral norm; set by `classify`.
+    """
+
+    def __init__(self, module: torch.nn.Module) -> None:
+        self._module = module
+        norms = {name: m for name, m in module.named_modules() if _is_norm(m)}
+        self.norms = list(norms.values())
+        self._of_norms = {
+            name for prefix, m in norms.items() for name, _ in m.named_buffers(prefix)
+        }
+        self.statistics: set[str] = set()
+        self._counters: set[str] = set()
+        self._initial: Snapshot = {}
+
+    def classify(self, train: Callable[[int], None]) -> None:
+        """Find the buffers that training updates, and restore their initial values.
+
+        ``train(k)`` runs a training pass, with another model and batch for each k.
+        Buffers that only the first pass changes are caches, and stay filled.
+        """
+        initial = self._save()
+        train(0)
+        first = self._save()
+        train(1)
+        updated = self._differing(first) - self._of_norms
+        if updated:
+            second = self._save(updated)
+            self._load({name: first[name] for name in updated})
+            train(2)
+            self.statistics = self._differing(second)
+            self._counters = updated - self.statistics
+        self._initial = {
+            name: initial.get(name, first[name]) for name in updated | self._of_norms
+        }
+        self._load(self._initial)
+
+    @contextmanager
+    def preserved(self) -> Iterator[None]:
+        """Return a block whose changes to buffers do not affect later training."""
+        saved = self._save(self._initial)
+        # A run that diverged must not spoil the evaluation of its earlier models.
+        spoiled = [name for name, value in saved.items() if not value.isfinite().all()]
+        self._load({name: self._initial[name] for name in spoiled})
+        try:
+            yield
+        finally:
+            self._load(saved)
+
+    @contextmanager
+    def counters_preserved(self) -> Iterator[None]:
+        """Return a block whose training passes do not advance counters or schedules."""
+        saved = self._save(self._counters)
+        yield
+        self._load(saved)
+
+    @contextmanager
+    def averaging(self) -> Iterator[None]:
+        """Return a block in which norm layers average their statistics over all passes.
+
+        The first update has weight 1, so nothing needs to be reset, and a frozen layer
+        keeps its statistics however it was frozen.
+        """
+        with ExitStack() as stack:
+            for norm in self.norms:
+                if norm.momentum == 0:
+                    continue
+                stack.callback(setattr, norm, "momentum", norm.momentum)
+                norm.momentum = None
+                norm.num_batches_tracked.zero_()
+                if isinstance(norm, _InstanceNorm):  # it takes None for 0
+                    stack.enter_context(norm.register_forward_pre_hook(_mean_hook()))
+            yield
+
+    def _save(self, names: Collection[str] | None = None) -> Snapshot:
+        return {
+            name: buffer.detach().clone()
+            for name, buffer in self._module.named_buffers()
+            if buffer.layout == torch.strided and (names is None or name in names)
+        }
+
+    def _load(self, snapshot: Snapshot) -> None:
+        for name, buffer in self._module.named_buffers():
+            if name in snapshot and snapshot[name].shape == buffer.shape:
+                buffer.data.copy_(snapshot[name])
+
+    def _differing(self, snapshot: Snapshot) -> set[str]:
+        return {
+            name
+            for name, buffer in self._module.named_buffers()
+            if name in snapshot and not torch.equal(snapshot[name], buffer)
+        }
+
+
+def _is_norm(module: torch.nn.Module) -> bool:
+    """Return whether a layer keeps running statistics the way batch norm does."""
+    return (
+        getattr(module, "running_mean", None) is not None
+        and getattr(module, "num_batches_tracked", None) is not None
+        and hasattr(module, "momentum")
+        and hasattr(module, "reset_running_stats")
+    )
+
+
+def _mean_hook() -> Callable[[torch.nn.Module, object], None]:
+    """Return a forward pre-hook that turns a moving average into an arithmetic mean."""
+    calls = count(1)
+
+    def set_momentum(norm: torch.nn.Module, _: object) -> None:
+        norm.momentum = 1 / next(calls)
+
+    return set_momentum

@@ -1,0 +1,143 @@
+"""Gradient hooks that report finished parts of a gradient during the backward pass."""
+
+from functools import partial
+
+import torch
+
+from dsgd_bench.problems.base import Ready
+from dsgd_bench.problems.torch_memory import Views
+from dsgd_bench.problems.torch_parameters import ParameterGuard
+
+
+class BackwardPass:
+    """Runs backward passes and reports each parameter's gradient once it is final.
+
+    Every pass reports one slice per parameter, from the last to the first, whichever
+    hooks fire and in whatever order. Ranks therefore form identical buckets even if
+    they skip different layers. An unused parameter is reported after the pass.
+
+    On the host a hook reports immediately. On a GPU, hooks run in PyTorch's threads as
+    soon as the kernels are queued, so a hook only records an event, and the calling
+    thread waits for the events in turn.
+
+    Parameters
+    ----------
+    views : Views
+        Views of the trainable parameters.
+    guard : ParameterGuard
+        Their guard, for error messages.
+    """
+
+    def __init__(self, views: Views, guard: ParameterGuard) -> None:
+        self._views, self._guard = views, guard
+        self._on_gpu = views.parameters[0].is_cuda
+        self._overlap = True
+        self._hooked = False
+        self._ready: Ready | None = None
+        self._unreported = 0
+        self._versions: dict[int, int] = {}
+        self._events: dict[int, torch.cuda.Event] = {}
+
+    def calibrate(self, loss: torch.Tensor) -> None:
+        """Run a backward pass, and disable overlap if hooks can fire too early.
+
+        Reentrant checkpointing runs nested backward passes. Each of them fires the
+        hooks again, and their number may depend on the batch. A module's own hooks may
+        also change a gradient after it has been accumulated.
+        """
+        passes: set[int] = set()
+        first_values: dict[int, torch.Tensor] = {}
+
+        def record_pass(_: torch.Tensor) -> None:
+            passes.add(torch._C._current_graph_task_id())
+
+        def record_value(index: int, parameter: torch.Tensor) -> None:
+            record_pass(parameter)
+            first_values.setdefault(index, self._views.gradient(index).clone())
+
+        handles = [
+            parameter.register_post_accumulate_grad_hook(partial(record_value, index))
+            for index, parameter in enumerate(self._views.parameters)
+            if parameter.requires_grad
+        ]
+        if loss.requires_grad:  # otherwise backward() has the clearer message
+            handles.append(loss.register_hook(record_pass))
+        try:
+            self.run(loss, None)
+        finally:
+            for handle in handles:
+                handle.remove()
+        if len(passes) > 1 or not all(
+            torch.allclose(value, self._views.gradient(index), 0, 0, equal_nan=True)
+            for index, value in first_values.items()
+        ):
+            self._overlap = False
+
+    def run(self, loss: torch.Tensor, ready: Ready | None) -> None:
+        """Write the gradient of `loss` to the vector in use, and report it to `ready`.
+
+        Raises
+        ------
+        ConfigError
+            If a gradient changed after it was reported.
+        """
+        self._unreported = len(self._views.slices)
+        if ready is not None and self._overlap:
+            self._run_with_hooks(loss, ready)
+        else:
+            loss.backward()
+        for index in range(self._unreported):
+            self._views.gradient(index)
+        if ready is not None:
+            if self._on_gpu:
+                torch.cuda.current_stream().synchronize()
+            for part in reversed(self._views.slices[: self._unreported]):
+                ready(part)
+
+    def _run_with_hooks(self, loss: torch.Tensor, ready: Ready) -> None:
+        if not self._hooked:
+            for index, parameter in enumerate(self._views.parameters):
+                if parameter.requires_grad:
+                    hook = partial(self._accumulated, index)
+                    parameter.register_post_accumulate_grad_hook(hook)
+            self._hooked = True
+        self._versions.clear()
+        self._events.clear()
+        self._ready = ready
+        try:
+            loss.backward()
+        finally:
+            self._ready = None
+        for index, version in self._versions.items():
+            if self._views.gradient(index)._version != version:
+                self._changed_late(index)
+        while self._unreported - 1 in self._events:
+            self._events[self._unreported - 1].synchronize()
+            self._report_next(ready)
+
+    def _accumulated(self, index: int, _: torch.Tensor) -> None:
+        """Record a parameter's gradient, and report those that are next in order."""
+        if self._ready is None or index >= self._unreported:
+            return
+        self._versions[index] = self._views.gradient(index)._version
+        if self._on_gpu:
+            self._events[index] = torch.cuda.Event()
+            self._events[index].record()  # on the stream of the pass, current here
+        else:
+            while self._unreported - 1 in self._versions:
+                self._report_next(self._ready)
+
+    def _report_next(self, ready: Ready) -> None:
+        self._unreported -= 1
+        ready(self._views.slices[self._unreported])
+
+    def _changed_late(self, index: int) -> None:
+        """Handle a gradient that changed after its hook, unlike in calibration."""
+        self._overlap = False
+        self._events.clear()
+        if index >= self._unreported:
+            raise self._guard.error(
+                self._guard.names[index],
+                "had its gradient changed after it was sent; checkpoint with "
+                "use_reentrant=False, or use an algorithm without buckets",
+            )
