@@ -36,6 +36,9 @@ SIZES: dict[str, dict[str, Any]] = {
 }
 """Kind -> settings of a small problem."""
 
+KINDS = [kind for kind in PROBLEMS if kind != "torch"]
+"""The remaining kind runs the same tests in test_torch_contracts.py."""
+
 
 @dataclass(frozen=True)
 class Spec:
@@ -45,8 +48,6 @@ class Spec:
 
 
 def small(kind: str, dtype: Any = "float64", **more: Any) -> Any:
-    if kind == "torch":
-        pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
     return make(
         ProblemSpec(kind, dtype=dtype, settings={**SIZES[kind], **more}), seed=3
     )
@@ -101,7 +102,7 @@ def test_the_gradient_of_a_batch_is_the_mean_over_its_parts(
     assert loss == pytest.approx(np.mean(losses), rel=1e-13)
 
 
-@pytest.mark.parametrize("kind", SIZES)
+@pytest.mark.parametrize("kind", KINDS)
 def test_models_are_evaluated_together_as_they_are_alone(kind: str) -> None:
     problem = small(kind)
     first = problem.initial()
@@ -112,7 +113,7 @@ def test_models_are_evaluated_together_as_they_are_alone(kind: str) -> None:
         assert str(together) == str(alone)  # equal, NaN included
 
 
-@pytest.mark.parametrize("kind", ["logistic", "softmax", "mlp", "torch"])
+@pytest.mark.parametrize("kind", ["logistic", "softmax", "mlp"])
 def test_a_sample_estimates_the_loss_within_its_error(kind: str) -> None:
     problem = small(kind, samples=3000)
     x = problem.initial() + np.random.default_rng(0).normal(size=problem.dimension)
@@ -132,7 +133,7 @@ def test_judging_and_the_gradient_over_all_samples_report_the_same_loss(
     assert problem.evaluate([x])[0].loss == pytest.approx(loss, rel=1e-12)
 
 
-@pytest.mark.parametrize("kind", PROBLEMS)
+@pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
 def test_the_first_model_is_the_same_on_every_rank_and_new_every_time(
     kind: str, dtype: str
@@ -155,7 +156,7 @@ def test_the_seed_moves_the_first_model_of_a_network_but_not_the_digits() -> Non
     np.testing.assert_array_equal(g, h)
 
 
-@pytest.mark.parametrize("kind", PROBLEMS)
+@pytest.mark.parametrize("kind", KINDS)
 def test_neither_the_model_nor_the_batch_is_changed(kind: str) -> None:
     problem = small(kind)
     x = problem.initial() + 0.2
@@ -206,7 +207,7 @@ def test_a_gradient_allocates_nothing_of_the_size_of_model_or_batch(build: Any) 
     assert peak < 50_000
 
 
-@pytest.mark.parametrize("kind", PROBLEMS)
+@pytest.mark.parametrize("kind", KINDS)
 def test_the_parameters_fill_the_model(kind: str) -> None:
     problem = small(kind)
     assert sum(map(prod, problem.shapes)) == problem.dimension

@@ -1,0 +1,65 @@
+"""The gradient benchmark's comparison with PyTorch."""
+
+from itertools import product
+
+import pytest
+
+from dsgd_bench.bench.cases import CASES
+from dsgd_bench.bench.floors import Floor
+from dsgd_bench.bench.gradient_options import ProblemOptions
+from dsgd_bench.bench.gradient_times import DASH, gradients
+from dsgd_bench.errors import DsgdError
+from dsgd_bench.fabric.virtual.fabric import World
+
+pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
+
+FLOOR = Floor(bandwidth=1e10, rate=1e11)
+
+
+@pytest.fixture
+def bench(monkeypatch, capsys):
+    """Return a function that runs the benchmark, its floor made up, and its lines."""
+    monkeypatch.setattr(
+        "dsgd_bench.bench.gradient_times.measured_floor", lambda device, options: FLOOR
+    )
+
+    def run(**options):
+        short = {"names": ("mlp",), "iterations": 2, "warm_up": 0, "compiled": False}
+        asked = ProblemOptions(**{**short, **options})
+        World(1).run(lambda fabric: gradients(fabric, asked))
+        return capsys.readouterr().out.splitlines()
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("name", "dtype"), list(product(CASES, ["float64", "float32"]))
+)
+def test_torch_computes_the_same_gradient(bench, name, dtype):
+    lines = bench(names=(name,), dtype=dtype, batches=(16,), iterations=1)
+    (row,) = [line for line in lines if line.startswith(f"{name} ")]
+    # what rounding leaves; in float32 it may turn a unit near 0 on or off
+    assert float(row.split()[10]) < {"float64": 1e-10, "float32": 1e-2}[dtype]
+
+
+def test_another_gradient_than_ours_is_refused(bench, monkeypatch):
+    from dsgd_bench.bench.torch_forms import TorchForms
+
+    monkeypatch.setattr(TorchForms, "take", lambda self, x: None)  # its own first model
+    with pytest.raises(DsgdError, match="report this as an error of dsgd-bench"):
+        bench()
+
+
+def test_a_compiler_that_fails_leaves_a_dash_and_its_reason(bench, monkeypatch):
+    from dsgd_bench.bench.torch_forms import TorchForms
+
+    def fail(self, positions):
+        raise RuntimeError("Failed to find C compiler.\nPlease specify via CC.")
+
+    monkeypatch.setattr(TorchForms, "compiled", fail)
+    lines = bench(compiled=True)
+    said = "# No compiled mlp: RuntimeError: Failed to find C compiler. Please specify"
+    assert any(line.startswith(said) for line in lines)
+    (row,) = [line for line in lines if line.startswith("mlp ")]
+    assert row.split()[11:] == [DASH] * 5
+    assert DASH not in row.split()[:11]
