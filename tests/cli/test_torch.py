@@ -35,6 +35,7 @@ def Net(shape, classes):
 """
 
 
+@pytest.mark.slow
 def test_a_module_in_a_file_is_trained_by_two_ranks(dsgd_bench):
     pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
     (dsgd_bench.folder / "net.py").write_text(NET)

@@ -146,6 +146,7 @@ def bench(monkeypatch, capsys):
 
 def test_without_torch_ours_is_timed_and_the_reason_said(bench, monkeypatch):
     monkeypatch.setitem(sys.modules, "dsgd_bench.bench.torch_forms", None)
+    monkeypatch.delattr("dsgd_bench.bench.torch_forms", raising=False)  # if imported
     lines = bench()
     assert any(line.startswith("# No PyTorch: cannot be loaded") for line in lines)
     (row,) = [line for line in lines if line.startswith("mlp ")]

@@ -32,6 +32,7 @@ def bench(monkeypatch, capsys):
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "dtype"), list(product(CASES, ["float64", "float32"]))
 )
