@@ -92,7 +92,7 @@ def _set_up(log: _Log, trace: "Trace") -> Iterator[str]:
         "train_samples": trace.epoch_samples,
         "eval_samples": _eval_samples(trace),
         "dsgd_trial": trial_id(trial),
-        "dsgd_algorithm": naming.label(trial.algorithm),
+        "dsgd_algorithm": naming.algorithm_label(trial),
         "dsgd_slowdown": labels.slowdown(trial),
         "dsgd_target": labels.target(trial.measure),
     }
