@@ -20,7 +20,12 @@ from dsgd_bench.io.trial_folder import TrialFolder, shard_of, shards_in
 from dsgd_bench.trace import disk, reading
 
 SCHEMA = 2
-"""Version of the format; another one is not read."""
+"""Version of the format. Version 1 does not record its rank and trial."""
+
+READABLE = range(1, SCHEMA + 1)
+
+DROPPED = COLUMNS.index("dropped")
+"""The column that the rows of version 1, and of the first files of version 2, lack."""
 
 Arrays = dict[str, NDArray[Any]]
 
@@ -158,28 +163,45 @@ def read(place: Path, rank: int, *, trial: str) -> Checkpoint:
     Raises
     ------
     TraceError
-        If it is missing, broken, of another version, or of another rank or trial.
+        If it is missing, broken, of a later version, or of another rank or trial.
     """
     path = shard_of(place, rank)
     again = f"remove {place} to run the trial from its start"
     with reading.opened(path, again) as file:
         facts = json.loads(file.attrs["facts"])
-        if facts.pop("schema") != SCHEMA:
+        schema = facts.pop("schema")
+        if schema not in READABLE:
             raise TraceError(f"{path} is of another version of dsgd-bench: {again}")
-        owner = str(file.attrs["trial"]), int(file.attrs["rank"])
-        # an earlier version had another id for the trial, and called the folder by it
-        if owner not in {(trial, rank), (place.parent.name, rank)}:
-            raise ValueError(f"it is of rank {owner[1]} of trial {owner[0]}")
-        rows = reading.array(file["rows"])
-        if rows.ndim != 2 or rows.shape[1] != len(COLUMNS):
-            raise ValueError(f"its rows have the shape {rows.shape}")
+        if schema > 1:
+            owner = str(file.attrs["trial"]), int(file.attrs["rank"])
+            # An earlier version may have named the folder after another trial id.
+            if owner not in {(trial, rank), (place.parent.name, rank)}:
+                raise ValueError(f"it is of rank {owner[1]} of trial {owner[0]}")
+        rows = _with_all_columns(reading.array(file["rows"]))
         arrays, copies = (
             {name: reading.array(file[group][name]) for name in file.get(group, ())}
             for group in ("arrays", "copies")
         )
         facts["exchanges"] = dict(facts["exchanges"])
         facts = msgspec.convert(facts, Facts)
+        if facts["drained"]:  # energy that was not measured is unknown, not zero
+            facts["drained"].setdefault("energy", np.nan)
         return Checkpoint(rows=rows, arrays=arrays, copies=copies, **facts)
+
+
+def _with_all_columns(rows: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Return the ledger rows of any readable version with the current columns.
+
+    Raises
+    ------
+    ValueError
+        If no version has written rows of this shape.
+    """
+    if rows.ndim != 2 or rows.shape[1] not in (len(COLUMNS) - 1, len(COLUMNS)):
+        raise ValueError(f"its rows have the shape {rows.shape}")
+    if rows.shape[1] == len(COLUMNS):
+        return rows
+    return np.insert(rows, DROPPED, 0.0, axis=1)
 
 
 def tidy(folder: Path) -> None:
