@@ -45,12 +45,6 @@ from dsgd_bench.algorithms.facts import (
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.overlapped_push import OverlappedPush
 from dsgd_bench.spec.ranges import GraphName, Index
-from dsgd_bench.spec.strict import read_value
-
-
-def from_biased(biased: object) -> dict[str, bool]:
-    """Convert the former setting ``biased``, the opposite of ``weights``."""
-    return {"weights": not read_value(biased, bool, "algorithm.biased")}
 
 
 def least_time(case: Case) -> Bound:
@@ -77,7 +71,7 @@ def least_time(case: Case) -> Bound:
         staleness_limits=lambda setup: (0.0, setup.settings["tau"]),
         max_skew=lambda setup: dissemination_time(setup) * (1 + setup.settings["tau"]),
         weighted=lambda setup: setup.settings["weights"],
-        former_settings={"biased": from_biased},
+        former_settings={"biased": lambda biased: {"weights": not biased}},
         overlapped_form_of="sgp",
         claims={"absorbs-delays", "slow-network"},
     ),

@@ -9,7 +9,7 @@ from typing import Any
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.strict import Keys
+from dsgd_bench.spec.strict import Keys, read_value
 from dsgd_bench.spec.trial import AlgorithmSpec
 
 
@@ -19,9 +19,11 @@ def converted(kind: str, table: Mapping[str, Any]) -> dict[str, Any]:
     Raises
     ------
     ConfigError
-        If the table gives a setting under both names.
+        If the table gives a setting under both names, or a switch is not a boolean.
     """
     algorithm = ALGORITHMS[kind]
+    for name in switches(kind, {}).keys() & table.keys():
+        read_value(table[name], bool, f"algorithm.{name}")
     for name, convert in algorithm.former_settings.items():
         if name in table and (both := convert(table[name]).keys() & table.keys()):
             raise ConfigError(
