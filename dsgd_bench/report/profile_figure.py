@@ -47,7 +47,7 @@ def profile(study: Study) -> Profile:
     ratios: dict[str, list[float]] = {}
     for lines in conditions.values():
         first = min(map(seconds, lines))
-        if first < inf:
+        if 0.0 < first < inf:  # a target that the initial model meets ranks nothing
             for line in lines:
                 ratios.setdefault(line.algorithm, []).append(seconds(line) / first)
     counts = {len(values) for values in ratios.values()}

@@ -8,7 +8,7 @@ from test_scaling_report import run as scaling_run
 
 from dsgd_bench.analysis.comparison import compare
 from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.report import loss_figure, scaling_figure, tables
+from dsgd_bench.report import loss_figure, profile_figure, scaling_figure, tables
 from dsgd_bench.report.study import Study
 
 POINTS = 20
@@ -31,6 +31,11 @@ def row(kind, losses, repeat=0):
     toy.arrays["loss_of_mean"] = losses
     toy.status = "exhausted" if np.isfinite(losses[-1]) else "diverged"
     return summarize(toy)
+
+
+def study_of(rows):
+    lines = tuple(compare(combine(rows)))
+    return Study("toy", lines, tables.results(lines), tables.work(lines), ())
 
 
 def loss_axes(rows):
@@ -62,10 +67,16 @@ def test_the_loss_axis_has_a_range_if_every_run_diverges():
     assert axes.get_ylim() == pytest.approx((0.95, 2.05))
 
 
+def test_a_target_that_the_initial_model_meets_gives_no_performance_profile():
+    trials = [synthetic.trial(kind, target=1e3) for kind in ("allreduce", "adpsgd")]
+    rows = [summarize(synthetic.run(trial)) for trial in trials]
+    assert {row.target.seconds for row in rows} == {0.0}
+    assert profile_figure.profile(study_of(rows)) == {}
+
+
 def test_the_scaling_figure_leaves_out_a_diverging_run():
     runs = [scaling_run(n, taken // n) for n in WORKERS for taken in GRADIENTS]
     runs[2].arrays["loss_of_mean"] = np.geomspace(4.0, 1e30, 5)
-    lines = tuple(compare(combine(map(summarize, runs))))
-    study = Study("toy", lines, tables.results(lines), tables.work(lines), ())
+    study = study_of(map(summarize, runs))
     figure = scaling_figure.FIGURE.draw(scaling_figure.FIGURE.data(study))
     assert 0.1 < figure.axes[0].get_ylim()[1] < 1.0
