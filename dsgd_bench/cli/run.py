@@ -95,7 +95,7 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
     status = 0
     try:
         study, machine = _read(arguments)
-        if any(trial.inputs for trial in study.trials):
+        if any(trial.inputs or trial.sources for trial in study.trials):
             with rank_process.busy(fabric):
                 if fabric.rank == 0:
                     study = unhashed_results.adopt(study, arguments.results)

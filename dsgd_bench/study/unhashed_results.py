@@ -20,6 +20,7 @@ from dsgd_bench.config.identity import unhashed_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files, printing
 from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.study import unhashed_imports
 from dsgd_bench.trace import trials
 
 RECORD = "assumed-inputs.json"
@@ -44,6 +45,7 @@ def adopt(study: Study, results: Path, *, record: bool = True) -> Study:
         If the record is damaged.
     """
     folder = results / study.name
+    study = unhashed_imports.adopt(study, folder, record=record)
     assumed = _assumed_hashes(study, folder)
     if record and assumed and assumed != _read_record(folder):
         with suppress(OSError):  # the run itself reports a folder that is not writable
@@ -67,6 +69,7 @@ def match(study: Study, folder: Path) -> Study:
     TraceError
         If the record is damaged.
     """
+    study = unhashed_imports.match(study, folder)
     return _marked(study, _assumed_hashes(study, folder))
 
 
