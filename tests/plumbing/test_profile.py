@@ -114,7 +114,7 @@ def test_other_json_is_refused(file, text):
 def test_another_schema_is_refused(file, version):
     content = json.loads(file.read_text()) | {"dsgd_profile": version}
     file.write_text(json.dumps(content | {"new": 1}))
-    assert f"schema {version}" in refusal(file)
+    assert f"schema {version!r}" in refusal(file)
 
 
 def test_a_damaged_profile_is_refused_with_the_place(file):
