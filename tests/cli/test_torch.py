@@ -36,6 +36,7 @@ def Net(shape, classes):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)  # three launches, in which every rank imports PyTorch
 def test_a_module_in_a_file_is_trained_by_two_ranks(dsgd_bench):
     pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
     (dsgd_bench.folder / "net.py").write_text(NET)
