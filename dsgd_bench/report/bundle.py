@@ -6,7 +6,6 @@ copies of the trials, so it can neither leak what they omit nor disagree with th
 
 import hashlib
 import json
-import shlex
 import tarfile
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
@@ -19,7 +18,7 @@ import numpy as np
 
 from dsgd_bench import __version__
 from dsgd_bench.errors import TraceError
-from dsgd_bench.io import escape, files
+from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import ERROR, JOB, READY, TRACE
 from dsgd_bench.report import Report, _texts, bundle_unpacking, read_report, renderers
 from dsgd_bench.report.bundle_comparison import CLOSE, Comparison
@@ -173,19 +172,7 @@ def _published_report(root: Path) -> Iterator[Report]:
 
 
 def _readme(report: Report) -> str:
-    import jinja2  # slow to import
-
-    environment = jinja2.Environment(
-        loader=jinja2.FileSystemLoader(renderers.TEMPLATES),
-        undefined=jinja2.StrictUndefined,
-        trim_blocks=True,
-        lstrip_blocks=True,
-    )
-    environment.filters |= {
-        "markdown": escape.markdown,
-        "shell": lambda path: shlex.quote(escape.plain(str(path))),
-    }
-    return environment.get_template("bundle.md.jinja").render(
+    return renderers.markdown_template("bundle.md.jinja").render(
         report=report, version=__version__, table=renderers.markdown
     )
 
@@ -231,7 +218,8 @@ def _compare(report: Report, root: Path) -> Comparison:
         ):
             continue
         try:
-            comparison.add(name, files.read_text(path, limit=MAX_REPORT_BYTES), text)
+            limit = min(files.size(path), MAX_REPORT_BYTES)  # is allocated at once
+            comparison.add(name, files.read_text(path, limit=limit), text)
         except OSError as error:
             comparison.differ(f"{name} cannot be read ({error.strerror})")
     for path in sorted((root / REPORT).glob("*")):

@@ -20,6 +20,7 @@ from dsgd_bench.report.names import CSV
 from dsgd_bench.report.page_tables import PageColumn, PageTable
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables import Table
+from dsgd_bench.spec.source import PINNED
 
 CLOSE = 1e-6
 """Relative tolerance of numbers, for rounding that depends on the NumPy build."""
@@ -37,6 +38,7 @@ MAX_DIFFERENCES = 1000
 SHOWN_CHARACTERS = 60
 
 _NUMBER = re.compile(r"-?\d+(?:\.\d+)?(?:e[+-]?\d+)?")
+_PLUGIN_NAME = re.compile(PINNED)
 _WORD = re.compile(r"[^\W\d]{3}")
 _FIGURES = re.compile(
     r'<figure class="card"><div class="scroll">\n<img alt="[^"<]*" src="data:[^"<]*">\n'
@@ -93,9 +95,12 @@ class Comparison:
         if part not in self.skipped:
             self.skipped.append(part)
 
-    def _value(self, place: str, stored: object, value: object, *, same: bool) -> None:
-        if not same and self.needs_plugins and value in (None, "", "\N{EN DASH}"):
-            self._skip("values that only the code of a plug-in can compute")
+    def _value(
+        self, place: str, stored: object, value: object, *, same: bool, row: object
+    ) -> None:
+        """Record a value; `row` is the recomputed row or point that contains it."""
+        if not same and self.needs_plugins and _PLUGIN_NAME.search(str(row)):
+            self._skip("values that an earlier version computed by running a plug-in")
             return
         self.values += 1
         if not same:
@@ -127,7 +132,7 @@ class Comparison:
                 if (new := cells.get(column)) is not None:
                     reworded = not self.same_code and column in PROSE_COLUMNS
                     same = _same_numbers(old, new) if reworded else _same(old, new)
-                    self._value(f"{place}, {column}", old, new, same=same)
+                    self._value(f"{place}, {column}", old, new, same=same, row=row)
 
     def _unknown(self, name: str, kind: str, entries: Sequence[str]) -> None:
         """Record stored columns or keys that this version does not compute."""
@@ -154,18 +159,23 @@ class Comparison:
             raise ValueError("it has no studies with points and their times")
         self._compare_tree(f"{name}, points", old_points, points)
 
-    def _compare_tree(self, place: str, old: Any, new: Any) -> None:
+    def _compare_tree(
+        self, place: str, old: Any, new: Any, point: object = None
+    ) -> None:
         if isinstance(old, dict) and isinstance(new, dict):
+            point = point or new.get("settings")
             if self.same_code and (keys := sorted(old.keys() ^ new.keys())):
                 self.differ(f"{place} has other keys: {_short(', '.join(keys))}")
             for key in old:
                 if key in new:
-                    self._compare_tree(f"{place}.{_short(key)}", old[key], new[key])
+                    self._compare_tree(
+                        f"{place}.{_short(key)}", old[key], new[key], point
+                    )
         elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
             for index, pair in enumerate(zip(old, new, strict=True)):
-                self._compare_tree(f"{place}[{index}]", *pair)
+                self._compare_tree(f"{place}[{index}]", pair[0], pair[1], point)
         elif self.same_code or not (isinstance(old, str) and isinstance(new, str)):
-            self._value(place, old, new, same=_same(str(old), str(new)))
+            self._value(place, old, new, same=_same(str(old), str(new)), row=point)
 
     def _compare_page(self, name: str, stored: str, recomputed: str) -> None:
         parse: Callable[[str], list[PageTable]] = page_tables.markdown_tables
@@ -204,19 +214,21 @@ class Comparison:
             namesakes = [column for column in table if column.header == old.header]
             if namesakes:
                 equal = [column for column in namesakes if column.cells == old.cells]
-                self._compare_column(place, old, (equal or namesakes)[0])
+                self._compare_column(place, old, (equal or namesakes)[0], table)
             elif any(old.cells) and all(old.cells != each.cells for each in table):
                 self._skip(f"column {_short(old.header)} of the pages")
         return True
 
     def _compare_column(
-        self, place: str, stored: PageColumn, column: PageColumn
+        self, place: str, stored: PageColumn, column: PageColumn, table: PageTable
     ) -> None:
         pairs = zip(stored.cells, column.cells, strict=True)
         for number, (old, new) in enumerate(pairs, 1):
             # A label that belongs to another row is misplaced, not reworded.
             same = old == new or (_same_numbers(old, new) and old not in column.cells)
-            self._value(f"{place}, row {number}, {column.header}", old, new, same=same)
+            row = [each.cells[number - 1] for each in table]
+            cell = f"{place}, row {number}, {column.header}"
+            self._value(cell, old, new, same=same, row=row)
 
 
 def _similarity(stored: PageTable, table: PageTable) -> int:

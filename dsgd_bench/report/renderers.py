@@ -5,6 +5,7 @@ What is foreign in a cell is made safe here, each time for the place where it is
 that is no markup passes through `escape.html`, so that none can be forgotten.
 """
 
+import shlex
 import shutil
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -89,6 +90,21 @@ def template(name: str) -> "jinja2.Template":
     )
     environment.globals |= {"AGAINST": AGAINST, "COLORS": SPAN_COLORS, "HEAT": HEAT}
     environment.filters |= {"percent": percent}
+    return environment.get_template(name)
+
+
+def markdown_template(name: str) -> "jinja2.Template":
+    """Return a Markdown template, which escapes values with `markdown` or `shell`."""
+    import jinja2
+
+    environment = jinja2.Environment(
+        loader=jinja2.FileSystemLoader(TEMPLATES),
+        undefined=jinja2.StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
+    environment.filters["markdown"] = escape.markdown
+    environment.filters["shell"] = lambda path: shlex.quote(plain(str(path)))
     return environment.get_template(name)
 
 

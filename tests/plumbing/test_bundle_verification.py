@@ -51,6 +51,17 @@ def test_an_unchanged_bundle_passes(members, tmp_path):
     assert not checked.report.standing().invalid
 
 
+def test_a_released_bundle_with_a_plugin_passes_without_running_it(tmp_path):
+    path = RELEASED.with_name("fbbef06-plugin-bundle.tar.gz")
+    checked = bundle.check(path)
+    assert checked.differences == ()
+    assert any("plug-in" in part for part in checked.skipped)
+    members = read_members(path)
+    table = members["report/summary.csv"]
+    members["report/summary.csv"] = table.replace(b",allreduce,", b",other,")
+    assert "other there, allreduce here" in differences(members, tmp_path)[0]
+
+
 def test_a_released_bundle_passes_after_columns_are_added_and_reworded(monkeypatch):
     point, results = records._point, tables.results
 
