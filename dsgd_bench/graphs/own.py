@@ -1,7 +1,6 @@
 """Graphs that a function of the user's own makes."""
 
 from collections.abc import Callable
-from functools import lru_cache
 from typing import Any
 
 from dsgd_bench.errors import ConfigError
@@ -33,7 +32,6 @@ def adopted(name: str, build: Any) -> Callable[..., Graph]:
             f"{name.partition('@')[0]}: a graph is a function of the number of ranks"
         )
 
-    @lru_cache(maxsize=8)  # simulated ranks share one graph
     def graph(size: int, *words: str) -> Graph:
         try:
             with seeded(0):  # a generator function runs only inside `_of`

@@ -74,8 +74,11 @@ def _fingerprints(trial: Trial) -> Fingerprints:
 def _fingerprints_in_new_process(trials: Sequence[Trial]) -> list[Fingerprints]:
     """Return the fingerprints that a new interpreter computes.
 
-    The list is empty if that process fails; the ranks then report the cause.
+    The list is empty if that process fails; the ranks then report the cause. It is also
+    empty inside an MPI job, where forking is unsafe and the ranks compare themselves.
     """
+    if environment.started_rank() is not None:
+        return []
     with environment.scratch_folder() as folder:
         result = folder / "fingerprints.json"
         finished = subprocess.run(

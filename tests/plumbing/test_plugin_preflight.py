@@ -12,7 +12,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.problems.dry_run import dry_run
 from dsgd_bench.spec import own_code
-from dsgd_bench.study import plan
+from dsgd_bench.study import plan, plugin_checks
 from dsgd_bench.trial.run import Run
 
 BASE = """
@@ -218,6 +218,12 @@ def test_fields_of_a_dataclass_are_settings_if_a_trial_can_store_them(study):
     dry_run(problem, 4)
     assert problem.data_bytes == 24
     assert problem.evaluate([problem.initial()])[0].loss == 6.0
+
+
+def test_a_rank_of_an_mpi_job_starts_no_process(study, monkeypatch):
+    monkeypatch.setenv("PMI_RANK", "1")
+    monkeypatch.delattr(plugin_checks, "subprocess")
+    assert plan.costs(study())[0].samples == 64
 
 
 def test_a_positional_argument_is_rejected_as_not_keyword_only(study):
