@@ -231,7 +231,7 @@ def _replicas(s: _Subject) -> Iterator[Check]:
     order everywhere, each gradient is one rounding at each replica.
     """
     apart, norm = s.trace["consensus_distance"], s.trace["norm_of_mean"]
-    if not s.sound or not apart.size:
+    if not s.sound or np.isnan(norm).all():  # trace formats 1 and 2 have no norms
         return
     if "identical" in s.algorithm.traits:
         # squares of differences are rounded too, so a little more than n

@@ -48,7 +48,7 @@ def folder(tmp_path):
 def test_time_in_a_collective_is_split_at_the_last_arrival(folder):
     found = trace.open_trace(folder / "trace.h5")
     assert found.status == "exhausted"
-    assert found.provenance == {"host": "here"}
+    assert found.provenance == {"host": "here", "held_out_samples": 0}
     # rank 0 is done after one step's time and waits for the other two
     np.testing.assert_allclose(found["waiting"][0], 2 * STEP, rtol=1e-3)
     np.testing.assert_allclose(found["waiting"][1], 0.0, atol=1e-9)
