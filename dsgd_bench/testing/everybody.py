@@ -193,7 +193,7 @@ def resumes(case: Case) -> None:
         with suppress(ConfigError):
             case.algorithm.setup({}, case.size)
             variants.append({})
-    for settings in variants if not case.seed else ():  # schedules change nothing
+    for settings in variants:
         error = resume_probe.resume_error(case.kind, settings, case.size, case.together)
         if error:
             what = "the change of the final model by a stop and a resume"
