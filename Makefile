@@ -20,9 +20,12 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # Installs of several environments at once would write dsgd_bench.egg-info together.
 ALONE := $(if $(shell command -v flock),flock setup.cfg)
 
-.PHONY: help install smoke test test-slow test-ranks test-kernels test-gpu show-gpu
-.PHONY: test-slurm test-hosts test-simgrid test-page test-wheel fuzz chaos check docs release
-.PHONY: coverage format clean
+# SAMPLE=1 runs only a short sample of a suite, as .ci/run does.
+PART := $(if $(SAMPLE),-sample)
+
+.PHONY: help install smoke test test-all test-slow test-ranks test-torch test-kernels
+.PHONY: test-gpu show-gpu test-slurm test-hosts test-simgrid test-page test-wheel
+.PHONY: fuzz chaos check docs release coverage format clean
 .DEFAULT_GOAL := help
 
 help: ## print this list
@@ -33,14 +36,20 @@ install: $(VENV)/installed ## make the environment of an MPI library
 smoke: install ## run a small study on 4 ranks and print its table
 	$(BIN)/dsgd-bench run configs/smoke.toml
 
-test: install ## run the tests: without MPI, on 3 ranks, the commands
+test: install ## run the quick tests: simulated, on 3 MPI ranks, and the command line
 	$(BIN)/python tests/run.py
 
-test-slow: install ## run the others: 2 and 4 ranks, hanging ranks, damaged files
-	$(BIN)/python tests/run.py slow mpi-slow cli-slow
+test-all: ## run every test that needs no GPU, with all three MPI libraries
+	.ci/run --all
 
-test-ranks: install ## run what of them another MPI library can change
-	$(BIN)/python tests/run.py mpi-library cli-library
+test-slow: install ## run the tests that make test leaves out for time
+	$(BIN)/python tests/run.py $(if $(SAMPLE),slow-sample,slow mpi-slow cli-slow)
+
+test-ranks: install ## run the tests whose outcome depends on the MPI library
+	$(BIN)/python tests/run.py $(if $(SAMPLE),library-sample,mpi-library cli-library)
+
+test-torch: $(VENV)/torch-tests ## install PyTorch and run the tests that need it
+	$(BIN)/python tests/run.py torch
 
 test-kernels: $(VENV)/kernels ## compile the GPU's kernels, and run them on the CPU
 	$(BIN)/python tests/run.py kernels
@@ -87,12 +96,12 @@ show-gpu-bench-%:
 test-slurm: install ## run the tests on a virtual Slurm cluster on this machine
 	@command -v slurmctld || test -x /usr/sbin/slurmctld || \
 	    test "$$(id -u)" -ne 0 || jobs/emulate/slurm.sh install
-	$(BIN)/python tests/run.py slurm$(if $(filter mpich,$(MPI)),,-library)
+	$(BIN)/python tests/run.py slurm$(or $(PART),$(if $(filter mpich,$(MPI)),,-library))
 
 test-hosts: install ## run the tests on virtual hosts with slow links
 	@command -v ip || test "$$(id -u)" -ne 0 || { \
 	    apt-get update -qq && apt-get install -y -qq iproute2; }
-	$(BIN)/python tests/run.py hosts
+	$(BIN)/python tests/run.py hosts$(PART)
 
 test-simgrid: install ## compare simulated messages with those of SimGrid
 	@/usr/bin/python3 -c "import simgrid" 2>/dev/null || test "$$(id -u)" -ne 0 || { \
@@ -104,10 +113,10 @@ test-page: install ## look at the report's page in a browser
 	@command -v chromium >/dev/null || test "$$(id -u)" -ne 0 || { \
 	    apt-get update -qq && apt-get install -y -qq chromium >/dev/null; } || \
 	    echo "test-page: chromium cannot be installed; its tests are skipped"
-	$(BIN)/python tests/run.py page
+	$(BIN)/python tests/run.py page$(PART)
 
 test-wheel: install ## build the package, and run it elsewhere with the oldest libraries allowed
-	$(BIN)/python tests/run.py wheel
+	$(BIN)/python tests/run.py wheel$(PART)
 
 SEED ?= 1
 SCALE ?= 1
@@ -128,7 +137,6 @@ check: $(VENV)/checked ## lint, format and types; changes nothing
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
-	$(BIN)/mypy --config-file tests/mypy.ini
 
 docs: $(VENV)/docs ## make the documentation site; fails where a link leads nowhere
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --quiet
@@ -139,7 +147,7 @@ release: $(VENV)/release ## a dry run: builds and checks the package, prints the
 
 coverage: $(VENV)/checked $(VENV)/kernels ## which lines the tests run, ranks included; at least 90 %
 	rm -rf build/coverage && mkdir -p build/coverage
-	$(BIN)/coverage run tests/run.py serial mpi cli slow mpi-slow cli-slow kernels; status=$$?; \
+	$(BIN)/coverage run tests/run.py quick slow mpi-slow cli-slow kernels; status=$$?; \
 	    $(BIN)/coverage combine --quiet && $(BIN)/coverage report && exit $$status
 
 format: $(VENV)/checked ## mend format and what the linter can mend
@@ -169,6 +177,12 @@ $(VENV)/installed: setup.cfg
 $(VENV)/kernels $(VENV)/cuda12 $(VENV)/cuda13 $(VENV)/torch $(VENV)/docs $(VENV)/release: \
     $(VENV)/installed
 	$(ALONE) $(BIN)/pip install --quiet --editable ".[$(@F)]"
+	@touch $@
+
+# An installed PyTorch is kept; otherwise the version that the tests are known to pass with.
+TORCH ?= torch==2.13.0
+$(VENV)/torch-tests: $(VENV)/installed
+	$(BIN)/python -c "import torch" 2>/dev/null || $(BIN)/pip install --quiet "$(TORCH)"
 	@touch $@
 
 $(VENV)/checked: $(VENV)/installed

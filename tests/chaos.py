@@ -386,7 +386,7 @@ def start_lanes(
     for number in range(LANES):
         folder = options.folder / f"{place}-{number}"
         folder.mkdir()
-        words = [*apart, str(python), "-P", __file__, "--seed", str(options.seed)]
+        words = [*apart, str(python), __file__, "--seed", str(options.seed)]
         words += ["--seconds", str(options.seconds), "--folder", str(folder)]
         words += ["--lane", str(number), str(reading)]
         words += ["--apart"] if apart else []

@@ -28,6 +28,12 @@ from dsgd_bench.testing import ranks
 from dsgd_bench.testing.ranks import Work
 from dsgd_bench.testing.search import SIZES
 
+TESTS = Path(__file__).resolve().parent
+ON_REQUEST = {
+    TESTS / name
+    for name in ("gpu", "hosts", "kernels", "mpi", "simgrid", "slurm", "wheel")
+}
+
 ALL = 0
 """As many ranks as were launched."""
 
@@ -244,9 +250,29 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     gc.freeze()
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Leave out the suites that need ranks, root or more packages, unless named."""
+    return True if is_default_run(config) and collection_path in ON_REQUEST else None
+
+
+def is_default_run(config: pytest.Config) -> bool:
+    """Return whether this is a plain ``pytest`` or ``pytest tests``."""
+    folder = config.invocation_params.dir
+    named = {(folder / argument).resolve() for argument in config.args}
+    selected = config.option.markexpr or config.option.keyword
+    return named <= {TESTS, TESTS.parent} and not selected
+
+
 def pytest_collection_modifyitems(
     config: pytest.Config, items: list[pytest.Item]
 ) -> None:
-    if not config.getoption("--with-mpi", default=False):
-        return
-    items[:] = [item for item in items if item.get_closest_marker("mpi")]
+    if config.getoption("--with-mpi", default=False):
+        items[:] = [item for item in items if item.get_closest_marker("mpi")]
+    elif is_default_run(config):
+        slow = {item for item in items if {"slow", "browser"} & markers_of(item)}
+        config.hook.pytest_deselected(items=list(slow))
+        items[:] = [item for item in items if item not in slow]
+
+
+def markers_of(item: pytest.Item) -> set[str]:
+    return {marker.name for marker in item.iter_markers()}

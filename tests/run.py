@@ -1,135 +1,59 @@
-"""Run the tests in three parts: without MPI, on 3 ranks, and the commands.
+"""Run test suites, with and without MPI, and add up their results.
 
-    python tests/run.py [serial] [mpi] [cli] [-- options for pytest]
-    python tests/run.py [slow] [mpi-slow] [cli-slow] [-- options]
-    python tests/run.py [kernels] [gpu] [slurm] [hosts] [simgrid] [page] [wheel]
-    python tests/run.py [mpi-library] [cli-library] [slurm-library] [-- options]
+    python tests/run.py [SUITE ...] [-- options for pytest]
 
-Without a name those of the first line are run; those of the second are what they leave
-out. Kernels compiles the GPU's kernels and runs them on the host, gpu needs one, slurm
-and hosts emulate a cluster and a network on this machine, simgrid asks another
-simulator, page opens the report in a browser, wheel installs the package elsewhere.
-Those of the last line are what another MPI library can change, of the parts without
-that word: sentences and exit statuses are checked once. All parts are run even if one
-fails. A test that runs on several ranks counts once per launch, with its worst outcome.
-The last line is ``N passed, N failed, N skipped``, and the exit status is 1 if anything
-failed. Reports of all ranks are left in build/tests.
+``tests/suites.py`` defines the suites; the default is ``quick``. All are run even if
+one fails. A test that runs on several ranks counts once per launch, with its worst
+outcome. The last line is ``N passed, N failed, N skipped``, and the exit status is 1 if
+anything failed. JUnit reports of all ranks are left in build/tests.
 
-The same file is the program of every rank: ``python tests/run.py rank N FOLDER``. It
-stops unless there are N ranks: pytest-mpi skips where there are too few, so a launcher
-that does not belong to the library would look like success.
+Every rank runs this file too, as ``python tests/run.py rank N FOLDER``. It stops unless
+there are N ranks: pytest-mpi skips tests when there are too few, so a launcher that
+does not belong to the MPI library would look like success.
 """
 
 import os
 import shutil
 import subprocess
 import sys
+import time
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 from xml.etree import ElementTree
 
+from suites import SUITES, TORCH_FILES, Launch
+
 ROOT = Path(__file__).resolve().parent.parent
 REPORTS = ROOT / "build" / "tests"
-CONTRACTS, ON_MPI = "tests/contracts", "tests/mpi"
-PROMISES = "tests/contracts/test_algorithms.py"
-ON_RANKS = {3: [CONTRACTS, ON_MPI], 2: [PROMISES, ON_MPI], 4: [PROMISES, ON_MPI]}
-"""What is run on how many ranks. 3 finds what holds for powers of two only, and with 4
-there is a rank that is no neighbor; virtual time has larger numbers. What needs one
-rank only is run in the first launch, which is the one that is not slow."""
-ON_DEVICE = [PROMISES, "tests/contracts/test_device.py"]
-STAND_IN = {
-    "stand-in:staged": [
-        *ON_DEVICE,
-        "tests/contracts/test_choco.py",
-        "tests/contracts/test_codecs.py",
-        "tests/contracts/test_sgp_coded.py",
-        "tests/contracts/test_servers.py",
-    ],
-    "stand-in:ipc": [
-        *ON_DEVICE,
-        "tests/contracts/test_dasgd.py",
-        "tests/contracts/test_swift.py",
-    ],
-}
-"""Where models lie, and what is run there: on a stand-in for a GPU, on 3 ranks."""
-ON_GPU = {way.replace("stand-in", "cuda"): where for way, where in STAND_IN.items()}
-"""The same on a real one."""
-BY_LIBRARY = {
-    "mpi": [
-        PROMISES,
-        "tests/contracts/test_dpsgd.py",
-        "tests/contracts/test_pushsum.py",
-    ]
-}
-"""The same where ranks of one node share no memory: the library carries all vectors."""
 DEVICE = "DSGD_BENCH_TEST_DEVICE"
-ALONE = ("slurm", "slurm-library", "hosts", "gpu", "page", "wheel")
-"""Parts whose tests run one after the other: they share a cluster, links, a GPU, a page
-that takes long to make, or an environment."""
-FOLDERS = {
-    "serial": ["tests/contracts", "tests/plumbing"],
-    "slow": ["tests/contracts", "tests/plumbing"],
-    "page": ["tests/plumbing"],
-    "gpu": ["tests/gpu", "tests/kernels"],
-    "cli-slow": ["tests/cli"],
-    "cli-library": ["tests/cli"],
-    "slurm-library": ["tests/slurm"],
-}
-"""What a part runs, where that is not the folder of its name."""
-MARKED = {
-    "serial": ["-m", "not slow and not browser"],
-    "page": ["--timeout=600", "-m", "browser"],
-    "slow": ["--timeout=600", "-m", "slow"],
-    "cli-slow": ["--timeout=600", "-m", "slow"],
-    "kernels": ["-m", "not gpu"],
-    "gpu": ["-m", "gpu"],
-    # whole runs, beside whatever else this machine does
-    "cli": ["--timeout=600", "-m", "not slow"],
-    "cli-library": ["--timeout=600", "-m", "library"],
-    "slurm-library": ["-m", "library"],
-}
-"""What of its folders a part runs, where that is not everything."""
-LAUNCH_SECONDS = 900
-"""A launch of ranks may take that long: nine times what it takes on a free machine. Its
-tests have limits of their own, too."""
-PART_SECONDS = 1800
-"""So may a part without; its tests have limits of their own, which come first."""
+LAUNCH_SECONDS = 3600
+"""Time limit of one launch. Every test has a shorter limit of its own."""
+NO_TESTS = 5
+"""Exit status of pytest when nothing was selected."""
 WORST = ("passed", "skipped", "failed")
 
 
-def main(words: list[str]) -> int:
-    if words[:1] == ["rank"]:
-        return as_rank(int(words[1]), Path(words[2]), words[3:])
-    # Hundreds of processes would compile the package, each for itself.
+def main(arguments: list[str]) -> int:
+    if arguments[:1] == ["rank"]:
+        return as_rank(int(arguments[1]), Path(arguments[2]), arguments[3:])
+    # Otherwise hundreds of processes would each compile the package.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    cut = words.index("--") if "--" in words else len(words)
-    parts, options = words[:cut] or ["serial", "mpi", "cli"], words[cut + 1 :]
+    cut = arguments.index("--") if "--" in arguments else len(arguments)
+    names, options = arguments[:cut] or ["quick"], arguments[cut + 1 :]
+    if unknown := [name for name in names if name not in SUITES]:
+        sys.exit(f"unknown suite {unknown[0]}; choose from {', '.join(SUITES)}")
     total: Counter[str] = Counter()
-    for part in parts:
-        if part in ("mpi", "mpi-slow", "mpi-library"):
-            for size, where in launches(part):
-                total += on_ranks(size, where, options)
-            others = STAND_IN | BY_LIBRARY if part == "mpi-slow" else {}
-            for device, where in others.items():
-                total += on_ranks(3, where, options, device)
-        else:
-            total += plain(part, options)
-        if part == "gpu" and has_gpu():
-            for device, where in ON_GPU.items():
-                total += on_ranks(3, where, options, device)
+    for name in names:
+        for number, launch in enumerate(SUITES[name], 1):
+            if not launch.device.startswith("cuda") or has_gpu():
+                total += run(f"{name}-{number}", launch, options)
     print(summary(total))
     return 1 if total["failed"] else 0
 
 
-def launches(part: str) -> list[tuple[int, list[str]]]:
-    """Return on how many ranks a part is run, and what of it."""
-    first, *others = ON_RANKS.items()
-    return {"mpi": [first], "mpi-slow": others}.get(part, [first, *others])
-
-
 def has_gpu() -> bool:
-    """Tell whether models can lie on a GPU here; say why not."""
+    """Return whether there is a usable GPU; print the reason if not."""
     from dsgd_bench import arrays
     from dsgd_bench.errors import ConfigError
 
@@ -147,87 +71,67 @@ def summary(total: Counter[str]) -> str:
     )
 
 
-def plain(part: str, options: list[str]) -> Counter[str]:
-    """Run the tests that start without MPI in one ordinary process."""
-    words = [sys.executable, "-m", "pytest"]
-    folders = FOLDERS.get(part, [f"tests/{part}"])
-    if part not in ALONE:
-        # one more than cores: virtual time does not care, and ranks are waited for
-        words += ["-n", str(len(os.sched_getaffinity(0)) + 1), "--dist", "worksteal"]
-    return judge(part, words, folders, MARKED.get(part, []) + options, ranks=1)
-
-
-def on_ranks(
-    size: int, where: list[str], options: list[str], device: str = ""
-) -> Counter[str]:
-    """Run the tests in some folders or files on `size` ranks, models on `device`.
-
-    What needs one rank only is left out where it has been run before.
-    """
+def command(launch: Launch, reports: Path) -> list[str]:
+    """Return the command line of a launch."""
     from dsgd_bench.spec.machine import Machine
-    from dsgd_bench.study import launch
+    from dsgd_bench.study.launch import starter
 
-    words = launch.starter(size, Machine(), sys.executable)
-    words += [sys.executable, "-m", "mpi4py", __file__, "rank", str(size)]
-    again = size != next(iter(ON_RANKS)) and not device
-    alone = ["-k", "not mpi-1"] if again and not options else []
-    name = f"{size}-ranks-{device}".replace(":", "-") if device else f"{size}-ranks"
-    os.environ[DEVICE] = device
-    try:
-        return judge(name, words, where, [*alone, *options], ranks=size)
-    finally:
-        del os.environ[DEVICE]
+    if launch.ranks:
+        words = starter(launch.ranks, Machine(), sys.executable)
+        words += [sys.executable, "-m", "mpi4py", __file__]
+        words += ["rank", str(launch.ranks), str(reports)]
+    else:
+        words = [sys.executable, "-m", "pytest", "--timeout=600"]
+        words += [f"--junit-xml={reports / 'rank-0.xml'}"]
+    if launch.parallel and not launch.ranks:
+        # One more worker than cores: many tests wait for the ranks they start.
+        words += ["-n", str(len(os.sched_getaffinity(0)) + 1), "--dist", "worksteal"]
+    words += ["-m", launch.markers, "-k", launch.keywords]
+    words += [] if launch.torch else [f"--ignore-glob=*/{TORCH_FILES}"]
+    for pattern in launch.paths:
+        words += sorted(str(p.relative_to(ROOT)) for p in ROOT.glob(f"tests/{pattern}"))
+    return [*words, "--continue-on-collection-errors"]
 
 
-def judge(
-    name: str, words: list[str], folders: list[str], options: list[str], *, ranks: int
-) -> Counter[str]:
-    """Run one launch, say how it went, and count its tests."""
-    folders = [
-        folder
-        for folder in folders
-        if (ROOT / folder).is_file() or any((ROOT / folder).rglob("test_*.py"))
-    ]
-    reports = REPORTS / name
+def run(name: str, launch: Launch, options: list[str]) -> Counter[str]:
+    """Run one launch, print its result, and count its tests by outcome."""
+    reports = REPORTS / f"{Path(sys.prefix).name}-{name}".lstrip(".")
     shutil.rmtree(reports, ignore_errors=True)
     reports.mkdir(parents=True)
-    print(f"== {name}: {' '.join(folders)}", flush=True)
-    if not folders:
-        return Counter()
-    if words[-2:] == ["rank", str(ranks)]:
-        words = [*words, str(reports)]
-    else:
-        words = [*words, f"--junit-xml={reports / 'rank-0.xml'}"]
-    words = [*words, "--continue-on-collection-errors", *folders, *options]
-    status = follow(words, ranks)
-    results = [reports / f"rank-{rank}.xml" for rank in range(ranks)]
-    count = tally(worst(path for path in results if path.exists()))
+    where = f" on {launch.ranks} ranks {launch.device}" if launch.ranks else ""
+    print(f"== {name}{where.rstrip()}: {' '.join(launch.paths)}", flush=True)
+    started = time.monotonic()
+    status = execute([*command(launch, reports), *options], launch)
+    if status == NO_TESTS and options:  # the caller's -k matches in another launch
+        status = 0
+    results = [reports / f"rank-{rank}.xml" for rank in range(launch.ranks or 1)]
+    count = Counter(worst(path for path in results if path.exists()).values())
     silent = [rank for rank, path in enumerate(results) if not path.exists()]
     if silent or (status != 0 and not count["failed"]):
         count["failed"] += 1
         print(f"{name} ended with status {status}; no report from ranks {silent}")
     if count["failed"]:
         show_others(reports)
-    print(f"-- {name}: {summary(count)}", flush=True)
+    print(
+        f"-- {name}: {summary(count)}, {time.monotonic() - started:.0f} s", flush=True
+    )
     return count
 
 
-def follow(words: list[str], ranks: int) -> int:
-    """Run a command, its output on ours, and return its exit status."""
+def execute(words: list[str], launch: Launch) -> int:
+    """Run a command in the environment of a launch; return its exit status."""
     from dsgd_bench.spec.machine import Machine
-    from dsgd_bench.study import launch
+    from dsgd_bench.study.launch import variables
 
-    env = launch.variables(ranks, Machine(), sys.executable)
+    env = variables(launch.ranks or 1, Machine(), sys.executable)
     env.setdefault("MPIEXEC_TIMEOUT", str(LAUNCH_SECONDS))
     try:
-        # The launcher's own limit comes first; this one is for a launcher that hangs.
-        # A part without ranks is one process for all of its tests.
         return subprocess.run(
             words,
             cwd=ROOT,
-            env=env,
+            env=env | {DEVICE: launch.device},
             stdin=subprocess.DEVNULL,
-            timeout=PART_SECONDS if ranks == 1 else 2 * LAUNCH_SECONDS,
+            timeout=LAUNCH_SECONDS + 60,  # for a launcher that ignores its own limit
             check=False,
         ).returncode
     except subprocess.TimeoutExpired:
@@ -250,10 +154,6 @@ def worst(reports: Iterable[Path]) -> dict[str, str]:
             )
             outcomes[test] = max(outcomes.get(test, outcome), outcome, key=WORST.index)
     return outcomes
-
-
-def tally(outcomes: dict[str, str]) -> Counter[str]:
-    return Counter(outcomes.values())
 
 
 def show_others(reports: Path) -> None:

@@ -1,0 +1,124 @@
+"""The test suites that ``tests/run.py`` knows, and the pytest launches of each."""
+
+from dataclasses import dataclass, replace
+
+
+@dataclass(frozen=True)
+class Launch:
+    """One pytest run.
+
+    Attributes
+    ----------
+    paths : tuple of str
+        Folders, files or node ids below ``tests/``; glob patterns are expanded.
+    markers, keywords : str
+        Expressions for pytest's ``-m`` and ``-k``.
+    ranks : int
+        MPI ranks that run pytest together; 0 runs it without MPI.
+    device : str
+        Where models are stored and how they are exchanged; see ``conftest.DEVICE``.
+    parallel : bool
+        Whether tests may run side by side; false where they share a cluster, a GPU,
+        a page or an environment.
+    torch : bool
+        Whether the files that import PyTorch are collected.
+    """
+
+    paths: tuple[str, ...]
+    markers: str = ""
+    keywords: str = ""
+    ranks: int = 0
+    device: str = ""
+    parallel: bool = True
+    torch: bool = False
+
+
+TORCH_FILES = "test_torch*.py"
+
+WITHOUT_MPI = ("contracts", "plumbing", "compat")
+CONTRACTS = "contracts/test_algorithms.py"
+ON_DEVICE = (CONTRACTS, "contracts/test_device.py")
+STAGED = (
+    *ON_DEVICE,
+    "contracts/test_choco.py",
+    "contracts/test_codecs.py",
+    "contracts/test_sgp_coded.py",
+    "contracts/test_servers.py",
+)
+IPC = (*ON_DEVICE, "contracts/test_dasgd.py", "contracts/test_swift.py")
+GOSSIP = (CONTRACTS, "contracts/test_dpsgd.py", "contracts/test_pushsum.py")
+
+CORE = "(allreduce or adpsgd or sgp or dasgd or odsgd) and not coded"
+"""Keywords of the core algorithms, whose contracts `make test` checks on real MPI."""
+
+MPI_QUICK = (
+    Launch(("mpi/test_fabric.py",), "not slow", ranks=3),
+    Launch((CONTRACTS,), "not slow", f"{CORE} and not mpi-1", ranks=3),
+)
+
+# Three ranks find what holds only for powers of two; with four, one is no neighbor.
+MPI_ALL = (
+    Launch(("contracts", "mpi"), ranks=3),
+    Launch((CONTRACTS, "mpi"), keywords="not mpi-1", ranks=2),
+    Launch((CONTRACTS, "mpi"), keywords="not mpi-1", ranks=4),
+)
+
+MPI_TRANSPORTS = (
+    Launch(STAGED, ranks=3, device="stand-in:staged"),
+    Launch(IPC, ranks=3, device="stand-in:ipc"),
+    Launch(GOSSIP, ranks=3, device="mpi"),
+)
+
+SLURM = Launch(("slurm",), parallel=False)
+HOSTS = Launch(("hosts",), parallel=False)
+PAGE = Launch(("plumbing/test_page.py",), parallel=False)
+WHEEL = Launch(("wheel",), parallel=False)
+
+SUITES: dict[str, tuple[Launch, ...]] = {
+    # make test
+    "quick": (Launch((*WITHOUT_MPI, "cli"), "not slow and not browser"), *MPI_QUICK),
+    # make test-all, with "quick"
+    "slow": (Launch(WITHOUT_MPI, "slow and not browser"),),
+    "cli-slow": (Launch(("cli",), "slow"),),
+    "mpi-slow": MPI_ALL + MPI_TRANSPORTS,
+    "torch": (
+        Launch(
+            tuple(f"{folder}/{TORCH_FILES}" for folder in (*WITHOUT_MPI, "cli")),
+            torch=True,
+        ),
+    ),
+    "kernels": (Launch(("kernels",), "not gpu"),),
+    "slurm": (SLURM,),
+    "hosts": (HOSTS,),
+    "simgrid": (Launch(("simgrid",)),),
+    "page": (PAGE,),
+    "wheel": (WHEEL,),
+    # the tests whose outcome depends on the MPI library
+    "mpi-library": MPI_ALL,
+    "cli-library": (Launch(("cli",), "library"),),
+    "slurm-library": (replace(SLURM, markers="library"),),
+    # .ci/run
+    "library-sample": (
+        *MPI_QUICK,
+        Launch(("cli/test_run.py",), "library and not slow"),
+    ),
+    "slow-sample": (
+        Launch(("plumbing/test_fuzz.py",), keywords="not folders-1"),
+        Launch((CONTRACTS,), keywords=CORE, ranks=2),
+        Launch(ON_DEVICE, keywords=CORE, ranks=3, device="stand-in:staged"),
+    ),
+    "slurm-sample": (replace(SLURM, keywords="two_nodes or array"),),
+    "hosts-sample": (replace(HOSTS, keywords="trace_claims or crosses_their_links"),),
+    "page-sample": (replace(PAGE, keywords="without_an_error"),),
+    "wheel-sample": (replace(WHEEL, keywords="runs_by_its_name"),),
+    # parts of the above, for work on one of them
+    "serial": (Launch(WITHOUT_MPI, "not slow and not browser"),),
+    "cli": (Launch(("cli",), "not slow"),),
+    "mpi": MPI_ALL[:1],
+    # make test-gpu
+    "gpu": (
+        Launch(("gpu", "kernels"), "gpu", parallel=False, torch=True),
+        Launch(STAGED, ranks=3, device="cuda:staged"),
+        Launch(IPC, ranks=3, device="cuda:ipc"),
+    ),
+}
