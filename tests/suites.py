@@ -16,7 +16,7 @@ class Launch:
     ranks : int
         MPI ranks that run pytest together; 0 runs it without MPI.
     device : str
-        Where models are stored and how they are exchanged; see ``conftest.DEVICE``.
+        Where models are stored and how they are exchanged; see ``worlds.DEVICE``.
     parallel : bool
         Whether tests may run side by side; false where they share a cluster, a GPU,
         a page or an environment.
@@ -48,11 +48,13 @@ STAGED = (
 IPC = (*ON_DEVICE, "contracts/test_dasgd.py", "contracts/test_swift.py")
 GOSSIP = (CONTRACTS, "contracts/test_dpsgd.py", "contracts/test_pushsum.py")
 
+WHOLE_TRIALS = ("contracts/test_runs.py", "contracts/test_resuming.py")
+
 CORE = "(allreduce or adpsgd or sgp or dasgd or odsgd) and not coded"
 """Keywords of the core algorithms, whose contracts `make test` checks on real MPI."""
 
 MPI_QUICK = (
-    Launch(("mpi/test_fabric.py",), "not slow", ranks=3),
+    Launch(("mpi/test_fabric.py", "mpi/test_large_counts.py"), "not slow", ranks=3),
     Launch((CONTRACTS,), "not slow", f"{CORE} and not mpi-1", ranks=3),
 )
 
@@ -66,6 +68,7 @@ MPI_ALL = (
 MPI_TRANSPORTS = (
     Launch(STAGED, ranks=3, device="stand-in:staged"),
     Launch(IPC, ranks=3, device="stand-in:ipc"),
+    Launch(STAGED, ranks=3, device="stand-in:gpu-aware"),
     Launch(GOSSIP, ranks=3, device="mpi"),
 )
 
@@ -104,10 +107,11 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     ),
     "slow-sample": (
         Launch(("plumbing/test_fuzz.py",), keywords="not folders-1"),
-        Launch((CONTRACTS,), keywords=CORE, ranks=2),
-        Launch(ON_DEVICE, keywords=CORE, ranks=3, device="stand-in:staged"),
+        Launch(WHOLE_TRIALS, "slow", CORE),
+        Launch((CONTRACTS,), keywords=f"{CORE} and not mpi-1", ranks=2),
+        Launch(ON_DEVICE[1:], ranks=3, device="stand-in:gpu-aware"),
     ),
-    "slurm-sample": (replace(SLURM, keywords="two_nodes or array"),),
+    "slurm-sample": (replace(SLURM, keywords="tiny_study or test_array_requeue"),),
     "hosts-sample": (replace(HOSTS, keywords="trace_claims or crosses_their_links"),),
     "page-sample": (replace(PAGE, keywords="without_an_error"),),
     "wheel-sample": (replace(WHEEL, keywords="runs_by_its_name"),),

@@ -8,9 +8,9 @@ from typing import Any
 
 import numpy as np
 import pytest
-from conftest import Ranks
 from hostile import SCHEDULES, hostile
 from test_replicas import Hasty, nothing, on_schedules
+from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms.acid import constants

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any
 
 import pytest
-from conftest import Ranks
+from worlds import Ranks
 
 from dsgd_bench.exchanges.termination import NEVER, Board
 from dsgd_bench.fabric.base import Fabric

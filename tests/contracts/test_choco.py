@@ -4,7 +4,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from conftest import Ranks
+from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.arrays import Array

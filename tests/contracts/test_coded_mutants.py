@@ -12,7 +12,7 @@ import pytest
 import test_adpsgd_coded
 import test_choco
 import test_sgp_coded
-from conftest import VirtualRanks
+from worlds import VirtualRanks
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import FabricError

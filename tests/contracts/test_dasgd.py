@@ -8,9 +8,9 @@ from typing import Any
 
 import numpy as np
 import pytest
-from conftest import Ranks
 from hostile import hostile
 from test_replicas import HOSTILE, Hasty, on_schedules
+from worlds import Ranks
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.sum_replicas import SumReplicas

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from typing import Any
 
 import numpy as np
-from conftest import Ranks
+from worlds import Ranks
 
 from dsgd_bench import arrays
 from dsgd_bench.arrays import HOST, on_gpu

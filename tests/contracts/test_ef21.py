@@ -5,8 +5,8 @@ from typing import Any
 
 import numpy as np
 import pytest
-from conftest import Ranks
 from test_choco import read
+from worlds import Ranks
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.codecs import CODECS, CodecName

@@ -1,7 +1,7 @@
 """Gossip-PGA: a mean over all in every H-th step, D-PSGD in the others."""
 
 import numpy as np
-from conftest import Ranks
+from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.fabric.base import Fabric

@@ -10,8 +10,8 @@ from typing import Any
 
 import numpy as np
 import pytest
-from conftest import Ranks
 from hostile import hostile
+from worlds import Ranks
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import FabricError

@@ -5,7 +5,7 @@ from functools import partial
 
 import numpy as np
 import pytest
-from conftest import Ranks
+from worlds import Ranks
 
 from dsgd_bench.arrays import BLOCK_BYTES, Array
 from dsgd_bench.exchanges.accelerated import AcceleratedReplicas

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from conftest import Work
+from worlds import Work
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.exchanges.codecs import CODECS, Sign

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from conftest import Ranks
+from worlds import Ranks
 
 from dsgd_bench.exchanges.overlapped import Overlapped
 from dsgd_bench.fabric.base import Fabric

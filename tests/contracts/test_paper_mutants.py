@@ -17,7 +17,7 @@ import test_ef21
 import test_localsgd
 import test_odsgd
 import test_servers
-from conftest import VirtualRanks
+from worlds import VirtualRanks
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Steps

@@ -6,7 +6,7 @@ from math import prod
 from typing import Any
 
 import numpy as np
-from conftest import Ranks
+from worlds import Ranks
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.rng import generator

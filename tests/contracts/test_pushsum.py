@@ -13,8 +13,8 @@ from typing import Any
 
 import numpy as np
 import pytest
-from conftest import Ranks
 from hostile import hostile
+from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS

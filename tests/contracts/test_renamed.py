@@ -9,8 +9,8 @@ from typing import Any
 
 import numpy as np
 import pytest
-from conftest import Ranks
 from simulated import simulated
+from worlds import Ranks
 
 import dsgd_bench
 from dsgd_bench.algorithms import ALGORITHMS

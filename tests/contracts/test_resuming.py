@@ -9,8 +9,8 @@ from typing import Any
 
 import numpy as np
 import pytest
-from conftest import Ranks
 from msgspec import structs
+from worlds import Ranks
 
 from dsgd_bench import trace
 from dsgd_bench.algorithms import ALGORITHMS

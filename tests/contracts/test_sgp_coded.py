@@ -8,8 +8,8 @@ from typing import Any, get_args
 
 import numpy as np
 import pytest
-from conftest import Ranks
 from test_choco import SHARE, read
+from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms.sgp_coded import Codec

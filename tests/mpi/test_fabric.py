@@ -11,8 +11,8 @@ from typing import Any
 
 import numpy as np
 import pytest
-from conftest import Ranks
 from numpy.typing import DTypeLike
+from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
