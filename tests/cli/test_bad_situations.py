@@ -32,6 +32,7 @@ def test_a_rank_that_raises_ends_the_job_and_shows_its_traceback(dsgd_bench):
 
 
 @pytest.mark.library
+@pytest.mark.slow
 def test_a_killed_rank_leaves_every_shard_readable_and_is_run_again(dsgd_bench):
     study = dsgd_bench.study()
     folder = dsgd_bench.folder_of(study, LONG)
@@ -129,6 +130,7 @@ def test_divergence_is_a_result_and_not_a_crash(dsgd_bench):
 
 
 @pytest.mark.library
+@pytest.mark.slow
 def test_ctrl_c_keeps_finished_trials_and_leaves_no_process(dsgd_bench):
     study = dsgd_bench.study()
     change = "study.repeats=20"

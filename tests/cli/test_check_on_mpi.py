@@ -34,6 +34,7 @@ HANGS = "while worker.fabric.kind == 'mpi' and step == 3 and worker.rank: pass"
         ),
     ],
 )
+@pytest.mark.slow
 def test_what_is_broken_on_mpi_only_is_found_there(
     dsgd_bench, line, contract, sentence
 ):

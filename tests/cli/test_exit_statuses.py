@@ -52,6 +52,7 @@ def test_a_trace_that_fails_verification_is_status_3_whatever_the_target(dsgd_be
 
 
 @pytest.mark.library
+@pytest.mark.slow
 def test_inside_an_mpi_job_the_status_is_the_same(dsgd_bench):
     done = dsgd_bench.in_job(2, "run", dsgd_bench.study(), "--set", MISSED)
     assert done.returncode == 4, done.stderr

@@ -3,7 +3,10 @@
 import subprocess
 import sys
 
+import pytest
+
 PROGRAM = """
+import pytest
 import dsgd_bench as db
 
 results = db.run("tiny.toml", ranks=3, progress=False)
@@ -12,6 +15,7 @@ print(*results.trials["fabric"], *results.trials["ranks"], trace["compute"].shap
 """
 
 
+@pytest.mark.slow
 def test_a_program_runs_a_study_on_ranks_that_it_starts(dsgd_bench):
     dsgd_bench.study()
     done = subprocess.run(
@@ -37,6 +41,7 @@ for results in (alone, both):
 """
 
 
+@pytest.mark.slow
 def test_a_program_without_a_guard_simulates_trials_side_by_side(dsgd_bench):
     """New processes would begin with the program, if they were given it."""
     dsgd_bench.study()

@@ -95,6 +95,7 @@ def test_a_simulation_whose_trace_does_not_fit_is_a_failed_trial(dsgd_bench, on_
     assert not temporary_files(done.stdout)
 
 
+@pytest.mark.slow
 def test_numbers_are_printed_where_no_report_can_be_written(dsgd_bench, on_disk):
     study = dsgd_bench.study(text=SMALL)
     dsgd_bench("simulate", study)
@@ -112,6 +113,7 @@ def test_numbers_are_printed_where_no_report_can_be_written(dsgd_bench, on_disk)
     assert not temporary_files(done.stdout)
 
 
+@pytest.mark.slow
 def test_trials_before_the_disk_was_full_are_still_reported(dsgd_bench, on_disk):
     long = small_study("allreduce", budget="seconds = 3", seconds=0.01)
     kinds = long + '\n[[algorithm]]\nkind = "localsgd"\n'

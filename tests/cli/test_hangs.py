@@ -75,6 +75,7 @@ def test_ranks_that_all_stop_are_ended_with_their_launcher(dsgd_bench):
 
 
 @pytest.mark.library
+@pytest.mark.slow
 def test_ctrl_c_to_a_single_rank_ends_the_trial_without_a_traceback(dsgd_bench):
     study = dsgd_bench.study()
     folder = dsgd_bench.folder_of(study, LONG)

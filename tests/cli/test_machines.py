@@ -163,6 +163,7 @@ def small_shm(dsgd_bench):
 
 
 @pytest.mark.library
+@pytest.mark.slow
 def test_a_shared_memory_that_is_too_small_is_named_with_need_and_room(
     dsgd_bench, small_shm
 ):
@@ -219,6 +220,7 @@ print(before, "->", after)
 
 @pytest.mark.library
 @pytest.mark.parametrize("how", ["rank", "launcher", "run", "interrupt"])
+@pytest.mark.slow
 def test_nothing_is_left_in_shared_memory_whatever_is_killed(
     dsgd_bench, small_shm, how
 ):
@@ -264,6 +266,7 @@ print(len(empty), "unfinished ->", os.listdir(shared_memory.SHM))
     reason="this container does not see all processes of its machine",
 )
 @pytest.mark.parametrize("call", ["Allocate", "Allocate_shared"])
+@pytest.mark.slow
 def test_a_rank_that_is_killed_while_it_allocates_a_window_leaves_nothing(
     small_shm, call
 ):

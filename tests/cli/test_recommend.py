@@ -11,6 +11,7 @@ QUICK = ("--model-bytes", "10M", "--repeats", "1", "--gradient", "0.1", "-j", "2
 """Smaller models are averaged ten times as often where nobody waits."""
 
 
+@pytest.mark.slow
 def test_algorithms_are_ranked_by_what_they_take_there(dsgd_bench):
     """One of eight workers is so slow that whoever waits for it comes late."""
     asked = ("recommend", "--ranks", "8", "--slow", "1:20", *QUICK)

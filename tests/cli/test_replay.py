@@ -25,6 +25,7 @@ def trace_of(dsgd_bench, verb: str) -> Path:
     return found
 
 
+@pytest.mark.slow
 def test_a_measured_run_is_replayed_and_its_slow_rank_named(dsgd_bench):
     trace = trace_of(dsgd_bench, "run")
     assert fabric_of(trace) == "mpi"

@@ -58,6 +58,7 @@ def test_a_trace_opens_in_xarray_with_units_and_adds_up(dsgd_bench):
 
 
 @pytest.mark.library
+@pytest.mark.slow
 def test_a_run_inside_an_mpi_job_uses_the_ranks_it_finds(dsgd_bench):
     study = dsgd_bench.study()
     done = dsgd_bench.in_job(3, "run", study, "--set", "study.ranks=[2, 3]")
@@ -78,6 +79,7 @@ def test_a_study_larger_than_the_job_around_it_is_refused_in_one_sentence(dsgd_b
 
 
 @pytest.mark.library
+@pytest.mark.slow
 def test_inside_an_mpi_job_a_folder_that_is_odd_fails_its_trial_alone(dsgd_bench):
     """As where each trial has ranks of its own."""
     study, repeats = dsgd_bench.study(), "study.repeats=3"

@@ -49,6 +49,7 @@ def test_a_study_is_simulated_skipped_next_time_and_reported(dsgd_bench):
     assert "all pass" in report.stdout
 
 
+@pytest.mark.slow
 def test_measured_and_simulated_trials_of_one_study_have_tables_of_their_own(
     dsgd_bench,
 ):

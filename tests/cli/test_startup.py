@@ -4,6 +4,7 @@ import os
 import re
 from pathlib import Path
 
+import pytest
 from command_line import HERE, Command
 from small_study import small_study
 
@@ -22,6 +23,7 @@ def opened(text: str) -> set[str]:
     return {name for name in lines if name.startswith("/") and Path(name).is_file()}
 
 
+@pytest.mark.slow
 def test_a_rank_opens_few_files(dsgd_bench: Command) -> None:
     folder = dsgd_bench.folder / "opened"
     folder.mkdir()

@@ -30,6 +30,7 @@ def submit(dsgd_bench: Command, study: Path, *words: str) -> Path:
     return job
 
 
+@pytest.mark.slow
 def test_the_smoke_study_goes_from_submission_to_ready(dsgd_bench: Command) -> None:
     study = ROOT / "configs" / "smoke.toml"
     changes = [
@@ -49,6 +50,7 @@ def test_the_smoke_study_goes_from_submission_to_ready(dsgd_bench: Command) -> N
     assert re.search(r"\d+ +completed +2 +1 +4 +4 ", said)
 
 
+@pytest.mark.slow
 def test_a_job_that_must_stop_goes_on_at_its_next_turn(dsgd_bench: Command) -> None:
     study = dsgd_bench.study(text=small_study(budget="steps = 150", seconds=0.04))
     job = submit(dsgd_bench, study)

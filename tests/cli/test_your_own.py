@@ -87,6 +87,7 @@ def test_every_command_of_the_page_does_what_it_says(tmp_path, shell):
     assert "lazy@" in installed
 
 
+@pytest.mark.slow
 def test_the_page_shows_what_check_says_of_a_wrong_matrix(tmp_path, shell):
     name, text = next(steps())
     assert text.count(LINE) == 1

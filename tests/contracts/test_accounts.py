@@ -70,6 +70,7 @@ def booked(
 
 
 @every
+@pytest.mark.slow
 def test_every_algorithm_books_its_updates_once(
     world: Ranks, size: int, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -80,6 +80,7 @@ def test_with_kappa_zero_it_is_adpsgd_bit_for_bit(
 
 
 @hostile
+@pytest.mark.slow
 def test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
     small_blocks: int, seeds: range
 ) -> None:

@@ -46,6 +46,7 @@ def parts(x: Any, worker: Any) -> Iterator[Any]:
         (parts, FabricError, "rank 1 waits in all-reduce of 7 x float64"),
     ],
 )
+@pytest.mark.slow
 def test_it_is_one_sentence(
     monkeypatch: pytest.MonkeyPatch, steps: Any, kind: type[Exception], said: str
 ) -> None:

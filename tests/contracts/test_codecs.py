@@ -182,6 +182,7 @@ def distance(feedback: bool) -> float:
     return float(np.abs(final - np.mean(centers, axis=0)).max())
 
 
+@pytest.mark.slow
 def test_feedback_brings_sparse_gradients_to_the_optimum() -> None:
     assert distance(feedback=True) < 0.1
     assert distance(feedback=False) > 0.5

@@ -397,6 +397,7 @@ def sparse_rows(samples: int = 40, features: int = 6) -> np.ndarray:
 
 
 @pytest.mark.parametrize("pair", [(-1, 1), (0, 1), (1, 2), (3, 8)])
+@pytest.mark.slow
 def test_a_libsvm_file_is_read_and_its_two_labels_become_signs(
     pair: tuple[int, int], tmp_path: Path
 ) -> None:

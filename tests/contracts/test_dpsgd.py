@@ -53,6 +53,7 @@ def stacked(walks: list[Walk]) -> Array:
     ["ring", "complete", "star", "torus", "one-peer-random:5", "one-peer-exact"],
 )
 @both
+@pytest.mark.slow
 def test_models_follow_the_matrix_recursion(
     world: Ranks, size: int, kind: str, graph: str
 ) -> None:
@@ -94,6 +95,7 @@ def test_without_gradients_the_disagreement_shrinks_by_the_spectral_gap(
 @pytest.mark.parametrize("graph", ["ring", "star"])
 @pytest.mark.parametrize("size", [2, 3, 5, 8])
 @both
+@pytest.mark.slow
 def test_fixed_points_on_quadratics_are_the_closed_forms(
     kind: str, size: int, graph: str
 ) -> None:
@@ -121,6 +123,7 @@ def test_fixed_points_on_quadratics_are_the_closed_forms(
     )
 
 
+@pytest.mark.slow
 def test_uneven_curvatures_bias_the_mean_by_about_the_learning_rate() -> None:
     """Curvatures a_i that differ: the error of the mean halves with lr."""
     size = 4

@@ -33,6 +33,7 @@ def ends(walks: list[Walk]) -> tuple[Array, Array]:
 
 
 @both
+@pytest.mark.slow
 def test_an_exchange_conserves_the_sum_of_models_and_center(kind: str) -> None:
     """Under hostile schedules too; only gradients move the sum, each by -lr g."""
     for seed in range(100):

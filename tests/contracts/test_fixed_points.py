@@ -65,6 +65,7 @@ def test_averaged_gradients_solve_uneven_curvatures_exactly(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", AVERAGING)
+@pytest.mark.slow
 def test_a_slow_worker_counts_by_its_rate_where_nobody_waits(kind: str) -> None:
     """sum_i r_i g_i = 0, with r_i the gradients per second of worker i.
 

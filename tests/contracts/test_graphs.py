@@ -127,6 +127,7 @@ def test_a_single_rank_has_no_neighbors_and_others_have_some(made: list[Graph]) 
 
 
 @on_all_sizes
+@pytest.mark.slow
 def test_shares_hand_out_all_mass_and_only_along_edges(made: list[Graph]) -> None:
     for graph in made:
         for step, phase in enumerate(graph.phases):
@@ -180,6 +181,7 @@ def test_the_neighbors_of_a_graph_that_stays_are_those_of_every_step(
 
 
 @undirected
+@pytest.mark.slow
 def test_weights_are_doubly_stochastic_and_never_negative(made: list[Graph]) -> None:
     for graph in made:
         for step, near in enumerate(graph.phases):
@@ -269,6 +271,7 @@ def test_the_spectral_gap_of_the_exponential_graph_is_the_known_one(size: int) -
 
 
 @pytest.mark.parametrize("name", [*EXAMPLES, "one-peer-exponential:2"])
+@pytest.mark.slow
 def test_the_spectral_gap_is_that_of_the_whole_matrix(name: str) -> None:
     for graph in possible(name, (2, 6, 16, 27, 64, 300, 512)):
         averaging = graph.shares if graph.directed else graph.weights

@@ -82,6 +82,7 @@ def test_large_models_and_other_problems_come_one_by_one(kind, settings, togethe
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
+@pytest.mark.slow
 def test_a_trial_is_the_same_either_way(kind, tmp_path, monkeypatch):
     trial = Trial(
         ranks=4,

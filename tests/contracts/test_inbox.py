@@ -84,6 +84,7 @@ def check_conversation(ranks: list[Any], messages: int, what: str) -> None:
 
 
 @hostile
+@pytest.mark.slow
 def test_nothing_is_lost_doubled_torn_or_overtaken_under_a_thousand_schedules(
     seeds: range,
 ) -> None:
@@ -246,6 +247,7 @@ def on_rushes(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> Any
 
 @hostile
 @pytest.mark.parametrize("slots", [2, 3])
+@pytest.mark.slow
 def test_the_newest_is_whole_and_never_older_under_a_thousand_schedules(
     slots: int, seeds: range
 ) -> None:

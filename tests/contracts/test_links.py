@@ -407,6 +407,7 @@ def spent(found: list[Walk], *names: str) -> float:
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
+@pytest.mark.slow
 def test_the_time_of_slow_links_is_booked_as_communication(kind: str) -> None:
     """Beside long gradients, or beside short ones if all is hidden behind long ones."""
     names, found = ("transfer", "overlapped", "waiting", "update"), []

@@ -94,6 +94,7 @@ def test_equal_curvatures_are_solved_exactly_for_any_interval(every: int) -> Non
     assert final_error(np.full(4, 0.5), every, 0.2) < 1e-13
 
 
+@pytest.mark.slow
 def test_uneven_curvatures_are_off_by_the_rate_and_the_interval() -> None:
     """By O(lr (H - 1)): nothing for H = 1, about half for half the rate."""
     curvatures = np.array([0.3, 0.5, 0.7, 0.9])

@@ -349,6 +349,7 @@ def test_a_ring_leaves_a_node_once_and_doubling_with_all_its_ranks() -> None:
 
 
 @pytest.mark.parametrize("per_node", [1, 4])
+@pytest.mark.slow
 def test_a_ring_of_very_many_ranks_has_its_price_at_once(per_node: int) -> None:
     """Of its 200,000 rounds nearly all take as long as the one before."""
     size = 100_000
@@ -713,6 +714,7 @@ def test_the_mean_of_equal_models_is_that_model() -> None:
 @pytest.mark.parametrize(
     "kind", [n for n, a in ALGORITHMS.items() if "synchronous" in a.traits]
 )
+@pytest.mark.slow
 def test_a_network_changes_no_model_of_a_synchronous_algorithm(
     kind: str, name: str
 ) -> None:
@@ -735,6 +737,7 @@ def test_a_network_changes_no_model_of_a_synchronous_algorithm(
     ],
 )
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_no_network_loses_what_an_asynchronous_algorithm_conserves(
     kind: str, name: str, seed: int
 ) -> None:
@@ -745,6 +748,7 @@ def test_no_network_loses_what_an_asynchronous_algorithm_conserves(
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
+@pytest.mark.slow
 def test_every_algorithm_ends_on_every_network(kind: str) -> None:
     for more in NETWORKS.values():
         for size in (2, 3):

@@ -49,6 +49,7 @@ def test_the_gradient_is_the_slope_along_random_directions(
 
 
 @pytest.mark.parametrize(("build", "settings"), NETWORKS)
+@pytest.mark.slow
 def test_every_part_of_the_model_moves_the_loss(
     build: Any, settings: dict[str, Any]
 ) -> None:
@@ -101,6 +102,7 @@ def test_judging_does_not_depend_on_the_last_gradient() -> None:
     assert problem.evaluate([x])[0] == before
 
 
+@pytest.mark.slow
 def test_generated_pictures_can_be_learned() -> None:
     problem = LeNet(data="generated", samples=512, classes=4, augmentation=True)
     x = problem.initial()
@@ -162,6 +164,7 @@ def test_what_cannot_be_is_refused_by_name(
 
 
 @pytest.mark.parametrize("build", [LeNet, ResNet20])
+@pytest.mark.slow
 def test_a_gradient_allocates_nothing_of_the_size_of_model_or_batch(build: Any) -> None:
     problem = build(data="generated", samples=40)
     x = problem.initial()

@@ -103,6 +103,7 @@ def test_the_gradient_of_a_batch_is_the_mean_over_its_parts(
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
 def test_models_are_evaluated_together_as_they_are_alone(kind: str) -> None:
     problem = small(kind)
     first = problem.initial()
@@ -157,6 +158,7 @@ def test_the_seed_moves_the_first_model_of_a_network_but_not_the_digits() -> Non
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
 def test_neither_the_model_nor_the_batch_is_changed(kind: str) -> None:
     problem = small(kind)
     x = problem.initial() + 0.2
@@ -191,6 +193,7 @@ LARGE = [
 
 
 @pytest.mark.parametrize("build", LARGE)
+@pytest.mark.slow
 def test_a_gradient_allocates_nothing_of_the_size_of_model_or_batch(build: Any) -> None:
     problem = build()
     x = problem.initial()

@@ -112,6 +112,7 @@ def test_the_weights_add_up_to_the_workers_after_every_step(
 
 
 @both
+@pytest.mark.slow
 def test_ones_stay_equal_to_the_weight_bit_for_bit(
     world: Ranks, size: int, kind: str, folder: Path
 ) -> None:
@@ -253,6 +254,7 @@ def test_sgp_is_its_matrix_recursion_on_an_irregular_digraph(
 
 
 @both
+@pytest.mark.slow
 def test_on_quadratics_and_an_irregular_digraph_the_mean_of_z_is_the_optimum(
     world: Ranks, kind: str, folder: Path
 ) -> None:
@@ -360,6 +362,7 @@ def test_early_all_reduce_with_momentum_is_all_reduce_sgd(
 
 
 @pytest.mark.parametrize("optimizer", [OptimizerSpec(), OptimizerSpec(momentum=0.9)])
+@pytest.mark.slow
 def test_osgp_with_tau_0_is_sgp_bit_for_bit(
     world: Ranks, size: int, optimizer: OptimizerSpec, folder: Path
 ) -> None:
@@ -438,6 +441,7 @@ def on_schedules(work: Callable[..., Any], seeds: Iterable[int]) -> Any:
 
 
 @hostile
+@pytest.mark.slow
 def test_osgp_conserves_mass_and_weights_under_a_thousand_hostile_schedules(
     seeds: range,
 ) -> None:
@@ -521,6 +525,7 @@ def test_weights_held_and_in_flight_add_up_at_every_moment(
 
 
 @pytest.mark.parametrize("tau", [1, 2, 4])
+@pytest.mark.slow
 def test_osgp_meets_the_mean_of_the_start_whatever_the_delays_biased_need_not(
     world: Ranks, tau: int
 ) -> None:

@@ -97,6 +97,7 @@ def told(kind: str, recorded: Callable[..., Trace], *, copy: bool) -> dict[str, 
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
+@pytest.mark.slow
 def test_the_same_is_said_of_an_algorithm_and_of_its_copy_under_another_name(
     kind: str, recorded: Callable[..., Trace], copied: Any
 ) -> None:
@@ -123,6 +124,7 @@ def test_a_copy_takes_the_same_steps_everywhere(
         assert one.handed_over == other.handed_over
 
 
+@pytest.mark.slow
 def test_no_algorithm_is_named_outside_its_room() -> None:
     """Not as a word of the program: sentences and documents may speak of any."""
     package = Path(dsgd_bench.__file__).parent
@@ -139,6 +141,7 @@ def test_no_algorithm_is_named_outside_its_room() -> None:
     assert found == []
 
 
+@pytest.mark.slow
 def test_every_fact_is_one_that_somebody_asks_for() -> None:
     """Else it is a fact that may be wrong, and nobody sees it."""
     package = Path(dsgd_bench.__file__).parent

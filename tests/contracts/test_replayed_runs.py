@@ -60,6 +60,7 @@ def simulated(folder: Path, which: Trial) -> Path:
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
 def test_a_replay_with_nothing_changed_takes_as_long_as_the_run(
     kind: str, tmp_path: Path
 ) -> None:
@@ -70,6 +71,7 @@ def test_a_replay_with_nothing_changed_takes_as_long_as_the_run(
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
 def test_a_replay_without_the_slow_rank_takes_as_long_as_a_run_without_it(
     kind: str, tmp_path: Path
 ) -> None:
@@ -81,6 +83,7 @@ def test_a_replay_without_the_slow_rank_takes_as_long_as_a_run_without_it(
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
 def test_a_replay_over_a_faster_network_takes_as_long_as_a_run_over_it(
     kind: str, tmp_path: Path
 ) -> None:
@@ -105,6 +108,7 @@ def test_a_rank_that_is_slow_by_itself_is_found_and_mended(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("kind", ["allreduce", "allreduce-coded"])
+@pytest.mark.slow
 def test_the_slow_rank_costs_most_and_is_the_one_that_is_waited_for(
     kind: str, tmp_path: Path
 ) -> None:
@@ -152,6 +156,7 @@ def test_a_trace_without_columns_is_refused_by_their_names(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("value", [np.nan, np.inf, 1e308, -1.0])
+@pytest.mark.slow
 def test_an_impossible_number_is_refused_by_its_name(
     value: float, tmp_path: Path
 ) -> None:

@@ -123,6 +123,7 @@ def on_schedules(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> 
 
 @hostile
 @pytest.mark.parametrize("kind", AVERAGING)
+@pytest.mark.slow
 def test_no_mass_is_lost_under_a_thousand_hostile_schedules(
     kind: str, small_blocks: int, seeds: range
 ) -> None:
@@ -146,6 +147,7 @@ def test_no_mass_is_lost_under_a_thousand_hostile_schedules(
 
 
 @pytest.mark.parametrize("kind", LOCKED)
+@pytest.mark.slow
 def test_no_read_is_torn_under_hostile_schedules(kind: str, small_blocks: int) -> None:
     """All models and gradients are constant vectors, so every whole read is one."""
 
@@ -253,6 +255,7 @@ ON_TWO_AND_FOUR = [
 
 @pytest.mark.parametrize("graph", ON_TWO_AND_FOUR)
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
 def test_many_exchanges_end_on_every_graph(
     world: Ranks, kind: type[Replicas], graph: str
 ) -> None:

@@ -151,6 +151,7 @@ def at_once(trial: Trial, folder: Path) -> trace.Trace:
 
 @pytest.mark.parametrize("ranks", [1, 2, 5])
 @claiming("synchronous")
+@pytest.mark.slow
 def test_a_synchronous_trial_is_the_same_bit_by_bit(
     kind: str, ranks: int, tmp_path: Path
 ) -> None:
@@ -186,6 +187,7 @@ def test_what_a_slow_rank_draws_goes_on_too(tmp_path: Path) -> None:
 
 
 @every
+@pytest.mark.slow
 def test_a_trial_in_parts_has_one_whole_trace(kind: str, tmp_path: Path) -> None:
     slow = SlowdownSpec("constant", ranks=(1,), factor=3.0)
     trial = a_trial(kind, 4, slowdown=slow)
@@ -256,6 +258,7 @@ def stopped_and_resumed(
 
 
 @claiming("mean-preserving")
+@pytest.mark.slow
 def test_the_mean_moves_by_the_gradients_of_both_parts(
     world: Ranks, size: int, kind: str
 ) -> None:
@@ -302,6 +305,7 @@ def test_dasgd_drains_at_a_stop_and_counts_on(world: Ranks, size: int) -> None:
 
 
 @claiming("synchronous")
+@pytest.mark.slow
 def test_the_first_model_after_a_stop_is_the_last_before(
     world: Ranks, size: int, kind: str
 ) -> None:

@@ -96,6 +96,7 @@ def test_a_trial_ends_as_its_budget_says_and_learns(
 
 
 @every
+@pytest.mark.slow
 def test_moments_are_spread_over_the_run_and_ranks_copy_them_together(
     kind: str, recorded: Callable[[str], Trace]
 ) -> None:
@@ -111,6 +112,7 @@ def test_moments_are_spread_over_the_run_and_ranks_copy_them_together(
 
 
 @every
+@pytest.mark.slow
 def test_the_trace_tells_the_staleness_that_its_family_defines(
     kind: str, tmp_path: Path
 ) -> None:

@@ -126,6 +126,7 @@ def test_delays_cost_accuracy() -> None:
 
 @pytest.mark.parametrize("kind", SERVED)
 @pytest.mark.parametrize("servers", [2, 3, DIMENSION + 2])
+@pytest.mark.slow
 def test_parts_on_several_servers_make_the_same_model(kind: str, servers: int) -> None:
     """Also where there are more servers than elements.
 
@@ -142,6 +143,7 @@ def test_parts_on_several_servers_make_the_same_model(kind: str, servers: int) -
 
 
 @pytest.mark.parametrize("kind", ["asgd", "ssgd", "odsgd"])
+@pytest.mark.slow
 def test_every_gradient_is_applied_once_under_hostile_schedules(kind: str) -> None:
     for seed in range(300):
         size, servers = 3 + seed % 4, 1 + seed % 2

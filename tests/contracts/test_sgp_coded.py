@@ -45,6 +45,7 @@ def run(
 
 @every
 @on_graphs
+@pytest.mark.slow
 def test_models_follow_the_recursion(
     world: Ranks, size: int, codec: Codec, graph: str
 ) -> None:
@@ -111,6 +112,7 @@ def ends(codec: str, graph: str, slope: Slope, steps: int) -> Array:
 
 @on_graphs
 @every
+@pytest.mark.slow
 def test_models_meet_at_the_true_mean(codec: str, graph: str) -> None:
     mean = np.mean([start_of(rank) for rank in range(5)], axis=0)
     away = ends(codec, graph, flat, 800) - mean
@@ -119,6 +121,7 @@ def test_models_meet_at_the_true_mean(codec: str, graph: str) -> None:
 
 
 @every
+@pytest.mark.slow
 def test_on_uneven_shards_the_mean_model_is_the_optimum(codec: str) -> None:
     """f_i = 1/4 ||x - c_i||^2: the optimum is the mean of the c_i, for any lr."""
     optimum = np.mean([np.cos(np.arange(7) + rank) for rank in range(5)], axis=0)

@@ -160,6 +160,7 @@ def test_of_many_ranks_a_sample_is_evaluated_itself(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(60)
+@pytest.mark.slow
 def test_a_thousand_ranks_are_simulated_in_no_time(tmp_path: Path) -> None:
     (trace,) = simulate(tmp_path, trial(ranks=1024, budget=BudgetSpec(steps=3)))
     assert trace["steps_done"].sum() >= 3 * 1024
@@ -190,6 +191,7 @@ def test_what_needs_more_memory_than_there_is_is_refused_with_the_figure(
         ("asgd", 150, BudgetSpec(seconds=1.0)),  # the server's port is full
     ],
 )
+@pytest.mark.slow
 def test_the_announced_memory_suffices_and_is_not_far_too_much(
     kind: str, ranks: int, budget: BudgetSpec, tmp_path: Path
 ) -> None:

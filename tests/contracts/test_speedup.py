@@ -97,6 +97,7 @@ def test_the_excess_is_that_of_the_formula(allreduce: dict[Any, Trace]) -> None:
         )
 
 
+@pytest.mark.slow
 def test_the_excess_falls_as_one_over_the_root_of_all_gradients(
     allreduce: dict[Any, Trace],
 ) -> None:
@@ -140,6 +141,7 @@ def test_it_does_make_one_with_a_rate_that_knows_nothing_of_the_workers(
         ("sgp", "one-peer-exponential"),
     ],
 )
+@pytest.mark.slow
 def test_the_average_model_of_a_quadratic_does_not_feel_the_graph(
     kind: str, graph: str, allreduce: dict[Any, Trace], tmp_path: Path
 ) -> None:
@@ -167,6 +169,7 @@ def test_own_models_of_dpsgd_are_off_by_what_the_graph_lets_through(
 
 
 @pytest.mark.parametrize("gradients", GRADIENTS)
+@pytest.mark.slow
 def test_asynchronous_averaging_speeds_up_as_much(
     gradients: int, tmp_path: Path
 ) -> None:

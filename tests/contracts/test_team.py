@@ -40,6 +40,7 @@ def gradient(build: Any, batch: int, dtype: str) -> tuple[float, np.ndarray]:
 @pytest.mark.parametrize("batch", [1, 2, 7])
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize("build", [LeNet, ResNet20])
+@pytest.mark.slow
 def test_gradients_are_those_of_one_thread(
     threads: Threads, build: Any, count: int, batch: int
 ) -> None:

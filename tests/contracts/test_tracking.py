@@ -83,6 +83,7 @@ def final(kind: str, size: int = 5) -> tuple[Array, Array]:
     return models, (curvatures @ centers) / curvatures.sum()
 
 
+@pytest.mark.slow
 def test_tracking_reaches_the_optimum_where_dpsgd_stays_away_by_the_rate() -> None:
     """D-PSGD rests where sum_i g_i(x_i) = 0, each x_i drawn to its own shard."""
     tracked, optimum = final("dsgt")

@@ -256,6 +256,7 @@ def test_a_codec_is_as_fast_as_the_vector_is_long_however_little_is_written():
     assert figures(lines)["decode_share_sign_4MiB"] == (50.0, "%")
 
 
+@pytest.mark.slow
 def test_the_simulator_is_timed_with_models_and_without(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -48,6 +48,7 @@ def check(tmp_path, monkeypatch, capsys):
     return run
 
 
+@pytest.mark.slow
 def test_what_holds_is_listed_and_what_is_not_promised_named(check):
     status, said = check()
     assert status == 0

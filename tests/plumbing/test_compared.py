@@ -57,6 +57,7 @@ def studies(stream, slower=()):
     return before, after
 
 
+@pytest.mark.slow
 def test_runs_of_the_same_commit_hardly_ever_differ():
     stream, wrong = np.random.default_rng(1), 0
     for _ in range(100):
@@ -192,6 +193,7 @@ def test_the_command_shows_what_changed_and_what_else_differs(tmp_path, compare)
     assert f"Only in {after}: adpsgd,ranks=4" in said
 
 
+@pytest.mark.slow
 def test_the_gate_closes_for_what_is_surely_slower_by_more_than_is_allowed(
     tmp_path, compare
 ):

@@ -93,6 +93,7 @@ def test_ranks_that_vary_share_one_problem(two_algorithms):
     assert len({str(trial.problem) for trial in found.trials}) == 1
 
 
+@pytest.mark.slow
 def test_who_is_first_changes_with_the_slow_worker(two_algorithms, tmp_path, capsys):
     words = (
         "recommend --ranks 4 --model-bytes 1M -j 1 --map slow=1:20,latency=1e-5:1e-4"
@@ -134,6 +135,7 @@ def test_a_file_says_who_is_slow_when(two_algorithms, tmp_path):
 
 
 @pytest.mark.parametrize("more", [[], ["--map", "rate=1G:10G,latency=1e-5:1e-3"]])
+@pytest.mark.slow
 def test_speeds_that_end_too_early_are_named(more, two_algorithms, tmp_path, capsys):
     (tmp_path / "speeds.csv").write_text("seconds,rank,factor\n0,0,1\n0.5,0,4\n")
     words = ["recommend", "--ranks", "4", "--slow", "speeds.csv", "--repeats", "1"]
@@ -199,6 +201,7 @@ def test_conditions_beside_end_when_the_first_should_have_been_there():
     assert conditions.slower(uneven, calm) == 1
 
 
+@pytest.mark.slow
 def test_the_first_three_on_links_of_200_mbit_are_those_that_were_measured(tmp_path):
     """By time per epoch: the study of links has no target."""
     with (ROOT / "results" / "reference" / "links-bare.csv").open() as file:
@@ -288,6 +291,7 @@ def test_a_study_of_ones_own_gives_the_job_and_not_the_machine(tmp_path):
     ],
 )
 @pytest.mark.usefixtures("two_algorithms")
+@pytest.mark.slow
 def test_a_study_of_ones_own_is_ranked_or_refused(batch, words, status, said, capsys):
     Path("mine.toml").write_text(OWN.replace("16", batch))
     command = f"recommend --ranks 2 -j 1 --repeats 1 --study mine.toml {words}"
@@ -335,6 +339,7 @@ target = { loss = 0.9 }
 """
 
 
+@pytest.mark.slow
 def test_what_would_change_the_verdict_is_what_asking_there_gives(tmp_path):
     """Workers become slow at a moment that only runs with slow gradients reach."""
     study, speeds = tmp_path / "mine.toml", tmp_path / "speeds.csv"

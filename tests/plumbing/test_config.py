@@ -80,6 +80,7 @@ def test_a_plain_study_is_one_trial_with_every_default_filled_in(study):
 
 
 @pytest.mark.parametrize("path", STUDIES, ids=lambda path: path.stem)
+@pytest.mark.slow
 def test_every_study_of_the_project_can_be_read(path):
     assert read_study(path).trials
     assert path.read_text().startswith("# "), "say the question that it asks"

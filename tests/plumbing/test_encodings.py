@@ -39,6 +39,7 @@ def not_a_file(node):
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda p: str(p.relative_to(PACKAGE)))
+@pytest.mark.slow
 def test_text_is_read_and_written_as_utf_8(path):
     tree = ast.parse(path.read_text(encoding="utf-8"))
     assert list(without_encoding(tree)) == []

@@ -46,6 +46,7 @@ def test_ctrl_c_while_libraries_are_loaded_is_a_sentence(name):
     assert "Traceback" not in done.stderr
 
 
+@pytest.mark.slow
 def test_shadowed_modules_in_the_working_folder_are_no_part_of_the_program(tmp_path):
     for name in ("random", "numpy", "queue", "copy", "argparse"):
         (tmp_path / f"{name}.py").write_text(f"raise SystemExit('{name} of the user')")

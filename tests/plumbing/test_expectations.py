@@ -195,6 +195,7 @@ BREACHES = [
 @pytest.mark.parametrize(
     ("name", "kind", "breach"), BREACHES, ids=[f"{n}-{k}" for n, k, _ in BREACHES]
 )
+@pytest.mark.slow
 def test_a_breach_of_the_rule_does_not_hold(name, kind, breach):
     traces = toys(dict.fromkeys(["allreduce", kind]))
     assert verdict(name, traces, subject=kind) == HOLDS
@@ -295,6 +296,7 @@ def test_without_a_slowdown_nothing_is_said_of_slow_workers():
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
+@pytest.mark.slow
 def test_a_study_of_one_algorithm_is_judged_as_far_as_it_goes(kind):
     for factors in ([1.0], [FACTOR], [1.0, FACTOR]):
         found = answers(toys([kind], factors=factors))

@@ -43,6 +43,7 @@ def rows(studies, tmp_path):
     return read
 
 
+@pytest.mark.slow
 def test_the_loss_of_every_run_is_beside_its_figure(studies, rows):
     found = [(float(row["time [s]"]), float(row["loss [1]"])) for row in rows("loss")]
     curves = [row.quality.curve for row in studies[0].rows]
@@ -57,6 +58,7 @@ def test_every_figure_has_data_with_a_name_for_each_column(studies):
         assert len({tuple(record) for record in records}) == 1
 
 
+@pytest.mark.slow
 def test_a_paper_gets_its_formats_without_latex(studies, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", "")
     drawings, remarks = figures.draw(studies, tmp_path, "time", ["pdf", "pgf", "svg"])
@@ -78,6 +80,7 @@ def test_what_latex_takes_for_commands_is_text_in_pgf(tmp_path):
     assert r"a\_b \#1 \& \{\$x\$\} \textbackslash{}input" in text
 
 
+@pytest.mark.slow
 def test_a_command_writes_the_format_that_is_asked_for(tmp_path, command):
     folder = tmp_path / "toy"
     synthetic.save(synthetic.run(synthetic.trial()), folder)
@@ -114,6 +117,7 @@ def test_a_run_without_steps_has_no_slices():
     assert BlockedMap.of(toy).shares.size == 0
 
 
+@pytest.mark.slow
 def test_the_panel_has_room_below_the_names_of_many_algorithms(tmp_path):
     """One of them is so long that all stand in one column."""
     slowmo = {"every": 8, "outer_lr": 1.0, "outer_momentum": 0.5, "nesterov": False}

@@ -96,6 +96,7 @@ def test_a_study_of_such_a_name_is_refused(command):
 
 
 @pytest.mark.parametrize("within", [False, True])
+@pytest.mark.slow
 def test_all_files_may_lie_in_a_folder_of_such_a_name(command, monkeypatch, within):
     here = Path(CAFE)
     here.mkdir()

@@ -33,6 +33,7 @@ def test_a_pattern_takes_what_its_fullest_port_does():
 
 @pytest.mark.parametrize("nodes", [3, 4, 7])
 @pytest.mark.parametrize("ports", [(1.0, 1.0), (1.9, 0.6), (1.37, 0.93)])
+@pytest.mark.slow
 def test_the_fit_finds_the_ports(nodes, ports):
     found = probed(nodes, duplex=ports[0], crowded=ports[1])
     assert (found.duplex, found.crowded) == pytest.approx(ports, rel=0.005)

@@ -77,6 +77,7 @@ def test_a_slow_worker_is_waited_for_where_the_others_may_be_some_steps_ahead():
 
 
 @pytest.mark.parametrize("kind", ["mlp", "lenet", "resnet20", "transformer"])
+@pytest.mark.slow
 def test_memory_counts_what_lies_between_the_layers_of_a_network(kind):
     generated = {"data": "generated", "samples": 800}
     settings = {} if kind == "transformer" else generated
@@ -165,6 +166,7 @@ def test_servers_compute_nothing_and_get_no_samples():
 
 
 @pytest.mark.parametrize("graph", EXAMPLES)
+@pytest.mark.slow
 def test_a_thousand_ranks_are_planned_within_a_second(graph):
     ranks = 1024 if graph == "hypercube" else 1000
     many = trial(ranks=ranks, algorithm=AlgorithmSpec("sgp", {"graph": graph}))

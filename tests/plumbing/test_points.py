@@ -31,6 +31,7 @@ def row(of):
     return labeled(of, study="toy", status="exhausted", reason="")
 
 
+@pytest.mark.slow
 def test_six_digits_are_not_enough_to_make_two_settings_one_point(tmp_path, capsys):
     trials = [trial(lr, repeat=repeat) for lr in RATES for repeat in range(2)]
     for each in trials:
@@ -52,6 +53,7 @@ def test_six_digits_are_not_enough_to_make_two_settings_one_point(tmp_path, caps
         assert sum(f"optimizer.lr={lr}," in name for name in names.values()) == 2
 
 
+@pytest.mark.slow
 def test_two_rates_of_a_study_are_two_points_in_all_that_a_report_has(
     tmp_path, monkeypatch
 ):

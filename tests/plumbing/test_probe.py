@@ -91,6 +91,7 @@ def test_neither_part_of_a_line_is_negative():
 
 
 @pytest.mark.parametrize("seed", range(50))
+@pytest.mark.slow
 def test_whatever_was_measured_there_is_a_line(seed):
     times = 10 ** np.random.default_rng(seed).uniform(-7, -1, len(SIZES))
     found = fit.line(SIZES, list(times))

@@ -48,6 +48,7 @@ def test_all_that_is_offered_is_there():
         _ = db.recomend  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 def test_the_examples_of_the_page_run():
     text = (ROOT / "docs" / "python.md").read_text()
     test = doctest.DocTestParser().get_doctest(text, {}, "python.md", None, 0)
@@ -56,12 +57,14 @@ def test_the_examples_of_the_page_run():
 
 
 @pytest.mark.parametrize("module", [python, asked])
+@pytest.mark.slow
 def test_the_examples_of_docstrings_run(module):
     found = doctest.testmod(module, optionflags=LOOSELY)
     assert found.attempted
     assert not found.failed
 
 
+@pytest.mark.slow
 def test_the_notebook_runs_and_gives_what_is_stored_in_it(tmp_path, monkeypatch):
     monkeypatch.delenv("MPLBACKEND")  # a kernel shows figures by one of its own
     stored = (ROOT / "docs" / "notebook.ipynb").read_text()
@@ -131,6 +134,7 @@ def test_columns_go_to_other_processes(results):
     assert repr(copy) == repr(results.trials)
 
 
+@pytest.mark.slow
 def test_a_report_is_written_to_a_folder_named_by_text(results):
     assert results.report.write("out").whole
     assert Path("out/report.html").exists()

@@ -180,6 +180,7 @@ def extremes(kind: Any) -> list[Any]:
 
 
 @pytest.mark.parametrize("where", sorted(asked()))
+@pytest.mark.slow
 def test_big_numbers_are_refused_by_name_or_planned(where, tmp_path):
     key, kind, problem, algorithm = asked()[where]
     path = tmp_path / "study.toml"

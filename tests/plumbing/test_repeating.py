@@ -63,6 +63,7 @@ def test_points_that_are_told_or_of_another_study_get_no_more():
 
 
 @pytest.mark.parametrize("spread", [0.0, 0.9])
+@pytest.mark.slow
 def test_a_study_is_repeated_until_it_is_told_or_has_enough(spread, tmp_path, capsys):
     rounds = []
 

@@ -214,6 +214,7 @@ def test_a_report_that_cannot_be_written_says_where(study, tmp_path):
         report.write_report(study, out=blocked)
 
 
+@pytest.mark.slow
 def test_the_report_can_be_written_elsewhere(study, tmp_path):
     out = tmp_path / "elsewhere"
     found = report.write_report(study, out=out)

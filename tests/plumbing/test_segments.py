@@ -94,6 +94,7 @@ def test_what_a_killed_rank_had_mapped_is_removed_once_it_is_dead(shm):
         ("allocating", "Intel_MPI_nb7RcZ"),
     ],
 )
+@pytest.mark.slow
 def test_a_file_that_a_killed_rank_had_not_yet_noted_is_removed(shm, stage, name):
     end(start(shm, stage, name))
     assert shared_memory.sweep(shm) == [str(shm / name)]
@@ -130,6 +131,7 @@ shared_memory.record(folder)
     assert names(shm) == {"mpich_shm_another_0"}
 
 
+@pytest.mark.slow
 def test_a_rank_is_dead_while_the_kernel_still_frees_its_memory(shm):
     with start(shm, "recorded", code="model = b'x' * 2**29" + RANK) as rank:
         rank.kill()

@@ -126,6 +126,7 @@ def written(tmp_path_factory):
     return folder, report.write_report(folder)
 
 
+@pytest.mark.slow
 def test_the_report_has_the_figure_and_its_numbers(written):
     folder, found = written
     names = {path.relative_to(folder).as_posix() for path in found.files}

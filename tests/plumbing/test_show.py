@@ -99,6 +99,7 @@ def printing(path: Path) -> set[str]:
     return found
 
 
+@pytest.mark.slow
 def test_all_printing_goes_through_what_makes_it_safe():
     used = {
         path.relative_to(PACKAGE).as_posix(): names
@@ -218,6 +219,7 @@ def test_nothing_foreign_is_markup_in_a_file_of_the_report(hostile):
     assert not hidden(texts["summary.csv"].read_text())
 
 
+@pytest.mark.slow
 def test_dollars_in_a_label_are_no_formula_of_a_figure(tmp_path):
     for repeat in range(2):
         settings = {"graph": drawn_by(tmp_path / r"$\frac$ and $x")}
@@ -373,6 +375,7 @@ def test_a_cache_that_cannot_be_written_changes_nothing(plain_study, tmp_path):
     assert len(list((tmp_path / "o" / "figures").glob("*.png"))) == 3
 
 
+@pytest.mark.slow
 def test_a_figure_that_fails_is_named_and_all_else_is_there(
     plain_study, tmp_path, monkeypatch
 ):

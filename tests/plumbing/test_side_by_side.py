@@ -117,6 +117,7 @@ def content(path: Path) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.slow
 def test_several_processes_leave_what_one_leaves(tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text(MINE)
     (tmp_path / "tiny.toml").write_text(STUDY)

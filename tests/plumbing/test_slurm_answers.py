@@ -78,6 +78,7 @@ def impatient_with(answer, monkeypatch):
 
 
 @pytest.mark.parametrize("answer", ACCEPTED.values(), ids=ACCEPTED)
+@pytest.mark.slow
 def test_a_job_is_accepted_whatever_stands_around_its_number(fake, answer, capsys):
     fake.answers(f"queued; {answer}")
     assert fake.submit() == 0
@@ -91,6 +92,7 @@ def test_a_job_is_accepted_whatever_stands_around_its_number(fake, answer, capsy
 
 
 @pytest.mark.parametrize("answer", UNCLEAR.values(), ids=UNCLEAR)
+@pytest.mark.slow
 def test_a_job_that_is_queued_is_found_by_its_name(fake, answer, capsys, monkeypatch):
     impatient_with(answer, monkeypatch)
     fake.answers(f"queued; {answer}")
@@ -103,6 +105,7 @@ def test_a_job_that_is_queued_is_found_by_its_name(fake, answer, capsys, monkeyp
 
 
 @pytest.mark.parametrize("answer", UNCLEAR.values(), ids=UNCLEAR)
+@pytest.mark.slow
 def test_after_an_unclear_answer_the_folder_stays_and_nothing_is_sent_again(
     fake,
     answer,
@@ -141,6 +144,7 @@ def test_after_an_unclear_answer_the_folder_stays_and_nothing_is_sent_again(
 
 
 @pytest.mark.parametrize(("words", "remedy"), REFUSED.items())
+@pytest.mark.slow
 def test_a_clear_refusal_leaves_nothing_behind(fake, words, remedy, capsys):
     (fake.folder / "words").write_text(words)
     fake.answers(f"cat {fake.folder}/words >&2; exit 1")
@@ -231,6 +235,7 @@ def test_a_job_without_a_number_is_looked_for_in_accounts_too(fake):
     assert queue.of_records({folder: record}) == {folder: "running"}
 
 
+@pytest.mark.slow
 def test_no_two_jobs_have_one_name(fake):
     odd = "a,b ü.toml"
     Path("study.toml").rename(odd)

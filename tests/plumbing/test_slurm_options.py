@@ -90,6 +90,7 @@ LINES = {
 
 
 @pytest.mark.parametrize(("line", "said"), LINES.items())
+@pytest.mark.slow
 def test_a_line_of_a_template_that_changes_what_submit_means_is_refused(
     line, said, fake, capsys
 ):

@@ -80,6 +80,7 @@ def test_an_unknown_state_is_taken_for_alive_and_named(word, fake, capsys):
 
 
 @pytest.mark.parametrize("state", states.STATES)
+@pytest.mark.slow
 def test_what_may_go_on_or_come_back_is_not_sent_again(state, fake):
     assert fake.submit() == 0
     fake.queue(state)

@@ -85,6 +85,7 @@ def test_a_trace_of_an_earlier_version_that_has_such_bytes_is_read(folder):
 
 
 @pytest.mark.parametrize("steps", [5, 500])  # of a few, and packed
+@pytest.mark.slow
 def test_every_variable_has_its_dimensions_unit_and_meaning(tmp_path, steps):
     trial = Trial(
         ranks=2,

@@ -88,6 +88,7 @@ def test_a_variable_of_another_shape_is_refused_when_the_trace_is_opened(
 
 
 @each
+@pytest.mark.slow
 def test_a_variable_that_is_missing_is_named(tmp_path, path, name):
     other = tmp_path / "trace.h5"
     other.write_bytes(path.read_bytes())

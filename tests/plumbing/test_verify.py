@@ -87,6 +87,7 @@ def test_no_check_fails_on_a_valid_trial(tmp_path, kind, ranks, budget):
 
 @pytest.mark.parametrize("kind", ["allreduce", "adpsgd", "dasgd", "osgp", "asgd"])
 @pytest.mark.parametrize("budget", [b for b in BUDGETS if b != "steps"])
+@pytest.mark.slow
 def test_no_check_fails_whatever_the_budget_is(tmp_path, kind, budget):
     assert verify(make(tmp_path, kind, ranks=3, budget=budget)).failed == ()
 
@@ -228,6 +229,7 @@ BREAKS = [
 @pytest.mark.parametrize(
     ("kind", "how", "name"), BREAKS, ids=[f"{k}-{h.__name__}" for k, h, _ in BREAKS]
 )
+@pytest.mark.slow
 def test_a_broken_trace_fails_its_check(recorded, kind, how, name):
     found, arrays = recorded(kind)
     assert failed(found) == set()

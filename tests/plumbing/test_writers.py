@@ -89,6 +89,7 @@ each_writer = pytest.mark.parametrize("name", WRITERS)
 
 @each_writer
 @pytest.mark.parametrize("make", [fifo, folder, device])
+@pytest.mark.slow
 def test_no_writer_replaces_what_is_no_file(tmp_path, finished, name, make):
     make(tmp_path / name)
     before = (tmp_path / name).lstat().st_mode
@@ -99,6 +100,7 @@ def test_no_writer_replaces_what_is_no_file(tmp_path, finished, name, make):
 
 
 @each_writer
+@pytest.mark.slow
 def test_every_writer_writes_through_a_link_to_a_file(tmp_path, finished, name):
     target = tmp_path / "far" / "file"
     target.parent.mkdir()
@@ -113,6 +115,7 @@ def test_every_writer_writes_through_a_link_to_a_file(tmp_path, finished, name):
 @pytest.mark.parametrize(
     "name", ["report.md", "summary.csv", "report.html", "figures/toy-time.png"]
 )
+@pytest.mark.slow
 def test_a_report_replaces_no_folder_or_fifo(tmp_path, name):
     synthetic.save(synthetic.run(synthetic.trial()), tmp_path / "toy")
     out = tmp_path / "out"
@@ -145,6 +148,7 @@ def test_a_report_replaces_no_text_that_no_report_has_written(tmp_path, few_figu
     assert {path.parent.name for path in written.files} == {"figures"}
 
 
+@pytest.mark.slow
 def test_a_report_replaces_the_one_before_and_empty_files(tmp_path, few_figures):
     found, out = everything(tmp_path / "results"), tmp_path / "out"
     out.mkdir()
