@@ -8,6 +8,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.problems import make
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial import in_flight
+from dsgd_bench.trial.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.run import Run
 from dsgd_bench.trial.together import Together
 
@@ -20,7 +21,11 @@ def simulated(
 ) -> trace.Trace:
     """Return the trace of a trial in virtual time, written to a folder that exists."""
     problem = make(trial.problem, trial.seed)
-    together = Together(problem, in_flight=in_flight.of(problem, trial.problem.batch))
+    together = Together(
+        problem,
+        in_flight=in_flight.of(problem, trial.problem.batch),
+        live=LiveEvaluation(trial, problem, all_reduce_seconds=0.0),
+    )
     work = Run(trial, folder, "toy", "auto", provenance or {}, together=together)
     (world or World(trial.ranks)).run(work)
     return trace.open_trace(trace.write_trace(folder, together.shards))

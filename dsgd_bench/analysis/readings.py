@@ -61,19 +61,35 @@ def at_target(trace: "Trace") -> np.ndarray:
 
 
 def target(trace: "Trace") -> Target:
-    """Return the first evaluation point at the target, and its distance from the last.
-
-    A crashed run has met nothing.
-    """
-    met = at_target(trace)
-    if trace.status == "crashed" or not met.any():
+    """Return the time to target that a trace stores; a crashed run has none."""
+    stored = trace.time_to_target
+    if trace.status == "crashed":
         return Target()
+    if stored is None:
+        return _legacy_target(trace)
+    return Target(
+        seconds=stored.seconds,
+        epochs=None if stored.samples is None else stored.samples / trace.epoch_samples,
+        gap=stored.resolution,
+        rule=stored.rule,
+        free_average=stored.free_average,
+        all_reduce=stored.all_reduce,
+    )
+
+
+def _legacy_target(trace: "Trace") -> Target:
+    """Return the first evaluation point at the target, as formats 1 to 8 define it."""
+    met = at_target(trace)
+    if not met.any():
+        return Target(legacy=trace.trial.measure.has_target)
     first = int(met.argmax())
     times, samples = trace["moment_time"], trace["moment_samples"]
     return Target(
         seconds=float(times[first]),
         epochs=float(samples[first]) / trace.epoch_samples,
         gap=float(times[first] - times[max(first - 1, 0)]),
+        free_average=float(times[first]),
+        legacy=True,
     )
 
 
@@ -214,15 +230,19 @@ def _excess(trace: "Trace") -> tuple[float | None, float | None]:
     if lowest is None or len(done) < 2 or done[-1] <= done[0]:
         return None, None
 
-    def above(losses: np.ndarray) -> float | None:
-        if not np.isfinite(losses).all():
+    def above(losses: np.ndarray, done: np.ndarray) -> float | None:
+        if not np.isfinite(losses).all() or done[-1] <= done[0]:
             return None
         return float(np.trapezoid(losses - lowest, done) / (done[-1] - done[0]))
 
     own = trace["local_loss"]
-    evaluated = own[np.isfinite(own[:, 0])]
-    average = above(trace["loss_of_mean"])
-    return average, above(evaluated.mean(axis=0)) if len(evaluated) else None
+    own = own[np.isfinite(own[:, 0])]
+    average = above(trace["loss_of_mean"], done)
+    if not len(own):
+        return average, None
+    # the search for the target evaluates some points without the workers' own models
+    known = ~np.isnan(own).all(axis=0) | ~np.isfinite(trace["loss_of_mean"])
+    return average, above(own[:, known].mean(axis=0), done[known])
 
 
 def _finite(values: np.ndarray) -> np.ndarray:

@@ -92,22 +92,35 @@ class Asked:
 
 @dataclass(frozen=True)
 class Target:
-    """When a run met its target; all None where it did not.
+    """When a run met its target; None where it did not. See `trace.time_to_target`.
 
     Attributes
     ----------
     seconds : float or None
-        From the common start to the first evaluation point at the target.
+        Time to target, from the common start.
     epochs : float or None
         Samples of all workers until then, over those of an epoch.
     gap : float or None
-        Seconds between that point and the one before: the target was met somewhere
-        between them.
+        Resolution of `seconds`: the width of the interval that contains the crossing.
+    rule : str or None
+        Who held the model: a `trace.time_to_target.Rule`; None under `legacy`.
+    free_average : float or None
+        Seconds until the average model met the target, without forming it.
+    all_reduce : float or None
+        Seconds of a final all-reduce, charged or not; None where it was not measured.
+    legacy : bool
+        Whether the run has a target and is of a trace format before 9, in which
+        `seconds` is the first evaluation point at the target. That definition uses
+        later models and a free average, and is not comparable with the current one.
     """
 
     seconds: float | None = None
     epochs: float | None = None
     gap: float | None = None
+    rule: str | None = None
+    free_average: float | None = None
+    all_reduce: float | None = None
+    legacy: bool = False
 
 
 @dataclass(frozen=True)

@@ -117,6 +117,7 @@ RULES: dict[str, Rule] = {
     "norm_of_mean": SIZE,
     "consensus_distance": SIZE,
     "copy_time": Rule(low=-RESOLUTION, high=LONGEST, rising=True),
+    "copy_steps": Rule(high=UNCOUNTED, whole=True, needed=False, rising=True),
     "local_loss": FREE,
     "local_accuracy": SHARE,
     "serves": SWITCH,
@@ -133,6 +134,7 @@ RULES: dict[str, Rule] = {
     **dict.fromkeys(("drain_bytes_out", "drain_bytes_in"), Rule(needed=False)),
     **dict.fromkeys(("link_bytes_out", "link_bytes_in"), Rule(needed=False)),
     "energy": Rule(needed=False),
+    "final_all_reduce": Rule(high=LONGEST, needed=False),
     **dict.fromkeys(("pair_rank", "pair_partner", "exchanges"), COUNT),
 }
 """What every variable can be."""

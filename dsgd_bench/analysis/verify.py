@@ -30,6 +30,8 @@ from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.exchanges.termination import COUNT_SHARE
 from dsgd_bench.spec import own_code
+from dsgd_bench.trace import grid, time_to_target
+from dsgd_bench.trace.variables import VARIABLES
 
 if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
@@ -340,7 +342,7 @@ def _moments(s: _Subject) -> Iterator[Check]:
             "s from one to the next",
             "snapshots are evaluated in the order in which they were taken",
         )
-    met = bool(readings.at_target(s.trace).any())
+    met = readings.target(s.trace).seconds is not None
     stated = s.trace.status == "reached"
     if s.sound:
         yield Check(
@@ -350,6 +352,47 @@ def _moments(s: _Subject) -> Iterator[Check]:
             expected="reached" if met else "not reached",
             why="the evaluated losses and accuracies show it",
         )
+
+
+def _causality(s: _Subject) -> Iterator[Check]:
+    """Check that evaluated models existed at their times, which are on the grid."""
+    trace, stored = s.trace, s.trace.time_to_target
+    times = trace["moment_time"]
+    if stored is None or not times.size:  # formats 1 to 8 did not promise this
+        return
+    yield at_most(
+        "causal snapshots",
+        (trace["copy_time"] - times).max(),
+        RESOLUTION,
+        "s after their evaluation point",
+        "the model evaluated for a time consists of models that existed by then",
+    )
+    steps = trace["copy_steps"].astype(np.intp)
+    spent = np.pad(np.nancumsum(trace["duration"], axis=1), ((0, 0), (1, 0)))
+    yield at_most(
+        "causal gradients",
+        (np.take_along_axis(spent, steps, axis=1) - times).max(),
+        RESOLUTION * (1 + steps.max()),
+        "s of steps beyond their evaluation point",
+        "a snapshot contains only steps that had ended when it was taken",
+    )
+    nearest = [grid.time_after(time * (1 - ROUNDING)) for time in times[:-1]]
+    yield at_most(
+        "one time grid",
+        np.abs(times[:-1] - nearest).max(initial=0.0),
+        RESOLUTION,
+        "s from the grid",
+        "all trials are evaluated at times of the same grid, and at their end",
+    )
+    arrays = {name: trace[name] for name in VARIABLES}
+    expected = time_to_target.read(arrays, s.trial)
+    yield Check(
+        "time to target",
+        passed=stored == expected,
+        found=f"{stored.seconds} s by rule {stored.rule}",
+        expected=f"{expected.seconds} s by rule {expected.rule}",
+        why="it follows from the evaluated losses and the times of the steps",
+    )
 
 
 def _staleness(s: _Subject) -> Iterator[Check]:
@@ -382,6 +425,7 @@ CHECKS: tuple[Callable[[_Subject], Iterator[Check]], ...] = (
     _bytes,
     _clocks,
     _moments,
+    _causality,
     _staleness,
 )
 """All there are; each yields those that apply to a trial."""

@@ -28,12 +28,13 @@ from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
     ComputeSpec,
+    MeasureSpec,
     ProblemSpec,
     Trial,
 )
 from dsgd_bench.trace.shard import FLUSH_PERIOD
 from dsgd_bench.trial.budget import Budget
-from dsgd_bench.trial.snapshots import Snapshots
+from dsgd_bench.trial.snapshots import Snapshots, capacity_for
 from dsgd_bench.trial.worker import Worker, drive
 
 SHARE_AIM = 0.01
@@ -198,11 +199,10 @@ def _run(fabric: Fabric, trial: Trial, folder: Path | None, found: Found) -> Non
             workers=worker.workers,
             synchronous=False,
         )
-        snapshots = Snapshots(
-            problem.initial(), capacity=40, distance=1e-3, by_step=False
-        )
+        x = problem.initial()
+        snapshots = Snapshots(x, capacity_for(MeasureSpec(target_loss=0.0), x.nbytes))
         with _shard(fabric, trial, folder) as shard, shard.recording():
-            drive(steps, worker, budget, snapshots, 1)
+            drive(steps, worker, budget, snapshots.record, 1)
         steps.close()
     fabric.ledger = ledger
     stamps = np.array(witness.stamps)

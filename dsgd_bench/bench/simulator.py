@@ -34,7 +34,6 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.trial import in_flight
 from dsgd_bench.trial.budget import Budget
-from dsgd_bench.trial.snapshots import Snapshots
 from dsgd_bench.trial.together import Together
 from dsgd_bench.trial.worker import Worker, drive
 
@@ -202,7 +201,6 @@ def _steps(world: World, options: SimulatorOptions, asked: ProblemSpec) -> float
     def work(fabric: Fabric) -> None:
         worker = Worker(trial, problem, fabric, together=together)
         x = problem.initial()
-        snapshots = Snapshots(x, capacity=2, distance=1e9, by_step=True)
         with Board(fabric) as board:
             steps = algorithm.steps(x, worker)
             budget = Budget(
@@ -214,7 +212,7 @@ def _steps(world: World, options: SimulatorOptions, asked: ProblemSpec) -> float
                 synchronous=algorithm.synchronous,
                 lead=lambda: worker.lead,
             )
-            drive(steps, worker, budget, snapshots, asked.batch)
+            drive(steps, worker, budget, None, asked.batch)
             steps.close()
 
     gc.collect()  # the ranks of the run before, as between the trials of a study

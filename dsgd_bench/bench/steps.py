@@ -25,7 +25,6 @@ from dsgd_bench.io import printing
 from dsgd_bench.problems import Problem
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Trial
 from dsgd_bench.trial.budget import Budget
-from dsgd_bench.trial.snapshots import Snapshots
 from dsgd_bench.trial.worker import Worker, drive
 
 if TYPE_CHECKING:
@@ -160,10 +159,7 @@ class _Driven:
                 workers=worker.workers,
                 synchronous=self._synchronous,
             )
-            snapshots = Snapshots(
-                self._like, capacity=2, distance=STRETCH, by_step=True
-            )
-            drive(self._steps, worker, budget, snapshots, BATCH)
+            drive(self._steps, worker, budget, None, BATCH)
         return median([row[1] for row in worker.fabric.ledger.rows])
 
     def close(self) -> None:

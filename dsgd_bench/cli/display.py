@@ -69,7 +69,7 @@ class Lines:
 
         def watch() -> None:
             while not over.wait(SILENCE):
-                said = f"{progress.share:.0%} done, {state(progress)}"
+                said = f"{progress.share:.0%} done, {speed(progress)}"
                 printing.complain(f"{name}: {said}")
 
         threading.Thread(target=watch, daemon=True).start()
@@ -117,7 +117,7 @@ class Bar:
 
         def watch() -> None:
             while not over.wait(REFRESH):
-                said = state(progress)
+                said = speed(progress)
                 self._bar.update(task, completed=progress.share, description=said)
             self._bar.remove_task(task)
 
@@ -181,12 +181,6 @@ def stages_display(
 def evaluation(done: int, of: int) -> str:
     """Return how far an evaluation is."""
     return f"evaluated {done} of {of} points"
-
-
-def state(progress: Simulated) -> str:
-    """Return how far a simulation is, or its evaluation once that has begun."""
-    done = progress.evaluated
-    return evaluation(*done) if done else speed(progress)
 
 
 def speed(progress: Simulated) -> str:

@@ -12,7 +12,6 @@ from dsgd_bench.config import naming
 from dsgd_bench.host import environment
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import plan
-from dsgd_bench.trial.evaluation import chosen
 
 WORDS = ("algorithm", "slowdown", "graph")
 NUMBERS = (
@@ -100,21 +99,22 @@ def _plan_table(study: Study, costs: Sequence[plan.Cost]) -> Table:
 
 
 def _evaluation(cost: plan.Cost) -> str:
-    """Say in a sentence what is evaluated once the clock of a trial has stopped."""
-    most, extent = cost.trial.measure.copies + 1, cost.evaluation
-    least = len(chosen(most, extent.points))
+    """Describe the evaluation of a trial in one sentence."""
+    measure, extent = cost.trial.measure, cost.evaluation
+    curve = (
+        f"evaluation: a loss curve of at most {extent.intervals(measure) + 1} points"
+    )
+    curve += " and a search for the target" * measure.has_target
     if cost.held is None:
-        return f"evaluation: at most {most} average models, by a formula"
+        return f"{curve}, by a formula"
     if not extent.sample:
         return (
-            f"evaluation: at most {most} average models, and every worker's own, on all"
-            f" {cost.samples:,} training samples and {cost.held:,} held out"
+            f"{curve}, on all {cost.samples:,} training samples and {cost.held:,} held"
+            " out"
         )
-    count = f"{least} to {most}" if least < most else f"at most {most}"
     return (
-        f"evaluation: {count} average models, and {extent.own} of every worker's own,"
-        f" on a sample of {extent.sample:,} of {cost.samples:,} training samples and on"
-        f" all {cost.held:,} held out; exact with measure.sample = 0"
+        f"{curve}, on a sample of {extent.sample:,} of {cost.samples:,} training"
+        f" samples and on all {cost.held:,} held out; exact with measure.sample = 0"
     )
 
 

@@ -86,9 +86,9 @@ def _curves(
     for times, losses in runs:
         axes.plot(times, losses, dash, color=color, alpha=0.75, linewidth=1.3)
     for row in line.group.rows:
-        for time, loss in row.quality.curve:
-            if time == row.target.seconds:
-                axes.plot(time, loss, "o", color=color, markersize=5)
+        if row.target.seconds is not None and row.quality.curve:
+            loss = np.interp(row.target.seconds, *np.transpose(row.quality.curve))
+            axes.plot(row.target.seconds, loss, "o", color=color, markersize=5)
 
 
 def _target(axes: Axes, lines: Lines) -> None:

@@ -44,8 +44,12 @@ def lines(trace: "Trace") -> Iterator[str]:
     # met the target, so the log ends there although the trial used its whole budget.
     end, points = _end(trace), len(trace["moment_time"])
     if row.target.seconds is not None:
-        end, points = row.target.seconds, int(at_target(trace).argmax()) + 1
-    yield from _blocks(log, trace, points)
+        end, met = row.target.seconds, at_target(trace)
+        first = (
+            met.argmax() if met.any() else np.searchsorted(trace["moment_time"], end)
+        )
+        points = min(int(first) + 1, points)
+    yield from _blocks(log, trace, points, end)
     success = row.reached or (row.trial.target is None and trace.status != "diverged")
     status = "success" if success else "aborted"
     yield log.event(END, "run_stop", end, status=status)
@@ -110,12 +114,13 @@ def _eval_samples(trace: "Trace") -> int | None:
     return held if isinstance(held, int) else None
 
 
-def _blocks(log: _Log, trace: "Trace", points: int) -> Iterator[str]:
+def _blocks(log: _Log, trace: "Trace", points: int, end: float) -> Iterator[str]:
     """Yield the first evaluation points, and a block from each of them to the next.
 
-    Evaluation takes no time: it happens after the clock has stopped.
+    Evaluation takes no time: it happens after the clock has stopped. The last point is
+    dated `end` at the latest, since time to target is interpolated before it.
     """
-    times, samples = trace["moment_time"], trace["moment_samples"]
+    times, samples = np.minimum(trace["moment_time"], end), trace["moment_samples"]
     accuracy, losses = trace["accuracy_of_mean"], trace["loss_of_mean"]
     progress = [
         {"samples_count": int(n), "epoch_num": round(n / trace.epoch_samples, 6)}

@@ -50,7 +50,7 @@ TRACE_ATTRIBUTES = frozenset({
     "dsgd_trial_id", "dsgd_study", "dsgd_provenance", "dsgd_progress",
     "dsgd_epoch_samples", "dsgd_fabric", "dsgd_staleness", "dsgd_model_bytes",
     "dsgd_status", "dsgd_reason", "dsgd_counts", "dsgd_interruptions", "dsgd_optimum",
-    "dsgd_bounds",
+    "dsgd_bounds", "dsgd_time_to_target",
 })  # fmt: skip
 """File attributes of a trace that are published."""
 

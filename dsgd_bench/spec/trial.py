@@ -42,7 +42,7 @@ from dsgd_bench.spec.strict import SAYS, exact, nearly, one_of_or_own
 
 if TYPE_CHECKING:
     import numpy as np
-    from numpy.typing import NDArray
+    from numpy.typing import ArrayLike, NDArray
 
 SlowdownKind: Any = one_of_or_own(
     ("none", "constant", "transient", "heavy-tailed", "recorded")
@@ -225,29 +225,45 @@ class BudgetSpec(
 class MeasureSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """The target on the average model, and how much evaluation there is.
+    """The target, and the extent of evaluation.
 
-    `copies` of it are kept at most. Of a larger training set, losses are estimated on a
-    `sample` of so many, and not at every point; with 0 everything is exact.
+    The loss curve has at most `copies` intervals. Losses of a larger training set are
+    estimated on `sample` samples; with 0 they are exact. `final_average` decides the
+    time to target: "charged" includes forming the average model if nobody holds it,
+    "free" does not, as in most papers.
     """
 
     target_loss: AnyNumber | None = None
     target_accuracy: Share | None = None
     copies: Copies = 40
     sample: Sample = 8192
+    final_average: Literal["charged", "free"] = "charged"
+
+    @property
+    def has_target(self) -> bool:
+        """Whether there is a target loss or accuracy."""
+        return self.target_loss is not None or self.target_accuracy is not None
+
+    def margin(self, losses: "ArrayLike", accuracies: "ArrayLike") -> "NDArray[Any]":
+        """Return by how much models miss the target; at most 0 where they meet it.
+
+        The margin is infinite for a diverged model and without a target. A loss counts
+        without its standard error: all trials are evaluated on the same sample, which
+        shifts the target a little, equally for all.
+        """
+        import numpy as np
+
+        loss, accuracy = self.target_loss, self.target_accuracy
+        above = np.asarray(losses, float) - (math.nan if loss is None else loss)
+        below = (math.nan if accuracy is None else accuracy) - np.asarray(accuracies)
+        margins: NDArray[Any] = np.fmin(np.fmin(above, below), math.inf)
+        return margins
 
     def met(
         self, losses: "NDArray[Any]", accuracies: "NDArray[Any]"
     ) -> "NDArray[np.bool_]":
-        """Return which evaluation points are at the target, shape (points,).
-
-        A loss counts as it is, without its standard error: all trials are evaluated on
-        the same sample, which shifts the target a little, for all alike. With an error
-        taken off or added, all times to target would be early or late.
-        """
-        loss, accuracy = self.target_loss, self.target_accuracy
-        met = losses <= (math.nan if loss is None else loss)
-        return met | (accuracies >= (math.nan if accuracy is None else accuracy))
+        """Return which evaluation points meet the target, shape (points,)."""
+        return self.margin(losses, accuracies) <= 0.0
 
 
 class Trial(

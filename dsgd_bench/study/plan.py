@@ -25,7 +25,9 @@ from dsgd_bench.study import capacity, launch
 from dsgd_bench.study.plugin_checks import check_plugins
 from dsgd_bench.trial import gradient_time
 from dsgd_bench.trial.budget import rounds, samples_taken
-from dsgd_bench.trial.evaluation import Extent, extent
+from dsgd_bench.trial.extent import Extent, extent
+from dsgd_bench.trial.live_evaluation import frames_for
+from dsgd_bench.trial.snapshots import capacity_for
 
 START_SECONDS = 2.0
 """What starting, warming up, evaluating and merging one trial takes, roughly."""
@@ -180,7 +182,11 @@ def _memory(
     state = 2 if trial.optimizer.kind != "sgd" else bool(trial.optimizer.momentum)
     setup = algorithm.setup(trial.algorithm.settings, trial.ranks)
     own = int(amount(algorithm.vectors, setup))
-    vectors = own + trial.measure.copies + state
+    vectors = own + state
+    if trial.network is None:
+        vectors += capacity_for(trial.measure, model)
+    else:
+        vectors += 1 + frames_for(trial, problem)
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
     more = max(0, int(amount(algorithm.server_vectors, setup)) - own)
     more *= model  # of all servers together, a part each

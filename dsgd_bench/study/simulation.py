@@ -5,6 +5,7 @@ per trial, of the same format as a measured one and marked as virtual.
 """
 
 import gc
+import math
 import time
 import traceback
 from contextlib import suppress
@@ -29,8 +30,9 @@ from dsgd_bench.study.decision import FINISHED, Ended, failed
 from dsgd_bench.study.helpers import helping
 from dsgd_bench.study.runner import StudyOutcome
 from dsgd_bench.trace import trials
-from dsgd_bench.trial import in_flight
+from dsgd_bench.trial import final_all_reduce, in_flight
 from dsgd_bench.trial.budget import rounds
+from dsgd_bench.trial.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.run import Run
 from dsgd_bench.trial.together import Together
 
@@ -42,9 +44,6 @@ class Simulated:
     ----------
     trial : Trial
         What is simulated.
-    evaluated : (int, int) or None
-        Once the virtual clock has stopped: evaluation points that are done, of how
-        many.
     """
 
     def __init__(self, trial: Trial, world: World, together: Together) -> None:
@@ -52,11 +51,6 @@ class Simulated:
         self._world, self._together = world, together
         self._steps = _steps(trial, together.problem.samples)
         self._began = time.monotonic()
-        self.evaluated: tuple[int, int] | None = None
-
-    def evaluating(self, done: int, of: int) -> None:
-        """Take note of how far the evaluation is."""
-        self.evaluated = done, of
 
     @property
     def time(self) -> float:
@@ -152,7 +146,11 @@ def _run(job: Job, folder: TrialFolder, display: Display) -> None:
     """Run all ranks of a trial, and write its trace."""
     trial = job.trial
     problem = problems.make(trial.problem, trial.seed)
-    together = Together(problem, in_flight=in_flight.of(problem, trial.problem.batch))
+    together = Together(
+        problem,
+        in_flight=in_flight.of(problem, trial.problem.batch),
+        live=LiveEvaluation(trial, problem, all_reduce_seconds(trial, problem)),
+    )
     world = world_of(trial, problem)
     progress = Simulated(trial, world, together)
     display.running(progress)
@@ -164,10 +162,17 @@ def _run(job: Job, folder: TrialFolder, display: Display) -> None:
         provenance=provenance.collect(),
         resumes=False,
         together=together,
-        evaluating=progress.evaluating,
     )
     world.run(work)
     trace.write_trace(folder.path, together.shards)
+
+
+def all_reduce_seconds(trial: Trial, problem: Problem) -> float:
+    """Simulate one all-reduce of the model by itself; NaN if the trial needs none."""
+    if not final_all_reduce.is_needed(trial):
+        return math.nan
+    measure = partial(final_all_reduce.measure, like=problem.initial())
+    return float(world_of(trial, problem).run(measure)[0])
 
 
 def world_of(trial: Trial, problem: Problem) -> World:

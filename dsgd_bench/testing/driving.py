@@ -32,7 +32,6 @@ from dsgd_bench.spec.trial import (
 from dsgd_bench.testing.broken import ContractError
 from dsgd_bench.testing.pace import Exactly, KeepingPace
 from dsgd_bench.trial.budget import Budget, Service
-from dsgd_bench.trial.snapshots import Snapshots
 from dsgd_bench.trial.worker import Worker, drive
 
 DIMENSION = 7
@@ -258,7 +257,6 @@ def walk(  # noqa: PLR0913 (a contract names what it is about)
     x = problem.initial()
     models: list[Array] = []
     ledger = fabric.ledger
-    snapshots = Snapshots(x, capacity=2, distance=1e9, by_step=True)
     with Board(fabric) as board:
         until: Any = budget or Exactly(steps)
         if worker.serves:
@@ -269,7 +267,7 @@ def walk(  # noqa: PLR0913 (a contract names what it is about)
                 until = KeepingPace(until, fabric)
         walking = noting(entry.steps(x, worker, **(settings or {})), models, like=x)
         handed_over = ledger.traffic.bytes_out
-        drive(walking, worker, until, snapshots, trial.problem.batch)
+        drive(walking, worker, until, None, trial.problem.batch)
         walking.close()
     return Walk(
         models,

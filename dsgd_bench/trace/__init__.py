@@ -28,6 +28,7 @@ from dsgd_bench.trace import checkpoint, earlier, reading, shapes
 from dsgd_bench.trace.memory import Packed, ShardKeeper
 from dsgd_bench.trace.merging import merge, write_trace
 from dsgd_bench.trace.shard import Facts, Shard, ShardWriter
+from dsgd_bench.trace.time_to_target import TimeToTarget
 from dsgd_bench.trace.variables import FORMER, SCHEMA, VARIABLES
 
 if TYPE_CHECKING:
@@ -78,6 +79,8 @@ class Trace:
         Samples of one epoch; size of one model or gradient, 0 if the file lacks it.
     optimum : float or None
         Lowest training loss, where it is known.
+    time_to_target : TimeToTarget or None
+        When and by which rule the target was met; None in traces of formats 1 to 8.
     bounds : pair of Bound or None
         Stored lower bounds of a trial with plug-ins; see `trace.bounds.Bounds`.
     """
@@ -95,6 +98,10 @@ class Trace:
                     f"dsgd-bench reads 1 to {SCHEMA}: run again"
                 )
             self._read_facts(dict(file.attrs))
+            self.time_to_target = None
+            if schema >= earlier.CAUSAL:
+                stored = file.attrs["dsgd_time_to_target"]
+                self.time_to_target = _decoded(stored, TimeToTarget)
             names = earlier.named(file, int(schema))
             found = {name: reading.Stored(file, old) for name, old in names.items()}
             ranks, kind = self.trial.ranks, self.trial.algorithm.kind

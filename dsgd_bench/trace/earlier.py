@@ -10,6 +10,8 @@ did not have yet are NaN, and what `staleness` means is what it means today.
     5  no `dropped`: every gradient was applied
     6  no `energy`
     7  `exchanges` was a matrix, of every rank with every other
+    8  snapshots were not causal, `moment_time` was the median of their times, and time
+       to target was the first evaluation point at the target, with a free average
 
 Up to schema 3 the optimizer's update was booked as `mixing` by AD-PSGD, servers and
 push-sum, and left in `other` by all the rest; from schema 4 on it is `update` always.
@@ -27,6 +29,9 @@ from dsgd_bench.trace.variables import FORMER, SCHEMA, STEP, VARIABLES, Variable
 READABLE = range(1, SCHEMA + 1)
 """Schemas that are read."""
 
+CAUSAL = 9
+"""The schema from which on snapshots are causal and time to target is stored."""
+
 SINCE: dict[str, int] = {
     **dict.fromkeys(("age", "changes", "included", "delivered", "weight"), 2),
     "serves": 2,
@@ -38,6 +43,7 @@ SINCE: dict[str, int] = {
     "loss_error": 5,
     "dropped": 6,
     "energy": 7,
+    **dict.fromkeys(("copy_steps", "final_all_reduce"), CAUSAL),
 }
 """The schema from which on every trace has a variable; 1 where nothing stands here."""
 

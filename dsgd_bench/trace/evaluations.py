@@ -1,21 +1,25 @@
-"""What is found out about the models of a trial once its clock has stopped."""
+"""One rank's results of evaluating the models of a trial."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
+
+import numpy as np
 
 from dsgd_bench.arrays import Array
 
 
 @dataclass
 class Evaluations:
-    """What one rank knows of every evaluation point; arrays of shape (points,).
+    """One rank's values at every evaluation point; arrays of shape (points,).
 
-    The evaluated model is the average of the workers' models, or the center where ranks
-    serve one.
+    The evaluated model is the average of the workers' models, or the servers' model
+    where there are servers.
 
     Attributes
     ----------
-    copy_time : array
-        Seconds when this rank's copy was taken.
+    time : array
+        Seconds of the point: a grid time, or the end of the run.
+    copy_time, copy_steps : array
+        When this rank's snapshot was taken, and the steps that it contains.
     local_loss, local_accuracy : array
         Of this rank's own model; NaN on a server, and where it was not evaluated.
     loss_of_mean, loss_error, accuracy_of_mean, norm_of_mean : array
@@ -25,7 +29,9 @@ class Evaluations:
         ||x_i - mean||^2 of this rank's model from the evaluated one; NaN on a server.
     """
 
+    time: Array
     copy_time: Array
+    copy_steps: Array
     local_loss: Array
     local_accuracy: Array
     loss_of_mean: Array
@@ -33,3 +39,8 @@ class Evaluations:
     accuracy_of_mean: Array
     norm_of_mean: Array
     distance_squared: Array
+
+    @classmethod
+    def empty(cls, length: int) -> "Evaluations":
+        """Return arrays of NaN."""
+        return cls(*(np.full(length, np.nan) for _ in fields(cls)))

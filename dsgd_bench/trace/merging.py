@@ -18,7 +18,7 @@ from dsgd_bench.host.placement import Arranged
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import SHARDS, TRACE, rank_of, shards_in
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.trace import disk, reading
+from dsgd_bench.trace import disk, reading, time_to_target
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.netcdf import Variables
 from dsgd_bench.trace.shard import Shard
@@ -85,7 +85,9 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
     facts = next(iter(shards.values())).facts
     arrays = _assemble(shards, facts)
     trial = Trial.from_json(json.dumps(facts["trial"]))
-    status, reason = _status(arrays, trial)
+    with np.errstate(all="ignore"):  # a diverged model is a result
+        target = time_to_target.read(arrays, trial)
+    status, reason = _status(arrays, target)
     attributes = {
         "Conventions": "CF-1.11",
         "title": f"dsgd_bench trace of study {facts['study']}",
@@ -102,6 +104,7 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
         "dsgd_model_bytes": facts["model_bytes"],
         "dsgd_status": "crashed" if crashed else status,
         "dsgd_reason": crashed or reason,
+        "dsgd_time_to_target": msgspec.json.encode(target).decode(),
         "dsgd_counts": json.dumps(_sum_counts(shards)),
         "dsgd_interruptions": json.dumps(next(iter(shards.values())).interruptions),
     }
@@ -198,7 +201,7 @@ def _assemble(shards: dict[int, Shard], facts: dict[str, Any]) -> Arrays:
     _add_places(arrays, placement.read(facts["provenance"].get("placement")))
     arrays["serves"] = np.zeros(ranks)
     arrays["serves"][ranks - facts["servers"] :] = 1.0
-    _add_moments(arrays, shards, ranks)
+    _add_moments(arrays, shards, ranks, facts["trial"]["problem"]["batch"])
     _add_pairs(arrays, shards)
     return arrays
 
@@ -268,50 +271,37 @@ def _add_places(arrays: Arrays, places: Sequence[Arranged]) -> None:
         arrays["shares_core"][rank] = float(place.shares)
 
 
-def _add_moments(arrays: Arrays, shards: dict[int, Shard], ranks: int) -> None:
+def _add_moments(
+    arrays: Arrays, shards: dict[int, Shard], ranks: int, batch: int
+) -> None:
     complete = {rank: shard for rank, shard in shards.items() if shard.complete}
     whole = len(complete) == ranks
-    count = len(complete[0].data["copy_time"]) if whole else 0
     stacked = {
         name: np.array([complete[rank].data[name] for rank in range(ranks)])
         if whole
         else np.full((ranks, 0), np.nan)
         for name in (field.name for field in fields(Evaluations))
     }
-    for name in ("copy_time", "local_loss", "local_accuracy"):
+    for name in ("copy_time", "copy_steps", "local_loss", "local_accuracy"):
         arrays[name] = stacked[name]
     for name in ("loss_of_mean", "loss_error", "accuracy_of_mean", "norm_of_mean"):
         arrays[name] = stacked[name][0]
-    works, evaluated = arrays["serves"] == 0, arrays["serves"] == arrays["serves"].max()
+    works = arrays["serves"] == 0
     squared = stacked["distance_squared"][works].mean(0)
     # below zero only in a damaged shard: kept as it is for verification to refuse
     arrays["consensus_distance"] = np.copysign(np.sqrt(np.abs(squared)), squared)
-    arrays["moment_time"] = np.median(stacked["copy_time"][evaluated], axis=0)
-    arrays["moment_samples"] = np.zeros(count)
-    for shard in complete.values() if whole else ():
-        arrays["moment_samples"] += _samples_copied(shard)
+    arrays["moment_time"] = stacked["time"][0]
+    arrays["moment_samples"] = stacked["copy_steps"][works].sum(axis=0) * batch
 
 
-def _samples_copied(shard: Shard) -> NDArray[np.float64]:
-    """Return the samples in a rank's snapshots, shape (points,), on its own clock.
-
-    Snapshots are taken between steps: those whose middle lies before are in them.
-    """
-    columns = shard.columns
-    middles = columns["start"] + columns["duration"] / 2
-    steps = np.searchsorted(middles, shard.data["copy_time"])
-    return np.append(0.0, np.cumsum(columns["samples"]))[steps]
-
-
-def _status(arrays: Arrays, trial: Trial) -> tuple[str, str]:
-    loss, accuracy = arrays["loss_of_mean"], arrays["accuracy_of_mean"]
+def _status(arrays: Arrays, target: time_to_target.TimeToTarget) -> tuple[str, str]:
+    loss = arrays["loss_of_mean"]
     if len(loss) == 0:
         return "crashed", "the models were not evaluated"
     if not np.isfinite(loss[-1]):
         return "diverged", "the loss of the average model is not finite"
-    hit = trial.measure.met(loss, accuracy)
-    if hit.any():
-        return "reached", f"target reached after {arrays['moment_time'][hit][0]:.3g} s"
+    if target.seconds is not None:
+        return "reached", f"target reached after {target.seconds:.3g} s"
     return "exhausted", "the budget was used up"
 
 

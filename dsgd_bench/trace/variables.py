@@ -2,7 +2,7 @@
 
 from dsgd_bench.fabric.columns import ACCOUNTS, OTHER, ROW
 
-SCHEMA = 8
+SCHEMA = 9
 """Version of the format; it changes whenever a reader would have to."""
 
 STEP, MOMENT, LOCAL, RANK, PAIR = (
@@ -33,7 +33,7 @@ def _of_steps() -> dict[str, Variable]:
 
 VARIABLES: dict[str, Variable] = {
     **_of_steps(),
-    "moment_time": (MOMENT, "s", "time of the snapshots, median over the ranks"),
+    "moment_time": (MOMENT, "s", "time of the evaluation point"),
     "moment_samples": (MOMENT, "count", "samples in the snapshots of all ranks"),
     "loss_of_mean": (MOMENT, "1", "training loss of the average model"),
     "loss_error": (
@@ -44,7 +44,8 @@ VARIABLES: dict[str, Variable] = {
     "accuracy_of_mean": (MOMENT, "1", "held-out accuracy of the average model"),
     "norm_of_mean": (MOMENT, "1", "length ||mean|| of the average model"),
     "consensus_distance": (MOMENT, "1", "root of the mean of ||x_i - mean||^2"),
-    "copy_time": (LOCAL, "s", "time of this rank's copy"),
+    "copy_time": (LOCAL, "s", "time of this rank's snapshot"),
+    "copy_steps": (LOCAL, "count", "steps in this rank's snapshot"),
     "local_loss": (LOCAL, "1", "training loss of this rank's model"),
     "local_accuracy": (LOCAL, "1", "held-out accuracy of this rank's model"),
     "serves": (RANK, "1", "1 for a parameter server, 0 for a worker"),
@@ -75,6 +76,12 @@ VARIABLES: dict[str, Variable] = {
         RANK,
         "J",
         "energy that processors, memory and GPUs of this rank's host used, likewise",
+    ),
+    "final_all_reduce": (
+        RANK,
+        "s",
+        "duration of one all-reduce of the model, timed outside the run; NaN if the"
+        " trial has no target, or if all workers or the servers hold the evaluated model",
     ),
     "pair_rank": (PAIR, "1", "rank that started averagings with a partner"),
     "pair_partner": (PAIR, "1", "that partner"),

@@ -1,10 +1,11 @@
-"""Evaluation after the clock has stopped: how good the models were, point by point.
+"""Evaluation of snapshots after the clock has stopped; collective.
 
-Collective and slow, and therefore never part of a run: snapshots were taken on the way.
-What is evaluated follows from what was asked for and from counts of samples, never from
-how long evaluation takes: see `extent`.
+An evaluation point is a time of the grid (`trace.grid`). Every rank contributes its
+latest snapshot from that time or before, so no evaluated model contains a gradient from
+the future. The last point is the end of the run, with the final models.
 """
 
+import bisect
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import fields
@@ -12,254 +13,286 @@ from dataclasses import fields
 import numpy as np
 from msgspec import Struct
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array, copy, on_gpu
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.problems import Evaluation, Problem
-from dsgd_bench.spec.trial import MeasureSpec
+from dsgd_bench.spec.trial import MeasureSpec, Trial
+from dsgd_bench.trace import grid
 from dsgd_bench.trace.evaluations import Evaluations
-from dsgd_bench.trial.snapshots import Sample, Snapshots
-
-SHARE = 0.2
-"""Part of a trial that evaluation may take, where that leaves `LEAST` points."""
-
-PASSES = 3
-"""What a sample's gradient takes, in passes forward: one there, and two back."""
-
-LEAST = 11
-"""Points that are evaluated in any case, if there are so many."""
-
-OWN = 2
-"""Points at which workers' own models are evaluated on a sample: halfway, and last."""
-
-WORKERS, FEWER = 64, 8
-"""Workers of one process whose own models are evaluated, about; and on a sample."""
+from dsgd_bench.trace.time_to_target import median_margin
+from dsgd_bench.trial.extent import Extent
+from dsgd_bench.trial.snapshots import Snapshots
+from dsgd_bench.trial.target_search import Point, TargetSearch
 
 TOGETHER = 4
-"""Average models that a rank evaluates in one pass over the data: more would take as
-much memory as the snapshots, and are hardly quicker."""
+"""Models that a rank evaluates in one pass over the data; more are hardly quicker."""
 
 Progress = Callable[[int, int], None]
-"""Called with the points that are evaluated already, and with how many will be."""
+"""Called with the points evaluated so far, and the total that is known to be needed."""
 
 
-class Extent(Struct, frozen=True):
-    """How much is evaluated; everything, if nothing is said.
+class Model(Struct, frozen=True):
+    """A rank's model, the steps it contains, and its time in seconds."""
 
-    Attributes
-    ----------
-    sample : int
-        Training samples that losses are estimated on; 0 for all.
-    points, own : float
-        How many points are evaluated at first, about, evenly spaced; and at how many of
-        them the workers' own models are.
-    workers : int
-        Of how many workers, about, where one process has them all.
-    """
-
-    sample: int = 0
-    points: float = math.inf
-    own: float = math.inf
-    workers: int = WORKERS
-
-
-def extent(measure: MeasureSpec, problem: Problem, gradients: float) -> Extent:
-    """Return how much of a trial is evaluated.
-
-    Everything is where that was asked for, where a formula gives the loss, and where
-    the training set is no larger than the sample.
-
-    Parameters
-    ----------
-    measure : MeasureSpec
-        What was asked for.
-    problem : Problem
-        Whose samples count.
-    gradients : float
-        Samples of which the trial computes gradients, those of all workers.
-    """
-    if not measure.sample or problem.held is None or problem.samples <= measure.sample:
-        return Extent()
-    passes = PASSES * gradients * SHARE / (1 - SHARE)
-    points = max(LEAST, passes / (measure.sample + problem.held))
-    return Extent(measure.sample, points, OWN, FEWER)
+    x: Array
+    steps: int
+    time: float
 
 
 class Scope(Struct, frozen=True):
-    """What is evaluated.
+    """The settings of an evaluation, equal on every rank.
 
     Attributes
     ----------
     measure : MeasureSpec
-        The target: all points just before the first one at the target are evaluated.
+        The target and the number of curve points.
     extent : Extent
-        How much.
+        How much is evaluated.
     servers : int
-        Ranks, the last ones, that hold the center in parts, zeros elsewhere.
-    every : int
-        The models of ranks 0, `every`, 2 `every`, ... are evaluated themselves: where
-        one process has thousands of ranks, all would take too long.
+        Ranks, the last ones, that hold the model in parts, with zeros elsewhere.
+    identical : bool
+        Whether all workers have the same model after the same step. A grid time may
+        fall between their ends of a step; the newest model that all of them have
+        reached is then evaluated, not an average of two steps.
+    all_reduce_seconds : float
+        Cost of forming the average model.
     progress : callable, optional
-        Told on rank 0 how far the evaluation is.
+        Called on rank 0 before each batch of points.
     """
 
     measure: MeasureSpec
     extent: Extent = Extent()
     servers: int = 0
-    every: int = 1
+    identical: bool = False
+    all_reduce_seconds: float = 0.0
     progress: Progress | None = None
 
+    @classmethod
+    def of(cls, trial: Trial, all_reduce_seconds: float) -> "Scope":
+        """Return the scope of a trial; `all_reduce_seconds` is NaN if not needed."""
+        algorithm = ALGORITHMS[trial.algorithm.kind]
+        return cls(
+            trial.measure,
+            servers=algorithm.servers(trial.algorithm.settings, trial.ranks),
+            identical="identical" in algorithm.traits or trial.ranks == 1,
+            all_reduce_seconds=float(np.nan_to_num(all_reduce_seconds)),
+        )
 
-def chosen(count: int, points: float) -> list[int]:
-    """Return which of `count` points are evaluated at first: every k-th, and the last.
 
-    At most `points`, and one more.
+class _Candidate(Struct, frozen=True):
+    """A time at which some model has changed.
+
+    If workers are identical, `steps` is the step that all have reached, `holders` the
+    number of workers whose snapshot is of that step, and `since` when the last of them
+    took it. Otherwise `holders` is 0.
     """
-    return sorted({*range(0, count, max(1, math.ceil(count / points))), count - 1})
+
+    time: float
+    steps: int = 0
+    holders: int = 0
+    since: float = 0.0
 
 
 def evaluate(
-    problem: Problem,
-    fabric: Fabric,
-    snapshots: Snapshots,
-    final: tuple[Array, float, float],
-    scope: Scope,
+    problem: Problem, fabric: Fabric, snapshots: Snapshots, final: Model, scope: Scope
 ) -> Evaluations:
-    """Evaluate the average model, or the center, and this rank's own at common points.
+    """Evaluate the loss curve and locate the target; every rank must call this.
 
     Parameters
     ----------
     problem : Problem
-        What is minimized.
+        The trial's problem.
     fabric : Fabric
-        Used for one average per point; every rank must call this.
+        Used for one all-reduce per evaluated point.
     snapshots : Snapshots
-        What this rank kept.
-    final : (array of shape (dim,), float, float)
-        The model after the run, the position (steps or seconds) where this rank ended,
-        and when the model was whole, in seconds.
+        This rank's snapshots, the first of which is the initial model.
+    final : Model
+        This rank's model after the run.
     scope : Scope
-        What is evaluated, the same on every rank.
+        The settings, equal on every rank.
     """
-    points = _points(fabric, snapshots, final[1])
-    taken = [snapshots.nearest(point, final) for point in points]
-    work = _Evaluation(problem, fabric, taken, scope)
-    first = chosen(len(points), scope.extent.points)
-    work.evaluate(first, _spread(first, scope.extent.own))
-    found = work.found
-    met = scope.measure.met(found.loss_of_mean[first], found.accuracy_of_mean[first])
-    hit = int(met.argmax())  # 0 also where none is at the target
-    between = [*range(first[hit - 1] + 1, first[hit])] if hit else []
-    work.evaluate(between, [])
-    known = sorted(first + between)
-    return Evaluations(*(getattr(found, each.name)[known] for each in fields(found)))
+    models = [Model(snapshots.model(s), s.steps, s.time) for s in snapshots.taken]
+    models.append(final)
+    history = [(model.time, model.steps) for model in models]
+    candidates = fabric.agree(history, lambda all_: _candidates(all_, scope))
+    points = [Point(number, each.time) for number, each in enumerate(candidates)]
+    evaluator = _SnapshotEvaluator(problem, fabric, models, candidates, scope)
+    curve, with_workers = _curve(points, scope)
+    evaluator.average_margins(curve)
+    evaluator.worker_margins(with_workers)
+    if scope.measure.has_target:
+        search = TargetSearch(
+            evaluator,
+            cheap=not scope.extent.sample,
+            all_reduce_seconds=scope.all_reduce_seconds,
+        )
+        ends, start = set(curve), 0
+        for point in points:
+            if not search.done and (point in ends or search.ends_block(point)):
+                search.advance(points[start : point.number + 1])
+                start = point.number
+    return evaluator.results()
 
 
-def _spread(numbers: Sequence[int], count: float) -> list[int]:
-    """Return `count` of some numbers, evenly spaced, the last one among them."""
-    if count >= len(numbers):
-        return [*numbers]
-    n = int(count)
-    return [numbers[k * len(numbers) // n - 1] for k in range(1, n + 1)]
+def _candidates(
+    histories: list[list[tuple[float, int]]], scope: Scope
+) -> list[_Candidate]:
+    """Return the grid times with a new snapshot, and the end of the run.
 
-
-class _Evaluation:
-    """The evaluation of one trial on one rank.
-
-    Attributes
-    ----------
-    found : Evaluations
-        What is known so far; NaN at all other points.
+    `histories` has (time, steps) of each rank's snapshots, and then of its final model.
     """
+    end = max(history[-1][0] for history in histories)
+    taken = {grid.time_after(time) for history in histories for time, _ in history[:-1]}
+    times = sorted(time for time in taken if time < end or not time)
+    if not scope.identical:
+        return [*map(_Candidate, times), _Candidate(end)]
+    workers = [history[:-1] for history in histories[: len(histories) - scope.servers]]
+    by_steps: dict[int, _Candidate] = {}
+    for time in times:
+        latest = [own[bisect.bisect(own, (time, math.inf)) - 1] for own in workers]
+        reached = min(steps for _, steps in latest)
+        held = [since for since, steps in latest if steps == reached]
+        by_steps.setdefault(reached, _Candidate(time, reached, len(held), max(held)))
+    return [*by_steps.values(), _Candidate(end)]
+
+
+def _curve(points: Sequence[Point], scope: Scope) -> tuple[list[Point], list[Point]]:
+    """Return evenly spaced points, and those at which own models are evaluated too."""
+    intervals = scope.extent.intervals(scope.measure)
+    curve = list(points)
+    if len(points) > intervals + 1:
+        times = [point.time for point in points]
+        wanted = np.linspace(0.0, times[-1], intervals + 1).tolist()
+        curve = [points[bisect.bisect(times, time) - 1] for time in wanted]
+        curve = sorted({points[0], *curve})
+    includes, last = scope.extent.includes_workers, len(curve) - 1
+    return curve, [point for k, point in enumerate(curve) if includes(k, last)]
+
+
+class _SnapshotEvaluator:
+    """Evaluator of `target_search` over the snapshots of all ranks; collective."""
 
     def __init__(
-        self, problem: Problem, fabric: Fabric, taken: list[Sample], scope: Scope
+        self,
+        problem: Problem,
+        fabric: Fabric,
+        models: Sequence[Model],
+        candidates: Sequence[_Candidate],
+        scope: Scope,
     ) -> None:
         self._problem, self._fabric, self._scope = problem, fabric, scope
-        self._taken = taken
+        self._candidates = candidates
+        times = [model.time for model in models[:-1]]
+        self._models = [models[bisect.bisect(times, c.time) - 1] for c in candidates]
+        self._models[-1] = models[-1]
         self._serves = fabric.rank >= fabric.size - scope.servers
         like = problem.initial()
         self._like = like if on_gpu(like) else None
-        self.found = Evaluations(
-            *(np.full(len(taken), np.nan) for _ in fields(Evaluations))
-        )
-        self.found.copy_time[:] = [time for _, time in taken]
+        self._mean = np.empty_like(models[0].x)
+        self._table = Evaluations.empty(len(candidates))
+        self._average: dict[int, float] = {}
+        self._workers: dict[int, float] = {}
+        self.batch = fabric.size
+
+    def results(self) -> Evaluations:
+        """Return the values of the points that were evaluated."""
+        known, table = sorted(self._average), self._table
+        return Evaluations(*(getattr(table, f.name)[known] for f in fields(table)))
 
     @np.errstate(all="ignore")  # a diverged model is a result
-    def evaluate(self, points: Sequence[int], own: Sequence[int]) -> None:
-        """Evaluate average models at some points, and at some of them own ones."""
-        progress = self._scope.progress if self._fabric.rank == 0 else None
-        evaluates = not self._serves and self._fabric.rank % self._scope.every == 0
+    def average_margins(self, points: Sequence[Point]) -> list[float]:
+        new = [point.number for point in points if point.number not in self._average]
         at_once = TOGETHER * self._fabric.size
-        for start in range(0, len(points), at_once):
+        progress = self._scope.progress if self._fabric.rank == 0 else None
+        total = len(self._average) + len(new)
+        for start in range(0, len(new), at_once):
             if progress is not None:
-                progress(start, len(points))
-            some = points[start : start + at_once]
-            self._evaluate_means(some)
-            if evaluates:
-                self._evaluate_own([point for point in some if point in own])
+                progress(len(self._average), total)
+            self._evaluate_averages(new[start : start + at_once])
+        return [self._average[point.number] for point in points]
 
-    def _evaluate_means(self, points: Sequence[int]) -> None:
-        """Evaluate average models, each on one rank; afterwards all ranks know all."""
-        rank, size, found = self._fabric.rank, self._fabric.size, self.found
-        mean = np.empty_like(self._taken[0][0])
+    @np.errstate(all="ignore")
+    def worker_margins(self, points: Sequence[Point]) -> list[float]:
+        averages = self.average_margins(points)
+        if self._scope.identical:
+            return averages
+        new = [point.number for point in points if point.number not in self._workers]
+        if new:
+            self._evaluate_workers(new)
+        return [self._workers[point.number] for point in points]
+
+    def _evaluate_averages(self, numbers: Sequence[int]) -> None:
+        """Evaluate average models, each on one rank, and share the results."""
+        rank, size, table = self._fabric.rank, self._fabric.size, self._table
         mine: list[Array] = []
-        for number, point in enumerate(points):
-            self._average(point, mean)
-            if number % size == rank:
-                mine.append(mean.copy())
-        evaluated = self._evaluated(mine)
+        for place, number in enumerate(numbers):
+            self._form_average(number)
+            if place % size == rank:
+                mine.append(self._mean.copy())
         norms = [float(np.linalg.norm(x)) for x in mine]
-        results = self._fabric.gather([*zip(evaluated, norms, strict=True)])
-        for number, point in enumerate(points):
-            evaluation, norm = results[number % size][number // size]
-            found.loss_of_mean[point] = evaluation.loss
-            found.loss_error[point] = evaluation.error
-            found.accuracy_of_mean[point] = evaluation.accuracy
-            found.norm_of_mean[point] = norm
+        results = self._fabric.gather([*zip(self._evaluated(mine), norms, strict=True)])
+        for place, number in enumerate(numbers):
+            result, norm = results[place % size][place // size]
+            table.loss_of_mean[number] = result.loss
+            table.loss_error[number] = result.error
+            table.accuracy_of_mean[number] = result.accuracy
+            table.norm_of_mean[number] = norm
+            if self._scope.identical and not self._serves:
+                table.local_loss[number] = result.loss
+                table.local_accuracy[number] = result.accuracy
+            margin = self._scope.measure.margin(result.loss, result.accuracy)
+            self._average[number] = float(margin)
 
-    def _average(self, point: int, mean: Array) -> None:
-        """Write the average model, or the center, into `mean`; note how far it is."""
-        model, servers = self._taken[point][0], self._scope.servers
-        if self._serves or not servers:
-            np.copyto(mean, model)
+    def _form_average(self, number: int) -> None:
+        """Form the evaluated model of a point, and record this rank's part in it."""
+        candidate, model = self._candidates[number], self._models[number]
+        mean, table, size = self._mean, self._table, self._fabric.size
+        if candidate.holders:
+            counts = not self._serves and model.steps == candidate.steps
+            divisor = candidate.holders
         else:
-            mean.fill(0.0)
+            counts = self._serves or not self._scope.servers
+            divisor = 1 if self._scope.servers else size  # servers' parts add up
+        np.copyto(mean, model.x if counts else 0.0)
         self._fabric.average(mean)
-        if servers:  # the parts add up to the center
-            mean *= self._fabric.size
-        if not self._serves:
-            difference = model - mean
-            self.found.distance_squared[point] = float(difference @ difference)
+        mean *= size / divisor
+        table.time[number] = candidate.time
+        table.copy_time[number], table.copy_steps[number] = model.time, model.steps
+        if self._serves:
+            return
+        if candidate.holders and not counts:  # it held that model a moment ago
+            table.copy_time[number] = candidate.since
+            table.copy_steps[number] = candidate.steps
+            table.distance_squared[number] = 0.0
+        else:
+            difference = model.x - mean
+            table.distance_squared[number] = float(difference @ difference)
 
-    def _evaluate_own(self, points: Sequence[int]) -> None:
-        evaluated = self._evaluated([self._taken[point][0] for point in points])
-        for point, evaluation in zip(points, evaluated, strict=True):
-            self.found.local_loss[point] = evaluation.loss
-            self.found.local_accuracy[point] = evaluation.accuracy
+    def _evaluate_workers(self, numbers: Sequence[int]) -> None:
+        table, scope = self._table, self._scope
+        if not self._serves:
+            results = self._evaluated([self._models[number].x for number in numbers])
+            table.local_loss[numbers] = [result.loss for result in results]
+            table.local_accuracy[numbers] = [result.accuracy for result in results]
+        own = scope.measure.margin(
+            table.local_loss[numbers], table.local_accuracy[numbers]
+        )
+        workers = self._fabric.size - scope.servers
+        medians = self._fabric.agree(
+            own, lambda all_: median_margin(np.array(all_[:workers]))
+        )
+        self._workers.update(zip(numbers, medians.tolist(), strict=True))
 
     def _evaluated(self, models: Sequence[Array]) -> list[Evaluation]:
-        """Evaluate models on the host, `TOGETHER` at a time, where the problem is."""
-        found: list[Evaluation] = []
+        """Evaluate host models, `TOGETHER` at a time, on the problem's device."""
+        results: list[Evaluation] = []
         for start in range(0, len(models), TOGETHER):
             some = models[start : start + TOGETHER]
             if self._like is not None:
-                there = [np.empty_like(self._like) for _ in some]
-                for model, place in zip(some, there, strict=True):
+                on_device = [np.empty_like(self._like) for _ in some]
+                for model, place in zip(some, on_device, strict=True):
                     copy(model, place)
-                some = there
-            found += self._problem.evaluate(some, self._scope.extent.sample)
-        return found
-
-
-def _points(fabric: Fabric, snapshots: Snapshots, end: float) -> list[float]:
-    """Return the positions that all ranks know models of; this one ended at `end`."""
-    last = fabric.agree(end, max)
-    distance = fabric.agree(snapshots.distance, max)
-    # no more points than snapshots, where long steps left the first distance as it was
-    snapshots.thin_to(max(last / snapshots.capacity, distance))
-    points = [
-        k * snapshots.distance for k in range(math.floor(last / snapshots.distance) + 1)
-    ]
-    if points[-1] < last:
-        points.append(last)
-    return points
+                some = on_device
+            results += self._problem.evaluate(some, self._scope.extent.sample)
+        return results

@@ -29,7 +29,6 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.trial.budget import Budget, Service
 from dsgd_bench.trial.final_model import FinalModel
-from dsgd_bench.trial.snapshots import Snapshots
 from dsgd_bench.trial.worker import Worker, drive
 
 REMEDY = (
@@ -147,7 +146,6 @@ def _run_segment(
     worker = Worker(trial, problem, fabric, state)
     x = state.keep("model", problem.initial())
     final = FinalModel(x, algorithm)
-    snapshots = Snapshots(x, capacity=2, distance=1e9, by_step=True)
     with Board(fabric) as board, np.errstate(all="ignore"):
         budget: Budget | Service = Service(1 / problem.samples)
         if not worker.serves:
@@ -160,7 +158,7 @@ def _run_segment(
                 synchronous=True,
             )
         steps = algorithm.steps(x, worker, **trial.algorithm.settings)
-        elapsed = drive(steps, worker, budget, snapshots, 1)
+        elapsed = drive(steps, worker, budget, None, 1)
         model = final.close(steps, x if worker.serves else worker.last_yielded)
     saved = {name: array.copy() for name, array in state.arrays.items()}
     return _Segment(model.copy(), State(fabric.ledger.steps, elapsed, saved))

@@ -1,10 +1,12 @@
 """One trial on one rank: warm up, drive, evaluate and save, or stop and go on later."""
 
+import math
 import platform
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 import msgspec
 import numpy as np
@@ -20,6 +22,7 @@ from dsgd_bench.exchanges.resumable import State
 from dsgd_bench.exchanges.termination import Board
 from dsgd_bench.fabric import preflight, slow_links
 from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.columns import COLUMNS
 from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.host import milestones
 from dsgd_bench.io import input_files, printing
@@ -29,19 +32,18 @@ from dsgd_bench.spec.machine import GpuSpec
 from dsgd_bench.spec.seeding import seed_global_generators
 from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, SlowdownSpec, Trial
 from dsgd_bench.trace.checkpoint import Checkpoint
-from dsgd_bench.trial import bare_form, known_verdict, places
+from dsgd_bench.trace.evaluations import Evaluations
+from dsgd_bench.trial import bare_form, final_all_reduce, known_verdict, places
 from dsgd_bench.trial.budget import Budget, Service, samples_taken
-from dsgd_bench.trial.evaluation import Progress, Scope, evaluate, extent
+from dsgd_bench.trial.evaluation import Model, Progress, Scope, evaluate
+from dsgd_bench.trial.extent import extent
 from dsgd_bench.trial.final_model import FinalModel
-from dsgd_bench.trial.snapshots import Snapshots
+from dsgd_bench.trial.snapshots import Snapshots, capacity_for
 from dsgd_bench.trial.together import Together
-from dsgd_bench.trial.worker import Worker, drive
+from dsgd_bench.trial.worker import Recorder, Worker, drive
 
 WARM_UP = BudgetSpec(steps=3)
 """Steps of the same trial, without slowdowns, before the clock starts."""
-
-FIRST_DISTANCE = 1e-3
-"""Seconds between the first snapshots of an asynchronous run of unknown length."""
 
 
 class Ended(Struct, frozen=True):
@@ -49,10 +51,10 @@ class Ended(Struct, frozen=True):
 
     Attributes
     ----------
-    snapshots : Snapshots
-        Models kept for evaluation.
-    final : (array, float, float)
-        The model after the run, as `evaluate` takes it.
+    snapshots : Snapshots or None
+        Models kept for evaluation; None if they were evaluated during the run.
+    final : Model
+        The model after the run.
     elapsed : float
         Seconds until the end of this rank's last step.
     state : State
@@ -61,8 +63,8 @@ class Ended(Struct, frozen=True):
         Whether it ended before its budget was used up.
     """
 
-    snapshots: Snapshots
-    final: tuple[Array, float, float]
+    snapshots: Snapshots | None
+    final: Model
     elapsed: float
     state: State
     stopped: bool
@@ -156,10 +158,8 @@ class Run(Struct, frozen=True):
             offsets = started, fabric.clock_offset()
             finished = not fabric.agree(ended.stopped, any)
             if finished:
-                scope = self._scope(problem, fabric, facts.servers)
-                evaluations = evaluate(
-                    problem, fabric, ended.snapshots, ended.final, scope
-                )
+                evaluations, seconds = self._evaluate(problem, fabric, ended)
+                shard.drained["final_all_reduce"] = seconds
                 shard.finish(evaluations, *offsets)
             elif self.resumes and isinstance(shard, trace.ShardWriter):
                 if saved and not before:
@@ -261,22 +261,36 @@ class Run(Struct, frozen=True):
             return trace.ShardKeeper(shared.shards, shared.rows, fabric, facts)
         return trace.ShardWriter(self.folder, fabric, facts, before)
 
-    def _scope(self, problem: Problem, fabric: Fabric, servers: int) -> Scope:
-        """Return what is evaluated, the same on every rank.
-
-        Steps are counted only where the budget does not tell their number, which is the
-        same for all algorithms.
-        """
-        trial, workers = self.trial, fabric.size - servers
+    def _evaluate(
+        self, problem: Problem, fabric: Fabric, ended: Ended
+    ) -> tuple[Evaluations, float]:
+        """Return the evaluations, and the seconds of a final all-reduce; collective."""
+        trial = self.trial
+        if self.together is not None and (live := self.together.live):
+            return live.finish(fabric, ended.final), live.all_reduce_seconds
+        seconds = math.nan
+        if final_all_reduce.is_needed(trial):
+            fabric.reclaim()
+            seconds = final_all_reduce.measure(self._slowed(fabric), problem.initial())
+        scope = Scope.of(trial, seconds)
+        workers = fabric.size - scope.servers
         samples = samples_taken(trial, workers, problem.samples)
-        if samples is None:
-            steps = fabric.agree(
-                fabric.ledger.steps, lambda steps: sum(steps[:workers])
-            )
+        if samples is None:  # a time budget: the steps must be counted
+            steps = fabric.agree(ended.final.steps, lambda all_: sum(all_[:workers]))
             samples = float(steps * trial.problem.batch)
-        much = extent(trial.measure, problem, samples)
-        every = max(1, workers // much.workers) if self.together else 1
-        return Scope(trial.measure, much, servers, every, self.evaluating)
+        scope = msgspec.structs.replace(
+            scope,
+            extent=extent(trial.measure, problem, samples),
+            progress=self.evaluating,
+        )
+        snapshots = cast(Snapshots, ended.snapshots)
+        return evaluate(problem, fabric, snapshots, ended.final, scope), seconds
+
+    def _slowed(self, fabric: Fabric) -> Fabric:
+        """Add the trial's slow links to a fabric, unless its network has them."""
+        if self.trial.network is not None:
+            return fabric
+        return slow_links.slowed(fabric, self.trial.slowdown.links)
 
     def _last_checkpoint(self, fabric: Fabric) -> Checkpoint | None:
         """Read this rank's part of the last checkpoint, the one that rank 0 sees."""
@@ -295,13 +309,10 @@ class Run(Struct, frozen=True):
         )
         worker = Worker(trial, problem, fabric)
         with Board(fabric) as board:
-            snapshots = Snapshots(
-                problem.initial(), capacity=2, distance=1.0, by_step=True
-            )
             steps = algorithm.steps(problem.initial(), worker, **self._settings())
             budget = self._budget(WARM_UP, board, worker, algorithm)
             with np.errstate(all="ignore"):
-                drive(steps, worker, budget, snapshots, trial.problem.batch)
+                drive(steps, worker, budget, None, trial.problem.batch)
             steps.close()
         fabric.reclaim()
 
@@ -314,17 +325,13 @@ class Run(Struct, frozen=True):
         before: Checkpoint | None,
     ) -> Ended:
         """Run the trial proper, up to its end or to a stop; links may be slow."""
-        trial = self.trial
-        if trial.network is None:  # else it has prices for slow links, too
-            fabric = slow_links.slowed(fabric, trial.slowdown.links)
+        trial, fabric = self.trial, self._slowed(fabric)
         state = State()
         if before is not None:
             state = State(before.step, before.elapsed, before.arrays)
         worker = Worker(trial, problem, fabric, state, self.together)
         x = state.keep("model", problem.initial())
-        snapshots = self._snapshots(x, algorithm.end_together)
-        if before is not None:
-            snapshots.unpack(before.copies)
+        snapshots, record = self._recorder(x, fabric.rank, before)
         taken = fabric.agree(state.step, lambda steps: sum(steps[: worker.workers]))
         final_model = None
         if own_code.is_pinned(trial.algorithm.kind) and not worker.serves:
@@ -337,14 +344,13 @@ class Run(Struct, frozen=True):
                 trial.budget, board, worker, algorithm, stop=self._stop(fabric)
             )
             with shard.recording():
-                elapsed = drive(steps, worker, budget, snapshots, trial.problem.batch)
+                elapsed = drive(steps, worker, budget, record, trial.problem.batch)
             if final_model is not None:
                 x = final_model.close(steps, worker.last_yielded)
             steps.close()
             shard.drained = fabric.ledger.drained()
             drained = fabric.now() - fabric.ledger.origin
-        end = worker.round(fabric.ledger.steps) if algorithm.end_together else elapsed
-        final = arrays.host(x), end, drained
+        final = Model(arrays.host(x), fabric.ledger.steps, drained)
         return Ended(snapshots, final, elapsed, state, budget.stopped)
 
     def _stop(self, fabric: Fabric) -> Callable[[], bool] | None:
@@ -376,7 +382,7 @@ class Run(Struct, frozen=True):
             fabric.rank,
             shard.checkpoint(
                 {name: arrays.host(kept) for name, kept in ended.state.arrays.items()},
-                ended.snapshots.pack(),
+                ended.snapshots.pack() if ended.snapshots else {},
                 elapsed=elapsed,
                 origin=origin,
                 interruption=interruption,
@@ -384,15 +390,24 @@ class Run(Struct, frozen=True):
             trial=trial_id(self.trial),
         )
 
-    def _snapshots(self, x: Array, synchronous: bool) -> Snapshots:
-        capacity = self.trial.measure.copies
-        budget = self.trial.budget
-        distance = 1.0
-        if not synchronous:
-            distance = FIRST_DISTANCE
-            if budget == BudgetSpec(seconds=budget.seconds):  # it will last that long
-                distance = (budget.seconds or 0.0) / (capacity - 2)
-        return Snapshots(x, capacity=capacity, distance=distance, by_step=synchronous)
+    def _recorder(
+        self, x: Array, rank: int, before: Checkpoint | None
+    ) -> tuple[Snapshots | None, Recorder]:
+        """Return this rank's snapshots, if it takes any, and the receiver of models."""
+        if self.together is not None and self.together.live:
+            return None, partial(self.together.live.record, rank)
+        measure, budget = self.trial.measure, self.trial.budget
+        by_time = budget == BudgetSpec(seconds=budget.seconds)
+        snapshots = Snapshots(
+            x,
+            capacity_for(measure, x.nbytes),
+            target_loss=measure.target_loss,
+            duration=budget.seconds if by_time else None,
+        )
+        if before is not None:
+            columns = dict(zip(COLUMNS, before.rows.T, strict=True))
+            snapshots.unpack(before.copies, columns["start"] + columns["duration"] / 2)
+        return snapshots, snapshots.record
 
     def _budget(
         self,

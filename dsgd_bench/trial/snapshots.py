@@ -1,33 +1,65 @@
-"""Snapshots of the model for evaluation later, in memory made before the clock starts.
+"""Snapshots of one rank's model, taken during a run and evaluated after it.
 
-One is due at every multiple of a distance: in steps for synchronous algorithms, so that
-all ranks take them at the same points, in seconds for asynchronous ones. When the
-memory is full, the distance doubles and every other snapshot is given up; so a run of
-unknown length ends with at least half its slots used, evenly spaced, and the rule is
-the same on every rank without a message between them.
+A rank copies its model at most once per interval of the time grid (`trace.grid`), into
+memory that was allocated before the clock started. When that memory is full, the
+snapshot of the lowest priority is replaced. The priority is the product of three terms:
+
+- the spacing of the coarsest subgrid (every 2^k-th grid time) on which the snapshot is
+  the first after a grid time, so that all ranks keep nearly the same times;
+- the square root of its time, a compromise between constant relative and constant
+  absolute resolution;
+- `BOOST` while the rank's smoothed mini-batch loss is near the target loss, which
+  concentrates snapshots around the crossing without any evaluation or communication.
 """
 
+import heapq
 import math
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
-from msgspec import Struct
 from numpy.typing import NDArray
 
 from dsgd_bench import arrays
 from dsgd_bench.arrays import Array
+from dsgd_bench.spec.trial import MeasureSpec
+from dsgd_bench.trace import grid
 
-Sample = tuple[Array, float]
-"""A model and when it was whole, in seconds on its rank's clock."""
+EXTRA_BYTES, EXTRA_COUNT = 32 * 2**20, 1024
+"""Limits within which a trial with a target keeps more than `measure.copies`."""
+
+BOOST = 8.0
+"""Factor on the priority of snapshots near the target."""
+
+NEAR_TARGET = (0.85, 1.3)
+"""Range of the smoothed loss, relative to the target loss, that counts as near."""
+
+SMOOTHING = 10.0
+"""The mini-batch loss is averaged over about the last 1/`SMOOTHING` of all steps."""
+
+REFRESH_SHARE = 0.0025
+"""Share of a rank's time up to which it keeps the newest snapshot up to date."""
+
+COARSEST_LEVEL = 12
+"""Subgrids have at least every 2^12-th grid time, which is more than any run spans."""
 
 
-class Snapshot(Struct, frozen=True):
-    """One snapshot: where it was due, when it was taken, and its slot in the memory."""
+@dataclass(order=True, slots=True)
+class Snapshot:
+    """A stored model: its priority, its time in seconds, its steps, and its row."""
 
-    position: float
+    priority: float
     time: float
-    slot: int
+    steps: int = field(compare=False)
+    slot: int = field(compare=False)
+
+
+def capacity_for(measure: MeasureSpec, model_bytes: int) -> int:
+    """Return the number of snapshots that a rank keeps at most."""
+    if not measure.has_target:
+        return measure.copies
+    return max(measure.copies, min(EXTRA_COUNT, EXTRA_BYTES // model_bytes))
 
 
 class Snapshots:
@@ -38,98 +70,136 @@ class Snapshots:
     like : array of shape (dim,)
         A model, for shape and type.
     capacity : int
-        Snapshots kept at most; at least 2.
-    distance : float
-        First distance between two snapshots, in steps or in seconds.
-    by_step : bool
-        Whether positions are steps (else seconds).
+        Snapshots kept at most, at least 2.
+    target_loss : float, optional
+        Snapshots are denser where the mini-batch loss is near this value.
+    duration : float, optional
+        Seconds that the run will last, if known. Snapshots that would certainly be
+        replaced later are then not taken at all.
     """
 
     def __init__(
-        self, like: Array, *, capacity: int, distance: float, by_step: bool
+        self,
+        like: Array,
+        capacity: int,
+        *,
+        target_loss: float | None = None,
+        duration: float | None = None,
     ) -> None:
         self._memory = np.zeros((capacity, like.size), like.dtype)
-        self._free = list(range(capacity))
-        self._by_step = by_step
-        self.capacity = capacity
-        self.distance = distance
-        self.taken: list[Snapshot] = []
-        self._due = 0.0
+        if self._memory.nbytes <= EXTRA_BYTES:
+            self._memory.fill(0.0)  # no page faults while the clock runs
+        self._heap: list[Snapshot] = []
+        self._newest: Snapshot | None = None
+        self._index, self._due = -(2**COARSEST_LEVEL), -math.inf
+        self._loss = 0.0
+        target = math.nan if target_loss is None else target_loss
+        self._near = (NEAR_TARGET[0] * target, NEAR_TARGET[1] * target)
+        # At least PER_OCTAVE sqrt(duration) / p snapshots have a priority above p, if
+        # steps are short; an eighth of that leaves room for runs with few steps.
+        self._least = grid.PER_OCTAVE * math.sqrt(duration or 0.0) / capacity / 8
 
-    def take_if_due(self, x: Array, *, step: float, time: float) -> bool:
-        """Copy `x` if a snapshot is due; return whether one was."""
-        position = step if self._by_step else time
-        if position < self._due:
-            return False
-        while not self._free:  # far apart, several doublings may free none
-            self._thin_out()
-        if position < self._due:
-            return False
-        slot = self._free.pop()
-        arrays.copy(x, self._memory[slot])
-        self.taken.append(Snapshot(position, time, slot))
-        self._due = self._after(position)
-        return True
-
-    def thin_to(self, distance: float) -> None:
-        """Widen the distance to `distance`, another rank's, after the run."""
-        while self.distance < distance:
-            self._thin_out()
-
-    def nearest(self, position: float, final: tuple[Array, float, float]) -> Sample:
-        """Return the model nearest to `position`: a snapshot, or the final one.
+    def record(
+        self, x: Array, steps: int, time: float, loss: float, spent: float
+    ) -> bool:
+        """Copy a yielded model if it is needed; return whether it was copied.
 
         Parameters
         ----------
-        position : float
-            Steps or seconds.
-        final : (array, float, float)
-            The model after the run, its position and its time in seconds.
+        x : array of shape (dim,)
+            The model.
+        steps : int
+            Steps that this rank has taken.
+        time : float
+            Seconds since its clock started.
+        loss : float
+            Mini-batch loss of the last step; NaN if there is none.
+        spent : float
+            Seconds that snapshots have taken so far.
         """
-        best, best_distance = (final[0], final[2]), abs(final[1] - position)
-        for one in self.taken:
-            if abs(one.position - position) < best_distance:
-                best = (self._memory[one.slot], one.time)
-                best_distance = abs(one.position - position)
-        return best
+        if steps and not math.isnan(loss):
+            self._loss += min(1.0, SMOOTHING / steps) * (loss - self._loss)
+        if time > self._due:
+            snapshot = self._newest = self._allocate(time)
+        elif spent <= REFRESH_SHARE * time:
+            snapshot = self._newest
+        else:
+            return False
+        if snapshot is None:
+            return False
+        snapshot.time, snapshot.steps = time, steps
+        arrays.copy(x, self._memory[snapshot.slot])
+        return True
 
-    def pack(self) -> dict[str, NDArray[np.float64] | Array]:
-        """Return all that `unpack` needs, by name."""
-        taken = sorted(self.taken, key=lambda one: one.slot)
+    def _allocate(self, time: float) -> Snapshot | None:
+        """Enter the grid interval of `time`; return its snapshot, if it gets one."""
+        priority = self._enter(time)
+        heap = self._heap
+        if priority < self._least:
+            return None
+        if len(heap) < len(self._memory):
+            slot = len(heap)
+        elif priority > heap[0].priority:
+            slot = heapq.heappop(heap).slot
+        else:
+            return None
+        snapshot = Snapshot(priority, time, 0, slot)
+        heapq.heappush(heap, snapshot)
+        return snapshot
+
+    def _enter(self, time: float) -> float:
+        """Move on to the grid interval of `time`; return its snapshot's priority."""
+        if time <= 0.0:
+            self._due = 0.0
+            return math.inf
+        index = grid.index_after(time)
+        # the highest bit that changes is that of the coarsest grid time passed
+        passed = (index - 1) ^ (self._index - 1)
+        level = min(passed.bit_length() - 1, COARSEST_LEVEL)
+        level = COARSEST_LEVEL if passed < 0 else level
+        self._index, self._due = index, grid.time_at(index)
+        near = self._near[0] <= self._loss <= self._near[1]
+        return math.ldexp(math.sqrt(time), level) * (BOOST if near else 1.0)
+
+    @property
+    def taken(self) -> list[Snapshot]:
+        """The snapshots that are kept, in order of time."""
+        return sorted(self._heap, key=lambda snapshot: snapshot.time)
+
+    def model(self, snapshot: Snapshot) -> Array:
+        """Return the model of a snapshot, as a view."""
+        model: Array = self._memory[snapshot.slot]
+        return model
+
+    def pack(self) -> dict[str, NDArray[Any]]:
+        """Return the snapshots as named arrays, for a checkpoint."""
+        taken = self.taken
         return {
-            "models": self._memory[[one.slot for one in taken]],
-            "moments": np.array([(one.position, one.time) for one in taken]).reshape(
-                -1, 2
-            ),
-            "due": np.array([self.distance, self._due]),
+            "models": self._memory[[snapshot.slot for snapshot in taken]],
+            "moments": np.array([(each.steps, each.time) for each in taken]),
+            "priorities": np.array([each.priority for each in taken]),
         }
 
-    def unpack(self, packed: Mapping[str, NDArray[Any]]) -> None:
-        """Become what was packed: snapshots of the same capacity and kind."""
-        self.distance, self._due = packed["due"].tolist()
-        count = len(packed["models"])
-        self._memory[:count] = packed["models"]
-        moments: list[list[float]] = packed["moments"].tolist()
-        self.taken = [
-            Snapshot(position, time, slot)
-            for slot, (position, time) in enumerate(moments)
-        ]
-        self.taken.sort(key=lambda one: one.position)
-        self._free = list(range(count, self.capacity))
+    def unpack(
+        self, packed: Mapping[str, NDArray[Any]], step_middles: NDArray[np.float64]
+    ) -> None:
+        """Restore the snapshots of a checkpoint.
 
-    def _after(self, position: float) -> float:
-        return (math.floor(position / self.distance) + 1) * self.distance
-
-    def _thin_out(self) -> None:
-        """Double the distance; keep the first snapshot after each multiple of it."""
-        self.distance *= 2
-        kept: list[Snapshot] = []
-        due = 0.0
-        for one in self.taken:
-            if one.position >= due:
-                kept.append(one)
-                due = self._after(one.position)
-            else:
-                self._free.append(one.slot)
-        self.taken = kept
-        self._due = due
+        Parameters
+        ----------
+        packed : mapping of str to array
+            As `pack` returns it. Checkpoints of formats 1 and 2 have no priorities and
+            no reliable step counts, and are not sorted by time.
+        step_middles : array of shape (steps,)
+            Seconds at which each step so far was half done.
+        """
+        times = packed["moments"][:, 1]
+        self._heap.clear()
+        for slot, row in enumerate(np.argsort(times, kind="stable").tolist()):
+            time = float(times[row])
+            priority = self._enter(time)
+            if "priorities" in packed:
+                priority = float(packed["priorities"][row])
+            steps = int(np.searchsorted(step_middles, time))
+            heapq.heappush(self._heap, Snapshot(priority, time, steps, slot))
+            self._memory[slot] = packed["models"][row]

@@ -1,6 +1,7 @@
 """What the ranks of one simulated trial share, which are all in one process."""
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
@@ -8,6 +9,9 @@ from dsgd_bench import trace
 from dsgd_bench.problems import Problem
 from dsgd_bench.trial.gradient_time import GradientTimes
 from dsgd_bench.trial.in_flight import InFlight
+
+if TYPE_CHECKING:
+    from dsgd_bench.trial.live_evaluation import LiveEvaluation
 
 
 class Together(Struct, frozen=True):
@@ -27,6 +31,8 @@ class Together(Struct, frozen=True):
         What the gradients of each worker take, where a run is replayed.
     in_flight : InFlight, optional
         Computes the gradients of several workers in one call.
+    live : LiveEvaluation, optional
+        Evaluates models during the trial; without it ranks take snapshots, as on MPI.
     """
 
     problem: Problem
@@ -34,6 +40,7 @@ class Together(Struct, frozen=True):
     rows: list[trace.Packed] = []
     replayed: Sequence[GradientTimes] = ()
     in_flight: InFlight | None = None
+    live: "LiveEvaluation | None" = None
 
     def times(self, rank: int) -> GradientTimes | None:
         """Return the gradient times of a rank; None where the trial says them."""

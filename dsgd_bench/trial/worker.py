@@ -1,6 +1,6 @@
 """A rank as an algorithm sees it, and the loop that drives its steps."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import numpy as np
 from numpy.typing import NDArray
@@ -20,7 +20,6 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial import gradient_time
 from dsgd_bench.trial.budget import Budget, Service
 from dsgd_bench.trial.optimizer import Optimizer
-from dsgd_bench.trial.snapshots import Snapshots
 from dsgd_bench.trial.together import Together
 
 STAGGER = 0.8
@@ -34,6 +33,9 @@ twice as many operations as the way forward."""
 TIMELESS = 100_000
 """Steps in a row without time in them; a server may take thousands of messages at once
 over an ideal network."""
+
+Recorder = Callable[[Array, int, float, float, float], bool]
+"""Receives every yielded model; see `Snapshots.record` for the arguments."""
 
 
 class Worker:
@@ -218,10 +220,6 @@ class Worker:
         self.epochs = epochs
         self.optimizer.schedule(epochs)
 
-    def round(self, steps: int) -> float:
-        """Return the rounds done after so many own steps: a server's are messages."""
-        return steps / self.workers if self.serves else float(steps)
-
     def graph(self, name: str) -> graphs.Graph:
         """Return a graph over the workers."""
         return graphs.make(name, self.workers)
@@ -318,7 +316,7 @@ def drive(
     steps: Steps,
     worker: Worker,
     budget: Budget | Service,
-    snapshots: Snapshots,
+    record: Recorder | None,
     batch: int,
 ) -> float:
     """Run one rank; only what lies between opening the ledger and the end is timed.
@@ -345,9 +343,11 @@ def drive(
             f"the algorithm yields an object of type {type(x).__name__} that is not a "
             "flat model vector: write `yield x`"
         )
-    snapshots.take_if_due(x, step=worker.round(before), time=elapsed)
+    if record is not None:
+        record(x, before, elapsed, worker.loss, 0.0)
     fabric.barrier()
     ledger.open(before, elapsed)
+    spans = ledger.training
     samples = 0 if worker.serves else batch
     while budget.lasts(ledger.steps, elapsed):
         worker.schedule(budget.epochs)
@@ -363,9 +363,8 @@ def drive(
                 f"{timeless} steps were taken in which no time passed, so no budget "
                 "would end them: let every step call worker.gradient"
             )
-        started = fabric.now()
-        if snapshots.take_if_due(x, step=worker.round(ledger.steps), time=elapsed):
-            ledger.training.snapshot += fabric.now() - started
+        if record and record(x, ledger.steps, elapsed, worker.loss, spans.snapshot):
+            spans.snapshot += fabric.now() - ledger.origin - elapsed
     worker.last_yielded = x
     return elapsed
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import h5py
+import msgspec
 import numpy as np
 
 from dsgd_bench import trace
@@ -31,6 +32,7 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
+from dsgd_bench.trace.time_to_target import TimeToTarget
 from dsgd_bench.trace.variables import STEP
 
 COMPUTE, MOVING, MIXING, OTHER = 0.02, 0.001, 0.0005, 0.0005
@@ -90,6 +92,22 @@ class Toy:
         self.provenance = dict(PROVENANCE)
         self.progress = {"thread": False, "pairs": {}}
         self.interruptions: list[dict[str, Any]] = []
+
+    @property
+    def time_to_target(self) -> TimeToTarget:
+        """The first evaluation point at the target, held by all workers."""
+        arrays = self.arrays
+        met = self.trial.measure.met(arrays["loss_of_mean"], arrays["accuracy_of_mean"])
+        if not met.any():
+            return TimeToTarget()
+        first, times = int(met.argmax()), arrays["moment_time"].tolist()
+        return TimeToTarget(
+            seconds=times[first],
+            resolution=times[first] - times[max(first - 1, 0)],
+            samples=float(arrays["moment_samples"][first]),
+            rule="all-workers",
+            free_average=times[first],
+        )
 
     def __getitem__(self, name: str) -> Any:
         return self.arrays[name]
@@ -246,6 +264,7 @@ def save(toy: Toy, study: Path) -> Path:
             dsgd_fabric=toy.fabric,
             dsgd_status=toy.status,
             dsgd_reason=toy.reason,
+            dsgd_time_to_target=msgspec.json.encode(toy.time_to_target).decode(),
             dsgd_counts="{}",
             dsgd_interruptions=json.dumps(toy.interruptions),
         )

@@ -1,0 +1,165 @@
+"""Time to target: the earliest time at which somebody holds a model that meets it.
+
+It is the earlier of two times. The first is when the average model meets the target,
+plus one all-reduce to form that average unless all workers or the servers hold it
+already. The second is when the median worker's own model meets the target.
+
+The first evaluation point at the target counts, even if the curve rises again: that
+model existed, and a user could have kept it. Between this point and the one before, the
+margin is interpolated linearly in the number of gradients, and the result is the end of
+the step that completes that number. Models change only at the ends of steps, so a time
+in the middle of a step would be too early.
+"""
+
+import math
+from collections.abc import Mapping
+from typing import Any, Literal
+
+import numpy as np
+from msgspec import Struct
+from numpy.typing import NDArray
+
+from dsgd_bench.spec.trial import Trial
+
+Floats = NDArray[np.float64]
+
+Rule = Literal["all-workers", "server", "all-reduce", "median-worker", "free-average"]
+"""Who holds the model that met the target: all workers, the servers, everyone after a
+final all-reduce, or the median worker; or nobody, by the papers' convention."""
+
+
+class TimeToTarget(Struct, frozen=True):
+    """When a trial met its target; the fields are None where it did not.
+
+    Attributes
+    ----------
+    seconds : float or None
+        Time to target, from the common start.
+    resolution : float or None
+        Width in seconds of the interval that contains the crossing.
+    samples : float or None
+        Training samples of all workers until the crossing.
+    rule : str or None
+        The `Rule` that gave `seconds`.
+    free_average : float or None
+        Seconds until the average model met the target, without the cost of forming it.
+    all_reduce : float or None
+        Seconds of a final all-reduce, whether or not it was charged; None where it was
+        not measured.
+    """
+
+    seconds: float | None = None
+    resolution: float | None = None
+    samples: float | None = None
+    rule: Rule | None = None
+    free_average: float | None = None
+    all_reduce: float | None = None
+
+
+class _Crossing(Struct, frozen=True):
+    """An interpolated crossing: seconds, their resolution, and gradients until then."""
+
+    seconds: float
+    resolution: float
+    gradients: float
+
+
+def median_margin(margins: NDArray[Any]) -> Floats:
+    """Return the margin of the median worker, over axis 0.
+
+    Of an even number of workers it is the worse of the middle two, so more than half
+    of the workers meet the target if it is at most 0.
+    """
+    median: Floats = np.sort(margins, axis=0)[len(margins) // 2]
+    return median
+
+
+def read(arrays: Mapping[str, Floats], trial: Trial) -> TimeToTarget:
+    """Return the time to target of a trace, given its variables by name."""
+    measured = float(arrays["final_all_reduce"][0])
+    all_reduce = measured if math.isfinite(measured) else None
+    margins = trial.measure.margin(arrays["loss_of_mean"], arrays["accuracy_of_mean"])
+    options: list[tuple[float, Rule, _Crossing]] = []
+    free_average = None
+    if (margins <= 0.0).any():
+        rule = _holder(arrays, trial, int((margins <= 0.0).argmax()))
+        average = _crossing(arrays, np.arange(len(margins)), margins, rule)
+        free_average = average.seconds
+        if trial.measure.final_average == "free":
+            rule = "free-average"
+        charge = (all_reduce or 0.0) if rule == "all-reduce" else 0.0
+        options.append((average.seconds + charge, rule, average))
+    identical = any(rule == "all-workers" for _, rule, _ in options)
+    if trial.measure.final_average == "charged" and not identical:
+        points, margins = _median_worker(arrays, trial)
+        if (margins <= 0.0).any():
+            own = _crossing(arrays, points, margins, "median-worker")
+            options.append((own.seconds, "median-worker", own))
+    if not options:
+        return TimeToTarget(all_reduce=all_reduce)
+    seconds, rule, crossing = min(options, key=lambda option: option[0])
+    samples = crossing.gradients * trial.problem.batch
+    return TimeToTarget(
+        seconds, crossing.resolution, samples, rule, free_average, all_reduce
+    )
+
+
+def _holder(arrays: Mapping[str, Floats], trial: Trial, first: int) -> Rule:
+    """Return who holds the evaluated model at all points up to `first`."""
+    points = slice(first + 1)
+    rounding = (trial.ranks + 1) * float(np.finfo(trial.problem.dtype).eps)
+    apart, norm = arrays["consensus_distance"][points], arrays["norm_of_mean"][points]
+    steps = arrays["copy_steps"][arrays["serves"] == 0.0][:, points]
+    if (apart <= rounding * norm).all() and (steps == steps[0]).all():
+        return "all-workers"
+    return "server" if arrays["serves"].any() else "all-reduce"
+
+
+def _median_worker(
+    arrays: Mapping[str, Floats], trial: Trial
+) -> tuple[NDArray[np.intp], Floats]:
+    """Return the points at which own models were evaluated, and the median margins."""
+    known = ~np.isnan(arrays["local_loss"])
+    ranks, points = np.flatnonzero(known.any(axis=1)), np.flatnonzero(known.any(axis=0))
+    if not ranks.size:
+        return points, np.zeros(0)
+    cells = np.ix_(ranks, points)
+    loss, accuracy = arrays["local_loss"][cells], arrays["local_accuracy"][cells]
+    return points, median_margin(trial.measure.margin(loss, accuracy))
+
+
+def _crossing(
+    arrays: Mapping[str, Floats], points: NDArray[np.intp], margins: Floats, rule: Rule
+) -> _Crossing:
+    """Interpolate between the first point at the target and the one before."""
+    first = int((margins <= 0.0).argmax())
+    if points[first] == 0:
+        return _Crossing(0.0, 0.0, 0.0)
+    after, before = int(points[first]), int(points[first - 1]) if first else 0
+    works = arrays["serves"] == 0.0
+    steps = arrays["copy_steps"].astype(np.intp)
+    # column k: when a rank's model with k steps was yielded, on the common clock
+    ends = arrays["start"] + arrays["duration"]
+    ends = np.pad(ends, ((0, 0), (1, 1)), constant_values=((0, 0), (0.0, np.nan)))
+    holders = np.flatnonzero(~works if rule == "server" else works)
+    latest = float(ends[holders, steps[holders, after]].max())
+    if rule != "all-workers" and after == len(arrays["moment_time"]) - 1:
+        latest = max(latest, float(arrays["moment_time"][-1]))  # messages were drained
+    if rule == "all-workers":  # the model changes when the last worker has it
+        ends, steps = ends[works].max(axis=0, keepdims=True), steps[works][:1]
+        changes, counts, gradients = ends[:, 1:], steps[0], int(works.sum())
+        following = ends[:, steps[0, before] + 1]
+    else:
+        changes, counts, gradients = ends[works, 1:], steps[works].sum(axis=0), 1
+        following = ends[holders, steps[holders, before] + 1]
+    earliest = float(np.nanmin(following, initial=latest))
+    low, high = int(counts[before]), int(counts[after])
+    share = 1.0
+    if first and np.isfinite(margins[first - 1 : first + 1]).all():
+        share = float(margins[first - 1] / (margins[first - 1] - margins[first]))
+    count = math.ceil(low + share * (high - low))
+    seconds = latest
+    if count > low:
+        seconds = float(np.partition(changes, count - 1, axis=None)[count - 1])
+    seconds = min(max(seconds, earliest), latest)
+    return _Crossing(seconds, latest - earliest, float(count * gradients))

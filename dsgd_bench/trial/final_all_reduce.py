@@ -1,0 +1,41 @@
+"""The cost of forming the average model: one all-reduce over the trial's network."""
+
+from statistics import median
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.arrays import Array, finish
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.spec.trial import Trial
+
+SAMPLES = 5
+"""Timed all-reduces on MPI, at most."""
+
+ENOUGH_SECONDS = 1.0
+"""No further all-reduce is timed once they have taken this long together."""
+
+
+def is_needed(trial: Trial) -> bool:
+    """Return whether a trial has a target, and an average model that nobody holds."""
+    algorithm = ALGORITHMS[trial.algorithm.kind]
+    held = "identical" in algorithm.traits or trial.ranks == 1
+    servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
+    return trial.measure.has_target and not held and not servers
+
+
+def measure(fabric: Fabric, like: Array) -> float:
+    """Return the seconds of an all-reduce of a model, equal on all ranks; collective.
+
+    The vector is placed as AllReduce-SGD places its gradient. The result is the median
+    over ranks and repetitions, which leaves out the first call's page faults and the
+    uneven exit from the barrier.
+    """
+    x = fabric.zeros_like(like)
+    samples: list[float] = []
+    most = SAMPLES if fabric.kind == "mpi" else 1
+    while len(samples) < most and sum(samples) < ENOUGH_SECONDS:
+        fabric.barrier()
+        started = fabric.now()
+        fabric.average(x)
+        finish(x)
+        samples.append(fabric.agree(fabric.now() - started, median))
+    return median(samples)

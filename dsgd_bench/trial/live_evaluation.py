@@ -1,0 +1,241 @@
+"""Evaluation during a simulated trial, in which it takes no virtual time.
+
+Every rank reports each model that it yields. Before the first model after a grid time
+(`trace.grid`) is stored, the stored models are exactly those that existed at that time.
+They are kept only while the search for the target may come back to them, and no event
+is scheduled, so evaluation does not change the simulation.
+"""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, fields, replace
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dsgd_bench.arrays import Array
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.problems import Evaluation, Problem
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trace import grid
+from dsgd_bench.trace.evaluations import Evaluations
+from dsgd_bench.trace.time_to_target import median_margin
+from dsgd_bench.trial.budget import rounds
+from dsgd_bench.trial.evaluation import TOGETHER, Model, Scope
+from dsgd_bench.trial.extent import extent
+from dsgd_bench.trial.target_search import BLOCK_RATIO, Point, TargetSearch
+
+FRAMES_BYTES = 256 * 2**20
+"""Memory within which the search may keep more than `measure.copies` frames."""
+
+
+@dataclass
+class _Frame:
+    """The models of all ranks at one time, their steps, and when each was yielded."""
+
+    models: Array
+    steps: NDArray[np.int64]
+    times: NDArray[np.float64]
+
+    def copy(self) -> "_Frame":
+        return _Frame(self.models.copy(), self.steps.copy(), self.times.copy())
+
+
+def frames_for(trial: Trial, problem: Problem) -> int:
+    """Return the frames that the search for the target keeps at most."""
+    if not trial.measure.has_target:
+        return 0
+    if not extent(trial.measure, problem, 0.0).sample:
+        needed = math.ceil(math.log2(BLOCK_RATIO) * grid.PER_OCTAVE) + 3
+    else:  # a block is an interval of the loss curve
+        needed = 2 * grid.PER_OCTAVE
+    nbytes = trial.ranks * problem.dimension * problem.dtype.itemsize
+    return min(needed, max(4, trial.measure.copies, FRAMES_BYTES // nbytes))
+
+
+class LiveEvaluation:
+    """Evaluator of `target_search` that all simulated ranks of a trial share.
+
+    Parameters
+    ----------
+    trial : Trial
+        The simulated trial.
+    problem : Problem
+        Its problem.
+    all_reduce_seconds : float
+        Cost of forming the average model; NaN if somebody always holds it.
+    """
+
+    batch = 1
+
+    def __init__(
+        self, trial: Trial, problem: Problem, all_reduce_seconds: float
+    ) -> None:
+        self._trial, self._problem = trial, problem
+        self.all_reduce_seconds = all_reduce_seconds
+        self._scope = scope = Scope.of(trial, all_reduce_seconds)
+        ranks, measure = trial.ranks, trial.measure
+        self._workers = ranks - scope.servers
+        self._budget_rounds = min(
+            rounds(trial, self._workers, problem.samples), default=math.inf
+        )
+        self._extent = extent(measure, problem, 0.0)
+        self._latest = _Frame(
+            np.zeros((ranks, problem.dimension), problem.dtype),
+            np.zeros(ranks, np.int64),
+            np.zeros(ranks),
+        )
+        self._capacity = frames_for(trial, problem)
+        self._due, self._count = 0.0, 0
+        self._interval, self._reached = -1, -1
+        self._frames: dict[Point, _Frame] = {}
+        self._final: Point | None = None
+        self._results: dict[Point, Evaluations] = {}
+        self._medians: dict[Point, float] = {}
+        self._search = TargetSearch(
+            self,
+            cheap=not self._extent.sample,
+            all_reduce_seconds=scope.all_reduce_seconds,
+        )
+
+    def record(
+        self, rank: int, x: Array, steps: int, time: float, *_unused: float
+    ) -> bool:
+        """Store the model that a rank has yielded; return False, as no time passes."""
+        if time > self._due:
+            self._visit(self._due)
+            self._due = grid.time_after(time)
+        latest = self._latest
+        latest.models[rank], latest.steps[rank], latest.times[rank] = x, steps, time
+        return False
+
+    def finish(self, fabric: Fabric, final: Model) -> Evaluations:
+        """Evaluate the final models and return this rank's results; collective."""
+        table = fabric.agree(final, self._conclude)
+        columns = [getattr(table, each.name) for each in fields(table)]
+        return Evaluations(*(c[:, fabric.rank] if c.ndim == 2 else c for c in columns))
+
+    def _conclude(self, finals: list[Model]) -> Evaluations:
+        end, latest = max(final.time for final in finals), self._latest
+        if self._due < end or not self._count:
+            self._visit(self._due)
+        for rank, final in enumerate(finals):
+            latest.models[rank] = final.x
+            latest.steps[rank], latest.times[rank] = final.steps, final.time
+        self._final = Point(self._count, end)
+        self._visit(end)
+        rows = [self._results[point] for point in sorted(self._results)]
+        names = [each.name for each in fields(Evaluations)]
+        return Evaluations(*(np.array([getattr(r, n) for r in rows]) for n in names))
+
+    def _visit(self, time: float) -> None:
+        """Handle a time at which the stored models were the current ones."""
+        point = Point(self._count, time)
+        if self._scope.identical and point != self._final:
+            reached = int(self._latest.steps[: self._workers].min())
+            if reached == self._reached:
+                return
+            self._reached = reached
+        self._count += 1
+        frames = self._frames
+        frames[point] = self._latest
+        on_curve = self._evaluate_curve(point)
+        if self._scope.measure.has_target and not self._search.done:
+            if on_curve or self._search.ends_block(point):
+                self._search.advance(list(frames))
+                frames.clear()
+            elif len(frames) >= self._capacity:
+                for dropped in list(frames)[1:-1:2]:
+                    del frames[dropped]
+            frames[point] = self._latest.copy()
+        else:
+            frames.clear()
+
+    def _evaluate_curve(self, point: Point) -> bool:
+        """Evaluate a point if it is the first after an interval of the loss curve."""
+        trial, steps = self._trial, float(self._latest.steps[: self._workers].sum())
+        progress = max(
+            steps / self._workers / self._budget_rounds,
+            point.time / (trial.budget.seconds or math.inf),
+        )
+        if self._interval <= 0 < progress:
+            gradients = steps / progress * trial.problem.batch
+            self._extent = extent(trial.measure, self._problem, gradients)
+        intervals = self._extent.intervals(trial.measure)
+        interval = min(math.floor(progress * intervals + 1e-9), intervals - 1)
+        if point == self._final:
+            interval = intervals
+        passed = range(self._interval + 1, interval + 1)
+        self._interval = max(self._interval, interval)
+        if any(self._extent.includes_workers(k, intervals) for k in passed):
+            self.worker_margins([point])
+        elif passed:
+            self.average_margins([point])
+        return bool(passed)
+
+    def average_margins(self, points: Sequence[Point]) -> list[float]:
+        for point in points:
+            if point not in self._results:
+                self._results[point] = self._evaluate_average(point)
+        rows, margin = [self._results[p] for p in points], self._scope.measure.margin
+        return [float(margin(row.loss_of_mean, row.accuracy_of_mean)) for row in rows]
+
+    def worker_margins(self, points: Sequence[Point]) -> list[float]:
+        averages = self.average_margins(points)
+        if self._scope.identical:
+            return averages
+        for point in points:
+            if point not in self._medians:
+                self._medians[point] = self._evaluate_workers(point)
+        return [self._medians[point] for point in points]
+
+    @np.errstate(all="ignore")  # a diverged model is a result
+    def _evaluate_average(self, point: Point) -> Evaluations:
+        """Return one row of results: numbers, and arrays of shape (ranks,)."""
+        frame, workers = self._frames[point], self._workers
+        steps, times = frame.steps.astype(np.float64), frame.times.copy()
+        counted = np.ones(workers, bool)
+        if self._scope.identical and point != self._final:
+            counted = steps[:workers] == steps[:workers].min()
+            mean = frame.models[:workers][counted].mean(axis=0)
+            steps[:workers] = steps[:workers].min()
+            times[:workers][~counted] = times[:workers][counted].max()
+        elif self._scope.servers:
+            mean = frame.models[workers:].sum(axis=0)
+        else:
+            mean = frame.models.mean(axis=0)
+        (result,) = self._problem.evaluate([mean], self._extent.sample)
+        row = replace(
+            Evaluations.empty(len(steps)),
+            time=np.array(point.time),
+            copy_time=times,
+            copy_steps=steps,
+            loss_of_mean=np.array(result.loss),
+            loss_error=np.array(result.error),
+            accuracy_of_mean=np.array(result.accuracy),
+            norm_of_mean=np.array(np.linalg.norm(mean)),
+        )
+        apart = frame.models[:workers] - mean
+        squared = np.einsum("ij,ij->i", apart, apart)
+        row.distance_squared[:workers] = np.where(counted, squared, 0.0)
+        if self._scope.identical:
+            row.local_loss[:workers] = result.loss
+            row.local_accuracy[:workers] = result.accuracy
+        return row
+
+    @np.errstate(all="ignore")
+    def _evaluate_workers(self, point: Point) -> float:
+        """Evaluate evenly spaced workers' own models; return the median margin."""
+        every = max(1, self._workers // self._extent.workers)
+        ranks = slice(0, self._workers, every)
+        models, row = list(self._frames[point].models[ranks]), self._results[point]
+        results: list[Evaluation] = []
+        for start in range(0, len(models), TOGETHER):
+            some = models[start : start + TOGETHER]
+            results += self._problem.evaluate(some, self._extent.sample)
+        row.local_loss[ranks] = [result.loss for result in results]
+        row.local_accuracy[ranks] = [result.accuracy for result in results]
+        margins = self._scope.measure.margin(
+            row.local_loss[ranks], row.local_accuracy[ranks]
+        )
+        return float(median_margin(margins))

@@ -1,0 +1,167 @@
+"""The search for the first grid time at which a model meets the target.
+
+Evaluating every grid time would cost more than the trial, so the search goes through a
+run in blocks and evaluates the end of each. The inside of a block is evaluated point by
+point if evaluation is cheap and the curve comes close to the target, which also finds a
+noisy curve that dips below the target and rises again. Otherwise a block is bisected if
+its end meets the target. Two curves are searched: the average model's and the median
+worker's.
+
+The search never looks back by more than one block, so the simulator can run it while a
+trial is in progress.
+"""
+
+import bisect
+import math
+from collections.abc import Callable, Sequence
+from itertools import pairwise
+from typing import NamedTuple, Protocol
+
+BLOCK_RATIO = 2 ** (1 / 4)
+"""End of a block over its start, in time, where evaluation is cheap."""
+
+WORKERS_RATIO = 2.0
+"""The median worker is evaluated at least once while time grows by this factor."""
+
+NEAR_SWINGS = 1.5
+"""A curve is close if its margin is at most this many recent changes per block."""
+
+HISTORY = 4
+"""Block ends from which those changes are taken."""
+
+
+class Point(NamedTuple):
+    """A time in seconds at which models can be evaluated, and its serial number."""
+
+    number: int
+    time: float
+
+
+class Evaluator(Protocol):
+    """Evaluation at points, each at most once; see `MeasureSpec.margin` for margins.
+
+    Attributes
+    ----------
+    batch : int
+        Average models that take no longer to evaluate together than one.
+    """
+
+    batch: int
+
+    def average_margins(self, points: Sequence[Point]) -> list[float]:
+        """Return the margins of the average model, or of the servers' model."""
+
+    def worker_margins(self, points: Sequence[Point]) -> list[float]:
+        """Return the margins of the median worker's own model."""
+
+
+class _Curve:
+    """The search on one curve.
+
+    Attributes
+    ----------
+    crossing : Point or None
+        The first point found to meet the target.
+    """
+
+    def __init__(
+        self, margins: Callable[[Sequence[Point]], list[float]], batch: int
+    ) -> None:
+        self._margins, self._batch = margins, batch
+        self._history: list[float] = []
+        self.crossing: Point | None = None
+
+    def margin(self, point: Point) -> float:
+        """Return the margin at a point."""
+        return self._margins([point])[0]
+
+    def search(self, block: Sequence[Point], *, scan: bool) -> None:
+        """Look for the crossing in a block; `scan` allows evaluating all its points."""
+        margin = self.margin(block[-1])
+        self._history = [*self._history, margin][-HISTORY:]
+        if scan and self._is_close():
+            self._scan(block)
+        elif margin <= 0.0:
+            first = bisect.bisect(block[:-1], False, key=lambda p: self.margin(p) <= 0)
+            self.crossing = block[first]
+
+    def _is_close(self) -> bool:
+        finite = [margin for margin in self._history if math.isfinite(margin)]
+        swing = max((abs(b - a) for a, b in pairwise(finite)), default=0.0)
+        return min(self._history[-2:]) <= NEAR_SWINGS * swing
+
+    def _scan(self, block: Sequence[Point]) -> None:
+        for start in range(0, len(block), self._batch):
+            points = block[start : start + self._batch]
+            for point, margin in zip(points, self._margins(points), strict=True):
+                if margin <= 0.0:
+                    self.crossing = point
+                    return
+
+
+class TargetSearch:
+    """The search of one trial; on MPI every rank runs it, with the same results.
+
+    Parameters
+    ----------
+    evaluator : Evaluator
+        Evaluates the points, and keeps the results.
+    cheap : bool
+        Whether the inside of blocks may be evaluated point by point.
+    all_reduce_seconds : float
+        Cost of forming the average. The median worker matters only until that long
+        after the average model has met the target.
+    """
+
+    def __init__(
+        self, evaluator: Evaluator, *, cheap: bool, all_reduce_seconds: float
+    ) -> None:
+        self._average = _Curve(evaluator.average_margins, evaluator.batch)
+        self._workers = _Curve(evaluator.worker_margins, 1)
+        self._cheap, self._all_reduce_seconds = cheap, all_reduce_seconds
+        self._block_start = self._workers_seen = -math.inf
+        self._workers_lead = False
+        self._workers_open = True
+
+    @property
+    def done(self) -> bool:
+        """Whether no later point can change the result."""
+        return self._average.crossing is not None and not self._workers_open
+
+    def ends_block(self, point: Point) -> bool:
+        """Return whether a block must end at a point; any curve point ends one too."""
+        return self._cheap and point.time >= BLOCK_RATIO * self._block_start
+
+    def advance(self, block: Sequence[Point]) -> None:
+        """Search the next block, which begins with the last point of the one before."""
+        self._block_start = block[-1].time
+        if self._average.crossing is None:
+            self._average.search(block, scan=self._cheap)
+        if not self._workers_open:
+            return
+        if self._average.crossing is None:
+            self._watch_workers(block)
+        else:
+            self._race_workers(block, self._average.crossing)
+        if self._workers.crossing is not None:
+            self._workers_open = False
+
+    def _watch_workers(self, block: Sequence[Point]) -> None:
+        """Follow the median worker, which is rarely better than the average model."""
+        end = block[-1]
+        if self._workers_lead or end.time >= WORKERS_RATIO * self._workers_seen:
+            self._workers_seen = end.time
+            self._workers_lead = self._workers.margin(end) < self._average.margin(end)
+            self._workers.search(block, scan=self._cheap and self._workers_lead)
+
+    def _race_workers(self, block: Sequence[Point], crossing: Point) -> None:
+        """Search the median worker until the final all-reduce would have ended."""
+        if crossing in block:
+            before = block[: block.index(crossing) + 1]
+            self._workers.search(before, scan=self._cheap and self._workers_lead)
+            block = block[len(before) - 1 :]
+        deadline = crossing.time + self._all_reduce_seconds
+        last = bisect.bisect_left(block, deadline, key=lambda point: point.time)
+        if self._workers.crossing is None:
+            self._workers.search(block[: last + 1], scan=self._cheap)
+        self._workers_open = last >= len(block)

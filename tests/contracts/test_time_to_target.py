@@ -1,0 +1,226 @@
+"""Time to target against a brute-force reading of every model that was ever yielded."""
+
+from itertools import groupby
+
+import h5py
+import numpy as np
+import pytest
+from msgspec.structs import replace
+
+import dsgd_bench as db
+from dsgd_bench import problems, trace
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.verify import verify
+from dsgd_bench.spec.trial import BudgetSpec
+from dsgd_bench.study import simulation
+from dsgd_bench.trace import grid
+from dsgd_bench.trial.live_evaluation import LiveEvaluation
+from dsgd_bench.trial.run import Run
+from dsgd_bench.trial.together import Together
+
+STEP = 0.01
+CORE = ("allreduce", "dpsgd", "adpsgd", "localsgd", "asgd")
+KINDS = [
+    pytest.param(kind, marks=() if kind in CORE else pytest.mark.slow)
+    for kind in ALGORITHMS
+]
+
+
+def trial_of(kind, *, factor=1, target=0.6, ranks=5, steps=150, rate=1e9, **tables):
+    study = {
+        "study": {"ranks": ranks, "budget": {"steps": steps}},
+        "problem": {"kind": "softmax", "data": "digits", "batch": 16},
+        "optimizer": {"lr": 0.3},
+        "algorithm": kind if isinstance(kind, dict) else {"kind": kind},
+        "compute": {"mode": "emulated", "seconds": STEP},
+        "slowdown": {"kind": "constant", "ranks": [0], "factor": factor},
+        "network": {"preset": "ethernet-10", "far": {"latency": 1e-4, "rate": rate}},
+        "measure": {"target": {"loss": target}},
+    }
+    (trial,) = db.read_study(study | tables, name="target").trials
+    return trial
+
+
+class Witness(LiveEvaluation):
+    """Also keeps every yielded model, as (time, rank, model)."""
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.yields = []
+
+    def record(self, rank, x, steps, time, *rest):
+        self.yields.append((time, rank, x.copy()))
+        return super().record(rank, x, steps, time, *rest)
+
+
+def simulate(trial, folder, *, live=True):
+    """Return the trace and all yields; without `live`, ranks take snapshots."""
+    problem = problems.make(trial.problem, trial.seed)
+    seconds = simulation.all_reduce_seconds(trial, problem)
+    witness = Witness(trial, problem, seconds)
+    together = Together(problem, live=witness if live else None)
+    run = Run(trial, folder, "target", "none", {}, resumes=False, together=together)
+    simulation.world_of(trial, problem).run(run)
+    return trace.open_trace(trace.write_trace(folder, together.shards)), witness.yields
+
+
+def brute_force(traced, yields):
+    """Return the time to target and the papers' time, by evaluating after each step."""
+    trial = traced.trial
+    problem = problems.make(trial.problem, trial.seed)
+    workers = int((traced["serves"] == 0).sum())
+    models = np.array([problem.initial()] * trial.ranks)
+    own = np.full(workers, np.inf)
+    charge = float(np.nan_to_num(traced["final_all_reduce"][0]))
+    free = held = np.inf
+    for time, simultaneous in groupby(yields, key=lambda each: each[0]):
+        for _, rank, x in simultaneous:
+            models[rank] = x
+            if rank < workers:
+                own[rank] = problem.evaluate([x])[0].loss
+        mean = models[workers:].sum(0) if workers < trial.ranks else models.mean(0)
+        if problem.evaluate([mean])[0].loss <= trial.measure.target_loss:
+            free = min(free, time)
+        if (own <= trial.measure.target_loss).sum() > workers / 2:
+            held = min(held, time)
+        if time >= min(held, free + charge) and free < np.inf:
+            break
+    return min(held, free + charge), free
+
+
+def assert_matches_brute_force(traced, yields):
+    expected, free = brute_force(traced, yields)
+    step = np.nanmedian(traced["duration"][traced["serves"] == 0])
+    assert expected < np.inf
+    read = traced.time_to_target
+    assert read.seconds == pytest.approx(expected, rel=0.02, abs=step * 1.001)
+    assert read.free_average == pytest.approx(free, rel=0.02, abs=step * 1.001)
+    assert [check for check in verify(traced).checks if not check.passed] == []
+
+
+@pytest.mark.parametrize("factor", [1, 4])
+@pytest.mark.parametrize("kind", KINDS)
+def test_time_to_target_matches_brute_force(kind, factor, tmp_path):
+    target = 1.2 if kind in ("easgd", "eamsgd", "malenia", "ringleader") else 0.6
+    trial = trial_of(kind, factor=factor, target=target)
+    assert_matches_brute_force(*simulate(trial, tmp_path))
+
+
+@pytest.mark.parametrize("factor", [1, 4])
+@pytest.mark.parametrize("kind", KINDS)
+def test_snapshots_give_the_time_of_live_evaluation(kind, factor, tmp_path):
+    trial = trial_of(kind, factor=factor, target=1.2, steps=60)
+    live = simulate(trial, tmp_path)[0].time_to_target
+    traced = simulate(trial, tmp_path, live=False)[0]
+    assert traced.time_to_target.seconds == pytest.approx(live.seconds, rel=0.012)
+    assert [check for check in verify(traced).checks if not check.passed] == []
+
+
+@pytest.mark.parametrize("live", [True, False])
+def test_no_gradient_comes_from_the_future_on_a_long_ring(live, tmp_path):
+    """Workers far from the straggler are many steps ahead of it."""
+    trial = trial_of("dpsgd", ranks=16, factor=4, target=1.2, steps=40)
+    traced, _ = simulate(trial, tmp_path, live=live)
+    assert (traced["copy_time"] <= traced["moment_time"]).all()
+    assert np.ptp(traced["copy_steps"], axis=0).max() >= 5
+    times = traced["moment_time"][:-1].tolist()
+    assert times == [grid.time_after(time) for time in times]
+
+
+@pytest.mark.parametrize("live", [True, False])
+def test_a_large_problem_is_bisected_to_the_same_time(live, tmp_path):
+    trial = trial_of("adpsgd", factor=4)
+    exact = simulate(trial, tmp_path)[0]
+    sampled = replace(trial, measure=replace(trial.measure, sample=1436))
+    traced = simulate(sampled, tmp_path, live=live)[0]
+    assert len(traced["moment_time"]) <= 30 < len(exact["moment_time"])
+    expected = exact.time_to_target.seconds
+    assert traced.time_to_target.seconds == pytest.approx(expected, rel=0.02)
+
+
+NEVER_AVERAGING = {"kind": "localsgd", "every": 10**6}
+
+
+@pytest.mark.parametrize("live", [True, False])
+@pytest.mark.parametrize(
+    ("kind", "rate", "rule"),
+    [
+        ("allreduce", 1e9, "all-workers"),
+        ("ssgd", 1e9, "all-workers"),
+        ("asgd", 1e9, "server"),
+        (NEVER_AVERAGING, 1e9, "all-reduce"),
+        (NEVER_AVERAGING, 1e4, "median-worker"),
+    ],
+)
+def test_the_rule_names_who_holds_the_model(kind, rate, rule, live, tmp_path):
+    traced, _ = simulate(trial_of(kind, rate=rate), tmp_path, live=live)
+    read = traced.time_to_target
+    assert read.rule == rule
+    if rule == "all-reduce":
+        assert read.seconds == read.free_average + read.all_reduce > read.free_average
+    elif rule == "median-worker":
+        assert read.free_average < read.seconds < read.free_average + read.all_reduce
+    else:
+        assert (read.seconds, read.all_reduce) == (read.free_average, None)
+
+
+def test_the_final_all_reduce_costs_as_much_as_one_of_allreduce_sgd(tmp_path):
+    links = {"kind": "none", "links": {"rate": 1e6}}
+    gossip = simulate(trial_of("dpsgd", steps=3, slowdown=links), tmp_path)[0]
+    baseline = simulate(trial_of("allreduce", steps=3, slowdown=links), tmp_path)[0]
+    expected = baseline["transfer"][0, 1]
+    assert gossip.time_to_target.all_reduce == pytest.approx(expected, rel=0.01)
+
+
+def test_the_papers_convention_charges_nothing(tmp_path):
+    measure = {"target": {"loss": 0.6}, "final_average": "free"}
+    trial = trial_of(NEVER_AVERAGING, rate=1e4, measure=measure)
+    read = simulate(trial, tmp_path)[0].time_to_target
+    assert (read.rule, read.seconds) == ("free-average", read.free_average)
+    assert read.all_reduce > read.seconds
+
+
+@pytest.mark.parametrize(
+    "kind", ["dpsgd", "adpsgd", {"kind": "diloco", "every": 10}], ids=str
+)
+def test_a_run_stopped_at_the_reported_time_meets_the_target(kind, tmp_path):
+    trial = trial_of(kind, factor=4)
+    read = simulate(trial, tmp_path)[0].time_to_target
+    stop = read.seconds - (read.all_reduce if read.rule == "all-reduce" else 0.0)
+    budget = BudgetSpec(seconds=stop + read.resolution)
+    _, yields = simulate(replace(trial, budget=budget), tmp_path)
+    models = {rank: x for time, rank, x in yields if time <= budget.seconds + 1e-9}
+    problem = problems.make(trial.problem, trial.seed)
+    (average,) = problem.evaluate([np.mean(list(models.values()), axis=0)])
+    assert average.loss <= 0.6
+    assert read.resolution <= 0.025 * read.seconds
+
+
+@pytest.mark.parametrize("live", [True, False])
+@pytest.mark.parametrize("ranks", [1, 2])
+def test_a_target_met_at_the_start_or_never(ranks, live, tmp_path):
+    trial = trial_of("adpsgd", ranks=ranks, target=9.0, steps=5)
+    start = simulate(trial, tmp_path, live=live)[0]
+    assert (start.time_to_target.seconds, start.time_to_target.resolution) == (0, 0)
+    trial = trial_of("adpsgd", ranks=ranks, target=0.0, steps=5)
+    never = simulate(trial, tmp_path, live=live)[0]
+    assert (never.status, never.time_to_target.seconds) == ("exhausted", None)
+
+
+@pytest.mark.parametrize(
+    ("variable", "change", "check"),
+    [
+        ("copy_time", 1.05, "causal snapshots"),
+        ("duration", 1.05, "causal gradients"),
+        ("moment_time", 1.004, "one time grid"),
+        ("loss_of_mean", 0.9, "time to target"),
+    ],
+)
+def test_verification_finds_a_trace_that_breaks_the_rules(
+    variable, change, check, tmp_path
+):
+    path = simulate(trial_of("dpsgd"), tmp_path)[0].path
+    with h5py.File(path, "r+") as file:
+        file[variable][...] = file[variable][()] * change
+    checks = verify(trace.open_trace(path)).checks
+    assert check in [each.name for each in checks if not each.passed]
