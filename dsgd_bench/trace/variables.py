@@ -81,7 +81,7 @@ VARIABLES: dict[str, Variable] = {
         RANK,
         "s",
         "duration of one all-reduce of the model, timed outside the run; NaN if the"
-        " trial has no target, or if all workers or the servers hold the evaluated model",
+        " trial has no target, or if all workers or the servers hold the model",
     ),
     "pair_rank": (PAIR, "1", "rank that started averagings with a partner"),
     "pair_partner": (PAIR, "1", "that partner"),
