@@ -279,6 +279,10 @@ class Facts:
         What the AD-PSGD paper measured with a slow worker.
     reference : bool
         Whether other algorithms are compared with this one.
+    control : bool
+        Whether it is a control: its workers never communicate, so its time to target
+        shows whether a workload needs communication. It may miss the target, and it is
+        never recommended.
     former_settings : mapping
         Settings that earlier versions had: name -> what returns today's for a value.
     free_running : bool
@@ -317,6 +321,7 @@ class Facts:
     claims: AbstractSet[str] = frozenset()
     paper_times: PaperTimes | None = None
     reference: bool = False
+    control: bool = False
     former_settings: Mapping[str, Former] = field(default_factory=dict)
     free_running: bool = False
     checked_with: Mapping[str, Any] = field(default_factory=dict)
