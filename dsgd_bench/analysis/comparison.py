@@ -73,6 +73,11 @@ class Line:
     more: int | None = None
 
     @property
+    def is_control(self) -> bool:
+        """Whether this is the control, whose workers never communicate."""
+        return bool(getattr(self.group.first.trial.facts, "control", False))
+
+    @property
     def reference_failed(self) -> bool:
         """Whether there is a reference that never reached the target."""
         asked = self.group.first.trial.target
