@@ -48,6 +48,7 @@ ALGORITHMS = Offers[Algorithm](
         "swift": "swift.swift",
         "acid": "acid.acid",
         "dasgd": "dasgd.dasgd",
+        "independent": "independent.independent",
     },
     adopted,
 )

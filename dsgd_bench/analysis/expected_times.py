@@ -102,6 +102,8 @@ def first_to_target(lines: Sequence[Line]) -> Iterator[Finding]:
         row = line.group.first
         if factor < CLEAR or row.trial.keeps_step is not False or not row.trial.target:
             continue
+        if (algorithm := entry(line)) and algorithm.control:
+            continue
         ratio = line.against_reference
         if ratio:
             yield judged(line, ratio, high=1.0)

@@ -15,7 +15,7 @@ from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Trial
 
 TEXTS = ("waits_for", "traffic", "staleness", "overlapped_form_of")
 AMOUNTS = ("all_reduced", "warm_up", "summed", "weighted")
-FLAGS = ("one_sided", "loses_messages", "in_turn", "reference")
+FLAGS = ("one_sided", "loses_messages", "in_turn", "reference", "control")
 
 
 def algorithm_plugins(spec: AlgorithmSpec) -> list[str]:

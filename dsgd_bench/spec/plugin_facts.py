@@ -44,6 +44,7 @@ class AlgorithmFacts(Struct, frozen=True, kw_only=True, omit_defaults=True):
     loses_messages: bool = False
     in_turn: bool = False
     reference: bool = False
+    control: bool = False
     other_traffic: tuple[NotNegative, str] | None = None
     paper_times: tuple[str, tuple[tuple[Positive, Positive], ...]] | None = None
 

@@ -105,4 +105,4 @@ def test_the_share_that_all_reduces_sum_is_what_the_algorithm_says(
     entry, settings = ALGORITHMS[kind], ALGORITHMS[kind].checked_with
     sent_by = World(4).run(sent)
     share = amount(entry.all_reduced, entry.setup(settings, 4))
-    assert sum(summed.values()) / sum(sent_by) == pytest.approx(share)
+    assert sum(summed.values()) == pytest.approx(share * sum(sent_by))

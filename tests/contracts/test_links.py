@@ -420,4 +420,4 @@ def test_the_time_of_slow_links_is_booked_as_communication(kind: str) -> None:
         assert spent(slow, "injected", "injected_asked") == 0.0
         assert spent(slow, "compute") == pytest.approx(spent(quick, "compute"), rel=0.2)
         found.append(spent(slow, *names) > spent(quick, *names))
-    assert any(found)
+    assert any(found) != ALGORITHMS[kind].control

@@ -43,7 +43,7 @@ def test_every_form_fits_any_number_of_ranks(form):
 
 
 def test_every_algorithm_names_the_form_of_its_traffic():
-    assert not [name for name, each in ALGORITHMS.items() if not each.traffic]
+    assert all(bool(each.traffic) != each.control for each in ALGORITHMS.values())
 
 
 def times(**seconds):

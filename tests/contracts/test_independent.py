@@ -1,0 +1,16 @@
+"""The control: workers that never communicate."""
+
+import numpy as np
+
+from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.testing.driving import bowl, start_of, walk
+
+
+def test_each_worker_runs_sgd_alone_and_sends_nothing():
+    walks = World(3).run(lambda fabric: walk(fabric, "independent", steps=8))
+    for rank, worker in enumerate(walks):
+        x = start_of(0)
+        for step in range(8):
+            x = x - 0.1 * bowl(rank, step, x)
+        np.testing.assert_allclose(worker.final, x, rtol=0, atol=1e-14)
+        assert worker.handed_over == 0
