@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from dsgd_bench.io.trial_folder import Outcome
 from dsgd_bench.report import Report, page, read_report, records
 from dsgd_bench.report.columns import Columns
+from dsgd_bench.report.verdict import Verdict
 from dsgd_bench.spec.strict import nearest
 from dsgd_bench.trace import Trace, open_trace, trials
 
@@ -128,6 +129,11 @@ class Results:
         return OnDemand("figure", picture.of(self.report.studies))
 
     @property
+    def verdicts(self) -> list[Verdict]:
+        """The winner of each condition, with its time and a sentence."""
+        return [each for study in self.report.studies for each in study.verdicts]
+
+    @property
     def warnings(self) -> list[str]:
         """What to know before any number is believed, a text each."""
         return [each.text for study in self.report.studies for each in study.cautions]
@@ -137,7 +143,7 @@ class Results:
         def __getattr__(self, name: str) -> object:
             raise AttributeError(
                 f"results have no {name}: take points, trials, traces, figures, "
-                "warnings or report, such as results.trials.to_pandas()"
+                "verdicts, warnings or report, such as results.trials.to_pandas()"
             )
 
     def __repr__(self) -> str:

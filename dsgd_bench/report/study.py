@@ -15,10 +15,11 @@ from dsgd_bench.analysis.servers import Load
 from dsgd_bench.analysis.summary import Group, combine
 from dsgd_bench.host import placement
 from dsgd_bench.io.trial_folder import Outcome, TrialFolder
-from dsgd_bench.report import provenance_warnings, tables, warnings
+from dsgd_bench.report import provenance_warnings, tables, verdict, warnings
 from dsgd_bench.report.collect import Collected
 from dsgd_bench.report.evidence import Evidence
 from dsgd_bench.report.tables import Table
+from dsgd_bench.report.verdict import Verdict
 from dsgd_bench.report.warnings import Caution
 
 
@@ -50,6 +51,8 @@ class Study:
         The trial of each of these folders.
     traces : mapping of str to Path
         Where the trace of each finished trial lies, by its id.
+    verdicts : tuple of Verdict
+        The winner of each condition, in the order of the table.
     """
 
     name: str
@@ -64,12 +67,17 @@ class Study:
     states: Mapping[TrialFolder, Outcome] = field(default_factory=dict)
     ids: Mapping[TrialFolder, str] = field(default_factory=dict)
     traces: Mapping[str, Path] = field(default_factory=dict)
+    verdicts: tuple[Verdict, ...] = ()
 
     @classmethod
     def of(cls, collected: Collected) -> "Study":
         """Return the study that lies in one folder."""
         lines = tuple(compare(combine(collected.rows)))
         cautions = tuple(warnings.cautions(Evidence(lines, collected)))
+        invalid = {trial.trial_id for trial in collected.verified if trial.failed}
+        verdicts = tuple(verdict.decide(lines, invalid))
+        if warning := verdict.control_warning(verdicts):
+            cautions = (Caution(verdict.NO_COMMUNICATION, warning), *cautions)
         results, work = tables.results(lines), tables.work(lines)
         loads, answers = tuple(collected.loads), tuple(judge(lines))
         return cls(
@@ -85,7 +93,18 @@ class Study:
             collected.states,
             collected.ids,
             collected.traces,
+            verdicts,
         )
+
+    @property
+    def control_warning(self) -> str:
+        """The warning that the workload needs no communication, or ``""``."""
+        return verdict.control_warning(self.verdicts)
+
+    @property
+    def verdict_note(self) -> str:
+        """The limits that all verdicts share, such as the lack of tuning, or ``""``."""
+        return verdict.note(self.verdicts)
 
     @property
     def notes(self) -> list[str]:

@@ -1,0 +1,435 @@
+"""The verdict of each condition of a study: winner, margin, certainty and reason.
+
+A condition is one case under one slowdown. The checks against the papers' expectations
+are in `verdicts`.
+"""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from math import inf
+
+from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.pairs import Told, tell
+from dsgd_bench.analysis.summary import seconds_per_epoch, seconds_until_target
+from dsgd_bench.analysis.winners import seconds
+from dsgd_bench.report.numbers import TIMES, number
+from dsgd_bench.report.verdict_reason import explain
+
+NO_COMMUNICATION = "no-communication"
+"""Kind of the warning that the control does about as well as the winner."""
+
+CONTROL_FACTOR = 1.5
+"""Largest ratio of the control's time to the winner's that causes the warning."""
+
+MAX_NAMES = 3
+"""Number of names that a sentence lists before it counts the rest."""
+
+TO_TARGET, PER_EPOCH = "time to target", "time per epoch"
+
+
+class Certainty(StrEnum):
+    """Strength of the evidence that the winner is faster than all other algorithms."""
+
+    SIGNIFICANT = "significant"
+    INCONCLUSIVE = "inconclusive"
+    SINGLE_RUN = "single run"
+    TIE = "tie"
+    UNOPPOSED = "unopposed"
+    NO_WINNER = "no winner"
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The result of one condition.
+
+    Attributes
+    ----------
+    condition : str
+        Case and slowdown in words; empty for a study's only condition, if that has no
+        slowdown.
+    lines : tuple of Line
+        All configurations of the condition, the control included, best first.
+    sentence : str
+        The result in one sentence of plain text.
+    winner : Line or None
+        The fastest configuration that is not a control. None if there is no ranking:
+        the target is missed or met at the start, or the times are not comparable.
+    certainty : Certainty
+        Whether the lead over all other algorithms is statistically significant.
+    tied : tuple of Line
+        Configurations that differ from the winner by less than the resolution.
+    """
+
+    condition: str
+    lines: tuple[Line, ...]
+    sentence: str
+    winner: Line | None = None
+    certainty: Certainty = Certainty.NO_WINNER
+    tied: tuple[Line, ...] = ()
+
+    @property
+    def measure(self) -> str:
+        """The ranked quantity: "time to target" or "time per epoch"."""
+        return TO_TARGET if _has_target(self.lines[0]) else PER_EPOCH
+
+    @property
+    def seconds(self) -> float | None:
+        """The winner's median `measure`."""
+        return None if self.winner is None else seconds(self.winner)
+
+    @property
+    def text(self) -> str:
+        """The sentence, preceded by its condition."""
+        return f"{self.condition}: {self.sentence}" if self.condition else self.sentence
+
+    @property
+    def competitive_control(self) -> Line | None:
+        """The control, if it reaches the target within `CONTROL_FACTOR` of the best."""
+        controls = [line for line in self.lines if is_control(line)]
+        others = [line for line in self.lines if not is_control(line)]
+        if not controls or not any(map(_has_result, others)):
+            return None
+        if self.measure != TO_TARGET or _mixes_definitions(self.lines):
+            return None
+        time = seconds(controls[0])
+        close = 0.0 < time < inf and time <= CONTROL_FACTOR * seconds(others[0])
+        return controls[0] if close else None
+
+    def record(self) -> dict[str, object]:
+        """Return the verdict as JSON values."""
+        return {
+            "case": self.lines[0].case,
+            "slowdown": self.lines[0].group.first.trial.slowdown,
+            "measure": self.measure,
+            "winner": self.winner.algorithm if self.winner else None,
+            "seconds": self.seconds,
+            "certainty": self.certainty.value,
+            "tied": [line.algorithm for line in self.tied],
+            "control_is_competitive": self.competitive_control is not None,
+            "sentence": self.sentence,
+        }
+
+    def __repr__(self) -> str:
+        return f"<Verdict: {self.text}>"
+
+
+def decide(lines: Sequence[Line], invalid: Collection[str] = ()) -> list[Verdict]:
+    """Return one verdict per condition of a study, in the order of its table.
+
+    Parameters
+    ----------
+    lines : sequence of Line
+        All configurations of the study.
+    invalid : collection of str
+        Ids of the trials that fail verification.
+    """
+    conditions: dict[tuple[str, str], list[Line]] = {}
+    for line in lines:
+        key = (line.case, line.group.first.trial.slowdown)
+        conditions.setdefault(key, []).append(line)
+    any_slowdown = any(slowdown != "none" for _, slowdown in conditions)
+    verdicts = []
+    for (case, slowdown), members in conditions.items():
+        label = "no slowdown" if slowdown == "none" else slowdown
+        condition = ", ".join(filter(None, (case, label if any_slowdown else "")))
+        ranking = tuple(sorted(members, key=_rank_key))
+        verdicts.append(_flag_invalid(_decide(condition, ranking), invalid))
+    return verdicts
+
+
+def is_control(line: Line) -> bool:
+    """Return whether the workers of a configuration never communicate."""
+    facts = line.group.first.trial.facts
+    return facts is not None and facts.control
+
+
+def control_warning(verdicts: Sequence[Verdict]) -> str:
+    """Return the warning that the workload needs no communication, or ``""``."""
+    affected = [(v, line) for v in verdicts if (line := v.competitive_control)]
+    if not affected:
+        return ""
+    first, control = affected[0]
+    where = example = ""
+    if len(affected) < len(verdicts):
+        where = f" ({_list_names([v.condition for v, _ in affected], '; ')})"
+    if len(affected) > 1:
+        example = f" ({first.condition})"
+    others = "no other algorithm does"
+    if first.winner:
+        others = f"{first.winner.algorithm} in {number(first.seconds)} s"
+    return (
+        f"This workload does not need communication{where}: workers that never"
+        f" communicate ({control.algorithm}) reach the target in"
+        f" {number(seconds(control))} s, and {others}{example}. The ranking does not"
+        " show which algorithm communicates best; set a tighter target or use a harder"
+        " problem."
+    )
+
+
+def note(verdicts: Sequence[Verdict]) -> str:
+    """Return the limits that all rankings of a study share, or ``""``."""
+    decided = [v for v in verdicts if v.winner]
+    rows = [row for v in decided for line in v.lines for row in line.group.rows]
+    parts = []
+    ranked = [
+        v for v in decided if v.measure == TO_TARGET and len(_contenders(v.lines)) > 1
+    ]
+    if ranked:
+        shared = all(len(_learning_rates(v.lines)) == 1 for v in ranked)
+        parts.append(
+            "The ranking is untuned: all algorithms share one learning rate."
+            if shared
+            else "The ranking is untuned: only the study's learning rates were tried."
+        )
+    if any(row.fabric == "virtual" for row in rows):
+        parts.append("Times are simulated, not measured.")
+    if any(row.target.legacy for row in rows):
+        parts.append("Old traces use the earlier definition of time to target.")
+    if any(row.target.rule == "free-average" for row in rows):
+        parts.append("Forming the average model is not charged, as in the papers.")
+    return " ".join(parts)
+
+
+def _decide(condition: str, lines: tuple[Line, ...]) -> Verdict:
+    """Return the verdict of one condition, whose lines are sorted by result."""
+    if obstacle := _obstacle(lines):
+        return Verdict(condition, lines, obstacle)
+    winner, *others = _contenders(lines)
+    rivals = [line for line in others if _has_result(line)]
+    failed = [line.algorithm for line in others if not _has_result(line)]
+    missing = f"; {_list_names(failed)} left no result" if failed else ""
+    if not rivals:
+        does = "reaches the target in" if _has_target(winner) else "takes"
+        unit = "" if _has_target(winner) else " per epoch"
+        sentence = (
+            f"{winner.algorithm} {does} {_time(winner)}{unit}, with no other algorithm"
+            f" to compare{missing}."
+        )
+        return Verdict(condition, lines, sentence, winner, Certainty.UNOPPOSED)
+    tied = tuple(line for line in rivals if _is_tied(winner, line))
+    behind = [line for line in rivals if not _is_tied(winner, line)]
+    certainty, evidence = _certainty(winner, rivals, tied)
+    sentence = _lead(winner, tied)
+    reason = ""
+    if behind:
+        baseline = next((line for line in behind if line.is_reference), behind[0])
+        shown = [baseline] if tied or baseline is behind[0] else [behind[0], baseline]
+        sentence += f", {_margins(winner, shown)}"
+        reason = explain(winner, baseline)
+    sentence += f" ({evidence}){f'; {reason}' if reason else ''}{missing}."
+    return Verdict(condition, lines, sentence, winner, certainty, tied)
+
+
+def _obstacle(lines: Sequence[Line]) -> str:
+    """Return the reason why a condition has no winner, or ``""`` if it has one."""
+    contenders = _contenders(lines)
+    if not contenders:
+        return "Only the control ran, so there is no winner."
+    if not any(map(_has_result, contenders)):
+        return "No algorithm left a result, so there is no winner."
+    best = contenders[0]
+    if seconds(best) == 0.0 and _has_target(best):
+        return (
+            "The initial model already meets the target, so there is no winner; set a"
+            " tighter target."
+        )
+    if seconds(best) == inf:
+        return _describe_miss(best, len(contenders) < len(lines) and lines[0] != best)
+    if _mixes_definitions(lines):
+        return (
+            "Old and new traces define time to target differently, so there is no"
+            " winner; run the study again in an empty results folder."
+        )
+    return ""
+
+
+def _describe_miss(best: Line, control_is_ahead: bool) -> str:
+    """Return the sentence for a condition in which no median time is finite."""
+    group = best.group
+    if not _has_target(best):
+        return "Every algorithm has failed runs, so there is no winner."
+    nobody = "No algorithm that communicates" if control_is_ahead else "No algorithm"
+    if group.reached:
+        return (
+            f"{nobody} reaches the target reliably, so there is no winner;"
+            f" {best.algorithm} does in {group.reached} of {len(group.rows)} runs."
+        )
+    loss = _final_loss(best)
+    closest = f"; {best.algorithm} ends with the lowest loss, {number(loss)}"
+    return (
+        f"{nobody} reaches the target, so there is no winner"
+        f"{closest if loss < inf else ''}."
+    )
+
+
+def _lead(winner: Line, tied: Sequence[Line]) -> str:
+    """Return the main clause: the winner, or the tied leaders, and the time."""
+    names = _list_names([line.algorithm for line in (winner, *tied)])
+    if _has_target(winner):
+        verb = (
+            "tie as the fastest to the target" if tied else "reaches the target first"
+        )
+        return f"{names} {verb}, in {_time(winner)}"
+    verb = "tie as the fastest" if tied else "is fastest"
+    return f"{names} {verb} per epoch, at {_time(winner)}"
+
+
+def _time(line: Line) -> str:
+    """Return a median time with its unit, and the number of runs that missed."""
+    runs = len(line.group.rows)
+    missed = runs - line.group.reached if _has_target(line) else 0
+    suffix = f" ({missed} of its {runs} runs missed)" if missed else ""
+    return f"{number(seconds(line))} s{suffix}"
+
+
+def _margins(winner: Line, others: Sequence[Line]) -> str:
+    """Return the winner's speedup over each of `others`, or their misses."""
+    speedups = [
+        f"{_speedup(winner, line)} faster than {line.algorithm}"
+        for line in others
+        if seconds(line) < inf
+    ]
+    misses = [
+        f"{line.algorithm} {_failure(line)}" for line in others if seconds(line) == inf
+    ]
+    clauses = [" and ".join(speedups), f"while {' and '.join(misses)}" * bool(misses)]
+    return ", ".join(filter(None, clauses))
+
+
+def _speedup(winner: Line, other: Line) -> str:
+    """Return the speedup over `other`, estimated as in the table where possible."""
+    ratio = seconds(other) / seconds(winner)
+    for line, reference, power in ((winner, other, -1), (other, winner, 1)):
+        paired = line.against_reference
+        if paired and line.reference is reference.group and 0.0 < paired.value < inf:
+            ratio = paired.value**power if paired.value**power > 1.0 else ratio
+    return "under 1 %" if number(ratio) == "1.00" else f"{number(ratio)} {TIMES}"
+
+
+def _failure(line: Line) -> str:
+    """Return the predicate that explains why a configuration has no finite time."""
+    group, runs = line.group, len(line.group.rows)
+    if group.statuses["diverged"] == runs:
+        return "diverges"
+    if not _has_target(line):
+        return "has failed runs"
+    count = f" in {runs - group.reached} of {runs} runs" if group.reached else ""
+    return f"misses it{count}"
+
+
+def _certainty(
+    winner: Line, rivals: Sequence[Line], tied: Sequence[Line]
+) -> tuple[Certainty, str]:
+    """Return the certainty of the winner's lead, and the same in words."""
+    counts = sorted({len(line.group.rows) for line in (winner, *rivals)})
+    if counts == [1]:
+        certainty = Certainty.TIE if tied else Certainty.SINGLE_RUN
+        return certainty, "one run each, so significance is untested"
+    runs = f"{counts[0]} runs each"
+    if len(counts) > 1:
+        runs = f"{counts[0]} to {counts[-1]} runs each"
+    if len(tied) == len(rivals):
+        return Certainty.TIE, runs
+    unsettled = [
+        line.algorithm
+        for line, significant in zip(rivals, _significant(winner, rivals), strict=True)
+        if not significant and not _is_tied(winner, line)
+    ]
+    if not unsettled:
+        certainty = Certainty.TIE if tied else Certainty.SIGNIFICANT
+        return certainty, f"statistically significant, {runs}"
+    certainty = Certainty.TIE if tied else Certainty.INCONCLUSIVE
+    if len(unsettled) == len(rivals) - len(tied):
+        return certainty, f"inconclusive with {runs}"
+    return certainty, (
+        f"inconclusive against {_list_names(unsettled)}, otherwise statistically"
+        f" significant, {runs}"
+    )
+
+
+def _significant(winner: Line, rivals: Sequence[Line]) -> list[bool]:
+    """Return whether the winner's lead over each rival is significant."""
+    time = seconds_until_target if _has_target(winner) else seconds_per_epoch
+    pairs = [winner.group.against(line.group, time) for line in rivals]
+    results = iter(tell([each for each in pairs if each]))
+    return [each is not None and next(results) is Told.FASTER for each in pairs]
+
+
+def _is_tied(winner: Line, other: Line) -> bool:
+    """Return whether two median times differ by no more than their resolution."""
+    resolution = 1e-9 * seconds(winner)  # equal simulated times differ by rounding
+    if _has_target(winner):
+        gaps = (
+            line.group.median(lambda row: row.target.gap) for line in (winner, other)
+        )
+        resolution = max(resolution, *(gap or 0.0 for gap in gaps))
+    return seconds(other) - seconds(winner) <= resolution
+
+
+def _flag_invalid(verdict: Verdict, invalid: Collection[str]) -> Verdict:
+    """Return the verdict with a caveat if any of its runs fails verification."""
+    names = [
+        line.algorithm
+        for line in verdict.lines
+        if any(row.trial.id in invalid for row in line.group.rows)
+    ]
+    if not names:
+        return verdict
+    sentence = (
+        f"{verdict.sentence} Do not rely on this: runs of {_list_names(names)} fail"
+        " verification."
+    )
+    certainty = verdict.certainty
+    if certainty is Certainty.SIGNIFICANT:
+        certainty = Certainty.INCONCLUSIVE
+    return replace(verdict, sentence=sentence, certainty=certainty)
+
+
+def _rank_key(line: Line) -> tuple[float, bool, float, float]:
+    """Sort by time; without one, by the share of runs at the target, then by loss."""
+    time = seconds(line)
+    if time < inf:
+        return time, is_control(line), 0.0, 0.0
+    share = line.group.reached / len(line.group.rows)
+    return inf, not _has_result(line), -share, _final_loss(line)
+
+
+def _final_loss(line: Line) -> float:
+    loss = line.group.median(lambda row: row.quality.loss)
+    return loss if loss is not None and loss < inf else inf
+
+
+def _contenders(lines: Sequence[Line]) -> list[Line]:
+    return [line for line in lines if not is_control(line)]
+
+
+def _has_target(line: Line) -> bool:
+    return bool(line.group.first.trial.target)
+
+
+def _has_result(line: Line) -> bool:
+    """Return whether any run ended by itself; a crash says nothing about speed."""
+    return any(row.status not in ("crashed", "unreadable") for row in line.group.rows)
+
+
+def _mixes_definitions(lines: Sequence[Line]) -> bool:
+    """Return whether times to target of old and of new traces occur together."""
+    rows = (row for line in lines for row in line.group.rows)
+    return len({row.target.legacy for row in rows if row.quality.curve}) > 1
+
+
+def _learning_rates(lines: Sequence[Line]) -> set[object]:
+    return {
+        line.group.first.trial.factors.get("optimizer.lr")
+        for line in _contenders(lines)
+    }
+
+
+def _list_names(names: Sequence[str], separator: str = ", ") -> str:
+    """Return "a, b and c", or "a, b and 5 more"; names with commas are quoted."""
+    if separator == ", " and len(names) > 1:
+        names = [f'"{name}"' if "," in name else name for name in names]
+    if len(names) > MAX_NAMES:
+        names = [*names[: MAX_NAMES - 1], f"{len(names) - MAX_NAMES + 1} more"]
+    return " and ".join(filter(None, (separator.join(names[:-1]), names[-1])))

@@ -1,0 +1,93 @@
+"""The main reason why one algorithm is slower than another, as a clause.
+
+Time to target is the number of epochs times the time per epoch, plus a final all-reduce
+where one is charged. The reason is the term that contributes most to the difference.
+"""
+
+from math import inf
+
+from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.rows import Row, per_epoch
+from dsgd_bench.analysis.winners import seconds
+from dsgd_bench.report.numbers import TIMES, number, percent
+
+MIN_FACTOR = 1.05
+"""Smallest ratio of two times or sample counts that is offered as a reason."""
+
+ACTIVITIES = {
+    "compute": "computing gradients",
+    "injected": "in the injected slowdown",
+    "transfer": "transferring data",
+    "update": "updating the model",
+}
+"""Time categories that can be a reason, besides waiting."""
+
+
+def explain(winner: Line, loser: Line) -> str:
+    """Return the main reason why `loser` is slower; ``""`` if none stands out."""
+    if loser.group.statuses["diverged"] or seconds(loser) < MIN_FACTOR * seconds(
+        winner
+    ):
+        return ""
+    epoch = _ratio(loser.group.median(per_epoch), winner.group.median(per_epoch))
+    reasons = [(epoch, _time_sink(winner, loser))]
+    if loser.group.first.trial.target and seconds(loser) < inf:
+        samples = _ratio(loser.group.median(_epochs), winner.group.median(_epochs))
+        charge = loser.group.median(_charge) or 0.0
+        extra = charge - (winner.group.median(_charge) or 0.0)
+        reasons += [
+            (samples, f"needed {number(samples)} {TIMES} as many samples"),
+            (
+                _ratio(seconds(loser), seconds(loser) - extra),
+                f"needed {number(charge)} s for the final all-reduce",
+            ),
+        ]
+    factor, reason = max(reasons)
+    return f"{loser.algorithm} {reason}" if factor >= MIN_FACTOR and reason else ""
+
+
+def _time_sink(winner: Line, loser: Line) -> str:
+    """Return the time category in which `loser` loses most seconds per epoch."""
+
+    def cost(line: Line, category: str) -> float:
+        epoch = line.group.median(per_epoch) or 0.0
+        return epoch * line.group.shares.get(category, 0.0)
+
+    excess = {
+        category: cost(loser, category) - cost(winner, category)
+        for category in ("waiting", *ACTIVITIES)
+    }
+    category = max(excess, key=excess.__getitem__)
+    if not excess[category] > 0.0:
+        return ""
+    share = percent(loser.group.shares.get(category))
+    if category == "waiting":
+        return f"waited {share} % of the time for {_awaited(loser)}"
+    return f"spent {share} % of the time {ACTIVITIES[category]}"
+
+
+def _awaited(line: Line) -> str:
+    """Return the straggler if every run waited mostly for it, else a general term."""
+    trial = line.group.first.trial
+    ranks = set(line.group.values(lambda row: row.times.waited_for))
+    if ranks and ranks <= set(trial.slow) and trial.slow_ranks < trial.workers:
+        return f"rank {trial.slow[0]}" if trial.slow_ranks == 1 else "the slow ranks"
+    return "other ranks"
+
+
+def _epochs(row: Row) -> float | None:
+    return row.target.epochs
+
+
+def _charge(row: Row) -> float | None:
+    """Return the seconds of the final all-reduce that a time to target includes."""
+    if not row.reached:
+        return None
+    return row.target.all_reduce if row.target.rule == "all-reduce" else 0.0
+
+
+def _ratio(one: float | None, other: float | None) -> float:
+    """Return `one` over `other`; 1 if either is unknown or not positive."""
+    if one is None or other is None or not (0.0 < one < inf and 0.0 < other < inf):
+        return 1.0
+    return one / other
