@@ -34,6 +34,7 @@ TRAITS = {
     "plain": "needs plain SGD: no momentum, clipping, weight decay or schedule",
     "sgd": "moves models by gradients itself, too: no Adam, no clipping",
     "drops": "a gradient that comes late may change nothing",
+    "restarts": "workers may abandon a gradient and fetch each new model instead",
     "own-momentum": "has a momentum of its own: the optimizer's must be off",
     "lossy": "compresses or alters gradients, so a single worker is not plain SGD",
 }
@@ -293,6 +294,8 @@ class Facts:
     rule : int
         Version of the rule. A change that gives the same trial other numbers raises it:
         earlier results are then neither taken for new ones nor pooled with them.
+    earlier_rules : mapping
+        For each lower `rule`, the settings that select the same method in this version.
     """
 
     paper: str = ""
@@ -326,6 +329,7 @@ class Facts:
     free_running: bool = False
     checked_with: Mapping[str, Any] = field(default_factory=dict)
     rule: int = 1
+    earlier_rules: Mapping[int, Mapping[str, Any]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         unknown = [

@@ -51,7 +51,7 @@ def rates_add_up(lines: Sequence[Line]) -> Iterator[Finding]:
     """Compare the price of a slow worker with its lost share, where none waits."""
     for line, baseline, factor in slowed(lines):
         row = line.group.first
-        if row.trial.keeps_step is False and line.against_baseline:
+        if _keeps_own_pace(line) and line.against_baseline:
             low, high = (
                 straggler.predicted(
                     row.trial.workers, row.trial.slow_ranks, s, synchronous=False
@@ -69,7 +69,7 @@ def rates_add_up(lines: Sequence[Line]) -> Iterator[Finding]:
 def share_of_work(lines: Sequence[Line]) -> Iterator[Finding]:
     """Compare how many steps the others take while a slow one takes one."""
     for line, baseline, factor in slowed(lines):
-        if line.group.first.trial.keeps_step is False:
+        if _keeps_own_pace(line):
             slow, others = split(line, lambda row: row.times.steps_per_rank)
             low, high = slower(baseline, factor)
             own, theirs = mean(slow), mean(others)
@@ -167,7 +167,7 @@ def only_the_server(lines: Sequence[Line]) -> Iterator[Finding]:
     """Look who is waited for where only the server answers."""
     for line, baseline, _ in slowed(lines):
         algorithm, row = entry(line), line.group.first
-        if algorithm and algorithm.waits_for == "servers":
+        if algorithm and algorithm.waits_for == "servers" and not _restarts(line):
             before = _waiting(baseline) or 0.0
             found = judged(line, _waiting(line.group), high=before + 100 * IDLE)
             rank = line.group.median(lambda row: row.times.waited_for)
@@ -192,6 +192,17 @@ def for_the_slow_one(lines: Sequence[Line]) -> Iterator[Finding]:
         if meet and rank is not None and rank not in row.trial.slow:
             found = failed(found, f"rank {rank:.0f} was waited for most")
         yield found
+
+
+def _restarts(line: Line) -> bool:
+    """Return whether other workers' progress can make a worker abandon a gradient."""
+    algorithm = entry(line)
+    return algorithm is not None and "restarts" in algorithm.traits
+
+
+def _keeps_own_pace(line: Line) -> bool:
+    """Return whether each worker completes gradients at a rate of its own."""
+    return line.group.first.trial.keeps_step is False and not _restarts(line)
 
 
 def _claims(line: Line, claim: str) -> bool:

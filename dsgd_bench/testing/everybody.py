@@ -206,9 +206,12 @@ def traffic(case: Case) -> None:
     walks = case.walk(steps=steps)
     stated = case.algorithm.sent(case.algorithm.checked_with, case.size)
     share = len(workers(walks)) / max(1, case.size - len(workers(walks)))
+    restarts = "restarts" in case.algorithm.traits
     for rank, w in enumerate(walks):
         if stated is None and not w.exchanges:
             continue  # the number is a result, and nothing but the bytes tells it
+        if restarts and w.serves:  # it sends a model per fetch, not per gradient
+            continue
         sent = float(sum(w.exchanges.values()))
         if stated is not None:
             sent = stated * steps * (share if w.serves else 1)
@@ -217,6 +220,7 @@ def traffic(case: Case) -> None:
             nbytes += w.final.itemsize  # the weight is really sent
         # where ranks send as they can, one may receive more than it sends
         heard = sum(other.exchanges.get(rank, 0) for other in walks)
+        heard += w.counts.get("abandoned", 0)
         for direction, most in (("out", sent), ("in", max(sent, heard))):
             # what is sent after the last step has been closed is in no step
             booked = w.column(f"bytes_{direction}").sum() / nbytes
