@@ -342,7 +342,8 @@ def _moments(s: _Subject) -> Iterator[Check]:
             "s from one to the next",
             "snapshots are evaluated in the order in which they were taken",
         )
-    met = readings.target(s.trace).seconds is not None
+    met = bool(readings.at_target(s.trace).any())
+    met |= readings.target(s.trace).seconds is not None  # by the median worker
     stated = s.trace.status == "reached"
     if s.sound:
         yield Check(

@@ -171,7 +171,7 @@ def _curve(points: Sequence[Point], scope: Scope) -> tuple[list[Point], list[Poi
 
 
 class _SnapshotEvaluator:
-    """Evaluator of `target_search` over the snapshots of all ranks; collective."""
+    """`target_search.Evaluator` over the snapshots of all ranks; collective."""
 
     def __init__(
         self,

@@ -54,7 +54,7 @@ def frames_for(trial: Trial, problem: Problem) -> int:
 
 
 class LiveEvaluation:
-    """Evaluator of `target_search` that all simulated ranks of a trial share.
+    """`target_search.Evaluator` that all simulated ranks of a trial share.
 
     Parameters
     ----------

@@ -13,84 +13,88 @@ from dsgd_bench.problems import Evaluation
 from dsgd_bench.problems.sampling import drawn, estimated
 from dsgd_bench.spec.trial import MeasureSpec
 from dsgd_bench.testing.driving import Sloped, flat
-from dsgd_bench.trace.evaluations import Evaluations
-from dsgd_bench.trial.evaluation import (
-    LEAST,
-    Extent,
-    Scope,
-    chosen,
-    evaluate,
-    extent,
-)
+from dsgd_bench.trace import grid
+from dsgd_bench.trial.evaluation import Model, Scope, evaluate
+from dsgd_bench.trial.extent import LEAST, Extent, extent
 from dsgd_bench.trial.snapshots import Snapshots
 
+ROUNDING: dict[str, Any] = {"rtol": 1e-12, "atol": 1e-12}
 
-def evaluated(fabric: Fabric, *, step: float, steps: int, capacity: int) -> Evaluations:
-    """Evaluate a run whose model is (time, rank) in every element, by squared norm."""
-    snapshots = Snapshots(np.zeros(2), capacity=capacity, distance=1e-3, by_step=False)
-    x, time = np.zeros(2), 0.0
-    for k in range(steps + 1):
-        time = k * step
-        x[:] = time, fabric.rank
-        snapshots.take_if_due(x, step=k, time=time)
-    problem: Any = Sloped(fabric.rank, x, flat)
-    return evaluate(problem, fabric, snapshots, (x, time, time), Scope(MeasureSpec()))
+
+def evaluated(fabric, problem, models, times, scope):
+    """Evaluate a run that yields some models at some times; the last one is final."""
+    snapshots = Snapshots(models[0], 1024)
+    for steps, (x, time) in enumerate(zip(models, times, strict=True)):
+        snapshots.record(x, steps, float(time), np.nan, 0.0)
+    final = Model(models[-1], len(models) - 1, float(times[-1]))
+    return evaluate(problem, fabric, snapshots, final, scope)
+
+
+def by_squared_norm(fabric, models, times, scope):
+    models = np.array(models, float)
+    return evaluated(fabric, Sloped(fabric.rank, models[0], flat), models, times, scope)
 
 
 def test_the_mean_is_evaluated_once_and_the_distance_is_to_the_mean(
     world: Ranks, size: int
 ) -> None:
-    results = world.together(
-        size, lambda fabric: evaluated(fabric, step=1e-3, steps=10, capacity=20)
-    )
     times = np.arange(11) * 1e-3
+
+    def work(fabric: Fabric):
+        models = [(time, fabric.rank) for time in times]
+        return by_squared_norm(fabric, models, times, Scope(MeasureSpec()))
+
     middle = (size - 1) / 2
-    of_mean = np.array([result.loss_of_mean for result in results])
-    # rounding of squares of numbers up to eight, in double precision
-    rounding: dict[str, Any] = {"rtol": 1e-12, "atol": 1e-12}
-    for rank, result in enumerate(results):
-        np.testing.assert_allclose(of_mean[rank], times**2 + middle**2, **rounding)
-        np.testing.assert_allclose(result.copy_time, times, **rounding)
-        np.testing.assert_allclose(result.local_loss, times**2 + rank**2, **rounding)
+    for rank, result in enumerate(world.together(size, work)):
         np.testing.assert_allclose(
-            result.distance_squared, (rank - middle) ** 2, **rounding
+            result.loss_of_mean, times**2 + middle**2, **ROUNDING
+        )
+        np.testing.assert_allclose(result.copy_time, times, **ROUNDING)
+        np.testing.assert_allclose(result.local_loss, times**2 + rank**2, **ROUNDING)
+        np.testing.assert_allclose(
+            result.distance_squared, (rank - middle) ** 2, **ROUNDING
         )
 
 
-def test_no_more_points_are_evaluated_than_snapshots_were_asked_for(
+def test_every_rank_contributes_its_latest_model_to_a_limited_number_of_points(
     world: Ranks, size: int
 ) -> None:
-    """Steps are twenty times as long as the first distance, and uneven."""
+    def work(fabric: Fabric):
+        times = np.arange(13) * 0.02 * (1 + fabric.rank)
+        models = times[:, None]
+        return by_squared_norm(fabric, models, times, Scope(MeasureSpec(copies=10)))
 
-    def work(fabric: Fabric) -> Evaluations:
-        step = 0.02 * (1 + fabric.rank)
-        return evaluated(fabric, step=step, steps=12, capacity=10)
-
-    results = world.together(size, work)
-    points = {len(result.copy_time) for result in results}
-    assert len(points) == 1
-    assert 5 <= points.pop() <= 11  # and the end
-    for rank, result in enumerate(results):
-        assert result.copy_time[-1] == 12 * (0.02 * (1 + rank))
+    for rank, result in enumerate(world.together(size, work)):
+        assert 8 <= len(result.time) <= 11
+        expected = np.floor(result.time / (0.02 * (1 + rank)) + 1e-9).clip(max=12)
+        assert result.copy_steps.tolist() == expected.tolist()
 
 
-def test_where_ranks_serve_the_center_is_evaluated_and_workers_are_apart_from_it() -> (
-    None
-):
+def test_identical_workers_are_evaluated_at_a_step_that_all_have_reached() -> None:
+    """A grid time falls between the two ranks' ends of the second step."""
+    between = grid.time_after(2.0)
+
+    def work(fabric: Fabric):
+        times = [0.0, 1.5, between + (fabric.rank - 0.5) * 1e-3, 3.0]
+        scope = Scope(MeasureSpec(), identical=True)
+        return by_squared_norm(fabric, np.arange(4)[:, None], times, scope)
+
+    for result in World(2).run(work):
+        assert result.loss_of_mean.tolist() == [0.0, 1.0, 4.0, 9.0]
+        assert result.time[2] > between
+        assert not result.distance_squared.any()
+
+
+def test_with_servers_their_model_is_evaluated() -> None:
     """Two servers have half of (3, 4) each; the three workers' models are their own."""
     parts = {3: [3.0, 0.0], 4: [0.0, 4.0]}
 
-    def work(fabric: Fabric) -> Evaluations:
-        x = np.array(parts.get(fabric.rank, [3.0 + fabric.rank, 4.0]))
-        snapshots = Snapshots(x, capacity=4, distance=1.0, by_step=False)
-        snapshots.take_if_due(x, step=0, time=0.0)
-        problem: Any = Sloped(fabric.rank, x, flat)
-        return evaluate(
-            problem, fabric, snapshots, (x, 2.0, 2.0), Scope(MeasureSpec(), servers=2)
-        )
+    def work(fabric: Fabric):
+        x = parts.get(fabric.rank, [3.0 + fabric.rank, 4.0])
+        return by_squared_norm(fabric, [x, x], [0, 2], Scope(MeasureSpec(), servers=2))
 
     results = World(5).run(work)
-    for point in range(len(results[0].copy_time)):
+    for point in range(2):
         losses = [result.loss_of_mean[point] for result in results]
         assert losses == pytest.approx([25.0] * 5)
         distances = [result.distance_squared[point] for result in results]
@@ -144,53 +148,31 @@ class Course:
         return [Evaluation(self.losses[round(float(x[0]))], 0.0, 0.1) for x in models]
 
 
-def course(
-    losses: np.ndarray, extent: Extent, target: float
-) -> tuple[Any, Evaluations]:
-    """Evaluate a run of one rank that has so many losses, one a step."""
-    snapshots = Snapshots(np.zeros(1), capacity=len(losses), distance=1.0, by_step=True)
-    for step in range(len(losses)):
-        snapshots.take_if_due(np.full(1, float(step)), step=step, time=float(step))
-    last = float(len(losses) - 1)
-    problem: Any = Course(losses)
-    scope = Scope(MeasureSpec(target_loss=target), extent)
-    work = lambda fabric: evaluate(  # noqa: E731
-        problem, fabric, snapshots, (np.full(1, last), last, last), scope
+def first_step_at_target(losses, extent, target):
+    """Return the step found for a rank with one loss per step, and the evaluations."""
+    problem, steps = Course(losses), np.arange(len(losses), dtype=float)
+    scope = Scope(MeasureSpec(target_loss=target, copies=10), extent, identical=True)
+    (result,) = World(1).run(
+        lambda fabric: evaluated(fabric, problem, steps[:, None], steps, scope)
     )
-    return problem, World(1).run(work)[0]
+    assert (np.diff(result.time) > 0).all()
+    assert len(problem.evaluated) == len(result.time)
+    return result.copy_steps[result.loss_of_mean <= target][:1].tolist(), problem
 
 
 @pytest.mark.parametrize("target", [3.0, 2.0, 1.99, 1.0, 0.62, 0.5, 0.0])
-def test_fewer_points_find_the_target_where_all_find_it(target: float) -> None:
-    losses = 0.5 + 1.5 * np.exp(-np.arange(41) / 8)
-    _, whole = course(losses, Extent(), target)
-    problem, found = course(losses, Extent(50, points=11, own=2), target)
-    measure = MeasureSpec(target_loss=target)
-    firsts = []
-    for each in (whole, found):
-        met = measure.met(each.loss_of_mean, each.accuracy_of_mean)
-        firsts.append(each.copy_time[met][:1].tolist())
-    assert firsts[0] == firsts[1]
-    assert (np.diff(found.copy_time) > 0).all()
-    assert found.copy_time[[0, -1]].tolist() == [0.0, 40.0]
-    assert len(whole.copy_time) == 41
-    assert 11 <= len(found.copy_time) <= 14
-    own = found.copy_time[np.isfinite(found.local_loss)]
-    assert own.tolist() == [16.0, 40.0]
-    assert len(problem.evaluated) == len(found.copy_time) + 2
+def test_bisection_finds_the_first_step_at_the_target(target: float) -> None:
+    losses = 0.5 + 1.5 * np.exp(-np.arange(81) / 16)
+    step, problem = first_step_at_target(losses, Extent(50, points=11, own=2), target)
+    assert step == np.flatnonzero(losses <= target)[:1].tolist()
+    assert len(problem.evaluated) <= 11 + 4
 
 
-@pytest.mark.parametrize("count", [1, 2, 10, 11, 12, 41, 201])
-@pytest.mark.parametrize("points", [2, 11, 40.5, np.inf])
-def test_points_are_spread_evenly_and_the_last_is_among_them(
-    count: int, points: float
-) -> None:
-    found = chosen(count, points)
-    assert found[0] == 0
-    assert found[-1] == count - 1
-    assert len(found) <= points + 1
-    assert len(found) > min(count, points) / 2
-    assert len(set(np.diff(found)[:-1])) <= 1
+@pytest.mark.parametrize("dip", range(50, 56))
+def test_a_single_dip_below_the_target_counts(dip: int) -> None:
+    losses = 1 + 8 / (8 + np.arange(81))
+    losses[dip] = 1.1
+    assert first_step_at_target(losses, Extent(), 1.11)[0] == [dip]
 
 
 @pytest.mark.parametrize("epochs", [1, 10, 100])

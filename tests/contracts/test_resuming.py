@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import numpy as np
 import pytest
 from msgspec import structs
@@ -161,13 +162,10 @@ def test_a_synchronous_trial_is_the_same_bit_by_bit(
     parts = in_parts(trial, tmp_path / "parts", 7, 13)
     for name in ("loss", "samples", "weight"):
         np.testing.assert_array_equal(parts[name], whole[name])
-    for name in (
-        "loss_of_mean",
-        "accuracy_of_mean",
-        "local_loss",
-        "consensus_distance",
-    ):
-        np.testing.assert_array_equal(parts[name], whole[name])
+    # A stop shifts the steps in time, so only the final evaluation point is the same.
+    for name in ("loss_of_mean", "accuracy_of_mean", "local_loss"):
+        np.testing.assert_array_equal(parts[name][..., -1], whole[name][..., -1])
+    assert parts["consensus_distance"][-1] == whole["consensus_distance"][-1]
     assert len(parts.interruptions) == 2
     assert whole.interruptions == []
 
@@ -181,6 +179,17 @@ def test_what_a_slow_rank_draws_goes_on_too(tmp_path: Path) -> None:
         parts["injected_asked"], whole["injected_asked"], rtol=1e-12
     )
     assert (whole["injected_asked"] > 0).any()
+
+
+@pytest.mark.parametrize("stop", [-2, -1, 0, 1])
+@pytest.mark.parametrize("kind", ["allreduce", "dpsgd", "adpsgd"])
+def test_a_stop_near_the_crossing_moves_it_by_at_most_a_step(kind, stop, tmp_path):
+    trial = a_trial(kind, 3, optimizer=OptimizerSpec(lr=0.1))
+    trial = msgspec.structs.replace(trial, measure=MeasureSpec(target_loss=0.45))
+    expected = at_once(trial, tmp_path / "whole").time_to_target.seconds
+    parts = in_parts(trial, tmp_path / "parts", round(expected / 0.01) + stop)
+    assert parts.time_to_target.seconds == pytest.approx(expected, abs=0.0105)
+    assert verify(parts).failed == ()
 
 
 # --- all: nothing lost, nothing done twice

@@ -1,92 +1,116 @@
-"""Snapshots: evenly spaced however long the run was, and never more than asked for."""
+"""Snapshots: bounded memory, fine resolution, and the same times on every rank."""
+
+import math
 
 import numpy as np
 import pytest
 
-from dsgd_bench.trial.snapshots import Snapshots
+from dsgd_bench.spec.trial import MeasureSpec
+from dsgd_bench.trace import grid
+from dsgd_bench.trial.snapshots import EXTRA_BYTES, Snapshots, capacity_for
+
+STEP = 0.003
 
 
-def model(position: float) -> np.ndarray:
-    return np.full(2, position)
+def recorded(capacity, steps, *, step=STEP, spent=0.0, loss=None, **settings):
+    """Return the snapshots of a run whose model is its step count, and its copies."""
+    snapshots = Snapshots(np.zeros(2), capacity, **settings)
+    copies = 0
+    for k in range(steps + 1):
+        last_loss = loss(k) if loss else math.nan
+        copies += snapshots.record(np.full(2, k), k, k * step, last_loss, spent)
+    return snapshots, copies
 
 
-def by_step(capacity: int, steps: int) -> Snapshots:
-    snapshots = Snapshots(np.zeros(2), capacity=capacity, distance=1.0, by_step=True)
-    for step in range(steps + 1):
-        snapshots.take_if_due(model(step), step=step, time=step / 10)
-    return snapshots
+def steps_of(snapshots):
+    return np.array([snapshot.steps for snapshot in snapshots.taken])
 
 
-FINAL = (model(-1.0), 1e9, 1e9)
+def gap_around(snapshots, step):
+    steps = steps_of(snapshots)
+    return steps[steps > step].min() - steps[steps <= step].max()
 
 
-@pytest.mark.parametrize("capacity", [2, 3, 8, 40])
-@pytest.mark.parametrize("steps", [0, 1, 2, 7, 39, 40, 41, 1000])
-def test_snapshots_are_evenly_spaced_and_at_least_half_of_the_memory_is_used(
-    capacity: int, steps: int
-) -> None:
-    snapshots = by_step(capacity, steps)
-    taken = [one.position for one in snapshots.taken]
-    assert taken == list(np.arange(len(taken)) * snapshots.distance)
-    assert len(taken) <= capacity
-    assert len(taken) >= min(steps + 1, capacity // 2)
-    assert taken[-1] > steps - snapshots.distance
-    assert np.log2(snapshots.distance) % 1 == 0
+@pytest.mark.parametrize("index", [-700, -64, -1, 0, 1, 63, 900])
+def test_a_grid_time_is_its_own_successor(index):
+    time = grid.time_at(index)
+    assert grid.index_after(time) == index
+    assert grid.index_after(math.nextafter(time, math.inf)) == index + 1
 
 
-def test_thinning_out_keeps_the_models_that_belong_to_the_positions() -> None:
-    snapshots = by_step(4, 100)
-    for one in snapshots.taken:
-        kept, time = snapshots.nearest(one.position, FINAL)
-        np.testing.assert_array_equal(kept, model(one.position))
-        assert time == one.time == one.position / 10
-    slots = [one.slot for one in snapshots.taken]
-    assert len(set(slots)) == len(slots)
+@pytest.mark.parametrize("capacity", [2, 3, 40])
+@pytest.mark.parametrize("steps", [0, 1, 39, 41, 3000])
+def test_the_memory_is_used_and_each_model_has_its_time(capacity, steps):
+    snapshots, _ = recorded(capacity, steps)
+    assert len(snapshots.taken) == min(capacity, steps + 1)
+    assert snapshots.taken[0].time == 0.0
+    for snapshot in snapshots.taken:
+        assert snapshots.model(snapshot).tolist() == [snapshot.steps] * 2
+        assert snapshot.time == snapshot.steps * STEP
 
 
-def test_snapshots_of_long_steps_never_run_out_of_memory() -> None:
-    """Every step is longer than the distance, so one doubling frees nothing."""
-    snapshots = Snapshots(np.zeros(2), capacity=4, distance=1e-3, by_step=False)
-    for step in range(50):
-        snapshots.take_if_due(model(step), step=step, time=0.02 * step)
-    taken = [one.time for one in snapshots.taken]
-    assert 2 <= len(taken) <= 4
-    assert taken[0] == 0.0
-    assert taken[-1] > 0.5
+def test_cheap_snapshots_are_the_last_models_before_the_grid_times():
+    snapshots, _ = recorded(1024, 3000)
+    for snapshot in snapshots.taken[:-1]:
+        assert snapshot.time + STEP > grid.time_after(snapshot.time)
+    steps = steps_of(snapshots)
+    assert (np.diff(steps) <= 0.011 * steps[1:] + 1).all()
 
 
-def test_by_time_the_first_snapshot_after_each_point_is_kept() -> None:
-    snapshots = Snapshots(np.zeros(2), capacity=4, distance=1.0, by_step=False)
-    times = [0.0, 0.4, 1.3, 1.4, 2.9, 3.1, 4.2]
-    taken = [
-        snapshots.take_if_due(model(t), step=k, time=t) for k, t in enumerate(times)
-    ]
-    # 2.9 is the first after 2, 3.1 the first after 3; then the memory is full, and
-    # the distance is 2: of 0, 1.3, 2.9 and 3.1 those after 0 and 2 stay, then 4.2
-    assert taken == [True, False, True, False, True, True, True]
-    assert [one.time for one in snapshots.taken] == [0.0, 2.9, 4.2]
-    assert snapshots.distance == 2.0
+def test_expensive_snapshots_are_taken_once():
+    snapshots, copies = recorded(1024, 3000, spent=1.0)
+    assert copies == len(snapshots.taken) < 450
 
 
-def test_ranks_thin_to_the_widest_distance_of_all() -> None:
-    short, long = by_step(4, 3), by_step(4, 60)
-    short.thin_to(long.distance)
-    assert short.distance == long.distance
-    assert [one.position for one in short.taken] == [0.0]
+@pytest.mark.parametrize("step", [1e-5, STEP, 7.0])
+def test_few_snapshots_resolve_early_and_late_times(step):
+    snapshots, _ = recorded(40, 4000, step=step, spent=math.inf)
+    assert gap_around(snapshots, 2000) <= 0.1 * 2000
+    assert gap_around(snapshots, 200) <= 0.45 * 200
 
 
-def test_the_nearest_model_may_be_the_final_one() -> None:
-    snapshots = by_step(8, 5)
-    final = (model(7.0), 7.0, 0.75)
-    assert snapshots.nearest(5.4, final)[0][0] == 5.0
-    kept, time = snapshots.nearest(6.4, final)
-    assert kept[0] == 7.0
-    assert time == 0.75
+def test_ranks_of_different_speeds_keep_the_same_times():
+    fast, _ = recorded(40, 4000, spent=math.inf)
+    slow, _ = recorded(40, 2000, step=2 * STEP, spent=math.inf)
+    common = [s for s in steps_of(fast) if np.abs(2 * steps_of(slow) - s).min() <= 1]
+    assert len(common) >= 38
 
 
-def test_a_copy_does_not_change_with_the_model() -> None:
-    snapshots = Snapshots(np.zeros(2), capacity=2, distance=1.0, by_step=True)
-    x = model(1.0)
-    snapshots.take_if_due(x, step=0, time=0.0)
+def test_snapshots_gather_where_the_loss_crosses_the_target():
+    def loss(step):
+        return 100 / (100 + step)
+
+    plain, _ = recorded(40, 4000, loss=loss)
+    guided, _ = recorded(40, 4000, loss=loss, target_loss=loss(400))
+    assert gap_around(guided, 400) <= 0.05 * 400 < gap_around(plain, 400)
+
+
+def test_a_known_duration_saves_copies_and_loses_no_snapshot():
+    unknown, many = recorded(40, 4000, spent=math.inf)
+    known, fewer = recorded(40, 4000, spent=math.inf, duration=4000 * STEP)
+    assert steps_of(known).tolist() == steps_of(unknown).tolist()
+    assert fewer < many
+
+
+def test_a_checkpoint_restores_the_snapshots():
+    whole, _ = recorded(10, 300, spent=math.inf)
+    first, _ = recorded(10, 120, spent=math.inf)
+    resumed = Snapshots(np.zeros(2), 10)
+    resumed.unpack(first.pack(), (np.arange(120) + 0.5) * STEP)
+    for k in range(121, 301):
+        resumed.record(np.full(2, k), k, k * STEP, math.nan, math.inf)
+    assert [resumed.model(s)[0] for s in resumed.taken] == steps_of(whole).tolist()
+
+
+def test_a_snapshot_does_not_change_with_the_model():
+    snapshots, x = Snapshots(np.zeros(2), 2), np.ones(2)
+    snapshots.record(x, 0, 0.0, math.nan, 0.0)
     x[:] = 9.0
-    np.testing.assert_array_equal(snapshots.nearest(0.0, FINAL)[0], model(1.0))
+    assert snapshots.model(snapshots.taken[0]).tolist() == [1.0, 1.0]
+
+
+def test_only_small_models_with_a_target_get_more_snapshots_than_asked_for():
+    aimed = MeasureSpec(target_loss=1.0, copies=10)
+    assert capacity_for(MeasureSpec(copies=10), 8) == 10
+    assert capacity_for(aimed, EXTRA_BYTES) == 10
+    assert capacity_for(aimed, EXTRA_BYTES // 100) == 100

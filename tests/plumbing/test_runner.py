@@ -199,7 +199,6 @@ def test_a_log_shows_how_far_a_long_simulation_is_until_it_has_ended(monkeypatch
     progress: Any = SimpleNamespace(
         trial=TRIAL, share=0.25, time=2.0, steps=5000, steps_per_second=80.0
     )
-    progress.evaluated = None
     before, lines = set(threading.enumerate()), display.Lines()
     lines.starting(TRIAL, 1, 2)
     lines.running(progress)

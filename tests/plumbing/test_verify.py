@@ -247,14 +247,14 @@ def test_bytes_of_a_model_that_stands_for_another_may_be_rounded(recorded, kind)
 def test_a_step_begun_after_the_time_was_up_is_found(recorded):
     found, arrays = recorded("adpsgd", budget="seconds")
     begun_too_late(arrays)
-    assert failed(found) == {"no step too late"}
+    assert failed(found) == {"no step too late", "causal gradients"}
 
 
 def test_a_status_that_the_losses_deny_is_found(recorded):
     found, arrays = recorded("allreduce", target_loss=-0.5)
     assert failed(found) == set()
     target_met_after_all(arrays)
-    assert failed(found) == {"status"}
+    assert failed(found) == {"status", "time to target"}
 
 
 def test_clocks_of_other_hosts_may_differ(recorded):
