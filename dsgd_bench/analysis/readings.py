@@ -4,6 +4,7 @@ Only workers take gradients, so only they are counted; what servers send and rec
 told apart.
 """
 
+import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -29,6 +30,9 @@ if TYPE_CHECKING:
 UNCOUNTED = 2.0**53
 """What no count reaches: from there on, a float cannot be counted up by one."""
 
+ASYNCHRONOUS = re.compile(r"""["']asynchronous["']""")
+"""The trait as a string literal in the source of a plug-in."""
+
 
 def _workers(trace: "Trace") -> np.ndarray:
     """Return which ranks compute gradients, shape (ranks,)."""
@@ -46,12 +50,25 @@ def time_per_epoch(trace: "Trace") -> float | None:
     samples, elapsed = trace["samples_done"][works], trace["elapsed"][works]
     ran = np.isfinite(elapsed) & (elapsed > 0.0)
     samples, elapsed = samples[ran], elapsed[ran]
-    known = algorithm_facts(trace.trial)
-    if known and known.end_together and elapsed.size:
+    if elapsed.size and _ended_together(trace):
         # A worker that is some steps ahead at the end was not faster for that.
         elapsed = np.full_like(elapsed, elapsed.max())
     rate = float(np.sum(samples / elapsed))
     return trace.epoch_samples / rate if rate > 0.0 else None
+
+
+def _ended_together(trace: "Trace") -> bool:
+    """Return whether the algorithm makes all workers end after the same step.
+
+    Plug-ins are not executed, and releases stored no facts about them. Such a run ended
+    together if all workers took equally many steps. That can also happen by chance, so
+    the stored source must not name the trait ``asynchronous`` either.
+    """
+    if known := algorithm_facts(trace.trial):
+        return known.end_together
+    steps = trace["steps_done"][_workers(trace)]
+    texts = (source.text for source in trace.trial.sources.values())
+    return bool((steps == steps[0]).all()) and not any(map(ASYNCHRONOUS.search, texts))
 
 
 def at_target(trace: "Trace") -> np.ndarray:

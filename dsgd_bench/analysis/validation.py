@@ -12,6 +12,7 @@ from pathlib import Path
 
 import numpy as np
 
+from dsgd_bench.analysis import definitions
 from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.statistics import median, ratio_of_medians
 from dsgd_bench.analysis.summary import Group
@@ -99,6 +100,13 @@ def pairs(lines: Iterable[tuple[Path, Line]]) -> list[Pair]:
     for folder, line in simulated:
         resampled = line.group.first.trial.factors.get("compute.mode") == RESAMPLED
         measured = known.get((folder, *_point(line, computing=resampled)), [])
+        if len(measured) > 1:  # possibly one configuration under both definitions
+            legacy = definitions.has_legacy(line.group.rows)
+            measured = [
+                each
+                for each in measured
+                if definitions.has_legacy(each.group.rows) == legacy
+            ]
         if len(measured) == 1:  # else nobody knows which of them is foretold
             found.append(Pair(measured[0], line))
     return found
@@ -148,5 +156,10 @@ def _point(line: Line, *, computing: bool) -> tuple[object, ...]:
     """
     free = ("network", "links", "compute") if computing else ("network", "links")
     factors = line.group.first.trial.factors.items()
-    kept = sorted(item for item in factors if item[0].partition(".")[0] not in free)
+    # times per epoch and staleness do not depend on the definition of time to target
+    kept = sorted(
+        (name, value)
+        for name, value in factors
+        if name.partition(".")[0] not in free and name != definitions.FACTOR
+    )
     return computing, *kept

@@ -24,6 +24,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.ranges import Few
 from dsgd_bench.spec.strict import read_value, show
 from dsgd_bench.spec.trial import Study
+from dsgd_bench.study import legacy_trials
 from dsgd_bench.study.asked import AnyStudy, read_study
 from dsgd_bench.study.runner import StudyOutcome
 from dsgd_bench.trace import open_trace
@@ -53,6 +54,7 @@ def run(
     machine: str | PathLike[str] | None = None,
     results: str | PathLike[str] = "results",
     progress: bool = True,
+    rerun_legacy: bool = False,
 ) -> Results:
     """Run a study on MPI, on ranks that are started for it; return its results.
 
@@ -70,6 +72,9 @@ def run(
         Folder in which the study gets one of its name.
     progress : bool
         Whether to show it on standard error.
+    rerun_legacy : bool
+        Whether to run finished trials again if their time to target has the legacy
+        definition. The old results are moved aside.
 
     Raises
     ------
@@ -100,6 +105,8 @@ def run(
     plan.check(chosen, place)
     config.check_measured(chosen)
     chosen = unhashed_results.adopt(chosen, Path(results))
+    if rerun_legacy:
+        legacy_trials.set_aside(chosen, Path(results))
     with study_display(chosen, silent=not progress) as display:
         outcome = runner.run_study(chosen, place, Path(results), display)
     return results_of(outcome, chosen)
@@ -114,6 +121,7 @@ def simulate(  # noqa: PLR0913 (each is a word of the verb)
     jobs: int = 1,
     results: str | PathLike[str] = "results",
     progress: bool = True,
+    rerun_legacy: bool = False,
 ) -> Results:
     """Run a study in virtual time, all ranks in one process; return its results.
 
@@ -137,6 +145,9 @@ def simulate(  # noqa: PLR0913 (each is a word of the verb)
         Folder in which the study gets one of its name.
     progress : bool
         Whether to show it on standard error.
+    rerun_legacy : bool
+        Whether to run finished trials again if their time to target has the legacy
+        definition. The old results are moved aside.
 
     Raises
     ------
@@ -164,6 +175,8 @@ def simulate(  # noqa: PLR0913 (each is a word of the verb)
     over = None if profile is None else str(profile)
     chosen = networks.simulated(_study(study, ranks), over, seed)
     jobs = _count(jobs, "jobs")
+    if rerun_legacy:
+        legacy_trials.set_aside(chosen, Path(results))
     with threadpool_limits(1, "blas"):  # as in every rank, see `limit_threads`
         outcome = simulated(chosen, Path(results), jobs, silent=not progress)
     return results_of(outcome, chosen)
@@ -176,6 +189,7 @@ def recommend(
     jobs: int = 1,
     results: str | PathLike[str] = "results",
     progress: bool = True,
+    rerun_legacy: bool = False,
 ) -> Recommendation:
     """Simulate all algorithms for a machine and a job; return which is first, and why.
 
@@ -191,6 +205,9 @@ def recommend(
         Folder in which the results get one called ``recommend``.
     progress : bool
         Whether to show it on standard error.
+    rerun_legacy : bool
+        Whether to run finished trials again if their time to target has the legacy
+        definition. The old results are moved aside.
 
     Raises
     ------
@@ -215,6 +232,8 @@ def recommend(
     repeats, jobs = _count(repeats, "repeats"), _count(jobs, "jobs")
 
     def simulate(study: Study) -> StudyOutcome:
+        if rerun_legacy:
+            legacy_trials.set_aside(study, Path(results))
         with threadpool_limits(1, "blas"):  # as in every rank, see `limit_threads`
             return simulated(study, Path(results), jobs, silent=not progress)
 

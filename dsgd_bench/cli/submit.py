@@ -3,6 +3,7 @@
 import argparse
 from pathlib import Path
 
+from dsgd_bench.cli.rerun import add_rerun_legacy
 from dsgd_bench.cli.verb_parts import (
     MACHINE_HELP,
     Verbs,
@@ -32,6 +33,7 @@ def add(verbs: Verbs) -> None:
     verb.add_argument(
         "--failed", action="store_true", help="send only the trials that failed"
     )
+    add_rerun_legacy(verb)
     verb.set_defaults(verb=submit)
 
 
@@ -49,5 +51,5 @@ def submit(arguments: argparse.Namespace) -> int:
     order = Order(study, changes, machine, machine_file, results)
     foresee_bugs(study, machine, order.most_nodes)
     act = submit_table.dry_run if arguments.dry_run else submit_table.submit
-    act(order, failed=arguments.failed)
+    act(order, failed=arguments.failed, rerun_legacy=arguments.rerun_legacy)
     return 0

@@ -10,10 +10,11 @@ from dsgd_bench.batch.groups import JOBS, Group, Order
 from dsgd_bench.batch.table import SYSTEMS
 from dsgd_bench.cli.console import console, duration
 from dsgd_bench.io import printing
+from dsgd_bench.study import legacy_trials
 from dsgd_bench.study import submit as sending
 
 
-def submit(order: Order, *, failed: bool) -> None:
+def submit(order: Order, *, failed: bool, rerun_legacy: bool = False) -> None:
     """Send what is missing of a study, and say what was sent.
 
     Raises
@@ -22,7 +23,8 @@ def submit(order: Order, *, failed: bool) -> None:
         If another submission is at work there, or the batch system refuses.
     """
     with sending.alone(order.folder / JOBS):
-        missing = sending.missing(order, failed=failed)
+        again = _legacy_ids(order, dry_run=False) if rerun_legacy else set()
+        missing = sending.missing(order, failed=failed, again=again)
         _print_missing(order, missing)
         _say_what_is_dropped(order, missing)
         for record in sending.send(order, missing.groups):
@@ -34,14 +36,20 @@ def submit(order: Order, *, failed: bool) -> None:
             printing.lines([sent])
 
 
-def dry_run(order: Order, *, failed: bool) -> None:
+def dry_run(order: Order, *, failed: bool, rerun_legacy: bool = False) -> None:
     """Print the scripts that `submit` would send, and what they would cost."""
-    missing = sending.missing(order, failed=failed)
+    again = _legacy_ids(order, dry_run=True) if rerun_legacy else set()
+    missing = sending.missing(order, failed=failed, again=again)
     for text in _scripts(order, missing):
         printing.lines(text.split("\n"))
     _print_missing(order, missing)
     _say_what_is_dropped(order, missing)
     printing.line("nothing was sent")
+
+
+def _legacy_ids(order: Order, *, dry_run: bool) -> set[str]:
+    """Set the study's legacy trials aside, and return their ids."""
+    return legacy_trials.set_aside(order.study, order.folder.parent, dry_run=dry_run)
 
 
 def _scripts(order: Order, missing: sending.Missing) -> list[str]:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import servers
+from dsgd_bench.analysis import definitions, servers
 from dsgd_bench.analysis.checks import Verification
 from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.servers import Load
@@ -112,6 +112,8 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[Collected]
     ended = {Outcome.FINISHED, Outcome.FAILED, Outcome.UNREADABLE}
     if not any(ended & set(each.states.values()) for each in studies.values()):
         raise TraceError(_nothing(folder, list(studies.values())))
+    for collected in studies.values():
+        collected.rows = definitions.separated(collected.rows)
     return list(studies.values())
 
 

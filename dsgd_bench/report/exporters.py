@@ -62,7 +62,13 @@ def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> 
 
 def comma_separated(studies: Sequence[Study]) -> str:
     """Return one CSV line per point, every header with its unit."""
-    points = [point | _former_columns(point) for point in records.points(studies)]
+    groups = [group for study in studies for group in study.groups]
+    points = []
+    for point, group in zip(records.points(studies), groups, strict=True):
+        # last, so that the columns of the releases keep their positions
+        details = records.target_details(group)
+        released = {name: point[name] for name in point if name not in details}
+        points.append(released | _former_columns(point) | details)
     return records.comma_separated(points) if points else "study\n"
 
 
@@ -126,6 +132,7 @@ def _point(line: Line) -> dict[str, Any]:
         "reached": group.reached,
         "statuses": dict(group.statuses),
         "time_to_target_s": _estimate(group.time_to_target),
+        **{name: value for (name, _), value in records.target_details(group).items()},
         "time_per_epoch_s": _estimate(group.time_per_epoch),
         "against_reference": _estimate(line.against_reference),
         "told": line.told.value if line.told else None,

@@ -9,13 +9,13 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
-from dsgd_bench.analysis import labels
+from dsgd_bench.analysis import definitions, labels
 from dsgd_bench.analysis.checks import Verification
 from dsgd_bench.analysis.rows import Row
 from dsgd_bench.config import former_settings, naming
 from dsgd_bench.io.escape import token
 from dsgd_bench.io.trial_folder import Outcome
-from dsgd_bench.report.measures import FIGURES
+from dsgd_bench.report.measures import ALL_REDUCE, FIGURES, FREE_AVERAGE, GAP
 
 SENTINEL = "DSGD_BENCH_RESULT"
 
@@ -130,10 +130,23 @@ def _metrics(row: Row) -> Iterator[tuple[str, float, str]]:
             yield figure.name, value, figure.unit
     if "waiting" in row.times.shares:
         yield "waiting", row.times.shares["waiting"], "1"
+    if row.trial.target:
+        yield from _target_metrics(row)
+
+
+def _target_metrics(row: Row) -> Iterator[tuple[str, float, str]]:
+    """Yield how a time to target was obtained; the rule is part of a metric's name."""
+    free = row.target.free_average
+    yield FREE_AVERAGE.name, float("inf") if free is None else free, FREE_AVERAGE.unit
+    for figure in (GAP, ALL_REDUCE):
+        if (value := figure.of(row)) is not None:
+            yield figure.name, value, figure.unit
+    if row.target.rule:
+        yield f"target_rule_{token(row.target.rule).replace('-', '_')}", 1, "1"
+    yield "target_legacy", int(row.target.legacy), "1"
 
 
 def _different(rows: Sequence[Row]) -> list[str]:
     """Return the settings that differ between rows, but for those always named."""
-    return [
-        n for n in labels.differing([row.trial.factors for row in rows]) if n != "ranks"
-    ]
+    differing = labels.differing([row.trial.factors for row in rows])
+    return [name for name in differing if name not in ("ranks", definitions.FACTOR)]

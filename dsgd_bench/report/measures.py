@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from dsgd_bench.analysis.definitions import definition
 from dsgd_bench.analysis.rows import SPANS, Row
 
 
@@ -41,6 +42,11 @@ LOSS_ERROR = Exported("loss_error", "1", lambda row: row.quality.loss_error)
 ACCURACY = Exported("accuracy", "1", lambda row: row.quality.accuracy)
 STALENESS = Exported("staleness_mean", "count", lambda row: row.staleness.mean)
 BYTES = Exported("bytes_per_gradient", "byte", lambda row: row.traffic.bytes_out)
+GAP = Exported("target_gap", "s", lambda row: row.target.gap)
+FREE_AVERAGE = Exported("free_average_time", "s", lambda row: row.target.free_average)
+ALL_REDUCE = Exported("final_all_reduce", "s", lambda row: row.target.all_reduce)
+RULE = Exported("target_rule", "", lambda row: row.target.rule)
+DEFINITION = Exported("target_definition", "", definition)
 
 FIGURES = (
     Exported("time_per_epoch", "s", lambda row: row.times.per_epoch),
@@ -101,7 +107,7 @@ RUN = (
     Exported("model_bytes", "byte", lambda row: row.traffic.model_bytes),
     Exported("time_to_target", "s", lambda row: row.target.seconds),
     Exported("epochs_to_target", "1", lambda row: row.target.epochs),
-    Exported("target_gap", "s", lambda row: row.target.gap),
+    GAP,
     Exported("time_per_epoch", "s", lambda row: row.times.per_epoch),
     *(Exported(span, "1", partial(_share, span)) for span in SPANS),
     Exported("overlapped", "s", lambda row: row.times.overlapped),
@@ -134,6 +140,10 @@ RUN = (
     Exported("links", "", lambda row: row.limits.links),
     Exported("counted_bytes", "1", lambda row: row.traffic.counted),
     Exported("interruptions", "count", lambda row: row.interruptions),
+    FREE_AVERAGE,
+    ALL_REDUCE,
+    RULE,
+    DEFINITION,
 )
 """What there is of one run, the settings of its trial aside."""
 

@@ -3,14 +3,28 @@
 import csv
 import io
 from collections.abc import Iterable, Mapping, Sequence
+from math import inf
+from statistics import median
 from typing import Any, NamedTuple
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.rows import SPANS, Row
 from dsgd_bench.analysis.statistics import Estimate, estimate
+from dsgd_bench.analysis.summary import Group
 from dsgd_bench.io.escape import cell
-from dsgd_bench.report.measures import ACCURACY, LOSS, MAXIMA, MEDIANS, RUN
+from dsgd_bench.report.measures import (
+    ACCURACY,
+    ALL_REDUCE,
+    DEFINITION,
+    FREE_AVERAGE,
+    GAP,
+    LOSS,
+    MAXIMA,
+    MEDIANS,
+    RULE,
+    RUN,
+)
 from dsgd_bench.report.study import Study
 
 
@@ -58,10 +72,39 @@ def points(studies: Sequence[Study]) -> list[Record]:
     rows = [line.group.first for study in studies for line in study.lines]
     differing = _settings(rows)
     return [
-        _point(study, line) | _chosen(line.group.first, differing)
+        _point(study, line)
+        | _chosen(line.group.first, differing)
+        | target_details(line.group)
         for study in studies
         for line in study.lines
     ]
+
+
+def target_details(group: Group) -> Record:
+    """Return how the time to target of a configuration was obtained.
+
+    The resolution is the coarsest of its runs. Rules that differ between the runs are
+    joined by ``+``.
+    """
+    rules = {row.target.rule for row in group.rows if row.target.rule}
+    values = {
+        GAP: group.maximum(GAP.of),
+        FREE_AVERAGE: free_average_time(group),
+        ALL_REDUCE: group.median(ALL_REDUCE.of),
+        RULE: "+".join(sorted(rules)) or None,
+        DEFINITION: next(filter(None, map(DEFINITION.of, group.rows)), None),
+    }
+    return {Heading(each.name, each.unit): value for each, value in values.items()}
+
+
+def free_average_time(group: Group) -> float | None:
+    """Return the median seconds until the average model met the target, at no cost.
+
+    A miss counts as infinite; the result is None if the median is.
+    """
+    times = [row.target.free_average for row in group.rows if DEFINITION.of(row)]
+    seconds = median([inf if time is None else time for time in times] or [inf])
+    return seconds if seconds < inf else None
 
 
 def runs(studies: Sequence[Study]) -> list[Record]:

@@ -12,6 +12,7 @@ from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.statistics import MIN_RUNS
 from dsgd_bench.io.trial_folder import JOB, LOG
+from dsgd_bench.report import legacy_warning
 from dsgd_bench.report.divergence import divergence_advice
 from dsgd_bench.report.evidence import Evidence
 from dsgd_bench.report.link_warnings import short_recordings, strange_links
@@ -25,7 +26,7 @@ SHORT_RECORDINGS = "short-recordings"
 DOUBT = 2.0
 """Standard errors of a loss within which it may as well be on a target's other side."""
 COARSE = 0.1
-"""Gap between copies, as a part of the time to target, above which we warn."""
+"""Resolution, as a fraction of the time to target, above which a report warns."""
 
 
 @dataclass(frozen=True)
@@ -283,7 +284,7 @@ def unsaid(evidence: Evidence) -> Iterator[str]:
 
 
 def coarse_copies(evidence: Evidence) -> Iterator[str]:
-    """Say where the target was met somewhere in a long gap between two copies."""
+    """Name the run whose time to target has the coarsest resolution."""
     gaps = {
         row.target.gap / row.target.seconds: row
         for row in evidence.rows
@@ -292,11 +293,11 @@ def coarse_copies(evidence: Evidence) -> Iterator[str]:
     if gaps and max(gaps) > COARSE:
         row = gaps[max(gaps)]
         yield (
-            "Snapshots were too rare to see exactly when the target was met: in"
-            f" {row.trial.label}, {row.trial.slowdown}, some time in the"
-            f" {number(row.target.gap)} s before {number(row.target.seconds)} s."
-            " Differences smaller than that"
-            " mean nothing. Raise measure.copies."
+            f"The time to target of {row.trial.label}, {row.trial.slowdown}"
+            f" ({number(row.target.seconds)} s) has a resolution of only"
+            f" {number(row.target.gap)} s, because snapshots were far apart at the"
+            " crossing. Smaller differences are not significant. Raise measure.copies,"
+            " or lower study.budget."
         )
 
 
@@ -306,6 +307,7 @@ CHECKS: dict[str, Callable[[Evidence], Iterator[str]]] = {
     "copied": copied,
     "unreadable": unreadable,
     "unfinished": unfinished,
+    legacy_warning.KIND: legacy_warning.legacy_runs,
     "diverged": diverged,
     "unreached": unreached,
     "flatters": flatters,

@@ -2,7 +2,7 @@
 
 import re
 import shutil
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -84,7 +84,9 @@ def alone(jobs: Path) -> Iterator[None]:
         yield
 
 
-def missing(order: Order, *, failed: bool = False) -> Missing:
+def missing(
+    order: Order, *, failed: bool = False, again: Collection[str] = ()
+) -> Missing:
     """Find what is to be sent: what is not finished and in no living job's hands.
 
     Parameters
@@ -93,6 +95,8 @@ def missing(order: Order, *, failed: bool = False) -> Missing:
         The study and the machine.
     failed : bool
         Send only what failed.
+    again : collection of str
+        Ids of trials to send even if they are finished or have not failed.
 
     Raises
     ------
@@ -112,7 +116,9 @@ def missing(order: Order, *, failed: bool = False) -> Missing:
     for trial in order.study.trials:
         folder = places.of(trial)
         names = {trial_id(trial), folder.name}  # the latter of an earlier version
-        if folder.ready.exists():
+        if trial_id(trial) in again:
+            left.append(trial)
+        elif folder.ready.exists():
             counts["finished"] += 1
         elif names & taken:
             counts["unsure" if names & unsure else "held"] += 1

@@ -24,13 +24,16 @@ from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import BEGUN, JOB, TrialFolder
 from dsgd_bench.spec import own_code
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.trace import checkpoint, reading
+from dsgd_bench.trace import checkpoint, earlier, reading
 
 DEEP = 2
 """Levels of folders that are looked at behind a link: those of many studies."""
 
 NAME = re.compile(r"[0-9a-f]{12}")
 """Names of folders that runs make, now and with every earlier meaning of an id."""
+
+SUPERSEDED = "_superseded"
+"""Subfolder of a study for trials that were run again; read only if it is named."""
 
 
 class Places:
@@ -84,6 +87,13 @@ def trial_in(folder: TrialFolder) -> Trial | None:
             with reading.opened(folder.trace) as file:
                 return Trial.from_json(file.attrs["dsgd_trial"])
     return None
+
+
+def predates_causal(folder: TrialFolder) -> bool:
+    """Return whether a folder has a readable trace of formats 1 to 8."""
+    with suppress(TraceError), reading.opened(folder.trace) as file:
+        return file.attrs.get("dsgd_schema_version") in range(1, earlier.CAUSAL)
+    return False
 
 
 def again(path: Path) -> Study:
@@ -144,7 +154,7 @@ def find(folder: Path) -> list[TrialFolder]:
             found.append(place)
         for entry in entries if left else ():
             path = place / entry.name
-            if not path.is_dir():
+            if entry.name == SUPERSEDED or not path.is_dir():
                 continue
             if path.is_symlink():
                 behind.append((path, DEEP if left < 0 else left - 1))

@@ -1,0 +1,105 @@
+"""Rerunning trials whose time to target has the legacy definition.
+
+Their folders are moved to `SUPERSEDED` in the study's folder, where reports do not
+look. The trials are then missing, and are run like any others.
+"""
+
+import itertools
+import os
+from pathlib import Path
+
+from msgspec import structs
+
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import TraceError
+from dsgd_bench.io import printing
+from dsgd_bench.io.trial_folder import Outcome, TrialFolder
+from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.study import lock, unhashed_results
+from dsgd_bench.trace import trials
+from dsgd_bench.trace.trials import SUPERSEDED
+
+
+def set_aside(study: Study, results: Path, *, dry_run: bool = False) -> set[str]:
+    """Move the study's finished legacy trials aside, and print how many there were.
+
+    Parameters
+    ----------
+    study : Study
+        Its trials also replace legacy trials that ran an earlier rule of the algorithm.
+    results : Path
+        The folder in which the study has its own.
+    dry_run : bool
+        Whether to leave the folders where they are.
+
+    Returns
+    -------
+    set of str
+        Ids of the study's trials whose own results were moved.
+
+    Raises
+    ------
+    TraceError
+        If a folder cannot be moved.
+    """
+    home = results / study.name
+    study = unhashed_results.match(study, home)
+    wanted = set(map(_id_without_rule, study.trials))
+    moved, others = [], 0
+    for folder in trials.find(home):
+        if folder.path.parent != home or (trial := _legacy_trial(folder)) is None:
+            continue
+        if _id_without_rule(trial) not in wanted:
+            others += 1
+        elif dry_run or _move(folder):
+            moved.append(trial_id(trial))
+    if moved:
+        verb = "would be moved" if dry_run else "moved"
+        printing.complain(f"legacy trials {verb} to {home / SUPERSEDED}: {len(moved)}")
+    if others:
+        printing.complain(
+            f"legacy trials in {home} that this command does not ask for: {others}; "
+            f"rerun them with their own settings, or move them to {home / SUPERSEDED}"
+        )
+    return set(moved) & set(map(trial_id, study.trials))
+
+
+def _id_without_rule(trial: Trial) -> str:
+    algorithm = structs.replace(trial.algorithm, rule=1)
+    return trial_id(structs.replace(trial, algorithm=algorithm))
+
+
+def _legacy_trial(folder: TrialFolder) -> Trial | None:
+    """Return the trial of a folder if it has finished with a legacy time to target."""
+    if folder.outcome != Outcome.FINISHED or not trials.predates_causal(folder):
+        return None
+    trial = trials.trial_in(folder)
+    return trial if trial is not None and trial.measure.has_target else None
+
+
+def _move(folder: TrialFolder) -> bool:
+    """Move a trial's folder; return False if another process got there first."""
+    with lock.held(folder.path) as ours:
+        if not ours or _legacy_trial(folder) is None:
+            return False
+        target = _free_path(folder.path.parent / SUPERSEDED, folder.name)
+        try:
+            target.parent.mkdir(parents=True, exist_ok=True)
+            if folder.path.is_symlink():  # a relative link would break one level down
+                target.symlink_to(folder.path.resolve())
+                folder.path.unlink()
+            else:
+                folder.path.rename(target)
+            TrialFolder(target).claim.unlink(missing_ok=True)
+        except OSError as error:
+            raise TraceError(
+                f"{folder} cannot be moved to {target} ({error.strerror}): make that "
+                "a writable folder, or run the study with another --results"
+            ) from None
+    return True
+
+
+def _free_path(parent: Path, name: str) -> Path:
+    numbered = (parent / str(number) / name for number in itertools.count(2))
+    paths = itertools.chain([parent / name], numbered)
+    return next(path for path in paths if not os.path.lexists(path))
