@@ -38,6 +38,7 @@ nav:
       - "dsgd_bench.testing": docs/api/testing.md
   - Numbers:
       - docs/measuring.md
+      - docs/statistics.md
       - docs/over-time.md
       - docs/sharing.md
       - docs/output.md

@@ -10,7 +10,13 @@ from dataclasses import dataclass, replace
 from dsgd_bench.analysis.labels import fact
 from dsgd_bench.analysis.pairs import Paired, Time, Told, paired, tell, wanted
 from dsgd_bench.analysis.rows import Row, seconds_to_target
-from dsgd_bench.analysis.summary import Group, by_repeat, seconds_per_epoch
+from dsgd_bench.analysis.summary import (
+    Group,
+    by_repeat,
+    missed,
+    seconds_per_epoch,
+    seconds_until_target,
+)
 
 Point = tuple[str, str, str]
 """What makes runs comparable: the trial but for repeat and seed, the fabric, and the
@@ -91,14 +97,17 @@ def judged(pairs: Sequence[tuple[Group, Group]], allowed: float = 0.0) -> list[C
     found = [paired(each) for each in times]
     less = 1.0 / (1.0 + allowed)
     shorter = [
-        paired([(Time(own.seconds * less, own.done), other) for own, other in each])
-        for each in times
+        paired([(_scaled(own, less), other) for own, other in each]) for each in times
     ]
     changes = [
         Change(old, new, _to_target(old, new), one)
         for (old, new), one in zip(pairs, found, strict=True)
     ]
     return _told(changes, shorter)
+
+
+def _scaled(time: Time, factor: float) -> Time:
+    return Time(time.seconds * factor, time.done, time.resolution * factor)
 
 
 def _told(changes: Sequence[Change], shorter: Sequence[Paired | None]) -> list[Change]:
@@ -110,11 +119,17 @@ def _told(changes: Sequence[Change], shorter: Sequence[Paired | None]) -> list[C
     judged = list(changes)
     for place, one, word, over in zip(places, found, told, beyond, strict=True):
         pairs = wanted(one, len(found)) if word is Told.OPEN else None
-        more = max(pairs - one.ratio.count, 1) if pairs else None
-        judged[place] = replace(
-            changes[place], told=word, more=more, beyond=over is Told.SLOWER
-        )
+        more = pairs - one.ratio.count if pairs else None
+        regressed = over is Told.SLOWER and not _control_missed(changes[place])
+        judged[place] = replace(changes[place], told=word, more=more, beyond=regressed)
     return judged
+
+
+def _control_missed(change: Change) -> bool:
+    """Return whether a control missed its target, which is not a regression."""
+    facts = change.after.first.trial.facts
+    is_control = facts is not None and facts.control
+    return is_control and change.to_target and any(map(missed, change.after.rows))
 
 
 def _to_target(before: Group, after: Group) -> bool:
@@ -124,19 +139,5 @@ def _to_target(before: Group, after: Group) -> bool:
 
 def _times(before: Group, after: Group) -> list[tuple[Time, Time]]:
     """Return the times after and before of every repeat that both have."""
-    if not _to_target(before, after):
-        return by_repeat(after.rows, before.rows, seconds_per_epoch)
-    ends = {
-        id(row): at
-        for row in (*before.rows, *after.rows)
-        for at, _ in row.quality.curve[-1:]
-    }
-
-    def time(row: Row) -> Time | None:
-        if (seconds := seconds_to_target(row)) is not None:
-            return Time(seconds)
-        if row.status == "diverged":  # not there either when all others end
-            return Time(max(ends.values()), done=False)
-        return Time(ends[id(row)], done=False) if id(row) in ends else None
-
+    time = seconds_until_target if _to_target(before, after) else seconds_per_epoch
     return by_repeat(after.rows, before.rows, time)

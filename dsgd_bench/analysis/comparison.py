@@ -56,7 +56,10 @@ class Line:
         lines that have the same reference.
     more : int or None
         About how many more repeats would tell; None where none is needed, or where no
-        number will do.
+        number will do, and for the control.
+    below_resolution : bool
+        Whether the difference from the reference is smaller than the resolution of the
+        times, so that more repeats would not help.
     """
 
     group: Group
@@ -71,11 +74,13 @@ class Line:
     against_reference: Estimate | None = None
     told: Told | None = None
     more: int | None = None
+    below_resolution: bool = False
 
     @property
     def is_control(self) -> bool:
         """Whether this is the control, whose workers never communicate."""
-        return bool(getattr(self.group.first.trial.facts, "control", False))
+        facts = self.group.first.trial.facts
+        return facts is not None and facts.control
 
     @property
     def reference_failed(self) -> bool:
@@ -216,10 +221,14 @@ def _judged(lines: Sequence[Line]) -> list[Line]:
     for block in blocks.values():
         told = tell(list(block.values()))
         for (place, one), word in zip(block.items(), told, strict=True):
-            pairs = wanted(one, len(block)) if word is Told.OPEN else None
-            more = max(pairs - one.ratio.count, 1) if pairs else None
+            awaited = word is Told.OPEN and not lines[place].is_control
+            pairs = wanted(one, len(block)) if awaited else None
             found[place] = replace(
-                lines[place], against_reference=one.ratio, told=word, more=more
+                lines[place],
+                against_reference=one.ratio,
+                told=word,
+                more=pairs - one.ratio.count if pairs else None,
+                below_resolution=one.below_resolution and not pairs and awaited,
             )
     return found
 

@@ -12,7 +12,8 @@ from math import inf
 
 from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.pairs import Paired, Told
-from dsgd_bench.analysis.statistics import CONFIDENCE, Estimate
+from dsgd_bench.analysis.sequential import ALPHA
+from dsgd_bench.analysis.statistics import Estimate
 from dsgd_bench.analysis.summary import seconds_per_epoch, seconds_until_target
 from dsgd_bench.analysis.winners import ranked, seconds
 
@@ -31,8 +32,7 @@ class Lead:
     significant : bool
         Whether the lead is statistically significant.
     below_resolution : bool
-        Whether the lead is smaller than the resolution of the times, so that more
-        repeats would not help.
+        Whether the lead is smaller than the resolution of the times.
     """
 
     over: Line
@@ -95,12 +95,12 @@ def _lead(best: Line, other: Line, candidates: int) -> Lead:
     if comparison is None:
         return Lead(other, None, significant=False)
     significant = _is_faster(comparison, candidates) and not _open_in_table(best, other)
-    return Lead(other, comparison.ratio, significant)
+    return Lead(other, comparison.ratio, significant, comparison.below_resolution)
 
 
 def _is_faster(comparison: Paired, candidates: int) -> bool:
-    one_sided = comparison.chance / 2.0
-    return comparison.ratio.value < 1.0 and one_sided * candidates <= 1.0 - CONFIDENCE
+    one_sided = comparison.sequential_p / 2.0
+    return comparison.ratio.value < 1.0 and one_sided * candidates <= ALPHA
 
 
 def _open_in_table(one: Line, other: Line) -> bool:

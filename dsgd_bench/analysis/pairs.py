@@ -4,7 +4,9 @@ Repeats share data, first model, gradient times and slowdowns with the same repe
 the other algorithms. What these do to a time is done to both, and cancels in the ratio
 of the two times. So ratios are taken pair by pair, and judged by Wilcoxon's signed
 ranks: exact for any distribution of the logarithm of the ratio that is symmetric, as it
-is wherever the two algorithms are equally fast.
+is wherever the two algorithms are equally fast. Significance follows the alpha-spending
+schedule of `sequential`, and only the part of a difference that exceeds the resolution
+of the times counts towards it.
 
 Sources: M. Hollander, D. A. Wolfe, E. Chicken, *Nonparametric Statistical Methods*,
 2014, chapter 3 (the test, its estimate and interval, by averages of all pairs of
@@ -15,14 +17,22 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 from functools import cache
-from math import ceil, exp, inf, log, log2
+from math import exp, inf, log
 from statistics import NormalDist
 from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
+from dsgd_bench.analysis.sequential import (
+    ALPHA,
+    LOOK_SHARES,
+    UNANIMOUS_SHARE,
+    unanimous_pairs,
+)
 from dsgd_bench.analysis.statistics import CONFIDENCE, Estimate
+
+Floats = NDArray[np.float64]
 
 POWER = 0.8
 """Probability with which the repeats that are asked for tell a difference."""
@@ -31,22 +41,37 @@ EFFICIENCY = 0.955
 """Of signed ranks where logarithms are normal: how few runs a t-test would need."""
 
 
-MOST = 1000
+MOST = max(LOOK_SHARES)
 """Pairs of which it is said that so many would tell; more are never run."""
 
 STEEPEST = 700.0
 """Logarithm of the largest ratio that a float can hold; damaged traces have larger."""
 
+NEVER = 1e6
+"""Stands for an infinite log ratio. Its mean with any finite one is beyond `STEEPEST`,
+and its mean with its negative is 0 instead of NaN."""
 
 DIGITS = 9
 """To which times are compared: in virtual time equal ones differ by rounding."""
 
 
 class Time(NamedTuple):
-    """When a run was done: at `seconds`, or, where not `done`, later than that."""
+    """The time of one run.
+
+    Attributes
+    ----------
+    seconds : float
+        When the run was done, or a lower bound on that time; infinity for a run that
+        would never be done, such as one that diverged.
+    done : bool
+        False if the run ended before it was done (a censored time).
+    resolution : float
+        Width in seconds of the interval that contains the true time.
+    """
 
     seconds: float
     done: bool = True
+    resolution: float = 0.0
 
 
 class Told(Enum):
@@ -64,63 +89,144 @@ class Paired:
     Attributes
     ----------
     ratio : Estimate
-        The typical ratio of two times, below 1 where the one is faster. Its bounds are
-        0 or infinity where too many runs were not done.
+        Hodges-Lehmann estimate of the ratio of the times, below 1 where the first
+        algorithm is faster. Runs that were not done count as infinite, so the value and
+        its bounds can be 0 or infinity.
     chance : float
-        Probability of a difference as clear as this, either way, between algorithms
-        that are equally fast.
+        Two-sided p-value of a single look at all pairs, ignoring the resolution.
     deviation : float
         Standard deviation of the ratios' logarithms; 0 from one pair.
+    p_value : float or None
+        Two-sided sequential p-value, which decides significance; None means `chance`.
+    shift : float or None
+        Size of the log ratio that is left after allowing for the resolution and for
+        censored times; None means all of it.
+    unanimous : bool
+        Whether every pair shows the difference, by more than its resolution.
+    below_resolution : bool
+        Whether the estimated difference is smaller than the resolution of the times.
     """
 
     ratio: Estimate
     chance: float
     deviation: float
+    p_value: float | None = None
+    shift: float | None = None
+    unanimous: bool = True
+    below_resolution: bool = False
+
+    @property
+    def sequential_p(self) -> float:
+        """The p-value that is valid however often the results were looked at."""
+        return self.chance if self.p_value is None else self.p_value
 
 
 def paired(pairs: Sequence[tuple[Time, Time]]) -> Paired | None:
     """Compare the times of runs with those of others that shared their seeds.
 
-    A pair of which neither was done, or that took no time, tells nothing, and is left
-    out. Where one was not done, its ratio is known to be beyond a bound: every result
-    is the most careful one over all that it can be.
+    A pair is left out if neither run was done or one took no time. A run that was not
+    done counts as infinite in the estimate. The interval and the p-values hold for any
+    time after its end.
 
     Parameters
     ----------
     pairs : sequence of (Time, Time)
-        Of the one algorithm and of the other, in the same unit.
+        Times of the two algorithms in the same unit, in the order of the repeats.
 
     Returns
     -------
     Paired or None
-        None where no pair tells anything.
+        None if no pair is left.
     """
-    known = [
-        pair
-        for pair in pairs
-        if any(run.done for run in pair) and all(0 < run.seconds < inf for run in pair)
-    ]
+    known = [pair for pair in pairs if _is_informative(*pair)]
     if not known:
         return None
-    logs = np.array([log(one.seconds) - log(other.seconds) for one, other in known])
-    logs = logs.clip(-STEEPEST, STEEPEST).round(DIGITS)
+    count = len(known)
+    logs = np.array([_log_ratio(one.seconds, other.seconds) for one, other in known])
     late = np.array([not one.done for one, _ in known])
     ahead = np.array([not other.done for _, other in known])
-    least, typical, most = _averages(
-        np.where(ahead, -inf, logs),
-        np.clip(logs, np.where(late, 0.0, -inf), np.where(ahead, 0.0, inf)),
-        np.where(late, inf, logs),
-    )
-    count = len(known)
+    lower, upper = np.where(ahead, -NEVER, logs), np.where(late, NEVER, logs)
+    least, typical, most = _averages(lower, np.where(late, NEVER, lower), upper)
+    ratio = _ratio(least, typical, most, count)
     # where the ranks of the values below zero add up to little, they are by chance
-    chance = 2 * min(
-        _chance(count, int((most >= 0.0).sum())),
-        _chance(count, int((least <= 0.0).sum())),
+    against = min(int((most >= 0.0).sum()), int((least <= 0.0).sum()))
+    chance = min(2 * _chance(count, against), 1.0)
+    if ratio.value < 1.0:
+        known, logs = [(other, one) for one, other in known], -logs
+    margins = np.array([_margin(slow, fast) for slow, fast in known])
+    logs, capped = _capped(logs), _capped(margins)
+    observed, shift = map(float, np.median(_averages(logs, capped), axis=1))
+    return Paired(
+        ratio,
+        chance,
+        deviation=float(np.std(logs, ddof=1)) if count > 1 else 0.0,
+        p_value=1.0 if ratio.value == 1.0 else _sequential_p(margins),
+        shift=max(shift, 0.0),
+        unanimous=bool((margins > 0.0).all()),
+        below_resolution=shift <= 0.0 < observed and 0.0 < ratio.value < inf,
     )
-    value, low, high, confidence = _bounded(least, typical, most, count)
-    ratio = Estimate(exp(value), exp(low), exp(high), count, confidence)
-    deviation = float(np.std(logs, ddof=1)) if count > 1 else 0.0
-    return Paired(ratio, min(chance, 1.0), deviation)
+
+
+def _is_informative(one: Time, other: Time) -> bool:
+    """Return whether a pair bounds the ratio of its times."""
+    return (one.done or other.done) and all(
+        run.seconds > 0.0 and (run.seconds < inf or not run.done)
+        for run in (one, other)
+    )
+
+
+def _log_ratio(numerator: float, denominator: float) -> float:
+    """Return the logarithm of a ratio of times, with `NEVER` for infinity."""
+    if denominator == inf or not numerator > 0.0:
+        return -NEVER
+    if numerator == inf:
+        return NEVER
+    value = log(numerator) - log(denominator)
+    return round(min(max(value, -STEEPEST), STEEPEST), DIGITS)
+
+
+def _margin(slow: Time, fast: Time) -> float:
+    """Return the smallest log ratio of `slow` to `fast` that the two times allow."""
+    if not fast.done:
+        return -NEVER
+    resolution = max(slow.resolution, fast.resolution)
+    return _log_ratio(slow.seconds - resolution, fast.seconds)
+
+
+def _capped(logs: Floats) -> Floats:
+    """Replace infinite log ratios by the largest finite size, for planning repeats."""
+    sizes = np.abs(logs)
+    largest = float(sizes[sizes <= STEEPEST].max(initial=log(2.0)))
+    return logs.clip(-largest, largest)
+
+
+def _ratio(least: Floats, typical: Floats, most: Floats, count: int) -> Estimate:
+    """Return the estimate of a ratio from the Walsh averages of its logarithms."""
+    *logs, confidence = _bounded(least, typical, most, count)
+    value, low, high = (_exp(float(each or 0.0)) for each in logs)
+    bound = None
+    if value in (0.0, inf):
+        limit = _exp(float(np.median(least if value else most)))
+        bound = limit if 0.0 < limit < inf else None
+    return Estimate(value, low, high, count, confidence, bound)
+
+
+def _exp(value: float) -> float:
+    if abs(value) <= STEEPEST:
+        return exp(value)
+    return inf if value > 0.0 else 0.0
+
+
+def _sequential_p(margins: Floats) -> float:
+    """Return the smallest level at which a look so far finds the margins positive."""
+    agreeing = int(np.cumprod(margins > 0.0).sum())
+    levels = [1.0, 2.0 ** (1 - agreeing) / UNANIMOUS_SHARE]
+    for count, share in LOOK_SHARES.items():
+        if count <= len(margins):
+            one, other = _all_pairs(count)
+            against = int((margins[one] + margins[other] <= 0.0).sum())
+            levels.append(2.0 * _chance(count, against) / share)
+    return min(levels)
 
 
 def difference(pairs: Sequence[tuple[float, float]]) -> Estimate | None:
@@ -151,13 +257,13 @@ def tell(comparisons: Sequence[Paired]) -> list[Told]:
     """Say of several comparisons which of them tell a difference.
 
     By Holm's procedure: the probability that any of them tells one where there is none
-    is at most 5 %, however many there are.
+    is at most 5 %, however many there are and however often this is asked.
     """
     found = [Told.OPEN] * len(comparisons)
-    order = sorted(range(len(comparisons)), key=lambda i: comparisons[i].chance)
+    order = sorted(range(len(comparisons)), key=lambda i: comparisons[i].sequential_p)
     for left, place in zip(range(len(order), 0, -1), order, strict=True):
         one = comparisons[place]
-        if one.chance * left > 1.0 - CONFIDENCE:
+        if one.sequential_p * left > ALPHA:
             break
         found[place] = Told.FASTER if one.ratio.value < 1.0 else Told.SLOWER
     return found
@@ -176,14 +282,25 @@ def wanted(one: Paired, comparisons: int = 1) -> int | None:
     Returns
     -------
     int or None
-        None where the two are so equal that it would take more than `MOST`.
+        The next look of the schedule with enough power. None if there is none up to
+        `MOST` pairs, or if the difference is below the resolution of the times.
     """
-    level = (1.0 - CONFIDENCE) / comparisons
-    shift = abs(log(one.ratio.value))
+    count, first = one.ratio.count, fewest(comparisons)
+    shift = abs(log(one.ratio.value)) if one.shift is None else one.shift
+    if not shift:
+        # A few noisy pairs are too little evidence to give up.
+        return first if count < first and one.ratio.value != 1.0 else None
     normal = NormalDist()
-    clear = normal.inv_cdf(1.0 - level / 2.0) + normal.inv_cdf(POWER)
-    pairs = (clear * one.deviation / shift) ** 2 / EFFICIENCY if shift else inf
-    return max(fewest(comparisons), ceil(pairs)) if pairs <= MOST else None
+    agreement = normal.cdf(shift / one.deviation) if one.deviation else 1.0
+    if count < first and one.unanimous and agreement ** (first - count) >= POWER:
+        return first
+    for pairs, share in LOOK_SHARES.items():
+        level = ALPHA * share / comparisons
+        clear = normal.inv_cdf(1.0 - level / 2.0) + normal.inv_cdf(POWER)
+        needed = (clear * one.deviation / shift) ** 2 / EFFICIENCY
+        if pairs > count and pairs >= needed and 2.0 ** (1 - pairs) <= level:
+            return pairs
+    return first if count < first else None
 
 
 def fewest(comparisons: int = 1) -> int:
@@ -194,7 +311,7 @@ def fewest(comparisons: int = 1) -> int:
     comparisons : int
         How many are judged together.
     """
-    return 1 + ceil(log2(comparisons / (1.0 - CONFIDENCE)))
+    return unanimous_pairs(comparisons)
 
 
 def _averages(*rows: NDArray[np.float64]) -> NDArray[np.float64]:

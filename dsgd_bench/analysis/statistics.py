@@ -6,8 +6,8 @@ Communication Systems*, 2010, chapter 2 (order statistics, bootstrap).
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
-from math import comb
+from dataclasses import dataclass, replace
+from math import comb, inf
 
 import numpy as np
 
@@ -32,6 +32,9 @@ class Estimate:
         Values it stands on (for a ratio: the smaller of the two counts).
     confidence : float or None
         Level of the interval, 0.95; None where there are too few values for one.
+    bound : float or None
+        Where runs that missed the target make `value` infinite, a finite lower bound on
+        it; where they make a ratio 0, an upper bound. None otherwise, or if unknown.
     """
 
     value: float
@@ -39,6 +42,7 @@ class Estimate:
     high: float
     count: int
     confidence: float | None
+    bound: float | None = None
 
 
 def median(values: Sequence[float]) -> float:
@@ -49,7 +53,10 @@ def median(values: Sequence[float]) -> float:
     ValueError
         Without any value.
     """
-    return quantile(values, 0.5)
+    if inf not in values:
+        return quantile(values, 0.5)
+    with np.errstate(invalid="ignore"):  # interpolation beside infinity would give NaN
+        return float(np.median(values))
 
 
 def quantile(values: Sequence[float], fraction: float) -> float:
@@ -106,6 +113,27 @@ def estimate(values: Sequence[float]) -> Estimate | None:
     low, high = interval if interval else (float(min(values)), float(max(values)))
     level = CONFIDENCE if interval else None
     return Estimate(median(values), low, high, len(values), level)
+
+
+def censored_estimate(
+    values: Sequence[float], lower_bounds: Sequence[float]
+) -> Estimate | None:
+    """Return the median of exact and censored values; the latter count as infinite.
+
+    None if there is no exact value. An infinite median has a `bound`.
+
+    Parameters
+    ----------
+    values : sequence of float
+        The values that are known exactly.
+    lower_bounds : sequence of float
+        One lower bound for each censored value.
+    """
+    result = estimate([*values, *[inf] * len(lower_bounds)]) if values else None
+    if result is None or result.value < inf:
+        return result
+    bound = median([*values, *lower_bounds])
+    return replace(result, bound=bound if bound < inf else None)
 
 
 def ratio_of_medians(

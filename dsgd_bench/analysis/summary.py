@@ -7,6 +7,7 @@ but repeat and seed. Runs that failed stay in their group and are counted.
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, TypeVar
 
 import numpy as np
@@ -24,7 +25,7 @@ from dsgd_bench.analysis.rows import (
     seconds_to_target,
     shares,
 )
-from dsgd_bench.analysis.statistics import Estimate, estimate, median
+from dsgd_bench.analysis.statistics import Estimate, censored_estimate, estimate, median
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.slowdowns.stored import slowdown_facts, slowed_workers
@@ -71,8 +72,10 @@ class Group:
 
     @property
     def time_to_target(self) -> Estimate | None:
-        """The median over the runs that met the target, seconds."""
-        return estimate(self.times)
+        """The median in seconds, with misses as infinite; None if no run met it."""
+        times = map(seconds_until_target, self.rows)
+        ends = [time.seconds for time in times if time and not time.done]
+        return censored_estimate(self.times, ends)
 
     @property
     def time_per_epoch(self) -> Estimate | None:
@@ -104,6 +107,15 @@ class Group:
         """Return the median of one number over the runs that have it."""
         values = self.values(of)
         return median(values) if values else None
+
+    def median_to_target(self, of: Measure) -> float | None:
+        """Return the median of a cost to the target, with misses as infinite.
+
+        None if no run has the cost, such as epochs or energy.
+        """
+        values = self.values(of)
+        misses = sum(missed(row) and of(row) is None for row in self.rows)
+        return median([*values, *[inf] * misses]) if values else None
 
     def maximum(self, of: Measure) -> float | None:
         """Return the largest value of one number over the runs that have it."""
@@ -138,12 +150,24 @@ def seconds_per_epoch(row: Row) -> Time | None:
     return Time(row.times.per_epoch) if row.times.per_epoch else None
 
 
+def missed(row: Row) -> bool:
+    """Return whether a run exhausted its budget or diverged before its target.
+
+    A crashed or unreadable run is missing data, not a miss.
+    """
+    ended = row.status in ("reached", "exhausted", "diverged")
+    return bool(row.trial.target) and ended and not row.reached
+
+
 def seconds_until_target(row: Row) -> Time | None:
-    """Return when the target was reached, or until when it was not."""
+    """Return the time to target, censored for a miss; None for a run without result."""
     if row.target.seconds is not None:
-        return Time(row.target.seconds)
-    ends = row.quality.curve[-1:]
-    return Time(ends[0][0], done=False) if ends else None
+        return Time(row.target.seconds, resolution=row.target.gap or 0.0)
+    if not missed(row):
+        return None
+    if row.status == "diverged" or not row.quality.curve:
+        return Time(inf, done=False)
+    return Time(row.quality.curve[-1][0], done=False)
 
 
 def summarize(trace: "Trace") -> Row:

@@ -11,6 +11,7 @@ from typing import NamedTuple, TypeGuard
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.pairs import DIGITS
 from dsgd_bench.analysis.rows import Row, per_epoch
 
 CHOICES = ("algorithm.", "optimizer.")
@@ -26,17 +27,19 @@ Place = tuple[float, float]
 
 
 def seconds(line: Line) -> float:
-    """Return what a point took to the target, or per epoch where the study has none.
+    """Return the median time to target, or per epoch where the study has no target.
 
-    Infinity if that is unknown of any of its runs.
+    Runs that missed the target count as infinite. The result is also infinite if any
+    run failed in a way that leaves its time unknown.
     """
     group = line.group
     if group.first.trial.target:
-        found, whole = group.time_to_target, group.reached == len(group.rows)
+        time, unknown = group.time_to_target, ("crashed", "unreadable")
+        failed = any(group.statuses[status] for status in unknown)
     else:
-        found = group.time_per_epoch
-        whole = not any(group.statuses[status] for status in FAILED)
-    return found.value if found is not None and whole else inf
+        time = group.time_per_epoch
+        failed = any(group.statuses[status] for status in FAILED)
+    return inf if time is None or failed else time.value
 
 
 def ranked(lines: Sequence[Line]) -> list[Line]:
@@ -45,15 +48,21 @@ def ranked(lines: Sequence[Line]) -> list[Line]:
 
 
 def surely(first: Line, other: Line) -> bool:
-    """Say whether one was before the other in every repeat.
+    """Return whether `first` led in every repeat by more than the resolution.
 
     Repeats share seeds: data, start, gradient times and slowdowns are those of the
     others, so times are compared within each.
     """
-    times = {row.trial.repeat: run_seconds(row) for row in other.group.rows}
-    return all(
-        run_seconds(row) < times.get(row.trial.repeat, inf) for row in first.group.rows
-    )
+    others = {row.trial.repeat: row for row in other.group.rows}
+    return all(_leads(row, others.get(row.trial.repeat)) for row in first.group.rows)
+
+
+def _leads(row: Row, other: Row | None) -> bool:
+    if other is None:
+        return run_seconds(row) < inf
+    resolution = max(row.target.gap or 0.0, other.target.gap or 0.0)
+    lead = run_seconds(other) - run_seconds(row)
+    return round(lead - resolution, DIGITS) > 0.0
 
 
 def run_seconds(row: Row) -> float:
@@ -129,6 +138,7 @@ class WinnerMap:
 
 def winner_map(lines: Sequence[Line]) -> WinnerMap | None:
     """Return the map of a study's winners; None if it does not vary two conditions."""
+    lines = [line for line in lines if not line.is_control]
     factors = [line.group.first.trial.factors for line in lines]
     keys = labels.differing(factors, but=CHOICES)
     if len(keys) != 2 or not all(key.startswith(CONDITIONS) for key in keys):

@@ -132,7 +132,8 @@ def more_repeats(
     for line in lines:
         if line.against_reference is None or line.reference is None or not line.more:
             continue
-        now = line.against_reference.count
+        # Repeats in which both missed the target form no pair, but were run.
+        now = min(len(line.group.rows), len(line.reference.rows))
         repeats = min(now + line.more, max(2 * now, FEW), most)
         for group in (line.group, line.reference):
             first = group.first.trial.id

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from dsgd_bench.analysis.changes import Change
 from dsgd_bench.analysis.comparison import Line, compare
+from dsgd_bench.analysis.pairs import Told
 from dsgd_bench.analysis.summary import Group
 from dsgd_bench.report.numbers import NONE, estimated, number
 from dsgd_bench.report.tables import Column, Table
@@ -62,6 +63,12 @@ def told(each: Changed) -> str:
         return "no common repeat"
     if found.ratio.low == found.ratio.high == 1.0:
         return "equal"
+    if (
+        found.below_resolution
+        and each.change.told is Told.OPEN
+        and not each.change.more
+    ):
+        return "below resolution"
     return each.change.told.value
 
 
@@ -70,9 +77,11 @@ def _unit(each: Changed) -> str:
 
 
 def _time(change: Change, group: Group) -> str:
-    """Return the median, and how many runs it is of where not all met the target."""
+    """Return the median, and how many runs met the target if not all did."""
     found = group.time_to_target if change.to_target else group.time_per_epoch
     shown = number(found.value if found else None)
+    if found is not None and found.bound is not None:
+        shown = estimated(found)
     if not change.to_target or group.reached == len(group.rows):
         return shown
     return f"{shown} ({group.reached}/{len(group.rows)})"

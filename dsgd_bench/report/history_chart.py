@@ -2,11 +2,12 @@
 
 from collections.abc import Sequence
 from datetime import datetime
+from math import inf, isfinite
 from typing import TYPE_CHECKING
 
 from dsgd_bench.report import looks
 from dsgd_bench.report.history import Entry, History
-from dsgd_bench.report.numbers import TIMES, number
+from dsgd_bench.report.numbers import TIMES, estimated, number
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -30,7 +31,7 @@ def draw(histories: Sequence[History]) -> "Figure":
     for axes, history in zip(panels, histories, strict=True):
         axes.set_title(history.name)
         axes.set_ylabel(f"time [{history.unit}]")
-        _panel(axes, [entry for entry in history.entries if entry.time and entry.began])
+        _panel(axes, [entry for entry in history.entries if _is_drawn(entry)])
     days = AutoDateLocator()  # type: ignore[no-untyped-call]
     panels[-1].xaxis.set_major_locator(days)
     shown = ConciseDateFormatter(days)  # type: ignore[no-untyped-call]
@@ -39,17 +40,27 @@ def draw(histories: Sequence[History]) -> "Figure":
     return figure
 
 
+def _is_drawn(entry: Entry) -> bool:
+    """Return whether an entry has a date and a finite median."""
+    return bool(entry.began and entry.time and entry.time.value < inf)
+
+
 def _panel(axes: "Axes", entries: Sequence[Entry]) -> None:
     days = [datetime.fromisoformat(entry.began).timestamp() / DAY for entry in entries]
     known = [entry.time for entry in entries if entry.time]
     middle = [time.value for time in known]
     below = [time.value - time.low for time in known]
-    above = [time.high - time.value for time in known]
+    finite = [at for time in known for at in (time.value, time.high) if isfinite(at)]
+    top = 1.2 * max(finite) if finite else 1.0
+    # An interval that missed targets leave open runs to the top of the panel.
+    above = [min(time.high, top) - time.value for time in known]
     blue, orange = looks.SPAN_COLORS["transfer"], looks.SPAN_COLORS["waiting"]
     axes.errorbar(days, middle, yerr=(below, above), fmt="o-", color=blue, capsize=3)
     for day, at, entry in zip(days, middle, entries, strict=True):
         if entry.told and entry.change and entry.change.found:
-            ratio = f"{TIMES} {number(entry.change.found.ratio.value)}"
+            change = entry.change.found.ratio
+            shown = estimated(change) if change.bound else number(change.value)
+            ratio = f"{TIMES} {shown}"
             axes.plot([day], [at], "D", color=orange, markersize=9, zorder=3)
             axes.annotate(
                 ratio,
@@ -58,4 +69,4 @@ def _panel(axes: "Axes", entries: Sequence[Entry]) -> None:
                 textcoords="offset points",
                 color=orange,
             )
-    axes.set_ylim(0.0, 1.2 * max(time.high for time in known) if known else 1.0)
+    axes.set_ylim(0.0, top)

@@ -51,9 +51,14 @@ def percent(share: float | None) -> str:
 
 
 def estimated(found: Estimate | None) -> str:
-    """Return "4.21 [4.15, 4.30]"; a range of too few runs as "4.21 (4.15 to 4.30)"."""
+    """Return "4.21 [4.15, 4.30]"; a range of too few runs as "4.21 (4.15 to 4.30)".
+
+    A value that missed targets make infinite or 0 is shown as its bound: "> 3.00".
+    """
     if found is None:
         return NONE
+    if found.bound is not None:
+        return f"{'>' if found.value else '<'} {number(found.bound)}"
     low, high = number(found.low), number(found.high)
     if found.confidence is not None:
         return f"{number(found.value)} [{low}, {high}]"
@@ -69,6 +74,8 @@ def faster(ratio: Estimate | None, *, sure: bool = True) -> str:
     """
     if ratio is None:
         return NONE
+    if ratio.value in (0.0, math.inf):
+        return _bounded_ratio(ratio, sure=sure)
     word = "slower"
     if ratio.value < 1.0:
         # Time over time below one is a speed above one, and the bounds change places.
@@ -79,6 +86,16 @@ def faster(ratio: Estimate | None, *, sure: bool = True) -> str:
         return estimated(ratio).replace("1.00", "equal", 1)
     value_shown, *bounds = estimated(ratio).split(" ", 1)
     return " ".join([value_shown, TIMES, word if sure else f"{word}?", *bounds])
+
+
+def _bounded_ratio(ratio: Estimate, *, sure: bool) -> str:
+    """Return a ratio that missed targets make 0 or infinite: "> 1.54 x slower"."""
+    word = ("slower" if ratio.value else "faster") + ("" if sure else "?")
+    if ratio.bound is not None:
+        factor = ratio.bound if ratio.value else _inverse(ratio.bound)
+        if factor >= 1.0:
+            return f"> {number(factor)} {TIMES} {word}"
+    return word
 
 
 def _inverse(value: float) -> float:

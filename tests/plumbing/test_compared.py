@@ -18,7 +18,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.report.compared import Compared
 from dsgd_bench.report.runs import Runs, read
 
-POINTS, REPEATS = 20, 10
+POINTS, REPEATS = 16, 10
 SHARED, NOISE = 0.1, 0.02
 """Deviations of the logarithm of a time: by the seed, and of each run."""
 
@@ -159,7 +159,8 @@ def saved(folder, *, noise=0.0, kinds=("allreduce", "adpsgd"), repeats=6, commit
     """Write a study of some repeats; return its folder."""
     for kind in kinds:
         for repeat in range(repeats):
-            toy = synthetic.run(synthetic.trial(kind, repeat=repeat), noise=noise)
+            trial = synthetic.trial(kind, repeat=repeat)
+            toy = synthetic.run(trial, noise=noise, moments=200)
             toy.provenance["commit"] = {"hash": commit * 40, "dirty": False}
             synthetic.save(toy, folder / "toy")
     return folder / "toy"

@@ -104,16 +104,17 @@ def test_one_run_tells_nothing_and_says_how_many_would():
     assert found.ratio.confidence is None
     assert tell([found]) == [Told.OPEN]
     assert wanted(found) == 6
-    assert wanted(found, comparisons=20) == 10
+    assert wanted(found, comparisons=20) == 11
 
 
 def test_as_many_runs_as_were_wanted_tell():
     stream, told = np.random.default_rng(11), 0
-    number = wanted(Paired(Estimate(0.9, 0.8, 1.0, 6, 0.95), 0.1, 0.15))
+    number = wanted(Paired(Estimate(0.9, 0.8, 1.0, 6, 0.95), 0.1, 0.145))
     for _ in range(200):
-        logs = stream.normal(np.log(0.9), 0.15, number)
+        logs = stream.normal(np.log(0.9), 0.145, number)
         found = paired([(Time(exp(value)), Time(1.0)) for value in logs])
         told += tell([found]) == [Told.FASTER]
+    assert number == 30  # 29 are needed, rounded up to the next look
     assert 0.7 < told / 200 < 0.9
 
 
