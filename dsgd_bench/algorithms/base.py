@@ -98,6 +98,16 @@ class Worker(Protocol):
         is final; where computing is emulated or slowed down, as late as that has it.
         """
 
+    def interruptible_gradient(
+        self, x: Array, out: Array, interrupted: Callable[[float], bool]
+    ) -> bool:
+        """Compute a gradient unless it is interrupted; return whether it is complete.
+
+        ``interrupted(timeout)`` waits up to `timeout` seconds for a reason to abandon
+        the gradient. An abandoned gradient is not a step: do not yield before one has
+        been completed.
+        """
+
     def update(self, x: Array, g: Array) -> None:
         """Move `x` by the gradient `g` as the optimizer says, in place."""
 

@@ -102,6 +102,16 @@ def after_server(case: Case) -> Bound:
     return Bound(seconds, "max(t + 2M/(H·B), n/k·M/(H·B))")
 
 
+def restarting_server(case: Case) -> Bound:
+    """Send every gradient in; with `restart`, a model goes out only after an update."""
+    if not case.setup.settings["restart"]:
+        return after_server(case)
+    rates = 1 / (case.compute + own_link(case))
+    shared = served(case) / case.workers
+    seconds = together(rates, np.full((1, case.workers), shared))
+    return Bound(seconds, "max(t + M/B, n/k·M/B)")
+
+
 def overlapped_server(case: Case) -> Bound:
     """Send a model in, then a difference out, overlapped with every H-th gradient."""
     t, h = case.compute, case.every

@@ -37,6 +37,7 @@ from dsgd_bench.exchanges.overlapped_push import OverlappedPush
 from dsgd_bench.exchanges.parameter_server import Center, SynchronousCenter
 from dsgd_bench.exchanges.push_sum import pushing
 from dsgd_bench.exchanges.replicas import Replicas
+from dsgd_bench.exchanges.restarting_center import RestartingCenter
 from dsgd_bench.exchanges.sum_replicas import SumReplicas
 from dsgd_bench.spec.ranges import (
     Count,
@@ -75,6 +76,7 @@ __all__ = [
     "PaperTimes",
     "Positive",
     "Replicas",
+    "RestartingCenter",
     "Servers",
     "Setup",
     "Share",

@@ -6,22 +6,28 @@ w_i as in `sgp`:
 
     g_i  =  gradient of F at z_i
     x_i  <-  x_i - lr g_i
+    wait for the messages of step k - tau     if k mod tau = 0
+    x_i  <-  x_i + x',   w_i <- w_i + w'      for every arrived message of a step < k
+    z_i  <-  x_i / w_i
     start sending p_ji (x_i, w_i) to each out-neighbor j; at once
     x_i  <-  p_ii x_i,   w_i <- p_ii w_i      both if k mod tau = 0
-    wait for the messages of step k - tau     if one was due then
-    x_i  <-  x_i + x',   w_i <- w_i + w'      for every message that has arrived
-    z_i  <-  x_i / w_i
+
+Adding before splitting is the order of the authors' `GossipDataParallel`; a share then
+forwards the messages that have just arrived. With tau = 1 a message is added exactly
+one step later, so the models do not depend on the network. With `split_first` the
+shares are split off before the wait, and every message is added as soon as it arrives.
 
 Between the share's leaving and another one's arrival w_i is below 1, so the weights are
-needed on any graph. With tau = 1 a message overlaps with one gradient. tau = 0 is SGP,
-in the same order of operations. A worker that comes to its end takes in what is still
-under way: all mass is back when the run is over.
+needed on regular graphs too, unless tau = 1 and messages are added first. With tau = 1
+a message overlaps with one gradient. tau = 0 is SGP, in the same order of operations. A
+worker that comes to its end takes in what is still under way: all mass is back when the
+run is over.
 
 What is sent in step k leaves its worker once the messages of step k - tau are in: so
 messages of one step travel together, and no two of them share a link.
 
-A message that arrives early is added early, so the result depends on the network, and
-workers may be apart by some steps: no worker waits for all.
+With tau > 1 or `split_first`, a message that arrives early is added early, so the
+result depends on the network. Workers may be some steps apart: none waits for all.
 
 Traffic      one model and weight to every out-neighbor in every max(tau, 1)-th step
 Memory       five vectors (model, numerator, gradient, sent, arrived) and two slots per
@@ -74,6 +80,8 @@ def least_time(case: Case) -> Bound:
         former_settings={"biased": lambda biased: {"weights": not biased}},
         overlapped_form_of="sgp",
         claims={"absorbs-delays", "slow-network"},
+        rule=2,
+        earlier_rules={1: {"split_first": True}},
     ),
 )
 def osgp(
@@ -83,6 +91,7 @@ def osgp(
     graph: GraphName = "one-peer-exponential",
     tau: Index = 1,
     weights: bool = True,
+    split_first: bool = False,
 ) -> Steps:
     """Yield this worker's model z, at which its next gradient is taken.
 
@@ -99,6 +108,9 @@ def osgp(
     weights : bool
         Whether z is x / w; else it is x itself: an ablation of the paper.
         ``biased = true`` is accepted for ``weights = false``.
+    split_first : bool
+        Whether shares are split off before arrived messages are added. It has no
+        effect with tau = 0.
     """
     g = np.zeros_like(z)
     every = max(tau, 1)
@@ -110,6 +122,9 @@ def osgp(
             yield z
             worker.gradient(z, out=g)
             worker.update(push.x, g)
+            if tau and not split_first:
+                push.add_then_split(k)
+                continue
             if k % every == 0:
                 push.send(k)
             if k >= tau and (k - tau) % every == 0:

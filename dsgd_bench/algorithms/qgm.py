@@ -12,6 +12,13 @@ A momentum of own gradients leads each worker toward its own shard; how far a mo
 moved in a step has the gradients of all neighbors in it. It comes to multiply lr by
 1 / (1 - mu), as any momentum does, but only after 1 / (1 - mu)^2 steps: a hundred here.
 
+With `nesterov` the first line is
+
+    x'_i  =   x_i - lr (g_i + mu (g_i + mu m_i))
+
+with weight decay included in g_i. The example runs of the authors' code
+(epfml/quasi-global-momentum) use this form.
+
 Traffic      one model to every neighbor in every step
 Memory       five vectors (model, gradient, momentum, model before, start), one more per
              neighbor
@@ -46,7 +53,12 @@ from dsgd_bench.spec.ranges import GraphName, ShareBelowOne
     ),
 )
 def qgm(
-    x: Array, worker: Worker, *, graph: GraphName = "ring", mu: ShareBelowOne = 0.9
+    x: Array,
+    worker: Worker,
+    *,
+    graph: GraphName = "ring",
+    mu: ShareBelowOne = 0.9,
+    nesterov: bool = False,
 ) -> Steps:
     """Yield this worker's model before the first step and after every step.
 
@@ -60,6 +72,8 @@ def qgm(
         Name in `dsgd_bench.graphs.GRAPHS`; weights are Metropolis-Hastings.
     mu : float
         Momentum; 0 is D-PSGD, adapt-then-combine.
+    nesterov : bool
+        Whether the momentum is Nesterov's instead of heavy-ball.
     """
     g, before, scratch = np.zeros_like(x), np.zeros_like(x), Scratch(x)
     m = worker.state.keep("momentum", np.zeros_like(x))
@@ -70,8 +84,11 @@ def qgm(
             worker.gradient(mixer.x, out=g)
             with worker.updating:
                 copy(mixer.x, before)
-                axpy(mu, m, g, scratch)
-            worker.update(mixer.x, g)
+                axpy(mu**2 / (1 + mu) if nesterov else mu, m, g, scratch)
+            if nesterov:
+                worker.descend(mixer.x, g, scale=1 + mu)
+            else:
+                worker.update(mixer.x, g)
             mixer.mix()
             with worker.updating:
                 before -= mixer.x

@@ -4,14 +4,20 @@ M. Bornstein, T. Rabbani, E. Wang, A. S. Bedi and F. Huang, "SWIFT: Rapid decent
 federated learning via wait-free model communication", ICLR 2023 (arXiv:2210.14026),
 Algorithm 1. Worker i, in its step k, never waiting for others:
 
-    send x_i to the neighbors                 during the gradient
     g    =  gradient of F at x_i
+    send x_i to the neighbors                 without waiting
     x_i  <-  w_ii x_i + sum_j w_ij x_j        every C_s-th step; x_j the newest arrived
     x_i  <-  x_i - lr g
 
 Until a model of j arrives, x_j is its initial one. A single step is not doubly
-stochastic, so the mean model is not conserved; if all workers keep step and all
-messages arrive in time, this is the paper form of D-PSGD.
+stochastic, so the mean model is not conserved.
+
+This is the order of the authors' training loop (marcobornstein/SWIFT). With
+`send_first` the model is sent before the gradient, the order in which their README
+lists the steps; in lock step that is the paper form of D-PSGD. The order changes the
+effective learning rate. On a ring of workers that are not in lock step, a neighbor's
+model is about half a step behind by default, and half a step ahead with `send_first`:
+the mean model moves by about 0.75 lr and 1.5 lr per round.
 
 The weights. The paper's selection (CCS) takes each worker's share p_i of all steps as
 given and asks for p_i w_ij = p_j w_ji, so that the expected weight matrix is symmetric
@@ -54,10 +60,17 @@ from dsgd_bench.spec.ranges import Count, GraphName
         staleness="steps",
         bound=bounds.alone,
         loses_messages=True,
+        rule=2,
+        earlier_rules={1: {"send_first": True}},
     ),
 )
 def swift(
-    x: Array, worker: Worker, *, graph: GraphName = "ring", every: Count = 1
+    x: Array,
+    worker: Worker,
+    *,
+    graph: GraphName = "ring",
+    every: Count = 1,
+    send_first: bool = False,
 ) -> Steps:
     """Yield this worker's model, at which its next gradient is taken.
 
@@ -71,6 +84,8 @@ def swift(
         Name in `dsgd_bench.graphs.GRAPHS`.
     every : int
         Steps from one averaging to the next (the paper's C_s).
+    send_first : bool
+        Whether the model is sent before the gradient instead of after it.
     """
     g = np.zeros_like(x)
     topology = worker.graph(graph)
@@ -78,8 +93,11 @@ def swift(
     with Newest(worker.fabric, x, near, near, state=worker.state) as models:
         for k in count(worker.state.step):
             yield x
-            models.broadcast(x, k)
+            if send_first:
+                models.broadcast(x, k)
             worker.gradient(x, out=g)
+            if not send_first:
+                models.broadcast(x, k)
             if (k + 1) % every == 0:
                 models.mix(x, weights, k)
             worker.update(x, g)

@@ -88,6 +88,8 @@ def servers(lines: Sequence[Line]) -> Iterator[Finding]:
         if high == inf:  # undeclared, or declared to be a result of the run
             continue
         for way, of in SERVER_WAYS.items():
+            if way == "sent" and "restarts" in algorithm.traits:
+                continue  # a model per update and worker, not per gradient
             carried = line.group.median(of)
             if not row.traffic.model_bytes or carried is None:
                 yield unknown(line, NO_SIZE if carried is not None else "no run has it")

@@ -49,6 +49,22 @@ def today(trial: Trial) -> Trial:
     return structs.replace(trial, algorithm=spec)
 
 
+def runnable(trial: Trial) -> Trial:
+    """Return a stored trial in a form that runs the same method in this version.
+
+    An earlier `rule` becomes the current one, with the settings that select the earlier
+    method. Without this the current method would run under the earlier label.
+    """
+    trial = today(trial)
+    spec = trial.algorithm
+    known = None if own_code.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
+    if known is None or spec.rule not in known.earlier_rules:
+        return trial
+    settings = {**spec.settings, **known.earlier_rules[spec.rule]}
+    spec = structs.replace(spec, settings=settings, rule=known.rule)
+    return structs.replace(trial, algorithm=spec)
+
+
 def asked(value: Any) -> Any:
     """Return what differs from the defaults: tables of a trial, or of a part of it.
 

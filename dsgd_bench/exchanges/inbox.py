@@ -154,13 +154,14 @@ class Inbox(Slots):
         """Return whether `source` had left when `take` last found no message of it."""
         return self._arrived.item(self._place[source]) >= LEFT
 
+    def drained(self, source: int) -> bool:
+        """Return whether `source` has left and all its messages have been taken."""
+        return self.left(source) and not self._waiting(self._place[source])
+
     @property
     def exhausted(self) -> bool:
         """Whether all sources have left and all they sent has been taken."""
-        return all(
-            self.left(source) and not self._waiting(place)
-            for place, source in enumerate(self.sources)
-        )
+        return all(self.drained(source) for source in self.sources)
 
     def close(self) -> None:
         """Free the windows; what is unread is lost. Collective."""

@@ -47,6 +47,10 @@ class OverlappedPush(PushSum):
     leaves announces it, and no worker waits for it any more; it goes on adding messages
     until its sources have left.
 
+    A step calls either `send`, `wait_for` and `collect`, or only `add_then_split`. The
+    latter takes only messages of earlier steps. A ring is then full only if its
+    receiver is in an earlier step than its sender, so the argument for tau = 0 applies.
+
     Parameters
     ----------
     fabric, z, weights, state
@@ -89,6 +93,55 @@ class OverlappedPush(PushSum):
         self._formed: list[tuple[Array, int]] = []  # to be sent
         self._looked = 0.0
         self._step = 0
+        self._next_stamp: dict[int, int] = {}  # by source; only for `add_then_split`
+
+    def add_then_split(self, step: int) -> None:
+        """Add messages of earlier steps, compute z, then send this step's shares.
+
+        Only every tau-th step sends, and first waits for the previous exchange.
+        Requires tau >= 1.
+        """
+        self._step, sends = step, step % self._every == 0
+        tries = 0
+        while True:
+            self._looked = self._fabric.now()
+            if self._take_earlier():
+                tries = 0
+            elif sends and self._awaits_earlier():
+                tries = self._pause(tries, self._inbox.rest)
+            elif sends and self._overlapped.running:
+                tries = self._pause(tries)
+            else:
+                break
+        self._debias()
+        if sends:
+            self._overlapped.join()  # the buffers of the shares are reused
+            if parcels := self._split(self._phase(step)):
+                self._overlapped.begin(partial(self._transfer, parcels, step))
+
+    def _overdue(self) -> list[int]:
+        """Return the sources whose next message belongs to an earlier step."""
+        if not self._next_stamp:
+            self._next_stamp = {s: self._stamp_after(s) for s in self._newest}
+        return [s for s, stamp in self._next_stamp.items() if stamp < self._step]
+
+    def _stamp_after(self, source: int) -> int:
+        """Return the step in which `source` sends the next message to this rank."""
+        step = (self._newest[source] // self._every + 1) * self._every
+        while source not in self._phase(step).sources:
+            step += self._every
+        return step
+
+    def _take_earlier(self) -> bool:
+        """Add one message of an earlier step, if one has arrived."""
+        for source in self._overdue():
+            if self._take(source):
+                self._next_stamp[source] = self._stamp_after(source)
+                return True
+        return False
+
+    def _awaits_earlier(self) -> bool:
+        return not all(self._inbox.drained(source) for source in self._overdue())
 
     def send(self, step: int) -> None:
         """Split off this step's shares, which `collect` starts to send."""

@@ -153,6 +153,22 @@ class Messages(Protocol):
         """Give the channel back; collective."""
 
 
+class Notifications(Protocol):
+    """Integers that a sender never waits for, and a receiver awaits with a timeout.
+
+    They are control words: not counted as traffic, and not ordered.
+    """
+
+    def send(self, value: int, rank: int) -> None:
+        """Send `value` to `rank` without blocking."""
+
+    def receive(self, timeout: float) -> tuple[int, int] | None:
+        """Return the next source and value, or None after `timeout` seconds."""
+
+    def close(self) -> None:
+        """Discard unread notifications and free the channel; collective."""
+
+
 class Helper(Protocol):
     """A helper of the training thread: a thread on MPI, a greenlet in virtual time."""
 
@@ -263,6 +279,9 @@ class Fabric(Protocol):
 
     def messages(self) -> Messages:
         """Open a channel for two-sided messages; collective."""
+
+    def notifications(self) -> Notifications:
+        """Open a channel for notifications; collective."""
 
     def helper(self) -> Helper:
         """Make a helper, which works while the training thread computes."""

@@ -11,6 +11,7 @@ from dsgd_bench.fabric.base import (
     Fabric,
     Helper,
     Messages,
+    Notifications,
     R,
     T,
     VectorWindow,
@@ -84,6 +85,9 @@ class WrappedFabric:
 
     def messages(self) -> Messages:
         return self._fabric.messages()
+
+    def notifications(self) -> Notifications:
+        return self._fabric.notifications()
 
     def helper(self) -> Helper:
         return self._fabric.helper()

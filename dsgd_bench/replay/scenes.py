@@ -4,6 +4,7 @@ import numpy as np
 from msgspec import structs
 
 from dsgd_bench import problems, trace
+from dsgd_bench.config import identity
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.replay.record import Change, Record, seconds_moving
@@ -56,7 +57,7 @@ def replay(record: Record, network: NetworkSpec, change: Change) -> Trace:
 
 def _trial(record: Record, network: NetworkSpec, change: Change) -> Trial:
     """Return the trial of a run with messages instead of models."""
-    measured, trial = record.trace, record.trace.trial
+    measured, trial = record.trace, identity.runnable(record.trace.trial)
     size = {"float32": 4, "float64": 8}[trial.problem.dtype]
     settings = {
         "dimension": min(measured.model_bytes // size, DIMENSION),

@@ -132,14 +132,24 @@ class Budget:
         self.epochs = total * self._epochs_per_gradient
         return total < self._gradients
 
+    def announce_stop(self) -> None:
+        """On rank 0, announce a requested stop in the middle of an asynchronous step.
+
+        A worker that keeps abandoning gradients may not end a step until the others
+        have stopped.
+        """
+        if not self._synchronous and self._stop is not None:
+            self._told_to_stop()
+
     def _is_to_stop(self) -> bool:
         return self._stop is not None and self._stop()
 
     def _told_to_stop(self) -> bool:
         """Look for what rank 0 announces; on rank 0, announce it if it is time."""
-        if self._rank == 0 and self._is_to_stop():
-            self._board.announce(0)
-            self.stopped = True
+        if self._rank == 0 and (self._announced or self._is_to_stop()):
+            if not self._announced:
+                self._board.announce(0)
+            self._announced = self.stopped = True
         else:
             self.stopped = self._board.last_step() != NEVER
         return self.stopped

@@ -1,6 +1,7 @@
 """A rank as an algorithm sees it, and the loop that drives its steps."""
 
 from collections.abc import Callable, Sequence
+from functools import cached_property
 
 import numpy as np
 from numpy.typing import NDArray
@@ -36,6 +37,10 @@ over an ideal network."""
 
 Recorder = Callable[[Array, int, float, float, float], bool]
 """Receives every yielded model; see `Snapshots.record` for the arguments."""
+
+
+class _InterruptedError(Exception):
+    """Ends the emulated time of a gradient early."""
 
 
 class Worker:
@@ -97,6 +102,7 @@ class Worker:
         self._gradients = state.keep("gradients", np.zeros(1, np.int64))
         self._in_flight = together.in_flight if together else None
         self.loss = float("nan")
+        self.on_abandon: Callable[[], None] = lambda: None
         self._set_pace(trial, together.times(self.rank) if together else None)
 
     def _set_pace(
@@ -161,13 +167,72 @@ class Worker:
                 self._pad(started, began, seconds, factor, None)
         return self.loss
 
+    def interruptible_gradient(
+        self, x: Array, out: Array, interrupted: Callable[[float], bool]
+    ) -> bool:
+        """Compute a gradient unless it is interrupted; return whether it is complete.
+
+        ``interrupted(timeout)`` waits up to `timeout` seconds for a reason to abandon
+        the gradient. It replaces the sleep of emulated compute time and of injected
+        slowdowns. Real arithmetic cannot be interrupted; it is checked at its end.
+
+        The time of an abandoned gradient is booked as waiting, and its samples are not
+        counted: the next attempt uses the same mini-batch, with a newly drawn duration.
+        """
+        fabric, ledger = self.fabric, self.fabric.ledger
+
+        def pause(seconds: float) -> None:
+            if interrupted(seconds):
+                raise _InterruptedError
+
+        started = fabric.now()
+        try:
+            self._attempt_gradient(x, out, started, pause)
+        except _InterruptedError:
+            ledger.free_since = fabric.now()
+            ledger.training.waiting += ledger.free_since - started
+            ledger.counts["abandoned"] += 1
+            self._abandoned[0] += 1
+            self.on_abandon()
+            return False
+        self._gradients[0] += 1
+        return True
+
+    @cached_property
+    def _abandoned(self) -> NDArray[np.int64]:
+        """The number of abandoned gradients; in the state only where it is used."""
+        return self.state.keep("abandoned", np.zeros(1, np.int64))
+
+    def _attempt_gradient(
+        self, x: Array, out: Array, started: float, pause: Callable[[float], None]
+    ) -> None:
+        """Do what `gradient` does, with a `pause` that may raise before any booking."""
+        ledger, loss = self.fabric.ledger, None
+        step = self._gradients.item(0)
+        attempt = step + self._abandoned.item(0)
+        indices = self._batches.indices(step)
+        # a trace has the durations of completed gradients only
+        seconds = self._seconds(step if self._replays else attempt)
+        factor = self._slowdown.factor(attempt, started - ledger.origin)
+        began = ledger.free_since if seconds and not self._replays else started
+        if seconds and self._stagger:
+            pause(seconds * self._stagger)
+        with ledger.computing:
+            if self.fabric.kind == "mpi":
+                loss = self.problem.gradient(x, indices, out)
+            self._pad(started, began, seconds, factor, pause=pause)
+        # arithmetic takes no virtual time, so it is left until its result is needed
+        self.loss = self.problem.gradient(x, indices, out) if loss is None else loss
+
     def _pad(
         self,
         started: float,
         began: float,
         seconds: float,
         factor: float,
-        parts: "Parts | None",
+        parts: "Parts | None" = None,
+        *,
+        pause: Callable[[float], None] | None = None,
     ) -> None:
         """Wait until a gradient has taken as long as asked, and book its time.
 
@@ -184,7 +249,9 @@ class Worker:
         if parts is not None:
             parts.pass_on(began, end)
             spent = parts.spent
-        if end > computed:
+        if pause is not None:
+            pause(max(0.0, end - fabric.now()))
+        elif end > computed:
             fabric.pause(max(0.0, end - fabric.now()))
         whole = fabric.now() - started - spent
         injected = 0.0 if factor == 1.0 else whole - (unslowed - started)
@@ -337,6 +404,8 @@ def drive(
     fabric, ledger = worker.fabric, worker.fabric.ledger
     before, elapsed = worker.state.step, worker.state.elapsed
     timeless = 0
+    if isinstance(budget, Budget):
+        worker.on_abandon = budget.announce_stop
     x = _next(steps, worker)  # buffers and windows are made here
     if getattr(x, "ndim", None) != 1:
         raise AlgorithmError(

@@ -71,7 +71,7 @@ def test_a_limit_of_one_takes_gradients_of_the_newest_model_alone() -> None:
 @pytest.mark.parametrize("batch", [1, 3, 4, 6])
 def test_rennala_moves_by_means_of_gradients_of_the_newest_model(batch: int) -> None:
     """A slow worker is never waited for, and what it sends too late is dropped."""
-    walks = run("rennala", batch=batch)
+    walks = run("rennala", batch=batch, restart=False)
     seen, dropped = models(walks), walks[-1].column("dropped")
     moved = np.abs(np.diff(seen, axis=0)).max(axis=1) > 0
     counted = np.cumsum(dropped == 0)

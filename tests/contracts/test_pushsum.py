@@ -386,6 +386,39 @@ def test_osgp_with_one_worker_is_sgd_with_weight_one(world: Ranks, tau: int) -> 
     np.testing.assert_array_equal(w.column("weight"), 1.0)
 
 
+@pytest.mark.parametrize("graph", ["one-peer-exponential", "exponential", "star"])
+def test_osgp_adds_the_previous_messages_and_then_splits(
+    world: Ranks, size: int, graph: str
+) -> None:
+    """With tau = 1 the recursion holds whichever worker is ahead."""
+    slow = SlowdownSpec("transient", factor=3.0, probability=0.4)
+    more = {"slope": bowl, "steps": 8, "slowdown": slow, "settings": {"graph": graph}}
+    walked = walks(world, size, "osgp", **more)
+    topology = graphs.make(graph, size)
+    z = starts(size)
+    kept = np.column_stack([z, np.ones(size)])  # numerators, then weights
+    in_flight = np.zeros_like(kept)
+    for k in range(8):
+        kept[:, :-1] -= LR * np.array([bowl(r, k, z[r]) for r in range(size)])
+        whole = kept + in_flight
+        z = whole[:, :-1] / whole[:, -1:]
+        kept = np.diag(topology.shares(k))[:, None] * whole
+        in_flight = topology.shares(k) @ whole - kept
+        models = [w.models[k + 1] for w in walked]
+        np.testing.assert_allclose(models, z, rtol=0, atol=1e-13)
+
+
+def test_osgp_with_split_first_splits_and_then_adds() -> None:
+    """Two workers keep half of what they held before the other's share arrived."""
+
+    def work(fabric):
+        settings = {"split_first": True}
+        return walk(fabric, "osgp", steps=4, compute=0.01, settings=settings)
+
+    for w in World(2, Network(latency=1e-3)).run(work):
+        assert w.column("weight").tolist() == [0.5, 0.75, 0.625, 0.6875]
+
+
 class Hasty:
     """The least that an algorithm needs to run, so that many schedules are quick."""
 
@@ -423,6 +456,7 @@ def hurry(
     tau = 1 + seed // 5 % 3
     steps = 4 + (seed // 15 + fabric.rank) % 3  # not all take equally many
     settings = {"graph": GRAPHS[seed // 7 % 3], "tau": tau}
+    settings["split_first"] = seed // 11 % 2 == 1
     models, stale = [], []
     fabric.ledger.open()
     walking = ALGORITHMS["osgp"].steps(z, hasty, **settings)
@@ -556,7 +590,9 @@ def test_osgp_meets_the_mean_of_the_start_whatever_the_delays_biased_need_not(
     for w in walked:
         assert not (w.column("staleness") > tau).any()
     if size > 1 and world.kind == "virtual":
-        biased = np.array([w.models[-1] for w in run(weights=False)])
+        # adding first with tau = 1 keeps every weight at 1 on a regular graph
+        unweighted = run(weights=False, split_first=tau == 1)
+        biased = np.array([w.models[-1] for w in unweighted])
         # the elements of the mean are of the order of 0.1
         assert np.abs(biased - mean).max() > 0.02
 

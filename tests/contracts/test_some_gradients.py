@@ -84,7 +84,8 @@ def test_workers_wait_for_all_but_the_slowest() -> None:
 
 @pytest.mark.parametrize("kind", ["rennala", "malenia", "ssgd-backup"])
 def test_no_gradient_that_counts_is_stale(kind: str) -> None:
-    *workers, server = run(kind)
+    settings = {} if kind == "ssgd-backup" else {"restart": False}
+    *workers, server = run(kind, settings=settings)
     dropped = server.column("dropped")
     stale = np.concatenate([w.column("staleness") for w in workers])
     computed = sum(len(w.gradients) for w in workers)

@@ -11,8 +11,8 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
-from dsgd_bench.spec.trial import SlowdownSpec
-from dsgd_bench.testing.driving import Walk, bowl, start_of, walk
+from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
+from dsgd_bench.testing.driving import Walk, bowl, settled, start_of, walk
 
 LR = 0.1
 
@@ -21,8 +21,8 @@ def in_lock_step(size: int, steps: int, **settings: Any) -> list[Walk]:
     """Gradients of 3 ms, messages of microseconds: all of a step have arrived."""
 
     def work(fabric: Fabric) -> Walk:
-        start = start_of(fabric.rank)
-        return walk(fabric, "swift", start=start, steps=steps, settings=settings)
+        start, given = start_of(fabric.rank), {"send_first": True, **settings}
+        return walk(fabric, "swift", start=start, steps=steps, settings=given)
 
     return World(size).run(work)
 
@@ -43,6 +43,46 @@ def test_in_lock_step_it_is_the_paper_form_of_dpsgd(size: int, graph: str) -> No
             )
     for walked in walks:
         np.testing.assert_array_equal(walked.final, walked.models[-1])
+
+
+def test_by_default_the_model_is_sent_between_the_gradient_and_the_averaging():
+    """In lock step a message just misses the averaging of its own step."""
+
+    def work(fabric):
+        return walk(fabric, "swift", start=start_of(fabric.rank), steps=6)
+
+    walks = World(5, Network(latency=1e-5)).run(work)
+    w = graphs.make("ring", 5).weights()
+    own = np.diag(np.diag(w))
+    x = arrived = np.array([start_of(rank) for rank in range(5)])
+    for k in range(6):
+        g = np.array([bowl(rank, k, x[rank]) for rank in range(5)])
+        x, arrived = own @ x + (w - own) @ arrived - LR * g, x
+        models = [walked.models[k + 1] for walked in walks]
+        np.testing.assert_allclose(models, x, rtol=0, atol=1e-14)
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"), [({}, 0.75), ({"send_first": True}, 1.5)]
+)
+def test_the_effective_learning_rate_depends_on_when_the_model_is_sent(
+    settings, expected
+):
+    def work(fabric):
+        return walk(
+            fabric,
+            "swift",
+            slope=lambda *_: 1.0,
+            start=np.zeros(2),
+            steps=100,
+            optimizer=OptimizerSpec(lr=0.01),
+            compute=1.0,
+            variation=0.05,
+            settings=settings,
+        )
+
+    moved = -settled(World(6, Network(latency=1e-4), 3).run(work)).mean()
+    assert moved == pytest.approx(expected, rel=0.07)
 
 
 def test_in_lock_step_it_equals_the_algorithm_dpsgd() -> None:
@@ -92,7 +132,8 @@ def test_stamps_give_the_age_of_the_models_averaged() -> None:
     """
 
     def work(fabric: Fabric) -> Walk:
-        return walk(fabric, "swift", steps=13, compute=2e-3)
+        settings = {"send_first": True}
+        return walk(fabric, "swift", steps=13, compute=2e-3, settings=settings)
 
     for walked in World(2, Network(latency=3e-3)).run(work):
         # in lock step, of models sent in steps 0, 5, 10: there 9 ms later

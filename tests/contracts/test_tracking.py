@@ -61,6 +61,34 @@ def test_quasi_global_momentum_follows_its_recursion(
         np.testing.assert_allclose(models[step + 1], x, rtol=0, atol=1e-12)
 
 
+@pytest.mark.parametrize("decay", [0.0, 0.05])
+def test_quasi_global_nesterov_momentum_follows_its_recursion(
+    world: Ranks, size: int, decay: float
+) -> None:
+    mu = 0.8
+
+    def work(fabric):
+        return walk(
+            fabric,
+            "qgm",
+            steps=12,
+            start=start_of(fabric.rank),
+            optimizer=OptimizerSpec(lr=LR, weight_decay=decay),
+            settings={"mu": mu, "nesterov": True},
+        )
+
+    walks = world.together(size, work)
+    weights = graphs.make(RING, size).weights()
+    x = np.array([w.models[0] for w in walks])
+    m = np.zeros_like(x)
+    for step in range(12):
+        g = np.array([w.gradients[step] for w in walks]) + decay * x
+        after = weights @ (x - LR * (g + mu * (g + mu * m)))
+        x, m = after, mu * m + (1 - mu) * (x - after) / LR
+        models = [w.models[step + 1] for w in walks]
+        np.testing.assert_allclose(models, x, rtol=0, atol=1e-12)
+
+
 def test_without_momentum_it_is_adapt_then_combine(world: Ranks, size: int) -> None:
     ours, _ = run(world, size, "qgm", mu=0.0)
     theirs, _ = run(world, size, "dpsgd-atc")

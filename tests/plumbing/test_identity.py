@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from dsgd_bench import config, report
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config import naming
+from dsgd_bench.config import identity, naming
 from dsgd_bench.config.identity import asked, trial_id
 from dsgd_bench.io.trial_folder import JOB, READY, STOPPED, TRACE, Outcome, TrialFolder
 from dsgd_bench.spec.job import Job
@@ -134,6 +134,19 @@ def test_a_revised_rule_makes_another_trial_and_the_old_one_is_named(
     assert naming.label(old["dpsgd"].algorithm) == "dpsgd, rule 1"
 
 
+@pytest.mark.parametrize("kind", [k for k in ALGORITHMS if ALGORITHMS[k].rule > 1])
+def test_every_earlier_rule_is_labelled_and_can_be_run_again(kind):
+    algorithm = ALGORITHMS[kind]
+    assert list(algorithm.earlier_rules) == list(range(1, algorithm.rule))
+    for rule, settings in algorithm.earlier_rules.items():
+        assert settings.keys() <= algorithm.settings.keys()
+        old = trial(algorithm=AlgorithmSpec(kind, rule=rule))
+        assert naming.label(old.algorithm) == f"{kind}, rule {rule}"
+        new = identity.runnable(old)
+        assert new.algorithm == AlgorithmSpec(kind, dict(settings), rule=algorithm.rule)
+        assert identity.runnable(new) == new
+
+
 def tiny(folder: Path):
     (folder / "tiny.toml").write_text(STUDY)
     return config.read_study(folder / "tiny.toml")
@@ -248,4 +261,4 @@ def test_a_trace_with_a_renamed_setting_is_read_in_the_settings_of_today(tmp_pat
     folder = synthetic.save(toy, tmp_path / "toy")
     found = Trace(folder / TRACE).trial.algorithm
     assert found == AlgorithmSpec("osgp", {"weights": False}, rule=found.rule)
-    assert naming.label(found) == "osgp, weights False"
+    assert naming.label(found) == "osgp, rule 1, weights False"

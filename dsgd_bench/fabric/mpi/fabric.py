@@ -23,12 +23,13 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import HOST, Array, finish
 from dsgd_bench.errors import FabricError
-from dsgd_bench.fabric.base import R, T
+from dsgd_bench.fabric.base import Notifications, R, T
 from dsgd_bench.fabric.ledger import Ledger
 from dsgd_bench.fabric.mpi.communicator import Communicator
 from dsgd_bench.fabric.mpi.counts import check_count
 from dsgd_bench.fabric.mpi.helper_thread import HelperThread
 from dsgd_bench.fabric.mpi.messages import MpiMessages
+from dsgd_bench.fabric.mpi.notifications import MpiNotifications
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow, MpiWordWindow
 from dsgd_bench.host import energy, identity, network_counters, placement
 
@@ -213,6 +214,10 @@ class MpiFabric(Communicator):
     def messages(self) -> "MpiMessages":
         """Open a channel for two-sided messages; collective."""
         return MpiMessages(self)
+
+    def notifications(self) -> Notifications:
+        """Open a channel for notifications; collective."""
+        return MpiNotifications(self)
 
     def helper(self) -> "HelperThread":
         """Make a thread that works while the training thread computes."""

@@ -34,6 +34,7 @@ from dsgd_bench.fabric.virtual.collective_cost import Collective
 from dsgd_bench.fabric.virtual.cores import Copying, SharedCores
 from dsgd_bench.fabric.virtual.messages import VirtualMessages
 from dsgd_bench.fabric.virtual.network import Interconnect, Network
+from dsgd_bench.fabric.virtual.notifications import VirtualNotifications
 from dsgd_bench.fabric.virtual.priced_window import (
     PricedVectorWindow,
     PricedWordWindow,
@@ -211,6 +212,10 @@ class VirtualFabric(VirtualRank):
         self._channels += 1
         self.barrier()
         return VirtualMessages(self, self._channels)
+
+    def notifications(self) -> "VirtualNotifications":
+        """Open a channel for notifications; collective."""
+        return VirtualNotifications(self)
 
     def helper(self) -> "HelperGreenlet":
         """Make a greenlet that works while the training one computes."""
