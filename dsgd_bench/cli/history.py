@@ -51,6 +51,7 @@ def history(arguments: argparse.Namespace) -> int:
     for each in found:
         table = renderers.text(history.table(each), renderers.width())
         printing.lines([f"{each.name}:", *table.split("\n"), ""])
+    printing.lines(history.warnings(found))
     if arguments.figure is not None:
         figure_file.write(arguments.figure, lambda: history_chart.draw(found))
     return 0

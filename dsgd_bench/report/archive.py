@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from dsgd_bench.analysis import definitions
 from dsgd_bench.analysis.changes import began
 from dsgd_bench.analysis.rows import Quality, Row, Target, Times
 from dsgd_bench.analysis.summary import asked
@@ -29,7 +30,7 @@ from dsgd_bench.report.runs import Runs
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import trials
 
-SCHEMA = 1
+SCHEMA = 2
 """Version of the table `COLUMNS`, the ``user_version`` of the database."""
 
 APPLICATION = int.from_bytes(b"DSGD")
@@ -55,8 +56,22 @@ COLUMNS = {
     "trial": ("TEXT", "all that was asked for, JSON"),
     "provenance": ("TEXT", "host, software and commit, JSON"),
     "machine": ("TEXT", "the published part of the machine file, JSON"),
+    "target_definition": ("TEXT", "`causal` or `legacy`; empty without a target"),
+    "target_rule": ("TEXT", "who held the model that met the target"),
+    "target_gap": ("REAL", "resolution of the time to target, seconds"),
+    "free_average_time": ("REAL", "time to target if averaging were free, seconds"),
+    "final_all_reduce": ("REAL", "seconds to form the average model"),
 }
 """Type and meaning of the columns of the table ``run``."""
+
+ADDED_IN_2 = {
+    "target_definition": f"'{definitions.LEGACY}'",
+    "target_rule": "''",
+    "target_gap": "NULL",
+    "free_average_time": "NULL",
+    "final_all_reduce": "NULL",
+}
+"""The columns that schema 1 lacks, and their SQL values for its runs."""
 
 WAIT = 10.0
 """Seconds that another process is waited for that writes."""
@@ -72,7 +87,8 @@ redacted, by which the run is matched with the runs of a results folder."""
 def add(path: Path, runs: Runs, policy: Policy = DEFAULT_POLICY) -> int:
     """Add the runs of results folders to an archive; return how many are new.
 
-    The archive is made if there is none. It stores only what `policy` publishes.
+    The archive is made if there is none. It stores only what `policy` publishes. An
+    archive of schema 1 is upgraded in the same transaction.
 
     Raises
     ------
@@ -87,11 +103,21 @@ def add(path: Path, runs: Runs, policy: Policy = DEFAULT_POLICY) -> int:
             base.execute(f"CREATE TABLE run ({columns}, PRIMARY KEY (id, began, host))")
             base.execute(f"PRAGMA application_id = {APPLICATION}")
             base.execute(f"PRAGMA user_version = {SCHEMA}")
-        _check(base, path)
+        if _check(base, path) < SCHEMA:
+            _upgrade(base)
         before = base.total_changes
         values = ", ".join(f":{name}" for name in COLUMNS)
-        base.executemany(f"INSERT OR IGNORE INTO run VALUES ({values})", records)
+        insert = f"INSERT OR IGNORE INTO run ({', '.join(COLUMNS)}) VALUES ({values})"
+        base.executemany(insert, records)
         return base.total_changes - before
+
+
+def _upgrade(base: sqlite3.Connection) -> None:
+    """Add the columns of schema 2 to an archive of schema 1."""
+    for name, value in ADDED_IN_2.items():
+        kind, _ = COLUMNS[name]
+        base.execute(f"ALTER TABLE run ADD COLUMN {name} {kind} DEFAULT {value}")
+    base.execute(f"PRAGMA user_version = {SCHEMA}")
 
 
 def read(path: Path, words: Sequence[str] = ()) -> Runs:
@@ -119,12 +145,15 @@ def read(path: Path, words: Sequence[str] = ()) -> Runs:
     with _reading(path) as base:
         if _is_empty(base):  # its first writer was killed
             raise TraceError(_nothing(path, words, None))
-        _check(base, path)
+        columns = "*"
+        if _check(base, path) < SCHEMA:
+            columns += "".join(f", {sql} AS {name}" for name, sql in ADDED_IN_2.items())
         base.row_factory = sqlite3.Row
         base.create_function("chosen", 3, chosen)
+        select = f"SELECT {columns} FROM run"
         where = "WHERE chosen(began, revision, host) ORDER BY began"
-        found = base.execute(f"SELECT * FROM run {where}").fetchall()
-        newest = base.execute("SELECT * FROM run ORDER BY began DESC").fetchone()
+        found = base.execute(f"{select} {where}").fetchall()
+        newest = base.execute(f"{select} ORDER BY began DESC").fetchone()
     if newest is not None and not all(map(_is_well_typed, (newest, *found))):
         raise TraceError(f"{path} {DAMAGED}")
     if not found:
@@ -219,8 +248,19 @@ def _records(runs: Runs, policy: Policy) -> Iterator[dict[str, Any]]:
             "trial": published.to_json(),
             "provenance": json.dumps(provenance),
             "machine": json.dumps(machine),
+            **_target_columns(row),
         }
         yield {name: _stored(value) for name, value in record.items()}
+
+
+def _target_columns(row: Row) -> dict[str, Any]:
+    return {
+        "target_definition": definitions.definition(row) or "",
+        "target_rule": row.target.rule or "",
+        "target_gap": row.target.gap,
+        "free_average_time": row.target.free_average,
+        "final_all_reduce": row.target.all_reduce,
+    }
 
 
 def _stored(value: Any) -> Any:
@@ -258,7 +298,15 @@ def _row(found: sqlite3.Row) -> Row:
         fabric=found["fabric"],
         provenance=provenance | {"time_utc": found["began"]},
         machine=_text_table(found["machine"]),
-        target=Target(seconds=found["time_to_target"]),
+        target=Target(
+            seconds=found["time_to_target"],
+            gap=found["target_gap"],
+            rule=found["target_rule"] or None,
+            free_average=found["free_average_time"],
+            all_reduce=found["final_all_reduce"],
+            legacy=trial.measure.has_target
+            and found["target_definition"] != definitions.CAUSAL,
+        ),
         times=Times(per_epoch=found["time_per_epoch"]),
         quality=Quality(
             loss=loss,
@@ -330,8 +378,8 @@ def _is_empty(base: sqlite3.Connection) -> bool:
     return not base.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
 
 
-def _check(base: sqlite3.Connection, path: Path) -> None:
-    """Refuse what is no archive, one of a later version, and a damaged one."""
+def _check(base: sqlite3.Connection, path: Path) -> int:
+    """Return an archive's schema; reject other files, later schemas and damage."""
     application, schema, state = (
         base.execute(f"PRAGMA {name}").fetchone()[0]
         for name in ("application_id", "user_version", "quick_check(1)")
@@ -346,6 +394,7 @@ def _check(base: sqlite3.Connection, path: Path) -> None:
     query = "SELECT type FROM sqlite_master WHERE name = 'run' COLLATE NOCASE"
     if state != "ok" or [kind for (kind,) in base.execute(query)] != ["table"]:
         raise TraceError(f"{path} {DAMAGED}")
+    return int(schema)
 
 
 def _nothing(path: Path, words: Sequence[str], newest: sqlite3.Row | None) -> str:

@@ -4,15 +4,24 @@ What is called before and after may as well be two MPI libraries, or two machine
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 
+from dsgd_bench.analysis import definitions
 from dsgd_bench.analysis.changes import Change, Point, between, point, points
 from dsgd_bench.analysis.pairs import Told, fewest
+from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.summary import Group
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import plain
-from dsgd_bench.report import changes_table, differences, fom, renderers, tables
+from dsgd_bench.report import (
+    changes_table,
+    differences,
+    fom,
+    legacy_warning,
+    renderers,
+    tables,
+)
 from dsgd_bench.report.changes_table import Changed
 from dsgd_bench.report.runs import Runs, counted
 
@@ -47,7 +56,9 @@ class Compared:
         ConfigError
             If they have no point in common.
         """
-        changes = between(before.rows, after.rows, allowed or 0.0)
+        mixed = _mixed_points(before, after)
+        earlier, later = (_comparable(runs.rows, mixed) for runs in (before, after))
+        changes = between(earlier, later, allowed or 0.0)
         if not changes:
             raise ConfigError(_apart(before, after))
         return cls(before, after, tuple(changes), allowed)
@@ -107,11 +118,26 @@ class Compared:
 
     def _sentences(self) -> Iterator[str]:
         earlier, later = points(self.before.rows), points(self.after.rows)
+        yield from self._legacy_warnings()
         yield from self._left_out(self.before, earlier, later)
         yield from self._left_out(self.after, later, earlier)
         if self.allowed is not None and not self.blind:
             which = self._few([change.after for change in self.beyond]) or "no point"
             yield f"Surely slower by more than {100 * self.allowed:g} %: {which}."
+
+    def _legacy_warnings(self) -> Iterator[str]:
+        """Yield a warning if any compared run uses the legacy definition."""
+        groups = [g for change in self.changes for g in (change.before, change.after)]
+        if not any(definitions.has_legacy(group.rows) for group in groups):
+            return
+        yield f"Warning: some runs use {legacy_warning.CAUSE}."
+        mixed = _mixed_points(self.before, self.after)
+        if affected := [c.after for c in self.changes if point(c.after.first) in mixed]:
+            yield (
+                "Other runs use the current definition, so only the time per epoch is "
+                f"compared for: {self._few(affected)}."
+            )
+        yield legacy_warning.REMEDY
 
     def _left_out(
         self, runs: Runs, own: Mapping[Point, Group], other: Mapping[Point, Group]
@@ -149,6 +175,26 @@ class Compared:
         return {
             name: named[row.trial.study, row.trial.id] for name, row in rows.items()
         }
+
+
+def _mixed_points(before: Runs, after: Runs) -> set[Point]:
+    """Return the common configurations whose runs use both definitions."""
+    earlier, later = points(before.rows), points(after.rows)
+    return {
+        name
+        for name in earlier.keys() & later.keys()
+        if definitions.is_mixed(earlier[name].rows + later[name].rows)
+    }
+
+
+def _comparable(rows: Sequence[Row], mixed: set[Point]) -> list[Row]:
+    """Return the runs; those of `mixed` lose their time to target."""
+    return [
+        replace(row, target=replace(row.target, seconds=None))
+        if point(row) in mixed
+        else row
+        for row in rows
+    ]
 
 
 def _apart(before: Runs, after: Runs) -> str:

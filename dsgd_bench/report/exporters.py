@@ -13,7 +13,14 @@ from dsgd_bench.analysis.statistics import Estimate
 from dsgd_bench.config import former_settings
 from dsgd_bench.io.escape import markdown as safe
 from dsgd_bench.io.escape import plain
-from dsgd_bench.report import across, records, renderers, verdicts, verification
+from dsgd_bench.report import (
+    across,
+    records,
+    renderers,
+    verdict,
+    verdicts,
+    verification,
+)
 from dsgd_bench.report.measures import MAXIMA, MEDIANS, PARTS, RUN
 from dsgd_bench.report.study import Study
 from dsgd_bench.trace.variables import FORMER
@@ -34,13 +41,14 @@ def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> 
     """
     parts = ["# dsgd-bench report"]
     for study in studies:
-        parts += [f"## {safe(study.heading)}", renderers.markdown(study.results)]
+        parts += [f"## {safe(study.heading)}", safe(study.control_warning)]
+        parts += [safe(each.text) for each in study.verdicts]
+        parts += [safe(study.verdict_note), renderers.markdown(study.results)]
         parts += ["\n".join(f"- {safe(note)}" for note in study.notes)]
-        if study.cautions:
+        cautions = [c for c in study.cautions if c.kind != verdict.NO_COMMUNICATION]
+        if cautions:
             parts += ["### Read this first"]
-            parts += [
-                "\n".join(f"- {safe(caution.text)}" for caution in study.cautions)
-            ]
+            parts += ["\n".join(f"- {safe(caution.text)}" for caution in cautions)]
         parts += [verification.markdown(study.verified)]
         parts += [verdicts.markdown(study.answers)]
         parts += ["### Quality, work and traffic", renderers.markdown(study.work)]
@@ -96,6 +104,7 @@ def as_json(studies: Sequence[Study], command: str) -> str:
             {
                 "name": study.name,
                 "heading": study.heading,
+                "winners": [each.record() for each in study.verdicts],
                 "points": [_point(line) for line in study.lines],
                 "warnings": [asdict(caution) for caution in study.cautions],
                 "expectations": [_answer(answer) for answer in study.answers],

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from dsgd_bench.analysis import labels
+from dsgd_bench.analysis import definitions, labels
 from dsgd_bench.analysis.changes import Change, Point, began, judged, point
 from dsgd_bench.analysis.pairs import Told
 from dsgd_bench.analysis.rows import Row
@@ -12,7 +12,7 @@ from dsgd_bench.analysis.statistics import Estimate
 from dsgd_bench.analysis.summary import Group
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import token
-from dsgd_bench.report import differences, fom
+from dsgd_bench.report import differences, fom, legacy_warning
 from dsgd_bench.report.archive import revision
 from dsgd_bench.report.numbers import NONE, estimated
 from dsgd_bench.report.runs import Runs
@@ -20,6 +20,8 @@ from dsgd_bench.report.tables import Column, Table
 
 COMMIT, SHORT = "commit.hash", 12
 """Name of the commit in a provenance, and how many digits of it are shown."""
+
+TO_TARGET = "s to target"
 
 FEW = 2
 """Other differences that are named; of more it is said how many."""
@@ -36,7 +38,8 @@ class Entry:
     time : Estimate or None
         Their median, seconds: to the target, or per epoch.
     change : Change or None
-        Against the time before; None for the first.
+        Against the time before; None for the first, and where the definition of time
+        to target changes.
     """
 
     group: Group
@@ -115,15 +118,17 @@ def _parts(name: str, row: Row) -> set[str]:
 def parted(rows: Iterable[Row]) -> list[Group]:
     """Return the runs of a point, in the order of time, by when they were measured.
 
-    Another measurement begins with another commit, or when a repeat is run again.
+    Another measurement begins with another commit or definition of time to target, or
+    when a repeat is run again.
     """
     found: list[dict[tuple[int, int], Row]] = []
     last = None
     for row in rows:
-        commit, repeat = revision(row), (row.trial.repeat, row.trial.seed)
-        if commit != last or repeat in found[-1]:
+        version = revision(row), row.target.legacy
+        repeat = row.trial.repeat, row.trial.seed
+        if version != last or repeat in found[-1]:
             found.append({})
-        found[-1][repeat], last = row, commit
+        found[-1][repeat], last = row, version
     return [Group(tuple(row for _, row in sorted(runs.items()))) for runs in found]
 
 
@@ -133,9 +138,26 @@ def _history(name: str, rows: Sequence[Row]) -> History:
     times = [
         group.time_to_target if reached else group.time_per_epoch for group in groups
     ]
-    changes = [None, *judged(list(pairwise(groups)))]
-    entries = tuple(map(Entry, groups, times, changes))
-    return History(name, "s to target" if reached else "s per epoch", entries)
+    pairs = {
+        place: (old, new)
+        for place, (old, new) in enumerate(pairwise(groups), 1)
+        if not (reached and definitions.is_mixed(old.rows + new.rows))
+    }
+    changes = dict(zip(pairs, judged(list(pairs.values())), strict=True))
+    entries = tuple(map(Entry, groups, times, map(changes.get, range(len(groups)))))
+    return History(name, TO_TARGET if reached else "s per epoch", entries)
+
+
+def warnings(histories: Iterable[History]) -> list[str]:
+    """Return a warning if any time shown uses the legacy definition."""
+    shown = (e for each in histories if each.unit == TO_TARGET for e in each.entries)
+    if not any(definitions.has_legacy(entry.group.rows) for entry in shown):
+        return []
+    return [
+        f"Warning: times marked {definitions.MARK} use {legacy_warning.CAUSE}. They "
+        "are not compared with other times.",
+        legacy_warning.REMEDY,
+    ]
 
 
 def table(history: History) -> Table:
@@ -146,7 +168,7 @@ def table(history: History) -> Table:
         ),
         Column("commit", "", _commit, left=True),
         Column("runs", "", lambda entry: str(len(entry.group.rows))),
-        Column("time", history.unit, lambda entry: estimated(entry.time)),
+        Column("time", history.unit, lambda entry: _time(entry, history.unit)),
         Column("against the one before", "1", _ratio),
         Column("verdict", "", _verdict),
         Column("what else differs", "", _besides),
@@ -155,6 +177,11 @@ def table(history: History) -> Table:
         tuple(column.cell(entry) for column in columns) for entry in history.entries
     )
     return Table(columns, cells)
+
+
+def _time(entry: Entry, unit: str) -> str:
+    text = estimated(entry.time)
+    return definitions.marked(text, entry.group.rows) if unit == TO_TARGET else text
 
 
 def _commit(entry: Entry) -> str:

@@ -102,7 +102,7 @@ def unreached(evidence: Evidence) -> Iterator[str]:
     found: dict[str, list[str]] = {}
     for line in evidence.lines:
         target = line.group.first.trial.target
-        if target and not line.group.reached:
+        if target and not line.group.reached and not line.is_control:
             found.setdefault(target, []).append(_name(line))
     for target, names in found.items():
         points = f"{len(names)} points" if len(names) > 1 else "one point"
@@ -114,10 +114,10 @@ def unreached(evidence: Evidence) -> Iterator[str]:
 
 
 def flatters(evidence: Evidence) -> Iterator[str]:
-    """Name medians over the successful runs only."""
+    """Name configurations in which only some runs reached the target."""
     for line in evidence.lines:
         group = line.group
-        if 0 < group.reached < len(group.rows):
+        if 0 < group.reached < len(group.rows) and not line.is_control:
             failed = len(group.rows) - group.reached
             yield (
                 f"{_name(line)}: {failed} of {len(group.rows)} runs did not reach the"
@@ -128,7 +128,8 @@ def flatters(evidence: Evidence) -> Iterator[str]:
 
 def doubtful(evidence: Evidence) -> Iterator[str]:
     """Say where all training samples might have told otherwise of the target."""
-    rows = [row for row in evidence.rows if _in_doubt(row)]
+    groups = [line.group for line in evidence.lines if not line.is_control]
+    rows = [row for group in groups for row in group.rows if _in_doubt(row)]
     if rows:
         most = max(row.quality.loss_error or 0.0 for row in rows)
         yield (
