@@ -88,9 +88,9 @@ def test_files_that_are_no_archive_of_this_version_are_refused(kept, tmp_path):
     assert "is damaged or cut off" in said(other, found)
     assert "it is a folder, not a file" in said(tmp_path, found)
     with sqlite3.connect(kept) as base:
-        base.execute("PRAGMA user_version = 2")
+        base.execute("PRAGMA user_version = 3")
     base.close()
-    assert "has schema 2, and this version of dsgd-bench reads up to 1" in said(
+    assert "has schema 3, and this version of dsgd-bench reads up to 2" in said(
         kept, found
     )
 
