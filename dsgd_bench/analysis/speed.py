@@ -15,7 +15,6 @@ from dsgd_bench.analysis.links import Links, payload
 from dsgd_bench.analysis.origin import Origin
 from dsgd_bench.analysis.rows import Limits
 from dsgd_bench.spec import own_code
-from dsgd_bench.trace.bounds import run_bounds
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial
@@ -38,6 +37,8 @@ def limits(trace: "Trace") -> Limits:
     if algorithm is None or isinstance(algorithm, StoredAlgorithm):
         nominal, reached = trace.bounds
     else:
+        from dsgd_bench.trace.bounds import run_bounds  # its package loads HDF5
+
         nominal, reached = run_bounds(trace.trial, trace.model_bytes, trace.provenance)
     return Limits(bound=nominal, reached=reached, links=links.label)
 

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
+from math import isfinite
 from typing import Any
 
 from dsgd_bench.analysis import labels
@@ -21,7 +22,7 @@ from dsgd_bench.report import (
     verdicts,
     verification,
 )
-from dsgd_bench.report.measures import MAXIMA, MEDIANS, PARTS, RUN
+from dsgd_bench.report.measures import MAXIMA, PARTS, RUN
 from dsgd_bench.report.study import Study
 from dsgd_bench.trace.variables import FORMER
 
@@ -70,11 +71,11 @@ def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> 
 
 def comma_separated(studies: Sequence[Study]) -> str:
     """Return one CSV line per point, every header with its unit."""
-    groups = [group for study in studies for group in study.groups]
+    lines = [line for study in studies for line in study.lines]
     points = []
-    for point, group in zip(records.points(studies), groups, strict=True):
+    for point, line in zip(records.points(studies), lines, strict=True):
         # last, so that the columns of the releases keep their positions
-        details = records.target_details(group)
+        details = records.added_columns(line)
         released = {name: point[name] for name in point if name not in details}
         points.append(released | _former_columns(point) | details)
     return records.comma_separated(points) if points else "study\n"
@@ -113,7 +114,16 @@ def as_json(studies: Sequence[Study], command: str) -> str:
             for study in studies
         ],
     }
-    return json.dumps(content, indent=1, default=str) + "\n"
+    return json.dumps(_finite(content), indent=1, default=str, allow_nan=False) + "\n"
+
+
+def _finite(value: Any) -> Any:
+    """Return `value` with None for every infinity and NaN, which JSON cannot hold."""
+    if isinstance(value, Mapping):
+        return {key: _finite(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_finite(item) for item in value]
+    return None if isinstance(value, float) and not isfinite(value) else value
 
 
 def _answer(answer: Answer) -> dict[str, Any]:
@@ -150,7 +160,9 @@ def _point(line: Line) -> dict[str, Any]:
         "model_slowdown": line.predicted,
         "paper_slowdown": line.paper,
         "shares": _with_former(group.shares),
-        "medians": _with_former({each.name: group.median(each.of) for each in MEDIANS}),
+        "medians": _with_former(
+            {each.name: x for each, x in records.medians(group).items()}
+        ),
         "maxima": {each.name: group.maximum(each.of) for each in MAXIMA},
         "each": [_run(row) for row in group.rows],
     }

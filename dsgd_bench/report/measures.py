@@ -85,6 +85,9 @@ MEDIANS = (
 )
 """Exported as medians over the runs of a point."""
 
+TO_TARGET = tuple(e for e in MEDIANS if e.name in ("epochs_to_target", "energy"))
+"""The medians in which a run that missed its target counts as infinite."""
+
 MAXIMA = (
     Exported("staleness_max", "count", lambda row: row.staleness.largest),
     Exported("loose_max", "count", lambda row: row.staleness.loose_largest),

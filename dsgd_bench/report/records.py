@@ -3,8 +3,6 @@
 import csv
 import io
 from collections.abc import Iterable, Mapping, Sequence
-from math import inf
-from statistics import median
 from typing import Any, NamedTuple
 
 from dsgd_bench.analysis import labels
@@ -24,6 +22,8 @@ from dsgd_bench.report.measures import (
     MEDIANS,
     RULE,
     RUN,
+    TO_TARGET,
+    Exported,
 )
 from dsgd_bench.report.study import Study
 
@@ -72,9 +72,7 @@ def points(studies: Sequence[Study]) -> list[Record]:
     rows = [line.group.first for study in studies for line in study.lines]
     differing = _settings(rows)
     return [
-        _point(study, line)
-        | _chosen(line.group.first, differing)
-        | target_details(line.group)
+        _point(study, line) | _chosen(line.group.first, differing) | added_columns(line)
         for study in studies
         for line in study.lines
     ]
@@ -89,7 +87,7 @@ def target_details(group: Group) -> Record:
     rules = {row.target.rule for row in group.rows if row.target.rule}
     values = {
         GAP: group.maximum(GAP.of),
-        FREE_AVERAGE: free_average_time(group),
+        FREE_AVERAGE: group.median_to_target(FREE_AVERAGE.of),
         ALL_REDUCE: group.median(ALL_REDUCE.of),
         RULE: "+".join(sorted(rules)) or None,
         DEFINITION: next(filter(None, map(DEFINITION.of, group.rows)), None),
@@ -97,14 +95,22 @@ def target_details(group: Group) -> Record:
     return {Heading(each.name, each.unit): value for each, value in values.items()}
 
 
-def free_average_time(group: Group) -> float | None:
-    """Return the median seconds until the average model met the target, at no cost.
+def medians(group: Group) -> dict[Exported, float | None]:
+    """Return the `MEDIANS` of a configuration; in costs to the target a miss is inf."""
+    return {
+        each: (group.median_to_target if each in TO_TARGET else group.median)(each.of)
+        for each in MEDIANS
+    }
 
-    A miss counts as infinite; the result is None if the median is.
-    """
-    times = [row.target.free_average for row in group.rows if DEFINITION.of(row)]
-    seconds = median([inf if time is None else time for time in times] or [inf])
-    return seconds if seconds < inf else None
+
+def added_columns(line: Line) -> Record:
+    """Return the columns that follow those of the releases, which keep their places."""
+    estimates = {
+        Heading("time_to_target_bound", "s"): line.group.time_to_target,
+        Heading("against_reference_bound", "1"): line.against_reference,
+    }
+    limits = {name: each.bound if each else None for name, each in estimates.items()}
+    return target_details(line.group) | limits
 
 
 def runs(studies: Sequence[Study]) -> list[Record]:
@@ -166,7 +172,7 @@ def _point(study: Study, line: Line) -> Record:
     }
     bound = row.limits.bound
     record |= {Heading(span, "1"): group.shares.get(span) for span in SPANS}
-    record |= {Heading(each.name, each.unit): group.median(each.of) for each in MEDIANS}
+    record |= {Heading(each.name, each.unit): x for each, x in medians(group).items()}
     for each in (LOSS, ACCURACY):
         record |= bounds(each.name, each.unit, estimate(group.values(each.of)))
     record |= bounds("more_accurate", "1", line.more_accurate)

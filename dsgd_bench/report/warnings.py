@@ -11,6 +11,7 @@ from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm
 from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.statistics import MIN_RUNS
+from dsgd_bench.analysis.summary import missed
 from dsgd_bench.io.trial_folder import JOB, LOG
 from dsgd_bench.report import legacy_warning
 from dsgd_bench.report.divergence import divergence_advice
@@ -117,12 +118,12 @@ def flatters(evidence: Evidence) -> Iterator[str]:
     """Name configurations in which only some runs reached the target."""
     for line in evidence.lines:
         group = line.group
-        if 0 < group.reached < len(group.rows) and not line.is_control:
-            failed = len(group.rows) - group.reached
+        misses = sum(map(missed, group.rows))
+        if misses and group.reached and not line.is_control:
             yield (
-                f"{_name(line)}: {failed} of {len(group.rows)} runs did not reach the"
-                f" target. The median is over {group.reached} and flatters it. Raise"
-                ' study.budget, or read the "reached" column first.'
+                f"{_name(line)}: {misses} of {len(group.rows)} runs did not reach the"
+                " target; a miss counts as infinite in medians and ratios. Raise"
+                " study.budget."
             )
 
 

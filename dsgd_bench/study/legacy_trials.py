@@ -10,7 +10,7 @@ from pathlib import Path
 
 from msgspec import structs
 
-from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.identity import runnable, trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import Outcome, TrialFolder
@@ -49,7 +49,7 @@ def set_aside(study: Study, results: Path, *, dry_run: bool = False) -> set[str]
     for folder in trials.find(home):
         if folder.path.parent != home or (trial := _legacy_trial(folder)) is None:
             continue
-        if _id_without_rule(trial) not in wanted:
+        if wanted.isdisjoint(map(_id_without_rule, (trial, runnable(trial)))):
             others += 1
         elif dry_run or _move(folder):
             moved.append(trial_id(trial))

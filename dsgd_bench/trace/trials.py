@@ -109,7 +109,7 @@ def again(path: Path) -> Study:
     with reading.opened(path, reading.remedy(path)) as file:
         name, text = str(file.attrs["dsgd_study"]), file.attrs["dsgd_trial"]
     try:
-        trial = identity.today(Trial.from_json(text))
+        trial = identity.runnable(Trial.from_json(text))
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
     own_code.trust(trial.sources)
