@@ -3,6 +3,7 @@
 import argparse
 from pathlib import Path
 
+from dsgd_bench.cli.output_options import Output, add_output_options
 from dsgd_bench.cli.verb_parts import FAILED, Verbs, add_mllog, print_for_machines
 from dsgd_bench.io import printing
 
@@ -31,6 +32,7 @@ def add(verbs: Verbs) -> None:
         action="store_true",
         help="also draw when each worker was blocked, which takes a second per case",
     )
+    add_output_options(verb)
     add_mllog(verb)
     verb.set_defaults(verb=report)
 
@@ -41,10 +43,13 @@ def report(arguments: argparse.Namespace) -> int:
 
     found = read_report(*arguments.results)
     standing = found.standing()
-    print_for_machines(standing, mllog=arguments.mllog)
+    output = Output.choose(arguments)
+    print_for_machines(standing, mllog=arguments.mllog, fom=output.fom)
     out = arguments.out or arguments.results[0]
     written = found.write(
         out, arguments.figure_format, every_figure=arguments.all_figures
     )
-    printing.lines([*written.terminal().split("\n"), standing.sentinel()])
+    printing.lines(output.lines(written))
+    if output.fom:
+        printing.lines([standing.sentinel()])
     return 0 if written.whole else FAILED

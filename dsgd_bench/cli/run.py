@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from dsgd_bench.bench import flags
+from dsgd_bench.cli.output_options import Output, add_output_options
 from dsgd_bench.cli.repeating import add_until_told, repeated
 from dsgd_bench.cli.verb_parts import (
     Verbs,
@@ -46,6 +47,7 @@ def add(verbs: Verbs) -> None:
         help="run only the trials whose ids begin the lines of FILE",
     )
     add_until_told(verb)
+    add_output_options(verb)
     add_mllog(verb)
     verb.set_defaults(verb=run)
 
@@ -67,7 +69,8 @@ def run(arguments: argparse.Namespace) -> int:
             return runner.run_study(study, machine, arguments.results, display)
 
     outcome, study = repeated(study, run_all, arguments.until_told)
-    return conclude(outcome, study, mllog=arguments.mllog)
+    output = Output.choose(arguments)
+    return conclude(outcome, study, mllog=arguments.mllog, output=output)
 
 
 def _read(arguments: argparse.Namespace) -> tuple["Study", Machine]:
@@ -115,7 +118,8 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
         outcome, study = repeated(study, run_all, arguments.until_told, agreed)
         with rank_process.busy(fabric):  # figures of many trials may take their time
             if fabric.rank == 0:
-                status = conclude(outcome, study, mllog=arguments.mllog)
+                output = Output.choose(arguments, in_job=True)
+                status = conclude(outcome, study, mllog=arguments.mllog, output=output)
             fabric.barrier()
     except Exception as error:  # noqa: BLE001 - the others would wait forever
         rank_process.end_all(fabric, error)

@@ -5,6 +5,7 @@ import json
 from typing import TYPE_CHECKING
 
 from dsgd_bench.bench import flags
+from dsgd_bench.cli.output_options import Output, add_output_options
 from dsgd_bench.cli.repeating import add_until_told, repeated
 from dsgd_bench.cli.verb_parts import (
     Verbs,
@@ -66,6 +67,7 @@ def add(verbs: Verbs) -> None:
         "--dry-run", action="store_true", help="print the plan; simulate nothing"
     )
     add_until_told(verb)
+    add_output_options(verb)
     add_mllog(verb)
     verb.set_defaults(verb=simulate)
 
@@ -92,7 +94,8 @@ def simulate(arguments: argparse.Namespace) -> int:
             )
 
     outcome, study = repeated(study, run_all, arguments.until_told)
-    return conclude(outcome, study, mllog=arguments.mllog)
+    output = Output.choose(arguments)
+    return conclude(outcome, study, mllog=arguments.mllog, output=output)
 
 
 def _read(arguments: argparse.Namespace) -> "Study":

@@ -5,6 +5,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
+from dsgd_bench.cli.output_options import Output
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.io import files, printing
 from dsgd_bench.io.trial_folder import TRACE
@@ -23,6 +24,8 @@ FAILED, REFUSED, INVALID, MISSED, SLOWER, STOPPED, INTERRUPTED = 1, 2, 3, 4, 5, 
 """Exit statuses: a trial failed; the command asks for what cannot be; a finished trial
 is not valid; one did not reach its target, which is a result; a point has become slower
 than is allowed; the job around ends, and the same command goes on; Ctrl-C."""
+
+FULL_OUTPUT = Output()
 
 MACHINE_HELP = "machine file, or the name of one that comes with dsgd-bench"
 
@@ -99,15 +102,46 @@ def read_measured(arguments: argparse.Namespace) -> tuple["Study", Machine]:
     return study, machine
 
 
-def conclude(outcome: "StudyOutcome", study: "Study", *, mllog: bool) -> int:
+def conclude(
+    outcome: "StudyOutcome",
+    study: "Study",
+    *,
+    mllog: bool,
+    output: Output = FULL_OUTPUT,
+) -> int:
     """Write and print the report of what there is; say what failed."""
     from dsgd_bench import report
     from dsgd_bench.cli import earlier
-    from dsgd_bench.config import former_settings, naming
+    from dsgd_bench.config import former_settings
     from dsgd_bench.config.identity import trial_id
-    from dsgd_bench.study import runner
 
     ids = {trial_id(trial) for trial in study.trials}
+    _print_unfinished(outcome)
+    ended = bool(outcome.finished or outcome.skipped)
+    found = report.read_report(outcome.folder) if ended else report.Report((), "")
+    failed = {trial_id(trial) for trial, _ in outcome.failed}
+    standing = found.standing(ids, failed, outcome.folder)
+    printing.lines(earlier.sentences(outcome, standing.rows, len(ids)))
+    spelling: Spelling = (
+        "former" if former_settings.are_used(study.tables) else "current"
+    )
+    print_for_machines(standing, spelling, mllog=mllog, fom=output.fom)
+    whole = True
+    if ended:
+        written = found.write(outcome.folder)
+        printing.lines(output.lines(written))  # last: people read the end
+        whole = written.whole
+    status = _status(outcome, standing)
+    if output.fom:
+        printing.lines([report.sentinel(status in (0, MISSED), ids)])
+    return status if whole or status not in (0, MISSED) else FAILED
+
+
+def _print_unfinished(outcome: "StudyOutcome") -> None:
+    """Print the trials that failed, were stopped, or are being run elsewhere."""
+    from dsgd_bench.config import naming
+    from dsgd_bench.study import runner
+
     for trial, reason in outcome.failed:
         printing.complain(
             f"dsgd-bench: {naming.label(trial.algorithm)} failed: {reason}"
@@ -121,21 +155,6 @@ def conclude(outcome: "StudyOutcome", study: "Study", *, mllog: bool) -> int:
             f"{len(outcome.stopped)} trials were stopped, or not started, because the "
             "job around ends: the same command goes on with them"
         )
-    ended = bool(outcome.finished or outcome.skipped)
-    found = report.read_report(outcome.folder) if ended else report.Report((), "")
-    failed = {trial_id(trial) for trial, _ in outcome.failed}
-    standing = found.standing(ids, failed, outcome.folder)
-    printing.lines(earlier.sentences(outcome, standing.rows, len(ids)))
-    former = former_settings.are_used(study.tables)
-    print_for_machines(standing, "former" if former else "current", mllog=mllog)
-    whole = True
-    if ended:
-        written = found.write(outcome.folder)
-        printing.lines(written.terminal().split("\n"))  # last: people read the end
-        whole = written.whole
-    status = _status(outcome, standing)
-    printing.lines([report.sentinel(status in (0, MISSED), ids)])
-    return status if whole or status not in (0, MISSED) else FAILED
 
 
 def foresee_bugs(study: "Study", machine: Machine, nodes: int = 1) -> None:
@@ -153,10 +172,15 @@ def foresee_bugs(study: "Study", machine: Machine, nodes: int = 1) -> None:
 
 
 def print_for_machines(
-    standing: "Standing", spelling: "Spelling" = "both", *, mllog: bool
+    standing: "Standing",
+    spelling: "Spelling" = "both",
+    *,
+    mllog: bool,
+    fom: bool = True,
 ) -> None:
     """Print what other programs read, before anything is drawn or written."""
-    printing.lines(standing.lines(spelling))
+    if fom:
+        printing.lines(standing.lines(spelling))
     if mllog:
         printing.lines(standing.mllog())
 

@@ -1,7 +1,6 @@
 """Tables, figures, warnings and one page, from the traces of a results folder."""
 
 import shlex
-import textwrap
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from importlib.util import find_spec
@@ -19,6 +18,7 @@ from dsgd_bench.io.files import write_text
 from dsgd_bench.io.trial_folder import Outcome
 from dsgd_bench.report import (
     across,
+    brief,
     exporters,
     fom,
     looks,
@@ -27,6 +27,7 @@ from dsgd_bench.report import (
     renderers,
     server_table,
     validation_table,
+    verdict,
     verdicts,
     verification,
 )
@@ -81,7 +82,7 @@ class Report:
     whole: bool = True
 
     def terminal(self, *, columns: int | None = None) -> str:
-        """Return one table per study, its warnings and verdicts, as plain text.
+        """Return one table per study, its warnings, checks and verdicts, as plain text.
 
         Parameters
         ----------
@@ -97,16 +98,38 @@ class Report:
         for title, compared, notes in across.sections(self.studies):
             parts += [plain(f"{title}:"), renderers.text(compared, limit)]
             parts += [*(_wrapped(note, limit, "  ") for note in notes), ""]
-        if self.remarks:
-            parts += [*(_wrapped(remark, limit) for remark in self.remarks), ""]
-        page = [plain(f"report: {file}") for file in self.files if file.name == PAGE]
-        return "\n".join([*parts, *page, plain(self.command)])
+        for study in self.studies:
+            if len(self.studies) > 1 and study.verdicts:
+                parts.append(plain(f"{study.name}:"))
+            parts += brief.verdicts(study, limit)
+        return "\n".join([*parts, *self._closing(limit), plain(self.command)])
+
+    def brief(self, *, columns: int | None = None) -> str:
+        """Return the short report: sorted tables, warnings, verdicts, the page's path.
+
+        Parameters
+        ----------
+        columns : int, optional
+            Characters per line, at most 100; by default the terminal's width.
+        """
+        limit = renderers.width() if columns is None else columns
+        parts = [*brief.render(self.studies, limit), *self._closing(limit)]
+        return "\n".join([*parts, plain(f"details: {self.command} --verbose")])
 
     def summary(self, *, columns: int | None = None) -> str:
-        """Return of `terminal` only the tables and their warnings."""
+        """Return only the tables of `terminal`, their warnings and the verdicts."""
         limit = renderers.width() if columns is None else columns
-        tables = ("\n".join(_table(study, limit)) for study in self.studies)
-        return "\n\n".join(tables)
+        studies = (
+            "\n".join([*_table(study, limit), "", *brief.verdicts(study, limit)])
+            for study in self.studies
+        )
+        return "\n".join(studies).rstrip("\n")
+
+    def _closing(self, limit: int) -> list[str]:
+        """Return the remarks, and the path of the page if it was written."""
+        remarks = [_wrapped(remark, limit) for remark in self.remarks]
+        pages = [plain(f"report: {file}") for file in self.files if file.name == PAGE]
+        return [*remarks, "", *pages] if remarks else pages
 
     def write(
         self,
@@ -248,8 +271,12 @@ class Standing:
 
     @property
     def missed(self) -> bool:
-        """Whether a finished trial with a target did not reach it."""
-        return any(row.trial.target and not row.reached for row in self.rows)
+        """Whether a finished trial with a target did not reach it; controls aside."""
+        return any(
+            row.trial.target and not row.reached
+            for row in self.rows
+            if not (row.trial.facts and row.trial.facts.control)
+        )
 
     def lines(self, spelling: fom.Spelling = "both") -> Iterator[str]:
         """Yield the figures of merit, see `fom.lines`."""
@@ -304,11 +331,15 @@ def _outermost(folders: Sequence[Path]) -> list[Path]:
 
 def _table(study: Study, limit: int) -> list[str]:
     """Return the table of a study as text, how to read it, and the warnings."""
+    cautions = [
+        each for each in study.cautions if each.kind != verdict.NO_COMMUNICATION
+    ]
     return [
+        *brief.control_warning(study, limit),
         plain(study.heading),
         renderers.text(study.results, limit),
         *map(plain, study.notes),
-        *(_wrapped(caution.text, limit) for caution in study.cautions),
+        *(_wrapped(caution.text, limit) for caution in cautions),
     ]
 
 
@@ -387,11 +418,4 @@ def _draw(
 
 def _wrapped(text: str, limit: int, mark: str = "! ") -> str:
     """Return a warning as a list item of at most 100 characters per line."""
-    return textwrap.fill(
-        plain(text),
-        min(limit, 100),
-        initial_indent=mark,
-        subsequent_indent="  ",
-        break_on_hyphens=False,  # names of files can be copied
-        break_long_words=False,
-    )
+    return renderers.paragraph(text, limit, mark)

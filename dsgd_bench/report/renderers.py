@@ -5,8 +5,10 @@ What is foreign in a cell is made safe here, each time for the place where it is
 that is no markup passes through `escape.html`, so that none can be forgotten.
 """
 
+import re
 import shlex
 import shutil
+import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cache
@@ -29,6 +31,32 @@ TEMPLATES = Path(__file__).parent / "templates"
 GAP = "  "
 NO_TERMINAL = 220
 """Characters per line where the output goes to a file or pipe."""
+
+MAX_TEXT_COLUMNS = 100
+"""Longest line of a paragraph, and of the short report's table."""
+
+_UNIT = re.compile(r"(?<=\d) (?=(?:s|%|\N{MULTIPLICATION SIGN})(?!\w))")
+"""The space between a number and its unit, where no line is broken."""
+
+
+def paragraph(content: str, columns: int, mark: str = "") -> str:
+    """Return a text wrapped with a hanging indent, its first line after `mark`."""
+    wrapped = textwrap.fill(
+        _UNIT.sub("\0", plain(content)),  # `plain` leaves no NUL of its own
+        min(columns, MAX_TEXT_COLUMNS),
+        initial_indent=mark,
+        subsequent_indent="  ",
+        break_on_hyphens=False,  # file names can be copied
+        break_long_words=False,
+    )
+    return wrapped.replace("\0", " ")
+
+
+def table_width(table: Table) -> int:
+    """Return the number of characters per line of a table that is not folded."""
+    table = _plain(table)
+    widths = [_width(table, place) for place in range(len(table.columns))]
+    return sum(widths) + len(GAP) * (len(widths) - 1)
 
 
 def width() -> int:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any
 
 from dsgd_bench.algorithms.facts import STALENESS
@@ -84,11 +85,11 @@ def results(lines: Sequence[Line]) -> Table:
     if _any_target(lines):
         columns.append(Column("time to target", "s", time_to_target))
         columns.append(
-            Column("epochs", "to target", _median(lambda row: row.target.epochs))
+            Column("epochs", "to target", _cost(lambda row: row.target.epochs))
         )
     columns += [
         Column(AGAINST, _against_unit(lines), against, key=_times_reference),
-        Column("epoch", "s", lambda line: estimated(line.group.time_per_epoch)),
+        Column("epoch", "s", time_per_epoch),
         *_straggler(lines),
         Column("staleness", "mean/max", staleness),
         Column("distance", "replicas", _median(lambda row: row.quality.distance)),
@@ -121,12 +122,7 @@ def work(lines: Sequence[Line]) -> Table:
 
 def notes(table: Table, lines: Sequence[Line]) -> list[str]:
     """Return how to read the bounds, and what staleness counts, in a table of lines."""
-    text = " ".join(cell for row in table.cells for cell in row)
-    found = []
-    if "[" in text:
-        found.append("[low, high]: 95 % confidence interval.")
-    if any(f"{digit}{DASH}" in text for digit in "0123456789"):
-        found.append(f"(low{DASH}high): range of the runs, too few for an interval.")
+    found = _bounds(table)
     if any(column.name == AGAINST for column in table.columns):
         found += _untold(lines)
     if any(column.name == "staleness" for column in table.columns):
@@ -134,17 +130,51 @@ def notes(table: Table, lines: Sequence[Line]) -> list[str]:
     return found
 
 
-def _untold(lines: Sequence[Line]) -> list[str]:
-    """Return how many more repeats would tell what has a question mark."""
+def brief_notes(table: Table, lines: Sequence[Line]) -> list[str]:
+    """Return the notes on bounds and question marks for the short report's table."""
+    if not any("?" in cell for row in table.cells for cell in row[1:]):
+        return _bounds(table)
+    note = "?: not statistically significant"
+    if repeats := _more_repeats(lines):
+        note += f"; about {repeats} more repeats would decide (--until-told)"
+    if any(line.below_resolution for line in lines):
+        note += "; some differences are below the resolution of the times"
+    return [*_bounds(table), f"{note}."]
+
+
+def _bounds(table: Table) -> list[str]:
+    """Return the meaning of the brackets that occur in a table."""
+    text = " ".join(cell for row in table.cells for cell in row)
+    found = []
+    if "[" in text:
+        found.append("[low, high]: 95 % confidence interval.")
+    if any(f"{digit}{DASH}" in text for digit in "0123456789"):
+        found.append(f"(low{DASH}high): range of the runs, too few for an interval.")
+    return found
+
+
+def _more_repeats(lines: Sequence[Line]) -> str:
+    """Return "6" or "6 to 9": the repeats that would decide the open comparisons."""
     more = [line.more for line in lines if line.more]
     if not more:
-        return []
-    least, most = min(more), max(more)
-    shown = str(least) if least == most else f"{least} to {most}"
-    return [
-        f"faster?, slower?: the repeats cannot tell yet; about {shown} more would"
-        " (study.repeats, or run --until-told)."
-    ]
+        return ""
+    return str(min(more)) if min(more) == max(more) else f"{min(more)} to {max(more)}"
+
+
+def _untold(lines: Sequence[Line]) -> list[str]:
+    """Return how many more repeats would tell what has a question mark."""
+    found = []
+    if repeats := _more_repeats(lines):
+        found.append(
+            f"faster?, slower?: the repeats cannot tell yet; about {repeats} more would"
+            " (study.repeats, or run --until-told)."
+        )
+    if any(line.below_resolution for line in lines):
+        found.append(
+            "Some differences are below the resolution of the times; more repeats would"
+            " not decide them."
+        )
+    return found
 
 
 def without(table: Table, names: Sequence[str]) -> Table:
@@ -169,10 +199,15 @@ def reached(line: Line) -> str:
 
 
 def time_to_target(line: Line) -> str:
-    """Return the median over the runs that reached the target."""
+    """Return the median time to target, with misses as infinite."""
     if not line.group.first.trial.target:
         return "no target"
     return estimated(line.group.time_to_target) if line.group.reached else "not reached"
+
+
+def time_per_epoch(line: Line) -> str:
+    """Return the median time per epoch with its interval."""
+    return estimated(line.group.time_per_epoch)
 
 
 def against(line: Line) -> str:
@@ -263,6 +298,16 @@ def _median(of: Measure) -> Callable[[Line], str]:
     return lambda line: number(line.group.median(of))
 
 
+def _cost(of: Measure) -> Callable[[Line], str]:
+    """Return the cell of a median cost to the target; a dash if misses dominate."""
+
+    def cell(line: Line) -> str:
+        cost = line.group.median_to_target(of)
+        return NONE if cost == inf else number(cost)
+
+    return cell
+
+
 def final_loss(line: Line) -> str:
     """Return "0.528 ± 0.0071", with its standard error where it is of a sample."""
     loss = number(line.group.median(lambda row: row.quality.loss))
@@ -300,7 +345,7 @@ def _weights(line: Line) -> str:
 
 
 _EXTRA = (
-    Column("energy", "J, to target or per epoch", _median(lambda row: row.energy)),
+    Column("energy", "J, to target or per epoch", _cost(lambda row: row.energy)),
     Column("server sent", "kB/grad.", _kilobytes(lambda row: row.traffic.server_out)),
     Column(
         "server received", "kB/grad.", _kilobytes(lambda row: row.traffic.server_in)

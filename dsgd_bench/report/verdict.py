@@ -7,11 +7,10 @@ are in `verdicts`.
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from math import inf
+from math import inf, isclose
 
 from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.pairs import Told, tell
-from dsgd_bench.analysis.summary import seconds_per_epoch, seconds_until_target
+from dsgd_bench.analysis.leader import find_leader
 from dsgd_bench.analysis.winners import seconds
 from dsgd_bench.report.numbers import TIMES, number
 from dsgd_bench.report.verdict_reason import explain
@@ -86,8 +85,8 @@ class Verdict:
     @property
     def competitive_control(self) -> Line | None:
         """The control, if it reaches the target within `CONTROL_FACTOR` of the best."""
-        controls = [line for line in self.lines if is_control(line)]
-        others = [line for line in self.lines if not is_control(line)]
+        controls = [line for line in self.lines if line.is_control]
+        others = [line for line in self.lines if not line.is_control]
         if not controls or not any(map(_has_result, others)):
             return None
         if self.measure != TO_TARGET or _mixes_definitions(self.lines):
@@ -136,12 +135,6 @@ def decide(lines: Sequence[Line], invalid: Collection[str] = ()) -> list[Verdict
         ranking = tuple(sorted(members, key=_rank_key))
         verdicts.append(_flag_invalid(_decide(condition, ranking), invalid))
     return verdicts
-
-
-def is_control(line: Line) -> bool:
-    """Return whether the workers of a configuration never communicate."""
-    facts = line.group.first.trial.facts
-    return facts is not None and facts.control
 
 
 def control_warning(verdicts: Sequence[Verdict]) -> str:
@@ -198,7 +191,11 @@ def _decide(condition: str, lines: tuple[Line, ...]) -> Verdict:
     winner, *others = _contenders(lines)
     rivals = [line for line in others if _has_result(line)]
     failed = [line.algorithm for line in others if not _has_result(line)]
-    missing = f"; {_list_names(failed)} left no result" if failed else ""
+    missing = (
+        f"; not ranked because of failed trials: {_list_names(failed)}"
+        if failed
+        else ""
+    )
     if not rivals:
         does = "reaches the target in" if _has_target(winner) else "takes"
         unit = "" if _has_target(winner) else " per epoch"
@@ -210,6 +207,8 @@ def _decide(condition: str, lines: tuple[Line, ...]) -> Verdict:
     tied = tuple(line for line in rivals if _is_tied(winner, line))
     behind = [line for line in rivals if not _is_tied(winner, line)]
     certainty, evidence = _certainty(winner, rivals, tied)
+    if failed and certainty is Certainty.SIGNIFICANT:
+        certainty = Certainty.INCONCLUSIVE
     sentence = _lead(winner, tied)
     reason = ""
     if behind:
@@ -227,7 +226,7 @@ def _obstacle(lines: Sequence[Line]) -> str:
     if not contenders:
         return "Only the control ran, so there is no winner."
     if not any(map(_has_result, contenders)):
-        return "No algorithm left a result, so there is no winner."
+        return "Every algorithm has failed trials, so there is no winner."
     best = contenders[0]
     if seconds(best) == 0.0 and _has_target(best):
         return (
@@ -235,7 +234,7 @@ def _obstacle(lines: Sequence[Line]) -> str:
             " tighter target."
         )
     if seconds(best) == inf:
-        return _describe_miss(best, len(contenders) < len(lines) and lines[0] != best)
+        return _describe_miss(lines)
     if _mixes_definitions(lines):
         return (
             "Old and new traces define time to target differently, so there is no"
@@ -244,22 +243,27 @@ def _obstacle(lines: Sequence[Line]) -> str:
     return ""
 
 
-def _describe_miss(best: Line, control_is_ahead: bool) -> str:
-    """Return the sentence for a condition in which no median time is finite."""
-    group = best.group
+def _describe_miss(lines: Sequence[Line]) -> str:
+    """Return the sentence for a condition in which no contender has a finite median."""
+    contenders = _contenders(lines)
+    best = contenders[0]
     if not _has_target(best):
-        return "Every algorithm has failed runs, so there is no winner."
-    nobody = "No algorithm that communicates" if control_is_ahead else "No algorithm"
-    if group.reached:
+        return "Every algorithm has failed or diverged runs, so there is no winner."
+    nobody = "No algorithm"
+    if not all(map(_has_result, contenders)):
+        nobody += " without failed trials"
+    if any(line.is_control and line.group.reached for line in lines):
+        nobody = f"Apart from the control, {nobody.lower()}"
+    if reached := best.group.reached:
         return (
-            f"{nobody} reaches the target reliably, so there is no winner;"
-            f" {best.algorithm} does in {group.reached} of {len(group.rows)} runs."
+            f"{nobody} reaches the target in most runs, so there is no winner;"
+            f" {best.algorithm} does in {reached} of {len(best.group.rows)}."
         )
     loss = _final_loss(best)
     closest = f"; {best.algorithm} ends with the lowest loss, {number(loss)}"
     return (
         f"{nobody} reaches the target, so there is no winner"
-        f"{closest if loss < inf else ''}."
+        f"{closest if loss < inf and len(contenders) > 1 else ''}."
     )
 
 
@@ -315,7 +319,7 @@ def _failure(line: Line) -> str:
     if not _has_target(line):
         return "has failed runs"
     count = f" in {runs - group.reached} of {runs} runs" if group.reached else ""
-    return f"misses it{count}"
+    return f"misses it{count or ' within the budget'}"
 
 
 def _certainty(
@@ -331,10 +335,11 @@ def _certainty(
         runs = f"{counts[0]} to {counts[-1]} runs each"
     if len(tied) == len(rivals):
         return Certainty.TIE, runs
+    leader = find_leader([winner, *rivals])
     unsettled = [
         line.algorithm
-        for line, significant in zip(rivals, _significant(winner, rivals), strict=True)
-        if not significant and not _is_tied(winner, line)
+        for line in (leader.tied if leader else rivals)
+        if line not in tied
     ]
     if not unsettled:
         certainty = Certainty.TIE if tied else Certainty.SIGNIFICANT
@@ -348,23 +353,14 @@ def _certainty(
     )
 
 
-def _significant(winner: Line, rivals: Sequence[Line]) -> list[bool]:
-    """Return whether the winner's lead over each rival is significant."""
-    time = seconds_until_target if _has_target(winner) else seconds_per_epoch
-    pairs = [winner.group.against(line.group, time) for line in rivals]
-    results = iter(tell([each for each in pairs if each]))
-    return [each is not None and next(results) is Told.FASTER for each in pairs]
-
-
 def _is_tied(winner: Line, other: Line) -> bool:
-    """Return whether two median times differ by no more than their resolution."""
-    resolution = 1e-9 * seconds(winner)  # equal simulated times differ by rounding
-    if _has_target(winner):
-        gaps = (
-            line.group.median(lambda row: row.target.gap) for line in (winner, other)
-        )
-        resolution = max(resolution, *(gap or 0.0 for gap in gaps))
-    return seconds(other) - seconds(winner) <= resolution
+    """Return whether two times differ by less than their resolution."""
+    leader = find_leader([winner, other])
+    lead = leader.runner_up if leader else None
+    if lead and lead.significant:
+        return False
+    equal = isclose(seconds(winner), seconds(other))  # simulated times, to rounding
+    return equal or bool(lead and lead.below_resolution and seconds(other) < inf)
 
 
 def _flag_invalid(verdict: Verdict, invalid: Collection[str]) -> Verdict:
@@ -390,7 +386,7 @@ def _rank_key(line: Line) -> tuple[float, bool, float, float]:
     """Sort by time; without one, by the share of runs at the target, then by loss."""
     time = seconds(line)
     if time < inf:
-        return time, is_control(line), 0.0, 0.0
+        return time, line.is_control, 0.0, 0.0
     share = line.group.reached / len(line.group.rows)
     return inf, not _has_result(line), -share, _final_loss(line)
 
@@ -401,7 +397,7 @@ def _final_loss(line: Line) -> float:
 
 
 def _contenders(lines: Sequence[Line]) -> list[Line]:
-    return [line for line in lines if not is_control(line)]
+    return [line for line in lines if not line.is_control]
 
 
 def _has_target(line: Line) -> bool:
@@ -409,8 +405,8 @@ def _has_target(line: Line) -> bool:
 
 
 def _has_result(line: Line) -> bool:
-    """Return whether any run ended by itself; a crash says nothing about speed."""
-    return any(row.status not in ("crashed", "unreadable") for row in line.group.rows)
+    """Return whether no run crashed or is unreadable, which leaves its time unknown."""
+    return not any(row.status in ("crashed", "unreadable") for row in line.group.rows)
 
 
 def _mixes_definitions(lines: Sequence[Line]) -> bool:

@@ -1,0 +1,55 @@
+"""Output options of ``run``, ``simulate`` and ``report``: short or full, FOM lines."""
+
+import argparse
+import sys
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from dsgd_bench.report import Report
+
+
+@dataclass(frozen=True)
+class Output:
+    """The parts of a report that a command prints; by default, as for a pipe.
+
+    Attributes
+    ----------
+    full : bool
+        Whether to print all tables and checks instead of the short report.
+    fom : bool
+        Whether to print the FOM lines and the result line.
+    """
+
+    full: bool = True
+    fom: bool = True
+
+    @classmethod
+    def choose(cls, arguments: argparse.Namespace, *, in_job: bool = False) -> "Output":
+        """Return the output that the options and the standard output call for.
+
+        Inside an MPI job the launcher hides where the output goes: Open MPI gives its
+        ranks a pseudo-terminal even if its own output is a file.
+        """
+        full = arguments.verbose or in_job or not sys.stdout.isatty()
+        return cls(full=full, fom=full or arguments.fom)
+
+    def lines(self, report: "Report") -> list[str]:
+        """Return the lines of a report for people."""
+        return (report.terminal() if self.full else report.brief()).split("\n")
+
+
+def add_output_options(command: argparse.ArgumentParser) -> None:
+    """Add ``--verbose`` and ``--fom`` to a command."""
+    command.add_argument(
+        "-v",
+        "--verbose",
+        action="store_true",
+        help="print all tables, checks and FOM lines (default unless the output is a "
+        "terminal)",
+    )
+    command.add_argument(
+        "--fom",
+        action="store_true",
+        help="print the FOM lines and the result line on a terminal, too",
+    )
