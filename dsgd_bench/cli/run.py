@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, cast
 from dsgd_bench.bench import flags
 from dsgd_bench.cli.output_options import Output, add_output_options
 from dsgd_bench.cli.repeating import add_until_told, repeated
+from dsgd_bench.cli.rerun import add_rerun_legacy, set_aside_legacy
 from dsgd_bench.cli.verb_parts import (
     Verbs,
     add_machine,
@@ -47,6 +48,7 @@ def add(verbs: Verbs) -> None:
         help="run only the trials whose ids begin the lines of FILE",
     )
     add_until_told(verb)
+    add_rerun_legacy(verb)
     add_output_options(verb)
     add_mllog(verb)
     verb.set_defaults(verb=run)
@@ -65,6 +67,7 @@ def run(arguments: argparse.Namespace) -> int:
     study = unhashed_results.adopt(study, arguments.results)
 
     def run_all(study: "Study") -> "StudyOutcome":
+        set_aside_legacy(study, arguments)
         with study_display(study) as display:
             return runner.run_study(study, machine, arguments.results, display)
 
@@ -105,6 +108,11 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
                 study = fabric.gather(None if fabric.rank else study)[0]
 
         def run_all(study: "Study") -> "StudyOutcome":
+            if arguments.rerun_legacy:
+                with rank_process.busy(fabric):
+                    if fabric.rank == 0:
+                        set_aside_legacy(study, arguments)
+                    fabric.barrier()
             with study_display(study, silent=fabric.rank > 0) as display:
                 return inside_job.run_study_here(
                     study, machine, arguments.results, display, fabric

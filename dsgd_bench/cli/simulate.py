@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from dsgd_bench.bench import flags
 from dsgd_bench.cli.output_options import Output, add_output_options
 from dsgd_bench.cli.repeating import add_until_told, repeated
+from dsgd_bench.cli.rerun import add_rerun_legacy, set_aside_legacy
 from dsgd_bench.cli.verb_parts import (
     Verbs,
     add_mllog,
@@ -67,6 +68,7 @@ def add(verbs: Verbs) -> None:
         "--dry-run", action="store_true", help="print the plan; simulate nothing"
     )
     add_until_told(verb)
+    add_rerun_legacy(verb)
     add_output_options(verb)
     add_mllog(verb)
     verb.set_defaults(verb=simulate)
@@ -88,6 +90,7 @@ def simulate(arguments: argparse.Namespace) -> int:
     study = unhashed_results.adopt(study, arguments.results)
 
     def run_all(study: "Study") -> "StudyOutcome":
+        set_aside_legacy(study, arguments)
         with study_display(study) as display:
             return simulation.simulate_study(
                 study, arguments.results, display, arguments.j

@@ -27,7 +27,7 @@ ESSENTIAL_COLUMNS = 2
 
 INDENT = "  "
 
-_BOUNDS = re.compile(r" [(\[].*[)\]]$")
+_BOUNDS = re.compile(r" [(\[]\d[^)\]]*[)\]]")
 
 
 def render(studies: Sequence[Study], columns: int) -> list[str]:

@@ -6,6 +6,7 @@ from math import inf
 from typing import Any
 
 from dsgd_bench.algorithms.facts import STALENESS
+from dsgd_bench.analysis import definitions
 from dsgd_bench.analysis.comparison import REFERENCE, Line
 from dsgd_bench.analysis.pairs import Told
 from dsgd_bench.analysis.rows import Measure
@@ -22,6 +23,8 @@ from dsgd_bench.report.numbers import (
 
 AGAINST = f"against {REFERENCE}"
 """Name of the column that compares with the reference."""
+FREE_AVERAGE = "free average"
+"""Name of the column with the papers' convention of time to target."""
 TIME_COLUMNS = ("compute", "injected", "waiting", "transfer", "update", "other")
 """Spans as the table shows them; a snapshot is counted under other."""
 BARS = tuple(span for span in TIME_COLUMNS if span != "waiting")
@@ -84,6 +87,7 @@ def results(lines: Sequence[Line]) -> Table:
     columns = [*_labels(lines), Column("reached", "runs", reached)]
     if _any_target(lines):
         columns.append(Column("time to target", "s", time_to_target))
+        columns += _present(lines, [Column(FREE_AVERAGE, "s to target", _free_average)])
         columns.append(
             Column("epochs", "to target", _cost(lambda row: row.target.epochs))
         )
@@ -125,6 +129,11 @@ def notes(table: Table, lines: Sequence[Line]) -> list[str]:
     found = _bounds(table)
     if any(column.name == AGAINST for column in table.columns):
         found += _untold(lines)
+    if any(column.name == FREE_AVERAGE for column in table.columns):
+        found.append(
+            f"{FREE_AVERAGE}: the papers' convention, which does not charge for forming"
+            " the average model."
+        )
     if any(column.name == "staleness" for column in table.columns):
         found += _families(lines)
     return found
@@ -202,7 +211,15 @@ def time_to_target(line: Line) -> str:
     """Return the median time to target, with misses as infinite."""
     if not line.group.first.trial.target:
         return "no target"
-    return estimated(line.group.time_to_target) if line.group.reached else "not reached"
+    text = estimated(line.group.time_to_target) if line.group.reached else "not reached"
+    return definitions.marked(text, line.group.rows)
+
+
+def _free_average(line: Line) -> str:
+    """Return the median time to target by the papers' convention."""
+    if definitions.has_legacy(line.group.rows):
+        return NONE
+    return _cost(lambda row: row.target.free_average)(line)
 
 
 def time_per_epoch(line: Line) -> str:

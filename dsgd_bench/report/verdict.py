@@ -10,6 +10,7 @@ from enum import StrEnum
 from math import inf, isclose
 
 from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.definitions import has_legacy
 from dsgd_bench.analysis.leader import find_leader
 from dsgd_bench.analysis.winners import seconds
 from dsgd_bench.report.numbers import TIMES, number
@@ -53,7 +54,7 @@ class Verdict:
         The result in one sentence of plain text.
     winner : Line or None
         The fastest configuration that is not a control. None if there is no ranking:
-        the target is missed or met at the start, or the times are not comparable.
+        the target is missed or met at the start, or all trials failed.
     certainty : Certainty
         Whether the lead over all other algorithms is statistically significant.
     tied : tuple of Line
@@ -89,7 +90,7 @@ class Verdict:
         others = [line for line in self.lines if not line.is_control]
         if not controls or not any(map(_has_result, others)):
             return None
-        if self.measure != TO_TARGET or _mixes_definitions(self.lines):
+        if self.measure != TO_TARGET:
             return None
         time = seconds(controls[0])
         close = 0.0 < time < inf and time <= CONTROL_FACTOR * seconds(others[0])
@@ -133,7 +134,9 @@ def decide(lines: Sequence[Line], invalid: Collection[str] = ()) -> list[Verdict
         label = "no slowdown" if slowdown == "none" else slowdown
         condition = ", ".join(filter(None, (case, label if any_slowdown else "")))
         ranking = tuple(sorted(members, key=_rank_key))
-        verdicts.append(_flag_invalid(_decide(condition, ranking), invalid))
+        verdicts.append(
+            _flag_invalid(_flag_legacy(_decide(condition, ranking)), invalid)
+        )
     return verdicts
 
 
@@ -177,8 +180,6 @@ def note(verdicts: Sequence[Verdict]) -> str:
         )
     if any(row.fabric == "virtual" for row in rows):
         parts.append("Times are simulated, not measured.")
-    if any(row.target.legacy for row in rows):
-        parts.append("Old traces use the earlier definition of time to target.")
     if any(row.target.rule == "free-average" for row in rows):
         parts.append("Forming the average model is not charged, as in the papers.")
     return " ".join(parts)
@@ -235,11 +236,6 @@ def _obstacle(lines: Sequence[Line]) -> str:
         )
     if seconds(best) == inf:
         return _describe_miss(lines)
-    if _mixes_definitions(lines):
-        return (
-            "Old and new traces define time to target differently, so there is no"
-            " winner; run the study again in an empty results folder."
-        )
     return ""
 
 
@@ -363,6 +359,14 @@ def _is_tied(winner: Line, other: Line) -> bool:
     return equal or bool(lead and lead.below_resolution and seconds(other) < inf)
 
 
+def _flag_legacy(verdict: Verdict) -> Verdict:
+    """Return the verdict with a caveat if it rests on the legacy time to target."""
+    rows = [row for line in verdict.lines for row in line.group.rows]
+    if verdict.winner is None or not has_legacy(rows):
+        return verdict
+    return _add_caveat(verdict, "the times use the legacy definition, which is biased")
+
+
 def _flag_invalid(verdict: Verdict, invalid: Collection[str]) -> Verdict:
     """Return the verdict with a caveat if any of its runs fails verification."""
     names = [
@@ -372,10 +376,12 @@ def _flag_invalid(verdict: Verdict, invalid: Collection[str]) -> Verdict:
     ]
     if not names:
         return verdict
-    sentence = (
-        f"{verdict.sentence} Do not rely on this: runs of {_list_names(names)} fail"
-        " verification."
-    )
+    return _add_caveat(verdict, f"runs of {_list_names(names)} fail verification")
+
+
+def _add_caveat(verdict: Verdict, reason: str) -> Verdict:
+    """Return the verdict with a reason to doubt it; it is then never significant."""
+    sentence = f"{verdict.sentence} Do not rely on this: {reason}."
     certainty = verdict.certainty
     if certainty is Certainty.SIGNIFICANT:
         certainty = Certainty.INCONCLUSIVE
@@ -407,12 +413,6 @@ def _has_target(line: Line) -> bool:
 def _has_result(line: Line) -> bool:
     """Return whether no run crashed or is unreadable, which leaves its time unknown."""
     return not any(row.status in ("crashed", "unreadable") for row in line.group.rows)
-
-
-def _mixes_definitions(lines: Sequence[Line]) -> bool:
-    """Return whether times to target of old and of new traces occur together."""
-    rows = (row for line in lines for row in line.group.rows)
-    return len({row.target.legacy for row in rows if row.quality.curve}) > 1
 
 
 def _learning_rates(lines: Sequence[Line]) -> set[object]:

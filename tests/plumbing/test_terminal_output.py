@@ -49,7 +49,7 @@ def save(folder, kind, noise=0.0, **settings):
 def study(tmp_path_factory):
     """Five algorithms under two conditions, as in the smoke study."""
     folder = tmp_path_factory.mktemp("results") / "toy"
-    noises = {"allreduce": 0.3, "adpsgd": 0.2, "dpsgd": 0.1, "sgp": 0, "independent": 4}
+    noises = {"allreduce": 0.9, "adpsgd": 0.6, "dpsgd": 0.3, "sgp": 0, "independent": 4}
     for factor in (1.0, 10.0):
         for kind, noise in noises.items():
             save(folder, kind, noise, factor=factor)

@@ -7,6 +7,7 @@ import pytest
 import synthetic
 
 from dsgd_bench.analysis.comparison import compare
+from dsgd_bench.analysis.definitions import separated
 from dsgd_bench.analysis.rows import SPANS, Quality, Row, Target, Times
 from dsgd_bench.analysis.summary import asked, combine
 from dsgd_bench.report import verdict
@@ -184,10 +185,11 @@ def test_without_the_reference_the_margin_is_over_the_runner_up():
 
 def test_old_and_new_traces_are_not_ranked_together():
     old = runs("adpsgd", 1.0, legacy=True)
-    assert only(runs("allreduce", 2.0), old).winner is None
+    mixed = decide(separated([*runs("allreduce", 2.0), *old]))
+    assert [each.certainty for each in mixed] == [Certainty.UNOPPOSED] * 2
+    assert ["legacy" in each.sentence for each in mixed] == [False, True]
     all_old = only(runs("allreduce", 2.0, legacy=True), old)
-    assert all_old.winner.algorithm == "adpsgd"
-    assert "earlier definition" in verdict.note([all_old])
+    assert "Do not rely on this: the times use the legacy" in all_old.sentence
 
 
 def test_failed_verification_is_stated():
