@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from dsgd_bench.analysis import definitions
 from dsgd_bench.analysis.changes import Change
 from dsgd_bench.analysis.comparison import Line, compare
 from dsgd_bench.analysis.pairs import Told
@@ -73,7 +74,9 @@ def told(each: Changed) -> str:
 
 
 def _unit(each: Changed) -> str:
-    return "s to target" if each.change.to_target else "s per epoch"
+    if not each.change.to_target:
+        return "s per epoch"
+    return definitions.marked("s to target", each.change.after.rows)
 
 
 def _time(change: Change, group: Group) -> str:
