@@ -10,8 +10,6 @@ from collections.abc import Sequence
 from dsgd_bench.report.study import Study
 
 SKIPPED = "statistics of legacy times to target, whose method has changed"
-    "statistics of legacy times to target, which this version computes differently"
-)
 
 _RULE = re.compile(r", rule \d+")
 _SINGLE_RUN = re.compile(r"\.each\[\d+\]")
