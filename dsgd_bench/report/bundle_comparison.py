@@ -43,6 +43,10 @@ _WORD = re.compile(r"[^\W\d]{3}")
 _FIGURES = re.compile(
     r'<figure class="card"><div class="scroll">\n<img alt="[^"<]*" src="data:[^"<]*">\n'
     r"</div><figcaption>[^<]*</figcaption></figure>"
+    r'|<figure class="card opening"><div class="scroll">\n<picture>'
+    r'<source media="\(max-width: 40rem\)" srcset="data:[^"<]*">\n'
+    r'<img alt="[^"<]*" src="data:[^"<]*"></picture>\n'
+    r"</div><figcaption>[^<]*</figcaption></figure>"
     r"|(?<=data:image/png;base64,)[\w+/=]+"
     r"|^!\[figures/[^\n\]]*\]\(figures/[^\n]*\.png\)$",
     re.MULTILINE,

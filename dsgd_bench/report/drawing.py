@@ -19,13 +19,19 @@ from dsgd_bench.report.records import Record, comma_separated
 
 
 class Plan(NamedTuple):
-    """A figure that can be drawn: its kind, its file, what draws it, its data."""
+    """A figure that can be drawn: its kind, its file, what draws it, its data.
+
+    `opens` names the study whose part of the page begins with this figure, if any.
+    Such a figure is also drawn by `draw_for_phone`, if it has one.
+    """
 
     kind: str
     path: Path
     draw: Callable[[], Figure]
     records: Callable[[], Iterable[Record]]
     caption: str
+    draw_for_phone: Callable[[], Figure] | None = None
+    opens: str | None = None
 
 
 Lines: TypeAlias = Sequence[Line]
@@ -54,6 +60,8 @@ class Kind(Generic[Subject]):
         data.
     has_data : callable
         Whether there is anything to draw.
+    draw_for_phone : callable, optional
+        Like `draw`, in a layout that is readable on a narrow screen.
     """
 
     name: str
@@ -62,6 +70,7 @@ class Kind(Generic[Subject]):
     records: Callable[[Any], Iterable[Record]]
     data: Callable[[Subject], Any]
     has_data: Callable[[Any], bool] = bool
+    draw_for_phone: Callable[[Any], Figure] | None = None
 
     def plan(
         self, about: Subject, folder: Path, stem: str = "", of: str = ""
@@ -83,7 +92,8 @@ class Kind(Generic[Subject]):
             path = folder / ("-".join(filter(None, (stem, self.name))) + ".png")
             caption = ": ".join(filter(None, (of, self.caption)))
             drawn, told = partial(self.draw, data), partial(self.records, data)
-            yield Plan(self.name, path, drawn, told, caption)
+            phone = partial(self.draw_for_phone, data) if self.draw_for_phone else None
+            yield Plan(self.name, path, drawn, told, caption, phone)
 
 
 def lines_of(case: Lines) -> Lines:
@@ -105,12 +115,18 @@ class Drawing:
         What it shows, in a sentence.
     svg : str
         The same for the page, on light and on dark paper.
+    phone_svg : str
+        A variant of `svg` for narrow screens; empty if there is none.
+    opens : str or None
+        Name of the study whose part of the page begins with this figure.
     """
 
     path: Path
     others: tuple[Path, ...]
     caption: str
     svg: str
+    phone_svg: str = ""
+    opens: str | None = None
 
 
 def draw(plan: Plan, formats: Sequence[str] = ()) -> Drawing:
@@ -129,19 +145,26 @@ def draw(plan: Plan, formats: Sequence[str] = ()) -> Drawing:
     """
     others = [plan.path.with_suffix(f".{each}") for each in formats]
     with looks.paper():
-        figure, text = plan.draw(), io.StringIO()
+        figure = plan.draw()
         figure_file.save(figure, plan.path)
         # Nothing has moved since: laying out again would take as long as drawing.
         figure.set_layout_engine("none")
-        figure.savefig(text, format="svg", metadata=figure_file.UNDATED[".svg"])
+        svg, phone_svg = _page_svg(figure), ""
         for each in others:
             figure_file.save(figure, each)
+        if plan.opens is not None and plan.draw_for_phone:
+            phone_svg = _page_svg(plan.draw_for_phone())
     data = plan.path.with_suffix(".csv")
     files.write_text(data, comma_separated(plan.records()))
-    # labels stand in comments, where an escape sequence would make it no SVG
-    svg = "\n".join(map(plain, text.getvalue().split("\n")))
-    both = looks.for_both_papers(svg)
-    return Drawing(plan.path, (data, *others), plan.caption, both)
+    return Drawing(plan.path, (data, *others), plan.caption, svg, phone_svg, plan.opens)
+
+
+def _page_svg(figure: Figure) -> str:
+    """Return a figure as SVG that adapts to light and dark pages."""
+    text = io.StringIO()
+    figure.savefig(text, format="svg", metadata=figure_file.UNDATED[".svg"])
+    # Labels are repeated in comments, where a control character would be invalid XML.
+    return looks.for_both_papers("\n".join(map(plain, text.getvalue().split("\n"))))
 
 
 def legend(figure: Figure, handles: Sequence[Any], names: Sequence[str] = ()) -> None:

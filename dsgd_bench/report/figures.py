@@ -102,11 +102,15 @@ def planned(studies: Sequence[Study], folder: Path) -> Iterator[Plan]:
     for study in studies:
         for kind in OF_STUDY:
             yield from kind.plan(study, folder, _stem(study.name), study.name)
+        opened = False
         for case, lines in _cases(study):
             words = [word for word in (study.name, *case.split(", ")) if word]
             of = f"{study.name}, {case}" if case else study.name
             for shown in OF_CASE:
-                yield from shown.plan(lines, folder, _stem(*words), of)
+                for plan in shown.plan(lines, folder, _stem(*words), of):
+                    opens = shown is loss_figure.FIGURE and not opened
+                    opened |= opens
+                    yield plan._replace(opens=study.name) if opens else plan
 
 
 def _cases(study: Study) -> Iterator[tuple[str, list[Line]]]:

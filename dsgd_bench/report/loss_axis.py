@@ -11,6 +11,9 @@ LOG_RANGE = 5.0
 MARGIN = 0.05
 """Fraction of the data range that is left free above and below."""
 
+BELOW_TARGET = 0.5
+"""Largest range shown below a target, as a fraction of the range above it."""
+
 OVERSHOOT = 1e3
 """Heights of the axis beyond which losses are clipped, to keep coordinates finite."""
 
@@ -41,7 +44,9 @@ def is_diverging(row: Row) -> bool:
     return grown or row.status == "diverged"
 
 
-def fitted(rows: Sequence[Row], targets: Sequence[float]) -> LossAxis:
+def fitted(
+    rows: Sequence[Row], targets: Sequence[float], crossings: Sequence[float] = ()
+) -> LossAxis:
     """Return an axis that shows the targets, and the runs that do not diverge.
 
     Parameters
@@ -50,6 +55,9 @@ def fitted(rows: Sequence[Row], targets: Sequence[float]) -> LossAxis:
         At least one of them has a loss curve.
     targets : sequence of float
         Target losses that are drawn.
+    crossings : sequence of float, optional
+        Losses at which times to target are marked. The axis ends a little below them,
+        however far the losses fall afterwards.
     """
     rows = [row for row in rows if row.quality.curve]
     initial = [row.quality.curve[0][1] for row in rows]
@@ -59,6 +67,12 @@ def fitted(rows: Sequence[Row], targets: Sequence[float]) -> LossAxis:
     low = min(*losses, *initial)
     high = min(max(loss for row in rows for _, loss in row.quality.curve), highest)
     log = low > 0.0 and high >= LOG_RANGE * low
+    if crossings and low < (lowest := min(crossings)) < min(initial):
+        if log:
+            low = max(low, lowest * (lowest / high) ** BELOW_TARGET)
+            log = high >= LOG_RANGE * low
+        else:
+            low = max(low, lowest - BELOW_TARGET * (high - lowest))
     shown = [low, high, *(target for target in targets if target > 0.0 or not log)]
     low, high = min(shown), max(shown)
     if log:

@@ -1,6 +1,6 @@
-"""The report as one HTML file that needs no other: tables, figures, warnings.
+"""The report as one self-contained HTML file: verdicts, figures, tables and warnings.
 
-Its markup is in ``templates/``; here is what fills it.
+The markup is in ``templates/``.
 """
 
 import base64
@@ -9,13 +9,17 @@ from typing import Protocol
 
 from dsgd_bench.report import (
     across,
+    page_results,
     renderers,
-    tables,
     trial_cards,
+    verdict,
     verdicts,
     verification,
 )
 from dsgd_bench.report.study import Study
+
+SHOWN_VERDICTS = 6
+"""Number of verdicts above a study's figure; further ones are collapsed."""
 
 
 class Drawn(Protocol):
@@ -39,14 +43,26 @@ def render(studies: Sequence[Study], command: str, drawings: Sequence[Drawn]) ->
     command : str
         What made the report; the page's last line.
     drawings : sequence of Drawn
-        Figures, embedded as SVG.
+        Figures, embedded as SVG. One whose attribute ``opens`` names a study follows
+        that study's verdicts; all others follow the last study.
     """
+    openings: dict[str, Drawn] = {}
+    others = []
+    for drawing in drawings:
+        name = getattr(drawing, "opens", None)
+        if name not in openings and name in [study.name for study in studies]:
+            openings[name] = drawing
+        else:
+            others.append(drawing)
     return renderers.template("page.html.jinja").render(
         studies=studies,
         sections=list(across.sections(studies)),
-        drawings=drawings,
+        openings=openings,
+        drawings=others,
         command=command,
-        results=_results,
+        results=page_results.render,
+        cautions=_cautions,
+        SHOWN_VERDICTS=SHOWN_VERDICTS,
         cards=trial_cards.of,
         html=renderers.html,
         embedded=_embedded,
@@ -56,19 +72,15 @@ def render(studies: Sequence[Study], command: str, drawings: Sequence[Drawn]) ->
 
 
 def summary(studies: Sequence[Study]) -> str:
-    """Return the tables of results and their warnings, as a notebook shows them."""
+    """Return the verdicts, tables of results and warnings, for a notebook."""
     return renderers.template("summary.html.jinja").render(
-        studies=studies, html=renderers.html
+        studies=studies, html=renderers.html, cautions=_cautions
     )
 
 
-def _results(study: Study, number: int) -> str:
-    """Return the table of results, with bars in the place of most columns of shares.
-
-    Its rows link to their trials; `number` is that of the study on the page.
-    """
-    bars = [tables.shown_shares(line.group) for line in study.lines]
-    return renderers.html(tables.without(study.results, tables.BARS), bars, number)
+def _cautions(study: Study) -> list[str]:
+    """Return the warnings of a study, except the one that precedes its verdicts."""
+    return [c.text for c in study.cautions if c.kind != verdict.NO_COMMUNICATION]
 
 
 def _embedded(svg: str) -> str:

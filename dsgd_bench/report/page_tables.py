@@ -8,6 +8,7 @@ _MARKDOWN_RULE = re.compile(r"\|(?: :?-+:? \|)+")
 _MARKDOWN_SEPARATOR = re.compile(r"(?<!\\)\|")
 _MARKDOWN_ESCAPE = re.compile(r"\\(.)")
 _HTML_TAG = re.compile(r"<(/?)(\w+)[^<>]*>")
+_HTML_ROW_ID = re.compile(r'<tr id="point-\d{1,9}-(\d{1,9})"')
 _HTML_COMMENT = re.compile(r"<!--.*?(?:-->|\Z)", re.DOTALL)
 
 
@@ -42,20 +43,27 @@ def markdown_tables(page: str) -> list[PageTable]:
 def html_tables(page: str) -> list[PageTable]:
     """Return the tables of an HTML page that dsgd-bench wrote.
 
+    A table of results is displayed best first; its rows are returned in the order of
+    the study, which their ids record.
+
     `html.parser` is not used because it takes quadratic time on malformed markup.
     """
     page = _HTML_COMMENT.sub("", page)
     tables = []
     rows: list[list[str]] = []
+    places: list[int] = []
     cell_start = 0
     for tag in _HTML_TAG.finditer(page):
         is_end, name = tag.groups()
         if name == "table":
             if is_end and rows:
-                tables.append(_columns(rows))
-            rows = []
+                order = sorted(range(len(rows)), key=places.__getitem__)
+                tables.append(_columns([rows[i] for i in order]))
+            rows, places = [], []
         elif name == "tr" and not is_end:
             rows.append([])
+            row_id = _HTML_ROW_ID.match(tag[0])
+            places.append(int(row_id[1]) if row_id else -1)
         elif name in ("td", "th") and rows:
             if is_end:
                 rows[-1].append(_HTML_TAG.sub(" ", page[cell_start : tag.start()]))

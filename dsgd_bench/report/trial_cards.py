@@ -7,6 +7,7 @@ from pathlib import Path
 
 import numpy as np
 
+from dsgd_bench.analysis import definitions
 from dsgd_bench.analysis.checks import Verification
 from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.rows import Row, Staleness
@@ -19,6 +20,21 @@ BARS = 50
 """Bars of staleness at most; where more values occur, neighbors share one."""
 LOWEST = 0.02
 """Height of the bar of a rare staleness, over that of the most frequent: still seen."""
+
+RULES = {
+    "all-workers": "all workers held the model that met the target",
+    "server": "the parameter server held the model that met the target",
+    "all-reduce": "the average model met the target, and a final all-reduce formed it",
+    "median-worker": "the median worker's own model met the target",
+    "free-average": "the average model met the target; forming it is not charged",
+}
+"""Description of each rule of the time to target."""
+
+LEGACY = (
+    "earlier (legacy) definition: the first evaluation point at the target, with the"
+    " average model formed for free and possibly from later models. It is not"
+    " comparable with current times; run the trial again with the first command below."
+)
 
 
 @dataclass(frozen=True)
@@ -46,6 +62,8 @@ class Card:
         How many checks pass or fail; empty if it has not finished.
     failures : tuple of str
         Those that fail, a sentence each.
+    timing : tuple of (str, str)
+        Labels and values that explain the time to target; empty without a target.
     """
 
     point: int
@@ -60,6 +78,7 @@ class Card:
     bars: str
     checks: str
     failures: tuple[str, ...]
+    timing: tuple[tuple[str, str], ...] = ()
 
 
 def of(study: Study) -> Iterator[Card]:
@@ -83,6 +102,7 @@ def of(study: Study) -> Iterator[Card]:
                 bars=_bars(row.staleness),
                 checks=_checks(found) if found else "",
                 failures=tuple(map(verification.told, found.failed)) if found else (),
+                timing=_timing(row),
             )
 
 
@@ -93,9 +113,40 @@ def _name(line: Line, row: Row) -> str:
 
 
 def _outcome(row: Row) -> str:
+    outcome = ": ".join(filter(None, (row.status, row.reason)))
     if row.reached:
-        return f"at the target after {number(row.target.seconds)} s"
-    return ": ".join(filter(None, (row.status, row.reason)))
+        outcome = f"at the target after {number(row.target.seconds)} s"
+    return definitions.marked(outcome, [row])
+
+
+def _timing(row: Row) -> tuple[tuple[str, str], ...]:
+    """Return the time to target and its parts, as labels and values."""
+    target = row.target
+    if not row.trial.target or not (row.reached or row.quality.curve):
+        return ()
+    entries = {"Time to target": _seconds(target.seconds, "not reached")}
+    if target.legacy:
+        entries["Rule"] = LEGACY
+    elif target.seconds == 0.0:
+        entries["Rule"] = "the initial model already met the target"
+    elif target.rule:
+        entries["Rule"] = RULES.get(target.rule, target.rule)
+    if target.seconds is not None and target.gap is not None:
+        exact = " (the exact step is known)" if target.gap == 0.0 else ""
+        entries["Resolution"] = f"{number(target.gap)} s{exact}"
+    if not target.legacy:
+        free = _seconds(target.free_average, "not reached")
+        entries["Free average"] = f"{free} (the papers' convention)"
+        cost = _seconds(target.all_reduce, "not measured")
+        if target.all_reduce is not None:
+            charged = target.rule == "all-reduce"
+            cost += ", included in the time" if charged else ", not charged"
+        entries["Final all-reduce"] = cost
+    return tuple(entries.items())
+
+
+def _seconds(value: float | None, otherwise: str) -> str:
+    return otherwise if value is None else f"{number(value)} s"
 
 
 def _commands(row: Row, trace: Path) -> str:

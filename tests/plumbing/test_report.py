@@ -227,7 +227,7 @@ def test_the_page_needs_no_other_file_and_hides_no_warning(written):
     text = (folder / "report.html").read_text()
     assert "http://" not in text.replace("http://www.w3.org", "")
     assert "src=" in text
-    assert text.count("data:image/svg+xml;base64,") == 3
+    assert text.count(' src="data:image/svg+xml;base64,') == 3
     for caution in found.studies[0].cautions:
         assert caution.text.split("'")[0][:60] in text
 

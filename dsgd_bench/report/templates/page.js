@@ -35,7 +35,7 @@ function addFilter(place, what, items) {
   if (items.length < 10) return;
   const field = document.createElement("input");
   field.type = "search";
-  field.placeholder = `show ${what} with these words`;
+  field.placeholder = `Filter ${what}`;
   field.ariaLabel = field.placeholder;
   field.addEventListener("input", () => filterBy(field, items));
   place.before(field);
@@ -61,8 +61,9 @@ for (const trials of document.querySelectorAll(".trials > div")) {
 // Show what a link leads to, a row or the trials of a point, if it is filtered out or
 // folded up; the browser then goes there.
 function reveal(target) {
-  if (target.hidden || target.querySelector("[hidden]")) {
-    const field = target.closest(".scroll, .trials > div").previousElementSibling;
+  const list = target.closest(".scroll, .trials > div");
+  if (list && (target.hidden || target.querySelector("[hidden]"))) {
+    const field = list.previousElementSibling;
     field.value = "";
     field.dispatchEvent(new Event("input"));
   }
