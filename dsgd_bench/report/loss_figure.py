@@ -18,7 +18,6 @@ from dsgd_bench.report import looks, loss_axis, time_axis
 from dsgd_bench.report.drawing import Kind, Lines, legend, lines_of, plain_log
 from dsgd_bench.report.numbers import number
 from dsgd_bench.report.records import Heading, Record, named
-from dsgd_bench.report.verdict import is_control
 
 CAPTION = (
     "loss of the average model against time; one line per run, or the median and range"
@@ -93,7 +92,7 @@ def loss_against_time(lines: Lines, *, phone: bool = False) -> Figure:
     )
     grid = figure.subplots(rows, columns, sharey=True, squeeze=False)
     style = dict(looks.series([line.algorithm for line in lines]))
-    controls = {line.algorithm for line in lines if is_control(line)}
+    controls = {line.algorithm for line in lines if line.is_control}
     style |= dict.fromkeys(controls, CONTROL_LOOK)
     scale = _loss_scale(grid[0, 0], lines)
     for axes, slowdown in zip(grid.flat, slowdowns, strict=False):
@@ -160,10 +159,10 @@ def _curves(
         times = np.minimum(times, end)
         losses = np.array([np.interp(times, *run, right=above) for run in runs])
         low, high = losses.min(axis=0), losses.max(axis=0)
-        alpha = 0.1 if is_control(line) else 0.25
+        alpha = 0.1 if line.is_control else 0.25
         axes.fill_between(times, low, high, color=color, alpha=alpha, linewidth=0.0)
         runs = [np.array([times, np.median(losses, axis=0)])]
-    width, order = (1.1, 1.8) if is_control(line) else (1.4, 2.0)
+    width, order = (1.1, 1.8) if line.is_control else (1.4, 2.0)
     for times, losses in runs:
         axes.plot(
             times, losses, dash, color=color, alpha=0.8, linewidth=width, zorder=order
@@ -219,12 +218,12 @@ def _markers(axes: Axes, line: Line, look: looks.Look) -> None:
         marks = [(seconds, LEGACY_LABEL if legacy else TIME_LABEL)]
         if average is not None:
             marks.append((average, AVERAGE_LABEL))
-            width = 1.5 if is_control(line) else 3.5
+            width = 1.5 if line.is_control else 3.5
             times, losses = [average, seconds], [loss, loss]
             plot(times, losses, linestyle="-", linewidth=width, alpha=0.45)
         for time, label in marks:
             kind = {"marker": look.marker, **_MARKER_STYLES[label]}
-            if is_control(line):
+            if line.is_control:
                 kind |= {"markersize": 4.5, "zorder": 2.5}
             plot(time, loss, label=label, **kind)
 
@@ -253,7 +252,7 @@ def _time_scale(axes: Axes, lines: Lines) -> time_axis.TimeAxis:
     A late control does not lengthen the axis, unless nothing else reaches the target.
     """
     everything = _crossings(lines)
-    ranked = _crossings([line for line in lines if not is_control(line)]) or everything
+    ranked = _crossings([line for line in lines if not line.is_control]) or everything
     curves = (row.quality.curve for line in lines for row in line.group.rows)
     ends = [curve[-1][0] for curve in curves if curve]
     end = max([0.0, *ends, *(each.seconds for each in everything)])

@@ -9,7 +9,7 @@ from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.report import renderers, tables
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables import Column, Table
-from dsgd_bench.report.verdict import Certainty, Verdict, decide, is_control
+from dsgd_bench.report.verdict import Certainty, Verdict, decide
 
 
 @dataclass(frozen=True)
@@ -75,7 +75,7 @@ def _ranking(study: Study) -> Iterator[RankedRow]:
 
 
 def _badge(line: Line, verdict: Verdict) -> str:
-    if is_control(line):
+    if line.is_control:
         return "control"
     leads = any(line is leader for leader in (verdict.winner, *verdict.tied))
     if not leads or verdict.certainty is Certainty.UNOPPOSED:

@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,11 @@ import pytest
 import synthetic
 
 from dsgd_bench import report
+from dsgd_bench.analysis.summary import summarize
+from dsgd_bench.report import page
+from dsgd_bench.report.collect import Collected
+from dsgd_bench.report.numbers import number
+from dsgd_bench.report.study import Study
 
 BROWSER = next(filter(None, map(shutil.which, ("chromium", "google-chrome"))), None)
 
@@ -34,7 +40,7 @@ TRIALS = len(KINDS) * len(FACTORS) * REPEATS
 WIDTHS = (1280, 390)
 
 VISIT = """<!doctype html><title>visit</title>
-<iframe src="report.html" width="%d" height="900"></iframe><pre id="found"></pre>
+<iframe src="%s" width="%d" height="900"></iframe><pre id="found"></pre>
 <script>
 const against = (page) => [...page.querySelectorAll("th")].find(
   (head) => head.textContent.includes("against"));
@@ -85,6 +91,21 @@ return [...page.querySelectorAll("p, td, th, li, h1, h2, h3, a, button, small")]
   .sort((a, b) => a[0] - b[0])[0];
 """
 
+UNCLIPPED = """
+// Return the text of an element if all of it is visible without scrolling sideways.
+const unclipped = (element) => {
+  const range = page.createRange();
+  range.selectNodeContents(element);
+  const text = range.getBoundingClientRect();
+  const frame = element.closest(".scroll, main").getBoundingClientRect();
+  return text.width > 0 && text.left >= frame.left
+    && text.right <= Math.min(frame.right, view.innerWidth) && element.textContent;
+};
+const leaders = () => [...page.querySelectorAll(
+  "tr[data-badge=fastest], tr[data-badge=tied]"
+)].map((row) => [".algorithm", ".result"].map((c) => unclipped(row.querySelector(c))));
+"""
+
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
@@ -109,8 +130,8 @@ def visit(folder: Path) -> Iterator[Callable[..., Any]]:
     serving = threading.Thread(target=server.serve_forever)
     serving.start()
 
-    def look(script: str, width: int = 1280) -> Any:
-        (folder / "visit.html").write_text(VISIT % (width, script))
+    def look(script: str, width: int = 1280, file: str = "report.html") -> Any:
+        (folder / "visit.html").write_text(VISIT % (file, width, script))
         done = subprocess.run(
             [
                 str(BROWSER),
@@ -274,3 +295,76 @@ def test_a_row_leads_to_its_trials_and_each_of_them_back(visit, width):
     assert there
     assert again
     assert back
+
+
+@pytest.mark.parametrize("width", WIDTHS)
+def test_the_page_opens_with_the_winner_and_a_readable_loss_figure(visit, width):
+    sentences, leaders, tops, scale, caption = visit(
+        UNCLIPPED
+        + """
+        const image = page.querySelector(".opening img");
+        const svg = await (await view.fetch(image.currentSrc)).text();
+        const points = parseFloat(svg.match(/width="([\\d.]+)pt"/)[1]);
+        return [[...page.querySelectorAll(".verdicts li")].map(unclipped), leaders(),
+          [".verdicts", ".opening", ".results", ".papers", ".trials"].map(
+            (part) => page.querySelector(part).getBoundingClientRect().top),
+          image.getBoundingClientRect().width / points, image.alt];""",
+        width,
+    )
+    assert len(sentences) == len(FACTORS)
+    assert all(sentences)
+    assert len(leaders) >= len(FACTORS)
+    assert all(name and time for name, time in leaders)
+    name, time = leaders[0]
+    assert name in sentences[0]
+    assert f"{time.split()[0]} s" in sentences[0]
+    assert tops == sorted(tops)
+    assert tops[0] < 200
+    assert "loss of the average model" in caption
+    assert 10 * scale >= 11, "height in pixels of the figure's 10-point labels"
+
+
+@pytest.mark.parametrize("target", [0.5, None])
+def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
+    rows = [
+        summarize(synthetic.run(trial, noise=0.05 * trial.repeat, moments=200))
+        for trial in (
+            synthetic.trial(kind, factor=10.0, ranks=ranks, repeat=i, target=target)
+            for kind in ("allreduce", "adpsgd-overlapped", "independent")
+            for ranks in (4, 8)
+            for i in range(6)
+        )
+    ]
+    rows = [replace(row, trial=replace(row.trial, slowdown="s" * 80)) for row in rows]
+    study = Study.of(Collected(Path("n" * 80), rows=rows))
+    (folder / "long.html").write_text(page.render([study], "", []))
+    leaders, sentences, first, conditions, needed = visit(
+        UNCLIPPED
+        + """return [leaders(), [...page.querySelectorAll(".verdicts li")].map(unclipped),
+          unclipped(page.querySelector("h1 + * :is(h2), h1 + p")),
+          [...page.querySelectorAll("tr[data-badge=fastest] .algorithm")].map(
+            (cell) => view.getComputedStyle(cell, "::before").content),
+          page.documentElement.scrollWidth];""",
+        390,
+        "long.html",
+    )
+    assert needed <= 390
+    assert sentences == [verdict.text for verdict in study.verdicts]
+    assert bool(study.control_warning) == bool(target)
+    assert first == (study.control_warning or study.name)
+    for (name, time), verdict in zip(leaders, study.verdicts, strict=True):
+        assert name == verdict.winner.algorithm
+        assert time.startswith(number(verdict.seconds))
+    assert conditions[0] == f'"{study.verdicts[0].condition}"'
+
+
+def test_the_link_below_the_verdicts_leads_to_the_caveats(visit):
+    title, arrived = visit(
+        FOLLOW
+        + """
+        const failures = page.querySelector("[id^=verification] input");
+        filter(failures, "adpsgd");
+        const [target, arrived] = await follow(page.querySelector(".verdicts a"));
+        return [target.querySelector("h3").textContent, arrived];"""
+    )
+    assert (title, arrived) == ("Verification", True)
