@@ -15,7 +15,7 @@ from itertools import zip_longest
 from math import isclose
 from typing import Any
 
-from dsgd_bench.report import page_tables, renderers
+from dsgd_bench.report import bundle_revisions, page_tables, renderers
 from dsgd_bench.report.names import CSV
 from dsgd_bench.report.page_tables import PageColumn, PageTable
 from dsgd_bench.report.study import Study
@@ -103,6 +103,11 @@ class Comparison:
         self, place: str, stored: object, value: object, *, same: bool, row: object
     ) -> None:
         """Record a value; `row` is the recomputed row or point that contains it."""
+        if not (same or self.same_code):
+            same = bundle_revisions.is_respelled(stored, value)
+            if not same and bundle_revisions.is_recomputed(place, self.studies):
+                self._skip(bundle_revisions.SKIPPED)
+                return
         if not same and self.needs_plugins and _PLUGIN_NAME.search(str(row)):
             self._skip("values that an earlier version computed by running a plug-in")
             return

@@ -174,12 +174,12 @@ def _crossing(row: Row) -> Crossing | None:
     seconds, average = row.target.seconds, row.target.free_average
     if seconds is None or not row.quality.curve:
         return None
+    if average == seconds or row.target.legacy:
+        average = None
     loss = row.trial.factors.get("measure.target.loss")
     if loss is None or row.target.legacy or seconds == 0.0:
         time = seconds if average is None else average
         loss = np.interp(time, *np.transpose(row.quality.curve))
-    if average == seconds or row.target.legacy:
-        average = None
     return Crossing(seconds, average, float(loss), row.target.legacy)
 
 

@@ -340,8 +340,9 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
     (folder / "long.html").write_text(page.render([study], "", []))
     leaders, sentences, first, conditions, needed = visit(
         UNCLIPPED
-        + """return [leaders(), [...page.querySelectorAll(".verdicts li")].map(unclipped),
-          unclipped(page.querySelector("h1 + * :is(h2), h1 + p")),
+        + """
+        return [leaders(), [...page.querySelectorAll(".verdicts li")].map(unclipped),
+          unclipped(page.querySelector("h1 + section h2, h1 + p")),
           [...page.querySelectorAll("tr[data-badge=fastest] .algorithm")].map(
             (cell) => view.getComputedStyle(cell, "::before").content),
           page.documentElement.scrollWidth];""",

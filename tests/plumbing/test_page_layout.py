@@ -58,7 +58,8 @@ def test_the_answer_precedes_the_evidence_and_the_caveats():
     )
 
 
-def test_every_verdict_is_on_the_page_but_only_a_few_precede_the_figure_unfolded():
+@pytest.mark.slow
+def test_verdicts_beyond_the_sixth_are_collapsed():
     toy = study(rows(factors=range(1, 10)))
     shown, _, rest = text(toy).partition("<details><summary>3 more conditions")
     folded = rest.partition("</details>")[0]

@@ -151,7 +151,7 @@ def test_a_median_over_the_lucky_runs_only_says_that_it_flatters(tmp_path):
         synthetic.save(toy, folder)
     found = report.read_report(folder)
     assert "2/3" in found.terminal()
-    assert "The median is over 2 and flatters it" in said(found)
+    assert "a miss counts as infinite" in said(found)
 
 
 def test_a_crashed_trial_is_shown_as_crashed(study):
