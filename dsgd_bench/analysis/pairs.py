@@ -146,7 +146,11 @@ def paired(pairs: Sequence[tuple[Time, Time]]) -> Paired | None:
     late = np.array([not one.done for one, _ in known])
     ahead = np.array([not other.done for _, other in known])
     lower, upper = np.where(ahead, -NEVER, logs), np.where(late, NEVER, logs)
-    least, typical, most = _averages(lower, np.where(late, NEVER, lower), upper)
+    counted = np.where(late, NEVER, lower)
+    least, typical, most = _averages(lower, counted, upper)
+    if abs(np.median(typical)) > STEEPEST >= abs(np.median(counted)):
+        # Walsh averages break down at 29 % of misses, the median only at 50 %.
+        typical = counted
     ratio = _ratio(least, typical, most, count)
     # where the ranks of the values below zero add up to little, they are by chance
     against = min(int((most >= 0.0).sum()), int((least <= 0.0).sum()))
@@ -202,8 +206,10 @@ def _capped(logs: Floats) -> Floats:
 
 def _ratio(least: Floats, typical: Floats, most: Floats, count: int) -> Estimate:
     """Return the estimate of a ratio from the Walsh averages of its logarithms."""
-    *logs, confidence = _bounded(least, typical, most, count)
-    value, low, high = (_exp(float(each or 0.0)) for each in logs)
+    middle, lowest, highest, confidence = _bounded(least, typical, most, count)
+    value, low, high = _exp(middle), _exp(lowest), _exp(highest)
+    if 0.0 < value < inf:
+        low, high = min(low, value), max(high, value)
     bound = None
     if value in (0.0, inf):
         limit = _exp(float(np.median(least if value else most)))

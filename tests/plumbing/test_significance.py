@@ -191,6 +191,16 @@ def test_misses_do_not_flatter_a_median_or_a_ratio():
     assert line.against_reference.value == whole.against_reference.value
 
 
+@pytest.mark.parametrize(
+    "times", [[1.0, 2.0, 9.0], [1.1, 1.5, 1.9, 2.0, 9.0, 9.0, 9.0]]
+)
+def test_a_ratio_is_finite_while_fewer_than_half_miss(times):
+    reference = runs("allreduce", [1.0] * len(times))
+    _, line = table(reference, runs("adpsgd", times, end=3.0))
+    assert line.against_reference.value == pytest.approx(2.0)
+    assert line.against_reference.high == inf
+
+
 def test_a_median_and_a_ratio_of_mostly_misses_are_bounds():
     slow = runs("adpsgd", [1.5, 1.6, 4.0, 4.0, 4.0, 4.0, 4.0], end=3.0)
     reference, line = table(runs("allreduce", [1.0] * 7), slow)
