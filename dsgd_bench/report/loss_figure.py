@@ -79,7 +79,7 @@ def _curves(
         ends = [row.quality.curve[-1][0] for row in rows if row.status != "diverged"]
         end = min(ends, default=max(run[0][-1] for run in runs))
         times, above = np.linspace(0.0, end, STEPS), scale.drawable[1]
-        losses = np.array([np.interp(times, *run, right=above) for run in runs])
+        losses = np.array([np.interp(times, at, of, right=above) for at, of in runs])
         low, high = losses.min(axis=0), losses.max(axis=0)
         axes.fill_between(times, low, high, color=color, alpha=0.25, linewidth=0.0)
         runs = [np.array([times, np.median(losses, axis=0)])]
