@@ -197,6 +197,7 @@ def test_mllog_names_the_optimizer_and_counts_held_out_samples(kind, tmp_path):
     found = [json.loads(line.partition(" ")[2]) for line in lines]
     values = {event["key"]: event["value"] for event in found}
     assert values["opt_name"] == kind
+    assert values["train_samples"] + values["eval_samples"] == 1797  # all digits
 
 
 def test_report_prints_mllog_lines_on_request_only(tmp_path, capsys):
