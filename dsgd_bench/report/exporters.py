@@ -62,17 +62,8 @@ def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> 
 
 def comma_separated(studies: Sequence[Study]) -> str:
     """Return one CSV line per point, every header with its unit."""
-    points = [point | _former_columns(point) for point in records.points(studies)]
+    points = [records.with_former_columns(point) for point in records.points(studies)]
     return records.comma_separated(points) if points else "study\n"
-
-
-def _former_columns(point: records.Record) -> records.Record:
-    """Return the columns that were renamed, once more under their former names."""
-    headings = {heading.name: heading for heading in point}
-    return {
-        headings[name]._replace(name=former): point[headings[name]]
-        for former, name in FORMER.items()
-    }
 
 
 def _with_former(values: Mapping[str, Any]) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from dsgd_bench.analysis.statistics import Estimate, estimate
 from dsgd_bench.io.escape import cell
 from dsgd_bench.report.measures import ACCURACY, LOSS, MAXIMA, MEDIANS, RUN
 from dsgd_bench.report.study import Study
+from dsgd_bench.trace.variables import FORMER
 
 
 class Heading(NamedTuple):
@@ -43,6 +44,16 @@ def comma_separated(records: Iterable[Record]) -> str:
             writer.writerow(record)
         writer.writerow(map(cell, record.values()))
     return text.getvalue()
+
+
+def with_former_columns(record: Record) -> Record:
+    """Return a record with its renamed columns repeated under their former names."""
+    former = {name: old for old, name in FORMER.items()}
+    return record | {
+        heading._replace(name=former[heading.name]): value
+        for heading, value in record.items()
+        if heading.name in former
+    }
 
 
 def named(line: Line) -> Record:

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from dsgd_bench.analysis.servers import NUMBERS, Load, points
-from dsgd_bench.report.records import Heading, Record
+from dsgd_bench.report.records import Heading, Record, with_former_columns
 from dsgd_bench.report.records import comma_separated as csv
 
 UNITS = {
@@ -35,7 +35,7 @@ def comma_separated(studies: Mapping[str, Sequence[Load]]) -> str:
     """Return one CSV line per point of every study, by the study's name."""
     return csv(
         [
-            {Heading("study"): study, **record}
+            with_former_columns({Heading("study"): study, **record})
             for study, loads in studies.items()
             for record in records(loads)
         ]
