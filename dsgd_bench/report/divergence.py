@@ -5,18 +5,17 @@ from typing import Any
 
 LOWER_LR = "optimizer.lr, for all algorithms alike."
 
-GOSSIP_WITH_STEP_SIZE = ("choco", "sgp-coded")
 SPARSE_OR_SIGN = ("sign", "top", "stride")
 
 
-def divergence_advice(algorithm: str, settings: Mapping[str, Any]) -> str:
-    """Return what to change after a run of `algorithm` with `settings` diverged."""
-    if cause := _compression_cause(algorithm, settings):
+def divergence_advice(settings: Mapping[str, Any]) -> str:
+    """Return what to change after a run with these algorithm settings diverged."""
+    if cause := _compression_cause(settings):
         return f"{cause} If it still diverges, lower {LOWER_LR}"
     return f"Lower {LOWER_LR}"
 
 
-def _compression_cause(algorithm: str, settings: Mapping[str, Any]) -> str:
+def _compression_cause(settings: Mapping[str, Any]) -> str:
     """Return how compression can make this run diverge at a safe learning rate."""
     codec = settings.get("codec")
     if codec == "half":
@@ -24,12 +23,12 @@ def _compression_cause(algorithm: str, settings: Mapping[str, Any]) -> str:
             "The codec half (fp16) overflows above 65,504, whatever the learning rate:"
             ' set algorithm.codec = "bfloat16", or normalize the data.'
         )
-    if algorithm in GOSSIP_WITH_STEP_SIZE and codec in SPARSE_OR_SIGN:
+    if "gamma" in settings and codec in SPARSE_OR_SIGN:
         return (
             "Compressed gossip is unstable if its consensus step size is too large:"
             " lower algorithm.gamma."
         )
-    if algorithm == "adpsgd-coded":
+    if "theta" in settings:
         return (
             "Models that differ by more than algorithm.theta are driven apart: raise"
             " it."

@@ -89,7 +89,7 @@ def unfinished(evidence: Evidence) -> Iterator[str]:
 def diverged(evidence: Evidence) -> Iterator[str]:
     """Name runs whose loss left the finite numbers."""
     for line, rows in _with_status(evidence, "diverged"):
-        advice = divergence_advice(rows[0].trial.algorithm, rows[0].trial.settings)
+        advice = divergence_advice(rows[0].trial.settings)
         yield (
             f"{_name(line)}: {_runs(rows, line)} diverged. Its time per epoch measures"
             f" arithmetic on useless numbers. {advice}"
