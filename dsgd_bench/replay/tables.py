@@ -1,6 +1,7 @@
 """What a replay prints, and what it writes as JSON."""
 
 import json
+from collections.abc import Mapping
 from pathlib import Path
 
 from dsgd_bench.bench.output import table
@@ -107,7 +108,7 @@ def write_json(path: Path, answers: Answers) -> None:
         "measured": record.epoch,
         "replayed": answers.replayed,
         "error": answers.error,
-        "what_if": answers.scenes,
+        "what_if": _with_former_names(answers.scenes),
         "cost": {culprit.name: culprit.seconds for culprit in answers.culprits},
         "slowness": record.slowness,
         "waited_for": answers.waited,
@@ -116,3 +117,9 @@ def write_json(path: Path, answers: Answers) -> None:
         write_text(path, json.dumps(content, indent=1) + "\n")
     except OSError as error:
         raise ConfigError(f"--json {path} cannot be written: {error}") from None
+
+
+def _with_former_names(scenes: Mapping[str, object]) -> dict[str, object]:
+    """Add the key that the first release used for the scenario without slowdown."""
+    former = {"nobody slow": scenes["no slowdown"]} if "no slowdown" in scenes else {}
+    return {**scenes, **former}
