@@ -77,17 +77,8 @@ def comma_separated(studies: Sequence[Study]) -> str:
         # last, so that the columns of the releases keep their positions
         details = records.added_columns(line)
         released = {name: point[name] for name in point if name not in details}
-        points.append(released | _former_columns(point) | details)
+        points.append(records.with_former_columns(released) | details)
     return records.comma_separated(points) if points else "study\n"
-
-
-def _former_columns(point: records.Record) -> records.Record:
-    """Return the columns that were renamed, once more under their former names."""
-    headings = {heading.name: heading for heading in point}
-    return {
-        headings[name]._replace(name=former): point[headings[name]]
-        for former, name in FORMER.items()
-    }
 
 
 def _with_former(values: Mapping[str, Any]) -> dict[str, Any]:

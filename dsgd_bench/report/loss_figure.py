@@ -157,7 +157,7 @@ def _curves(
         steps = np.linspace(0.0, to_screen.transform(np.array([end]))[0], STEPS)
         times, above = to_screen.inverted().transform(steps), scale.drawable[1]
         times = np.minimum(times, end)
-        losses = np.array([np.interp(times, *run, right=above) for run in runs])
+        losses = np.array([np.interp(times, at, of, right=above) for at, of in runs])
         low, high = losses.min(axis=0), losses.max(axis=0)
         alpha = 0.1 if line.is_control else 0.25
         axes.fill_between(times, low, high, color=color, alpha=alpha, linewidth=0.0)
