@@ -4,10 +4,12 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import naming
 from dsgd_bench.host.provenance_lookup import fact as fact  # noqa: PLC0414
 from dsgd_bench.slowdowns import kind_of
 from dsgd_bench.slowdowns.stored import slowed_workers
+from dsgd_bench.spec import own_code
 from dsgd_bench.spec.input_file import short_hashes
 from dsgd_bench.spec.strict import exact
 
@@ -64,7 +66,8 @@ def differing(
 ) -> list[str]:
     """Return the settings that are not all the same.
 
-    Networks that are told apart by names and ranks need no numbers besides.
+    Networks that are told apart by names and ranks need no numbers besides. A control's
+    own optimizer settings do not count, so adding one renames no other algorithm.
 
     Parameters
     ----------
@@ -80,7 +83,20 @@ def differing(
         and len({each.get(key) for each in factors}) > 1
         and not (key.startswith("network.") and _follows(key, factors))
         and not (key.endswith(".inputs") and _follows_from_settings(key, factors))
+        and not (key.startswith("optimizer.") and _only_control_differs(key, factors))
     ]
+
+
+def _only_control_differs(key: str, factors: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether a setting has one value for controls and one for all others."""
+    values = {(_is_control(each), each.get(key)) for each in factors}
+    return len(values) == len({control for control, _ in values})
+
+
+def _is_control(settings: Mapping[str, Any]) -> bool:
+    kind = settings.get("algorithm.kind", "")
+    builtin = None if own_code.is_pinned(kind) else ALGORITHMS.get(kind)
+    return builtin is not None and builtin.control
 
 
 def _follows_from_settings(key: str, factors: Sequence[Mapping[str, Any]]) -> bool:

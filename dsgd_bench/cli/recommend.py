@@ -4,11 +4,11 @@ import argparse
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from dsgd_bench.bench import flags, quantities
+from dsgd_bench.cli.rerun import add_rerun_legacy, set_aside_legacy
 from dsgd_bench.cli.verb_parts import FAILED, Verbs, add_results
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing, user_text
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from dsgd_bench.cli.recommendation import Simulate
     from dsgd_bench.config.conditions import Conditions
     from dsgd_bench.report import Report
+    from dsgd_bench.spec.trial import Study
+    from dsgd_bench.study.runner import StudyOutcome
 
 Axes: TypeAlias = dict[str, tuple[float, ...]]
 """What a map varies: names of conditions, and their values if they were given."""
@@ -141,6 +143,7 @@ def add(verbs: Verbs) -> None:
     axes = "draw who is first where two of these vary: latency,rate or slow,ranks=8:64"
     add("--map", type=_axes, metavar="AXIS,AXIS", help=f"{axes} ({', '.join(AXES)})")
     add_results(verb)
+    add_rerun_legacy(verb)
     verb.set_defaults(verb=recommend)
 
 
@@ -162,9 +165,11 @@ def recommend(arguments: argparse.Namespace) -> int:
     from dsgd_bench.cli import recommendation
 
     asked = _conditions(arguments)
-    simulate = partial(
-        recommendation.simulated, results=arguments.results, jobs=arguments.j
-    )
+
+    def simulate(study: "Study") -> "StudyOutcome":
+        set_aside_legacy(study, arguments)
+        return recommendation.simulated(study, arguments.results, arguments.j)
+
     if arguments.map:
         return _draw_map(asked, arguments, simulate)
     found = recommendation.recommend(asked, arguments.repeats or 3, simulate)
@@ -184,7 +189,8 @@ def _draw_map(
     found = recommendation.results_of(outcome, study)
     recommendation.check_target(found)
     own = conditions.study(asked, 1).trials[0].flat()
-    lines = [recommendation.question(asked), *_map(found.report, own)]
+    lines = [*filter(None, [recommendation.control_warning(found)])]
+    lines += [recommendation.question(asked), *_map(found.report, own)]
     lines += recommendation.short_recordings(found)
     lines += found.report.draw(outcome.folder, "winners")
     return _print(recommendation.failures(outcome), lines)

@@ -15,7 +15,7 @@ from dsgd_bench.config import conditions, naming
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.report import ranking, renderers, warnings
+from dsgd_bench.report import legacy_warning, ranking, renderers, verdict, warnings
 from dsgd_bench.report.numbers import scaled
 from dsgd_bench.report.results import Results
 from dsgd_bench.spec.trial import Study
@@ -37,7 +37,7 @@ class Recommendation:
     asked : Conditions
         The machine and the job.
     order : tuple of str
-        The algorithms, the first one first.
+        The algorithms, the first one first, without the control.
     verdict, changes : str
         Which one is first, and how surely; what would make another one first.
     left_out : tuple of str
@@ -59,6 +59,7 @@ class Recommendation:
     def __repr__(self) -> str:
         lines = _lines(self.results)
         said = (
+            control_warning(self.results),
             question(self.asked),
             renderers.text(ranking.table(lines), renderers.width()),
             ranking.missed(lines),
@@ -94,7 +95,7 @@ def recommend(asked: Conditions, repeats: int, simulate: Simulate) -> Recommenda
     outcome = simulate(study)
     found = results_of(outcome, study)
     check_target(found)
-    lines = _lines(found)
+    lines = ranking.candidates(_lines(found))
     changes, failed_beside = _changes(asked, lines, simulate)
     kinds = {trial.algorithm.kind for trial in study.trials}
     return Recommendation(
@@ -162,10 +163,16 @@ def check_target(found: Results) -> None:
             )
 
 
+def control_warning(found: Results) -> str:
+    """Return the warning that the workload does not need communication, or ``""``."""
+    return verdict.control_warning(verdict.decide(_lines(found)))
+
+
 def short_recordings(found: Results) -> list[str]:
-    """Return the report's warnings that recorded speeds end before the trials do."""
+    """Return the report's warnings on short speed recordings and legacy traces."""
     cautions = (each for study in found.report.studies for each in study.cautions)
-    return [each.text for each in cautions if each.kind == warnings.SHORT_RECORDINGS]
+    kinds = warnings.SHORT_RECORDINGS, legacy_warning.KIND
+    return [each.text for each in cautions if each.kind in kinds]
 
 
 def question(asked: Conditions) -> str:
@@ -206,15 +213,17 @@ def _changes(
     That is no bound where speeds change over time: if none has reached the target by
     then, they get their whole budget.
     """
-    first = ranked(lines)[0]
-    if seconds(first) == inf:
+    if not ranking.leaders(lines):
         return "", ()
+    first = ranked(lines)[0]
     # the repeat whose seed the variations have
     taken = run_seconds(min(first.group.rows, key=lambda row: row.trial.repeat))
+    if taken == inf:
+        taken = seconds(first)
     whole, limits = {}, {}
     for each in conditions.variations(asked):
         words = _difference(asked, each)
-        whole[words] = conditions.study(each, 1)
+        whole[words] = conditions.without_control(conditions.study(each, 1))
         limits[words] = MARGIN * taken * conditions.slower(asked, each)
     short = {words: conditions.ending(whole[words], limits[words]) for words in whole}
     there, failed = _together(short, simulate)

@@ -1,6 +1,7 @@
 """A machine and a job in a few numbers, and the study that answers for them."""
 
 import itertools
+import math
 from collections.abc import Container, Mapping, Sequence
 from os import PathLike, fspath
 from typing import Any
@@ -8,6 +9,7 @@ from typing import Any
 from msgspec import Struct, structs
 
 from dsgd_bench import problems, slowdowns
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import given, networks, pinning, sweep
 from dsgd_bench.config.machine import load
 from dsgd_bench.config.shipped import study_file
@@ -25,7 +27,7 @@ from dsgd_bench.spec.ranges import (
     Slower,
 )
 from dsgd_bench.spec.strict import keys_of, read_value
-from dsgd_bench.spec.trial import SlowdownSpec, Study, Trial
+from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Study, Trial
 
 STUDY = "recommend"
 """The study that is filled in."""
@@ -36,8 +38,20 @@ MODEL_BYTES = 10**8
 MACHINE = ("ranks", "compute.", "slowdown.", "network.")
 """How the keys of a user's study begin that conditions take the place of."""
 
-SAMPLES = 64
-"""Of every worker at least: four batches."""
+SAMPLES = 2
+"""Samples that each worker needs at least: one batch of the stand-in."""
+
+SMALL_SET, LARGE_SET = 256, 10_000
+"""Samples of the stand-in, and the minimum if the ranks need more than it has."""
+
+LARGE_SET_TARGET = 0.6
+"""Target loss on the large set, which the stand-in's model cannot fit as closely."""
+
+STEP_SAMPLES = 8
+"""Fewest samples per step of all ranks together at which the stand-in is stable."""
+
+CONTROL = "independent"
+"""The control that is added to a user's study that has none."""
 
 VALUES: dict[str, tuple[float, ...]] = {
     "latency": (1e-5, 1e-4, 1e-3, 1e-2),
@@ -201,11 +215,70 @@ def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:
     if asked.target is not None:
         changes["measure.target.loss"] = asked.target
     if asked.study:
-        found = _own_study(asked, changes)
+        found = _with_control(_own_study(asked, changes))
     else:
-        changes["problem.samples"] = max(10_000, SAMPLES * asked.ranks, samples)
-        found = read_study(STUDY, changes)
+        found = read_study(STUDY, _stand_in(asked, samples) | changes)
     return networks.over(found, lambda _: network)
+
+
+def _stand_in(asked: Conditions, samples: int) -> dict[str, Any]:
+    """Return the changes that fit the stand-in workload to the number of ranks.
+
+    `samples` is given by a map over ranks, whose cells must share one problem.
+    """
+    if not samples and SAMPLES * asked.ranks < STEP_SAMPLES:
+        return {"problem.batch": math.ceil(STEP_SAMPLES / asked.ranks)}
+    samples = max(SAMPLES * asked.ranks, samples)
+    if samples <= SMALL_SET:
+        return {}
+    return {
+        "problem.samples": max(LARGE_SET, samples),
+        "measure.target.loss": LARGE_SET_TARGET,
+    }
+
+
+def _is_control(trial: Trial) -> bool:
+    return ALGORITHMS[trial.algorithm.kind].control
+
+
+def _with_control(study: Study) -> Study:
+    """Return the study with a control, which takes the reference's optimizers.
+
+    Without a reference it takes those of the first algorithm.
+
+    Raises
+    ------
+    ConfigError
+        If the study has only controls.
+    """
+    others = without_control(study).trials
+    if not others:
+        raise ConfigError(
+            f"{study.path} has only the control, which is never recommended: add an "
+            "algorithm that communicates"
+        )
+    if len(others) < len(study.trials):
+        return study
+    references = (t for t in others if ALGORITHMS[t.algorithm.kind].reference)
+    model = next(references, others[0])
+    controls = (_as_control(t) for t in others if t.algorithm == model.algorithm)
+    return structs.replace(study, trials=(*others, *controls))
+
+
+def _as_control(trial: Trial) -> Trial:
+    """Return the trial with the control in place of its algorithm."""
+    return structs.replace(
+        trial,
+        algorithm=AlgorithmSpec(CONTROL),
+        plugin_facts=None,  # the slowdowns of `Conditions` are built in
+        inputs=tuple(each for each in trial.inputs if each.section != "algorithm"),
+    )
+
+
+def without_control(study: Study) -> Study:
+    """Return the study without the trials of its control."""
+    trials = tuple(trial for trial in study.trials if not _is_control(trial))
+    return structs.replace(study, trials=trials)
 
 
 def _own_study(asked: Conditions, changes: Mapping[str, Any]) -> Study:
@@ -314,7 +387,7 @@ def map_of(
         )
     asked = on_map(asked, axes)
     values = {name: given or _around(asked, name) for name, given in axes.items()}
-    samples = SAMPLES * int(max(values.get("ranks", [asked.ranks])))
+    samples = SAMPLES * int(max(values.get("ranks", [0])))
     cells = [
         study(
             structs.replace(asked, **dict(zip(values, each, strict=True))),

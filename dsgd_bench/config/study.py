@@ -16,7 +16,13 @@ from msgspec import Meta, Struct, structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import rng
-from dsgd_bench.config import former_settings, given, study_keys, sweep
+from dsgd_bench.config import (
+    former_settings,
+    given,
+    replaced_settings,
+    study_keys,
+    sweep,
+)
 from dsgd_bench.config.checks import check
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.config.inputs import with_inputs
@@ -125,7 +131,7 @@ def read_study(
     try:
         if not user_text.is_utf_8(name):
             raise ConfigError("its name, which results get, is not UTF-8: rename it")
-        tables = pinned(sweep.override(_tables(source), changes), path.parent)
+        tables = _overridden(_tables(source), changes, path.parent)
         kept, excluded, seed = _trials(tables)
         trials = with_inputs(kept)
     except ConfigError as error:
@@ -133,6 +139,16 @@ def read_study(
     order = rng.generator(seed, "order").permutation(len(trials))
     shuffled = tuple(trials[i] for i in order)
     return Study(name, path, shuffled, tuple(excluded), tables)
+
+
+def _overridden(
+    tables: Table, changes: Sequence[str] | Mapping[str, Any], folder: Path
+) -> Table:
+    """Return the pinned tables of a study in `folder`, with the changes applied."""
+    overrides = sweep.override({}, changes)
+    tables = replaced_settings.without_replaced_control(tables, overrides)
+    tables = pinned(sweep.override(tables, changes), folder)
+    return replaced_settings.without_replaced_problem(tables, overrides)
 
 
 def _tables(source: str | PathLike[str] | Mapping[str, Any] | Study) -> Table:

@@ -25,13 +25,22 @@ CLEARLY = 1.1
 """How many times sooner another algorithm must be, where each ran once, to be first."""
 
 
+def candidates(lines: Sequence[Line]) -> list[Line]:
+    """Return the lines that can be recommended: all but the control."""
+    return [line for line in lines if not line.is_control]
+
+
 def table(lines: Sequence[Line]) -> Table:
-    """Return the algorithms in their order, with what each costs, and why."""
-    order = ranked(lines)
+    """Return the algorithms in their order, with what each costs, and why.
+
+    The control comes last and has no place number.
+    """
+    order = ranked(candidates(lines))
     places = {id(line): str(place) for place, line in enumerate(order, 1)}
+    order += [line for line in lines if line.is_control]
     columns = (
-        Column("", "", lambda line: places[id(line)], left=True),
-        Column("algorithm", "", lambda line: line.algorithm, left=True),
+        Column("", "", lambda line: places.get(id(line), ""), left=True),
+        Column("algorithm", "", _name, left=True),
         Column("where its time goes", "", why, left=True, wide=True),
         Column("time to target", "s", tables.time_to_target),
         Column(tables.AGAINST, f"{TIMES} to target", tables.against),
@@ -41,6 +50,10 @@ def table(lines: Sequence[Line]) -> Table:
     )
     cells = tuple(tuple(column.cell(line) for column in columns) for line in order)
     return Table(columns, cells)
+
+
+def _name(line: Line) -> str:
+    return f"{line.algorithm} (control)" if line.is_control else line.algorithm
 
 
 def _median(line: Line, name: str) -> str:
@@ -68,7 +81,9 @@ def why(line: Line) -> str:
 
 def missed(lines: Sequence[Line]) -> str:
     """Return which algorithms did not reach the target, and when they ended."""
-    late = [line for line in lines if seconds(line) == inf]
+    late = [
+        line for line in candidates(lines) if line.group.reached < len(line.group.rows)
+    ]
     if not late:
         return ""
     steps = late[0].group.first.trial.factors.get("budget.steps")
@@ -80,8 +95,9 @@ def missed(lines: Sequence[Line]) -> str:
 def leaders(lines: Sequence[Line]) -> list[str]:
     """Return the first algorithm, and those over which its lead is within noise.
 
-    Nothing if none reached the target in every repeat.
+    Nothing if none reached the target in most repeats. The control never leads.
     """
+    lines = candidates(lines)
     if min(map(seconds, lines), default=inf) == inf:
         return []
     first, *others = ranked(lines)
@@ -91,14 +107,16 @@ def leaders(lines: Sequence[Line]) -> list[str]:
 
 def verdict(lines: Sequence[Line]) -> str:
     """Return which algorithm is first, and how surely."""
-    first, *others = ranked(lines)
     if not (found := leaders(lines)):
-        return "No algorithm reached the target in every repeat."
+        return "No algorithm reached the target in most repeats."
+    first, *others = ranked(candidates(lines))
     said = f"{first.algorithm} reaches the target first"
     if close := found[1:]:
         return f"{said}, but its lead over {', '.join(close)} is within noise."
     if not others:
         return f"{said}: there is no other."
+    if seconds(others[0]) == inf:
+        return f"{said}: no other reaches it in most repeats."
     runs, ahead = len(first.group.rows), seconds(others[0]) / seconds(first)
     gain = f"{number(ahead)} {TIMES} sooner than {others[0].algorithm}"
     return f"{said}, in {runs} of {runs} repeats, {gain}."
@@ -131,8 +149,10 @@ def changes(lines: Sequence[Line], beside: Mapping[str, Sequence[Line]]) -> str:
 
 def _another(here: Sequence[str], lines: Sequence[Line]) -> str:
     """Return the first algorithm, if it is clearly ahead of those `here`; or ``""``."""
-    first = ranked(lines)[0]
-    known = min(
-        (seconds(line) for line in lines if line.algorithm in here), default=inf
+    first = ranked(candidates(lines))[0]
+    ahead = all(
+        seconds(line) > CLEARLY * seconds(first) and surely(first, line)
+        for line in lines
+        if line.algorithm in here
     )
-    return first.algorithm if known > CLEARLY * seconds(first) else ""
+    return first.algorithm if ahead else ""

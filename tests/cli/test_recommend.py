@@ -21,7 +21,9 @@ def test_algorithms_are_ranked_by_what_they_take_there(dsgd_bench):
     ranked = [re.match(r"\d+  +([a-z-]+)", line) for line in lines]
     order = [place[1] for place in ranked if place]
     trials = read_study(studies()["recommend"]).trials
-    assert sorted(order) == sorted({trial.algorithm.kind for trial in trials})
+    kinds = {trial.algorithm.kind for trial in trials}
+    assert sorted(order) == sorted(kinds - {"independent"})
+    assert "independent (control)" in found.stdout
     assert order.index("adpsgd") < order.index("allreduce")
     assert lines[-2].startswith(f"{order[0]} reaches the target first")
     assert lines[-1].startswith("It would be ")

@@ -32,7 +32,7 @@ def test_a_study_is_simulated_skipped_next_time_and_reported(dsgd_bench):
     assert "virtual s" in first.stderr
     results = dsgd_bench.folder / "results" / "smoke"
     found = folders(results)
-    assert len(found) == 8
+    assert len(found) == 10
     for folder in found:
         trace = open_trace(folder / "trace.h5")
         assert trace.fabric == "virtual"

@@ -46,8 +46,8 @@ def test_the_smoke_study_goes_from_submission_to_ready(dsgd_bench: Command) -> N
     trials = read_study(study, changes).trials
     assert all((job.parents[1] / trial_id(trial) / READY).exists() for trial in trials)
     said = dsgd_bench("status", "results/smoke").stdout
-    assert re.search(r"4 +finished", said)
-    assert re.search(r"\d+ +completed +2 +1 +4 +4 ", said)
+    assert re.search(r"5 +finished", said)
+    assert re.search(r"\d+ +completed +2 +1 +5 +5 ", said)
 
 
 @pytest.mark.slow

@@ -32,7 +32,8 @@ ranks = 2
 budget = { steps = 10 }
 [problem]
 kind = "quadratic"
-samples = 100
+samples = 10_000
+batch = 2
 [algorithm]
 kind = ["allreduce", "adpsgd"]
 [compute]
@@ -147,9 +148,9 @@ def test_speeds_that_end_too_early_are_named(more, two_algorithms, tmp_path, cap
     ("text", "said"),
     [
         ("rank,factor\n0,2", 'begins with "rank,factor"'),
-        ("seconds,rank,factor\n", "has nothing below its first line"),
-        ("seconds,rank,factor\n0,0,fast", 'has "0,0,fast": write seconds, a rank'),
-        ("seconds,rank,factor\n0,0,0.5", "a factor from 1 to 10000"),
+        ("seconds,rank,factor\n", "has nothing below its header"),
+        ("seconds,rank,factor\n0,0,fast", 'has "fast" at line 2 in column factor'),
+        ("seconds,rank,factor\n0,0,0.5", "factor from 1 to 10000"),
         (None, "'speeds.csv' is no number of workers .* and there is no such file"),
     ],
 )
@@ -264,7 +265,8 @@ def test_a_study_of_ones_own_gives_the_job_and_not_the_machine(tmp_path):
     asked = Conditions(3, "ethernet-25", study=path, target=0.7, link_rate=1e8)
     found = conditions.study(asked, 1)
     assert found.name == "recommend-mine"
-    assert sorted(t.algorithm.kind for t in found.trials) == ["allreduce", "localsgd"]
+    kinds = sorted(t.algorithm.kind for t in found.trials)
+    assert kinds == ["allreduce", "independent", "localsgd"]
     for trial in found.trials:
         assert (trial.ranks, trial.slowdown.factor, trial.budget.epochs) == (3, 1, 1)
         assert trial.network == PRESETS["ethernet-25"]  # the model has its own size
@@ -356,6 +358,36 @@ def test_what_would_change_the_verdict_is_what_asking_there_gives(tmp_path):
     )
     assert (here.order[0], there.order[0]) == ("sgp", "asgd")
     assert "It would be asgd with gradients of 1.2 s" in here.changes
+
+
+@pytest.mark.slow
+def test_a_competitive_control_is_reported_first_and_not_recommended(tmp_path):
+    study = tmp_path / "mine.toml"
+    study.write_text(LATER)
+    asked = Conditions(4, bytes=10**8, rate=1e8, study=study)
+    found = db.recommend(asked, repeats=1, results=tmp_path, progress=False)
+    times = found.results.points
+    assert times["algorithm"][times["time_to_target"].argmin()] == "independent"
+    assert repr(found).startswith("This workload does not need communication")
+    assert "independent (control)" in repr(found)
+    assert sorted(found.order) == ["asgd", "sgp"]
+    assert "independent" not in found.verdict + found.changes
+
+
+def test_a_study_with_only_the_control_is_rejected(tmp_path):
+    study = tmp_path / "mine.toml"
+    study.write_text(LATER.replace('["sgp", "asgd"]', '"independent"'))
+    with pytest.raises(ConfigError, match="has only the control"):
+        conditions.study(Conditions(4, study=study), 1)
+
+
+@pytest.mark.parametrize("ranks", [1, 2, 3, 128, 129, 6000])
+def test_the_stand_in_has_one_control_and_enough_samples_for_any_ranks(ranks):
+    trials = conditions.study(Conditions(ranks, target=0.9), 1).trials
+    [control] = [t for t in trials if t.algorithm.kind == "independent"]
+    problem = control.problem
+    assert 8 <= ranks * problem.batch <= problem.settings["samples"]
+    assert control.measure.target_loss == 0.9
 
 
 def test_the_slow_worker_beside_none_is_one():

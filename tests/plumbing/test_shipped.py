@@ -45,7 +45,7 @@ def test_a_file_of_that_name_wins_and_a_folder_does_not(tmp_path):
     assert len(read_study("straggler").trials) == 16
     text = (ROOT / "configs" / "smoke.toml").read_text()
     Path("smoke").write_text(text.replace("factor = [1, 10]", "factor = 1"))
-    assert len(read_study("smoke").trials) == 4
+    assert len(read_study("smoke").trials) == 5
 
 
 @pytest.mark.parametrize("verb", ["plan", "run", "simulate", "status"])

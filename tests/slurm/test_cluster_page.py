@@ -61,7 +61,7 @@ class Newcomer:
 
 
 def shorten(study: Path) -> None:
-    """Leave four short trials of eight: tests of submit run the others, too."""
+    """Leave five short trials of ten: tests of submit run the others, too."""
     text = study.read_text()
     for found, short in (("seconds = 3.0", "seconds = 0.5"), ("[1, 10]", "1")):
         assert found in text
@@ -97,7 +97,7 @@ def test_the_ten_commands_lead_from_login_node_to_report(slurm):
     assert "nothing was sent" in dry
     first = job_in(newcomer.type("dsgd-bench submit"))
 
-    # the cluster takes the nodes away as soon as one of the four trials is finished
+    # the cluster takes the nodes away as soon as one of the five trials is finished
     results = newcomer.folder / "results" / "smoke"
     until(lambda: len([*results.glob("*/READY")]) > 0, 60, slurm.report(first))
     slurm.ask("scancel", first)
@@ -106,13 +106,13 @@ def test_the_ten_commands_lead_from_login_node_to_report(slurm):
     told = newcomer.type("dsgd-bench status")
     assert re.search(r"\d +finished", told)
     finished = len([*results.glob("*/READY")])
-    assert 0 < finished < 4
+    assert 0 < finished < 5
 
     second = job_in(newcomer.type("dsgd-bench submit"))
     ended = slurm.wait(second, seconds=200)
     assert ended["ExitCode"] in GOOD, slurm.report(second)()
-    assert slurm.output(second).count(": finished") == 4 - finished
-    assert len([*results.glob("*/READY")]) == 4
+    assert slurm.output(second).count(": finished") == 5 - finished
+    assert len([*results.glob("*/READY")]) == 5
     assert "allreduce" in newcomer.type("dsgd-bench report")
     assert (results / "report.html").exists()
     assert newcomer.left == []

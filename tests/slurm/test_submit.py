@@ -79,7 +79,7 @@ def test_the_smoke_study_goes_from_template_to_ready(slurm, name):
     ended = slurm.wait(job, seconds=600)
     assert ended["ExitCode"] in GOOD, slurm.report(job)()
     finished = folders(slurm, study, *changes)
-    assert len(finished) == (4 if changes else 8)
+    assert len(finished) == (5 if changes else 10)
     assert all((folder / READY).exists() for folder in finished)
     trace = open_trace(finished[0] / "trace.h5")
     assert list(trace["node"]) == [0, 0, 1, 1]

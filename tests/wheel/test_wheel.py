@@ -109,7 +109,7 @@ def test_a_study_runs_by_its_name_with_what_is_required_only(elsewhere):
         "found = db.simulate(study, ranks=2, results='simulated')",
         "print(len(found.trials['algorithm']))",
     )
-    assert said.endswith("8\n")
+    assert said.endswith("10\n")
 
 
 @pytest.mark.timeout(600)

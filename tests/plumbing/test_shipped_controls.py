@@ -1,0 +1,109 @@
+"""The control in the shipped studies: their workloads must need communication."""
+
+import tomllib
+from math import inf
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench import problems
+from dsgd_bench.analysis import labels
+from dsgd_bench.config.shipped import studies
+from dsgd_bench.errors import ConfigError
+
+PAPER_REPRODUCTIONS = {"adpsgd-paper", "adpsgd-slow-link", "straggler"}
+"""The studies with a target that reproduce an experiment of a paper."""
+
+
+def tables_of(name):
+    return tomllib.loads(studies()[name].read_text())
+
+
+def kinds_of(tables):
+    entries = tables["algorithm"]
+    kinds = [e["kind"] for e in (entries if isinstance(entries, list) else [entries])]
+    return {k for kind in kinds for k in (kind if isinstance(kind, list) else [kind])}
+
+
+@pytest.mark.parametrize("name", studies())
+def test_a_study_that_ranks_has_the_control_or_reproduces_a_paper(name):
+    tables = tables_of(name)
+    measure, kinds = tables.get("measure", {}), kinds_of(tables)
+    paper = name in PAPER_REPRODUCTIONS
+    assert (measure.get("final_average") == "free") == paper
+    if "target" in measure and len(kinds) > 1 and not paper:
+        assert "independent" in kinds
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["smoke", "papers"])
+def test_the_tuned_control_takes_three_times_as_long_as_allreduce(name, tmp_path):
+    tables = tables_of(name)
+    del tables["slowdown"]
+    tables["study"]["budget"] = {"steps": 180}
+    tables["measure"]["copies"] = 30
+    tables["algorithm"] = [
+        {"kind": "allreduce"},
+        {"kind": "independent", "optimizer": {"lr": [0.2, 0.3, 0.4]}},
+    ]
+    found = db.simulate(
+        tables, profile="infiniband-100", results=tmp_path, progress=False
+    )
+    reference, *controls = (
+        line.group.first.target.seconds or inf for line in found.report.studies[0].lines
+    )
+    assert 3 * reference <= min(controls) < inf
+
+
+@pytest.mark.parametrize("name", ["rivals", "slow-links", "recommend"])
+def test_studies_share_the_workload_whose_control_is_tested(name):
+    tested, tables = tables_of("papers"), tables_of(name)
+    for table in ("problem", "optimizer"):
+        assert tables[table] == tested[table]
+    assert tables["measure"]["target"] == tested["measure"]["target"]
+    assert tables["study"]["ranks"] == tested["study"]["ranks"]
+
+
+@pytest.mark.parametrize(
+    ("shared", "control", "named"),
+    [(0.7, 0.3, False), ([0.5, 0.7], 0.3, True), (0.7, [0.3, 0.7], True)],
+)
+def test_the_learning_rate_of_the_control_alone_renames_nothing(shared, control, named):
+    tables = tables_of("smoke")
+    tables["optimizer"]["lr"] = shared
+    tables["algorithm"][-1]["optimizer"]["lr"] = control
+    factors = [labels.factors(trial) for trial in db.read_study(tables).trials]
+    assert ("optimizer.lr" in labels.differing(factors)) == named
+
+
+def test_overriding_the_algorithm_kind_replaces_the_control_too():
+    trials = db.read_study("smoke", ["algorithm.kind=sgp", "slowdown.factor=1"]).trials
+    assert [(t.algorithm.kind, t.optimizer.lr) for t in trials] == [("sgp", 0.7)]
+
+
+@pytest.mark.parametrize(
+    ("change", "key", "kept"),
+    [
+        ("problem.kind=softmax", "samples", 128),
+        ("problem.kind=quadratic", "batch", 2),
+        ("problem.data=digits", "hidden", [32]),
+        ("problem.file='four.svm'", "hidden", [32]),
+    ],
+)
+def test_overriding_the_problem_drops_only_settings_that_no_longer_apply(
+    change, key, kept, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "four.svm").write_text("1 1:1\n2 2:1\n" * 20)
+    study = db.read_study("smoke", [change])
+    assert study.tables["problem"][key] == kept
+    assert problems.make(study.trials[0].problem, 0).samples > 0
+
+
+def test_an_override_hides_no_wrong_setting():
+    with pytest.raises(ConfigError, match=r"problem\.hidden"):
+        db.read_study("smoke", ["problem.kind=softmax", "problem.hidden=[8]"])
+    tables = tables_of("smoke")
+    tables["problem"]["sample"] = 5
+    with pytest.raises(ConfigError, match=r"problem\.sample "):
+        db.read_study(tables, ["problem.kind=softmax"])
