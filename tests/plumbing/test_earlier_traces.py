@@ -7,6 +7,8 @@ import h5py
 import numpy as np
 import pytest
 
+from dsgd_bench.analysis.summary import summarize
+from dsgd_bench.analysis.verify import verify
 from dsgd_bench.cli import main
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.columns import SPANS
@@ -134,6 +136,17 @@ def test_a_schema_that_there_never_was_is_refused_in_a_sentence(version, tmp_pat
         file.attrs["dsgd_schema_version"] = version
     with pytest.raises(TraceError, match=f"has schema {version}, .* 1 to {SCHEMA}"):
         open_trace(path)
+
+
+def test_a_stored_trace_of_schema_9_keeps_its_time_to_target(tmp_path):
+    trace = open_trace(unpacked("9-dpsgd", tmp_path))
+    target = summarize(trace).target
+    assert (target.rule, target.legacy) == ("all-reduce", False)
+    assert target.seconds == pytest.approx(0.10013, rel=1e-5)
+    assert target.all_reduce == pytest.approx(9.624e-05)
+    assert target.free_average + target.all_reduce == pytest.approx(target.seconds)
+    assert target.gap == pytest.approx(3.416e-05)
+    assert not verify(trace).failed
 
 
 def test_a_results_folder_of_schema_3_gives_its_table(tmp_path, capsys):

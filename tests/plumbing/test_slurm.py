@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 
 import h5py
+import h5py
 import pytest
 
 from dsgd_bench import cli, config
@@ -662,6 +663,28 @@ def test_failed_trials_can_be_sent_alone(files, slurm, capsys):
     assert len(sent(slurm)) == 1
     send()  # the rest
     assert len(sent(slurm)) == 3
+
+
+def test_legacy_trials_are_sent_again_only_on_request(files, slurm, capsys):
+    (files / "study.toml").write_text(STUDY + "[measure]\ntarget = { loss = 0.1 }\n")
+    order = order_of(files)
+    legacy = order.study.trials[0]
+    for trial in order.study.trials:
+        mark(order, trial, "READY")
+        folder = order.folder / trial_id(trial)
+        Job(order.study.name, trial, order.machine).write(folder / "job.json")
+        with h5py.File(folder / "trace.h5", "w") as file:
+            file.attrs["dsgd_schema_version"] = 8 if trial is legacy else 9
+    send()
+    send("--rerun-legacy", "--dry-run")
+    assert "not sent: 5 finished" in capsys.readouterr().out
+    assert (order.folder / trial_id(legacy) / "READY").exists()
+    send("--rerun-legacy")
+    send("--rerun-legacy")
+    (job,) = sent(slurm)
+    listed = order.folder / "jobs" / job / "trials.txt"
+    assert listed.read_text() == f"{trial_id(legacy)} {naming.description(legacy)}\n"
+    assert (order.folder / "_superseded" / trial_id(legacy) / "trace.h5").exists()
 
 
 def rename_to_earlier(order):
