@@ -20,7 +20,7 @@ DAYS = {"a": "2026-12-01T03:00:00Z", "b": "2026-12-02T03:00:00Z"}
 def saved(folder, commit, host="node1", *, noise=0.0, repeats=6):
     """Write the runs of one commit; return them as they are read."""
     for repeat in range(repeats):
-        toy = synthetic.run(synthetic.trial(repeat=repeat), noise=noise)
+        toy = synthetic.run(synthetic.trial(repeat=repeat), noise=noise, moments=200)
         toy.provenance |= {"commit": {"hash": commit * 40}, "time_utc": DAYS[commit]}
         toy.provenance["host"] = toy.provenance["host"] | {"name": host}
         synthetic.save(toy, folder / commit / "toy")
