@@ -11,7 +11,6 @@ import time
 from pathlib import Path
 
 import h5py
-import h5py
 import pytest
 
 from dsgd_bench import cli, config
