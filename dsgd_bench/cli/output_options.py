@@ -1,9 +1,10 @@
 """Output options of ``run``, ``simulate`` and ``report``: short or full, FOM lines."""
 
 import argparse
-import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
+
+from dsgd_bench.io import printing
 
 if TYPE_CHECKING:
     from dsgd_bench.report import Report
@@ -31,7 +32,7 @@ class Output:
         Inside an MPI job the launcher hides where the output goes: Open MPI gives its
         ranks a pseudo-terminal even if its own output is a file.
         """
-        full = arguments.verbose or in_job or not sys.stdout.isatty()
+        full = arguments.verbose or in_job or not printing.is_terminal()
         return cls(full=full, fom=full or arguments.fom)
 
     def lines(self, report: "Report") -> list[str]:

@@ -35,6 +35,11 @@ def prepare() -> None:
         sys.stdout.reconfigure(errors="replace")  # standard error does it by itself
 
 
+def is_terminal() -> bool:
+    """Return whether standard output is a terminal."""
+    return sys.stdout.isatty()
+
+
 def line(text: str = "") -> None:
     """Print one line on standard output.
 

@@ -338,7 +338,7 @@ def _table(study: Study, limit: int) -> list[str]:
         *brief.control_warning(study, limit),
         plain(study.heading),
         renderers.text(study.results, limit),
-        *map(plain, study.notes),
+        *(plain(n) if len(n) <= limit else _wrapped(n, limit, "") for n in study.notes),
         *(_wrapped(caution.text, limit) for caution in cautions),
     ]
 
