@@ -127,7 +127,7 @@ class OverlappedPush(PushSum):
 
     def _stamp_after(self, source: int) -> int:
         """Return the step in which `source` sends the next message to this rank."""
-        step = (self._newest[source] // self._every + 1) * self._every
+        step: int = (self._newest[source] // self._every + 1) * self._every
         while source not in self._phase(step).sources:
             step += self._every
         return step

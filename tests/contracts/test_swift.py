@@ -63,10 +63,16 @@ def test_by_default_the_model_is_sent_between_the_gradient_and_the_averaging():
 
 
 @pytest.mark.parametrize(
-    ("settings", "expected"), [({}, 0.75), ({"send_first": True}, 1.5)]
+    ("settings", "variation", "expected"),
+    [
+        ({}, 0.05, 0.75),
+        ({}, 0.0, 0.6),
+        ({"send_first": True}, 0.05, 1.5),
+        ({"send_first": True}, 0.0, 1.0),
+    ],
 )
 def test_the_effective_learning_rate_depends_on_when_the_model_is_sent(
-    settings, expected
+    settings, variation, expected
 ):
     def work(fabric):
         return walk(
@@ -77,7 +83,7 @@ def test_the_effective_learning_rate_depends_on_when_the_model_is_sent(
             steps=100,
             optimizer=OptimizerSpec(lr=0.01),
             compute=1.0,
-            variation=0.05,
+            variation=variation,
             settings=settings,
         )
 

@@ -92,6 +92,8 @@ def test_on_a_study_that_keeps_to_the_rules_every_expectation_holds(lawful, name
 def test_every_algorithm_is_judged_by_its_time_and_its_traffic(lawful):
     timed = [*lawful["all-wait"].findings, *lawful[FREE].findings]
     known = {kind for kind in LAWFUL if keeps_step(kind) is not None}
+    # a worker that abandons gradients has no rate of its own to compare with
+    known -= {kind for kind in known if "restarts" in ALGORITHMS[kind].traits}
     assert {f.subject.partition(",")[0] for f in timed} == known
     sent = lawful["traffic"].findings
     assert {f.subject.partition(",")[0] for f in sent} == set(LAWFUL)
