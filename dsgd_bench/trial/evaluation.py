@@ -83,15 +83,13 @@ class Scope(Struct, frozen=True):
 class _Candidate(Struct, frozen=True):
     """A time at which some model has changed.
 
-    If workers are identical, `steps` is the step that all have reached, `holders` the
-    number of workers whose snapshot is of that step, and `since` when the last of them
-    took it. Otherwise `holders` is 0.
+    If workers are identical, `steps` is the step that all have reached, and `holders`
+    the number of workers whose snapshot is of that step. Otherwise `holders` is 0.
     """
 
     time: float
     steps: int = 0
     holders: int = 0
-    since: float = 0.0
 
 
 def evaluate(
@@ -150,10 +148,9 @@ def _candidates(
     workers = [history[:-1] for history in histories[: len(histories) - scope.servers]]
     by_steps: dict[int, _Candidate] = {}
     for time in times:
-        latest = [own[bisect.bisect(own, (time, math.inf)) - 1] for own in workers]
-        reached = min(steps for _, steps in latest)
-        held = [since for since, steps in latest if steps == reached]
-        by_steps.setdefault(reached, _Candidate(time, reached, len(held), max(held)))
+        steps = [own[bisect.bisect(own, (time, math.inf)) - 1][1] for own in workers]
+        reached = min(steps)
+        by_steps.setdefault(reached, _Candidate(time, reached, steps.count(reached)))
     return [*by_steps.values(), _Candidate(end)]
 
 
@@ -262,7 +259,6 @@ class _SnapshotEvaluator:
         if self._serves:
             return
         if candidate.holders and not counts:  # it held that model a moment ago
-            table.copy_time[number] = candidate.since
             table.copy_steps[number] = candidate.steps
             table.distance_squared[number] = 0.0
         else:

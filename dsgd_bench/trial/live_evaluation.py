@@ -199,7 +199,6 @@ class LiveEvaluation:
             counted = steps[:workers] == steps[:workers].min()
             mean = frame.models[:workers][counted].mean(axis=0)
             steps[:workers] = steps[:workers].min()
-            times[:workers][~counted] = times[:workers][counted].max()
         elif self._scope.servers:
             mean = frame.models[workers:].sum(axis=0)
         else:

@@ -85,6 +85,20 @@ def test_identical_workers_are_evaluated_at_a_step_that_all_have_reached() -> No
         assert not result.distance_squared.any()
 
 
+def test_snapshot_times_rise_although_the_clocks_of_identical_workers_differ() -> None:
+    """Rank 0 started its clock later, by more than a step."""
+
+    def work(fabric: Fabric):
+        times = [0.0, *(np.arange(1, 9) + 1.5 * fabric.rank)]
+        scope = Scope(MeasureSpec(), identical=True)
+        return by_squared_norm(fabric, np.arange(9)[:, None], times, scope)
+
+    for result in World(2).run(work):
+        assert (np.diff(result.copy_time) >= 0).all()
+        assert (result.copy_time <= result.time).all()
+        assert result.loss_of_mean.tolist() == (result.copy_steps**2).tolist()
+
+
 def test_with_servers_their_model_is_evaluated() -> None:
     """Two servers have half of (3, 4) each; the three workers' models are their own."""
     parts = {3: [3.0, 0.0], 4: [0.0, 4.0]}
