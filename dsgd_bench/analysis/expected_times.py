@@ -107,6 +107,8 @@ def first_to_target(lines: Sequence[Line]) -> Iterator[Finding]:
         ratio = line.against_reference
         if ratio:
             yield judged(line, ratio, high=1.0)
+        elif line.reference is None:
+            yield unknown(line, "the study has no AllReduce-SGD to compare with")
         elif not line.reference_failed and not line.group.reached:
             found = unknown(line, "")
             yield failed(found, "AllReduce-SGD reached the target, this did not")
