@@ -1,5 +1,6 @@
 """The figure of every run's loss against time, with its time to target."""
 
+import textwrap
 from functools import partial
 from math import inf
 from typing import Any, NamedTuple
@@ -28,8 +29,10 @@ CAPTION = (
 
 PANELS_PER_ROW = 2
 
-PANEL_WIDTH, PHONE_PANEL_WIDTH = 4.8, 3.5
+PANEL_WIDTH, SINGLE_PANEL_WIDTH, PHONE_PANEL_WIDTH = 4.8, 7.0, 3.5
 """Width of a panel in inches."""
+
+TITLE_CHARACTERS_PER_INCH = 8
 
 MANY = 4
 """Number of runs from which their median and range are drawn instead of each run."""
@@ -86,7 +89,8 @@ def loss_against_time(lines: Lines, *, phone: bool = False) -> Figure:
     slowdowns = list(dict.fromkeys(line.group.first.trial.slowdown for line in lines))
     columns = 1 if phone else min(len(slowdowns), PANELS_PER_ROW)
     rows = -(-len(slowdowns) // columns)
-    width = PHONE_PANEL_WIDTH if phone else PANEL_WIDTH
+    width = PANEL_WIDTH if columns > 1 else SINGLE_PANEL_WIDTH
+    width = PHONE_PANEL_WIDTH if phone else width
     figure = Figure(
         figsize=(width * columns + 0.4, 2.8 * rows + 0.4), layout="constrained"
     )
@@ -101,7 +105,7 @@ def loss_against_time(lines: Lines, *, phone: bool = False) -> Figure:
         for line in chosen:
             _curves(axes, line, style[line.algorithm], scale, window)
             _markers(axes, line, style[line.algorithm])
-        axes.set_title("no slowdown" if slowdown == "none" else slowdown)
+        axes.set_title(_title(chosen[0], width))
         _target(axes, chosen)
     for axes in list(grid.flat)[len(slowdowns) :]:
         axes.set_visible(False)
@@ -109,6 +113,14 @@ def loss_against_time(lines: Lines, *, phone: bool = False) -> Figure:
         axes.set_ylabel("loss of the average model" + "\n(log scale)" * scale.log)
     _legend(figure, style, controls)
     return figure
+
+
+def _title(line: Line, inches: float) -> str:
+    """Return the case and slowdown of a panel, wrapped to its width."""
+    slowdown = line.group.first.trial.slowdown
+    parts = (line.case, "no slowdown" if slowdown == "none" else slowdown)
+    width = int(TITLE_CHARACTERS_PER_INCH * inches)
+    return textwrap.fill(", ".join(filter(None, parts)), width, max_lines=3)
 
 
 def _legend(figure: Figure, style: looks.Series, controls: set[str]) -> None:

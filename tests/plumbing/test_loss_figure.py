@@ -138,3 +138,9 @@ def test_the_figure_for_a_phone_has_one_narrow_column():
     figure = draw(*rows, phone=True)
     assert figure.axes[0].get_gridspec().get_geometry() == (2, 1)
     assert figure.get_figwidth() < 4.0
+
+
+def test_a_panel_names_its_case_and_slowdown():
+    (line,) = compare(combine([run("allreduce", 1.0, factor=10.0)]))
+    figure = loss_figure.loss_against_time([replace(line, case="8 ranks")])
+    assert figure.axes[0].get_title("left") == "8 ranks, 10x on rank 0"

@@ -140,7 +140,7 @@ def test_runs_that_did_not_reach_the_target_are_counted_not_dropped(tmp_path):
     assert "unreached" in kinds_of(found)
 
 
-def test_a_median_over_the_lucky_runs_only_says_that_it_flatters(tmp_path):
+def test_a_warning_says_that_a_miss_counts_as_infinite(tmp_path):
     folder = tmp_path / "some"
     for repeat, target in enumerate((0.5, 0.5, 0.5)):
         of = synthetic.trial(repeat=repeat, target=target)
