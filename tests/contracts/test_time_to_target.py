@@ -101,7 +101,9 @@ def assert_matches_brute_force(traced, yields):
 @pytest.mark.parametrize("factor", [1, 4])
 @pytest.mark.parametrize("kind", KINDS)
 def test_time_to_target_matches_brute_force(kind, factor, tmp_path):
-    target = 1.2 if kind in ("easgd", "eamsgd", "malenia", "ringleader", "swift") else 0.6
+    target = (
+        1.2 if kind in ("easgd", "eamsgd", "malenia", "ringleader", "swift") else 0.6
+    )
     trial = trial_of(kind, factor=factor, target=target)
     assert_matches_brute_force(*simulate(trial, tmp_path))
 
@@ -109,7 +111,9 @@ def test_time_to_target_matches_brute_force(kind, factor, tmp_path):
 @pytest.mark.parametrize("factor", [1, 4])
 @pytest.mark.parametrize("kind", KINDS)
 def test_snapshots_give_the_time_of_live_evaluation(kind, factor, tmp_path):
-    trial = trial_of(kind, factor=factor, target=1.2, steps=120 if kind == "malenia" else 60)
+    trial = trial_of(
+        kind, factor=factor, target=1.2, steps=120 if kind == "malenia" else 60
+    )
     live = simulate(trial, tmp_path)[0].time_to_target
     traced = simulate(trial, tmp_path, live=False)[0]
     assert traced.time_to_target.seconds == pytest.approx(live.seconds, rel=0.012)
