@@ -48,7 +48,12 @@ STAGED = (
 IPC = (*ON_DEVICE, "contracts/test_dasgd.py", "contracts/test_swift.py")
 GOSSIP = (CONTRACTS, "contracts/test_dpsgd.py", "contracts/test_pushsum.py")
 
-WHOLE_TRIALS = ("contracts/test_runs.py", "contracts/test_resuming.py")
+WHOLE_TRIALS = (
+    "contracts/test_runs.py",
+    "contracts/test_resuming.py",
+    "contracts/test_time_to_target.py",
+    "plumbing/test_verify.py",
+)
 
 CORE = "(allreduce or adpsgd or sgp or dasgd or odsgd) and not coded"
 """Keywords of the core algorithms, whose contracts `make test` checks on real MPI."""

@@ -76,6 +76,7 @@ def test_a_rank_that_stops_answering_is_ended_by_the_watchdog(dsgd_bench):
     assert "has not moved" in (folder / ERROR).read_text()
 
 
+@pytest.mark.slow
 def test_a_launcher_of_another_library_gives_one_sentence(dsgd_bench):
     study = dsgd_bench.study(text=dsgd_bench.study().read_text())
     fake = dsgd_bench.folder / "fake_launcher.py"

@@ -70,6 +70,7 @@ def temporary_files(text):
     return [name for name in text.split() if ".part" in name or ".probe" in name]
 
 
+@pytest.mark.slow
 def test_a_run_whose_disk_is_full_prints_the_reason(dsgd_bench, on_disk):
     study = dsgd_bench.study(text=SMALL)
     command = words(dsgd_bench, "run", study, *FILLING)

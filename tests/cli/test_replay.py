@@ -40,6 +40,7 @@ def test_a_measured_run_is_replayed_and_its_slow_rank_named(dsgd_bench):
     assert sorted(trace.parent.rglob("*")) == before
 
 
+@pytest.mark.slow
 def test_all_numbers_of_a_replay_are_written_and_drawn(dsgd_bench):
     trace = trace_of(dsgd_bench, "simulate")
     found = dsgd_bench.folder / "new" / "replay.json"

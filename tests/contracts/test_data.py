@@ -422,7 +422,7 @@ def test_the_split_of_a_libsvm_file_is_always_the_same(tmp_path: Path) -> None:
     rows = sparse_rows()
     file = libsvm(tmp_path / "small", rows, np.arange(len(rows)) % 2)
     one = Logistic(file=file, seed=0)
-    data.libsvm.cache_clear()
+    data._cached_libsvm.cache_clear()
     other = Logistic(file=file, seed=5)
     assert one._data is not other._data
     np.testing.assert_array_equal(one._data.inputs, other._data.inputs)

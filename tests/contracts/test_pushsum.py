@@ -500,6 +500,7 @@ def test_osgp_conserves_mass_and_weights_under_a_thousand_hostile_schedules(
 
 
 @hostile
+@pytest.mark.slow
 def test_osgp_keeps_ones_bit_for_bit_under_a_thousand_hostile_schedules(
     seeds: range,
 ) -> None:

@@ -226,6 +226,7 @@ def test_a_trial_in_parts_has_one_whole_trace(kind: str, tmp_path: Path) -> None
 
 @every
 @pytest.mark.parametrize("seconds", [0.12, 0.5])
+@pytest.mark.slow
 def test_a_resumed_trial_with_a_budget_in_seconds_is_valid(kind, seconds, tmp_path):
     """Ranks stop at different times; the shorter budget may expire while they do."""
     slow = SlowdownSpec("constant", ranks=(1,), factor=13.0)

@@ -77,6 +77,7 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Trace]
 
 
 @every
+@pytest.mark.slow
 def test_a_trial_ends_as_its_budget_says_and_learns(
     kind: str, recorded: Callable[[str], Trace]
 ) -> None:

@@ -114,6 +114,7 @@ def test_it_does_not_with_a_rate_that_knows_nothing_of_the_steps(
     assert exponent > -0.3
 
 
+@pytest.mark.slow
 def test_who_took_the_gradients_makes_no_difference(
     allreduce: dict[Any, Trace],
 ) -> None:
@@ -124,6 +125,7 @@ def test_who_took_the_gradients_makes_no_difference(
         assert more == pytest.approx([one, one], rel=0.05)
 
 
+@pytest.mark.slow
 def test_it_does_make_one_with_a_rate_that_knows_nothing_of_the_workers(
     allreduce: dict[Any, Trace], tmp_path: Path
 ) -> None:

@@ -63,6 +63,7 @@ def test_gradients_repeat_bit_for_bit(threads: Threads, build: Any) -> None:
 
 
 @pytest.mark.parametrize("build", [LeNet, ResNet20])
+@pytest.mark.slow
 def test_threads_allocate_nothing_of_the_size_of_model_or_batch(
     threads: Threads, build: Any
 ) -> None:

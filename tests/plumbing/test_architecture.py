@@ -106,6 +106,7 @@ def module_of(path: Path) -> str:
 MODULES = {module_of(path): path for path in FILES}
 
 
+@cache
 def files_imported(path: Path) -> set[str]:
     """Return the modules of ours that a file imports, for types only included."""
     found = set()

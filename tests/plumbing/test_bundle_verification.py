@@ -102,6 +102,7 @@ def test_a_released_bundle_passes_after_columns_are_added_and_reworded(monkeypat
         lambda _: [],
     ],
 )
+@pytest.mark.slow
 def test_a_table_that_the_traces_do_not_give_differs(members, tmp_path, edit):
     rows = members["report/summary.csv"].decode().splitlines()
     members["report/summary.csv"] = "\n".join(edit(rows)).encode()
@@ -110,6 +111,7 @@ def test_a_table_that_the_traces_do_not_give_differs(members, tmp_path, edit):
 
 @pytest.mark.parametrize("content", [None, b"100 x faster", b"\xff\x00", b"[" * 10**5])
 @pytest.mark.parametrize("name", ["report/summary.csv", "report/summary.json", *PAGES])
+@pytest.mark.slow
 def test_a_replaced_or_missing_report_file_differs(members, tmp_path, name, content):
     del members[name]
     if content is not None:

@@ -176,6 +176,7 @@ def compare(capsys, any_trace_is_valid):
     return run
 
 
+@pytest.mark.slow
 def test_the_command_shows_what_changed_and_what_else_differs(tmp_path, compare):
     before = saved(tmp_path / "old", kinds=["allreduce", "ssgd"])
     after = saved(

@@ -16,8 +16,8 @@ from dsgd_bench import report
             (kind, {"codec": "half"}, "overflows above 65,504")
             for kind in ("allreduce-coded", "ef21", "choco", "sgp-coded")
         ),
-        ("choco", {"codec": "top"}, "algorithm.gamma"),
-        ("adpsgd-coded", {}, "algorithm.theta"),
+        ("choco", {"codec": "top", "gamma": 0.5}, "algorithm.gamma"),
+        ("adpsgd-coded", {"theta": 1.0}, "algorithm.theta"),
         ("allreduce-coded", {"codec": "top", "feedback": False}, "algorithm.feedback"),
     ],
 )

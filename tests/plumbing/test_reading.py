@@ -61,6 +61,7 @@ def test_what_is_complete_has_a_seal_and_no_flipped_bit_gets_past_it(
 
 
 @pytest.mark.parametrize("name", READERS)
+@pytest.mark.slow
 def test_flipped_bits_of_a_file_without_a_seal_end_in_a_sentence(made, tmp_path, name):
     content = (made / name).read_bytes()[: -reading.TRAILER]
     path, refused = tmp_path / name, 0

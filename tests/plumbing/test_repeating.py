@@ -81,6 +81,7 @@ def test_a_study_is_repeated_until_it_is_told_or_has_enough(spread, tmp_path, ca
 
 
 @pytest.mark.parametrize("spread", [0.0, 0.9])
+@pytest.mark.slow
 def test_the_same_trials_are_counted_again_and_after_a_kill(spread, tmp_path):
     def run(study):
         for trial in study.trials:

@@ -144,17 +144,23 @@ def test_rich_has_no_other_door():
     assert rooms == {"cli"}
 
 
+def page_writers():
+    """Return all modules but those that parse a bundle's page for `verify`."""
+    parsers = ("page_tables.py", "bundle_comparison.py")
+    return [path for path in PACKAGE.rglob("*.py") if path.name not in parsers]
+
+
 def test_html_is_escaped_by_the_one_function_that_also_drops_what_is_unseen():
     users = {
         path.name
-        for path in PACKAGE.rglob("*.py")
+        for path in page_writers()
         if re.search(r"^ *(from|import) html\b", path.read_text(), re.MULTILINE)
     }
     assert users == {"escape.py"}
 
 
 def test_pages_are_written_in_templates_and_not_in_code():
-    files = PACKAGE.rglob("*.py")
+    files = page_writers()
     assert not [path for path in files if re.search("</[a-z]", path.read_text())]
 
 

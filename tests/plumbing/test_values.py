@@ -74,6 +74,7 @@ def test_half_a_count_is_named(path, name):
 
 
 @each
+@pytest.mark.slow
 def test_a_variable_of_another_shape_is_refused_when_the_trace_is_opened(
     tmp_path, path, name
 ):

@@ -78,6 +78,7 @@ def failed(found):
 
 @pytest.mark.parametrize("kind", EACH)
 @pytest.mark.parametrize(("ranks", "budget"), [(1, "steps"), (4, "steps")])
+@pytest.mark.slow
 def test_no_check_fails_on_a_valid_trial(tmp_path, kind, ranks, budget):
     found = verify(make(tmp_path, kind, ranks=ranks, budget=budget))
     assert found.failed == ()

@@ -93,6 +93,7 @@ def test_other_studies_have_no_map(found):
     assert winners.winner_map(found) is None
 
 
+@pytest.mark.slow
 def test_the_report_has_the_map_as_table_and_figure(tmp_path):
     for kind in ("allreduce", "adpsgd"):
         for n in RANKS:
