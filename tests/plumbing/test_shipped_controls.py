@@ -107,3 +107,19 @@ def test_an_override_hides_no_wrong_setting():
     tables["problem"]["sample"] = 5
     with pytest.raises(ConfigError, match=r"problem\.sample "):
         db.read_study(tables, ["problem.kind=softmax"])
+
+
+@pytest.mark.parametrize(("every", "warned"), [(10**6, True), (2, False)])
+def test_a_winner_that_never_communicates_gets_a_warning(every, warned, tmp_path):
+    study = {
+        "study": {"ranks": 2, "budget": {"steps": 8}},
+        "problem": {"kind": "softmax", "data": "generated", "samples": 256},
+        "optimizer": {"lr": 1.5},
+        "algorithm": [{"kind": "allreduce"}, {"kind": "localsgd", "every": every}],
+        "compute": {"mode": "emulated", "seconds": 0.01},
+        "network": {"preset": "ethernet-10", "wire_bytes": 10**8},
+        "measure": {"target": {"loss": 1.8}, "copies": 8},
+    }
+    found = db.simulate(study, results=tmp_path, progress=False)
+    texts = [str(each) for each in found.warnings]
+    assert any("localsgd" in t and "never communicate" in t for t in texts) == warned

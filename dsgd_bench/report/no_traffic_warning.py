@@ -1,0 +1,36 @@
+"""Warning about algorithms that are competitive although they sent nothing."""
+
+from collections.abc import Iterator
+from math import inf
+
+from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.winners import seconds
+from dsgd_bench.report import verdict
+from dsgd_bench.report.evidence import Evidence
+
+KIND = "no-traffic"
+
+
+def no_traffic(evidence: Evidence) -> Iterator[str]:
+    """Name the algorithms that send nothing and come close to the best time."""
+    names = [
+        line.algorithm
+        for result in verdict.decide(evidence.lines)
+        if result.winner and result.measure == verdict.TO_TARGET
+        for line in result.lines
+        if _sent_nothing(line)
+        and seconds(line) <= verdict.CONTROL_FACTOR * seconds(result.winner) < inf
+    ]
+    for name in dict.fromkeys(names):
+        yield (
+            f"The workers of {name} never communicate during training, yet they reach"
+            f" the target within {verdict.CONTROL_FACTOR:g} times of the best time,"
+            " with their own models or one final average. This workload does not need"
+            " communication; set a tighter target or use a harder problem."
+        )
+
+
+def _sent_nothing(line: Line) -> bool:
+    return not line.is_control and all(
+        row.trial.workers > 1 and row.traffic.bytes_out == 0 for row in line.group.rows
+    )
