@@ -2,7 +2,7 @@
 
 import textwrap
 from functools import partial
-from math import inf
+from math import inf, isclose
 from typing import Any, NamedTuple
 
 import matplotlib as mpl
@@ -39,6 +39,9 @@ MANY = 4
 
 STEPS = 200
 """Number of points of a median curve."""
+
+SAME_TIME = 0.005
+"""Relative difference below which a second marker would be hidden by the first."""
 
 CONTROL_LOOK = looks.Look("#8a919c", "o", ":")
 """Style of the control, which is not a contender."""
@@ -186,7 +189,7 @@ def _crossing(row: Row) -> Crossing | None:
     seconds, average = row.target.seconds, row.target.free_average
     if seconds is None or not row.quality.curve:
         return None
-    if average == seconds or row.target.legacy:
+    if row.target.legacy or isclose(average or 0.0, seconds, rel_tol=SAME_TIME):
         average = None
     loss = row.trial.factors.get("measure.target.loss")
     if loss is None or row.target.legacy or seconds == 0.0:
@@ -236,7 +239,7 @@ def _markers(axes: Axes, line: Line, look: looks.Look) -> None:
         for time, label in marks:
             kind = {"marker": look.marker, **_MARKER_STYLES[label]}
             if line.is_control:
-                kind |= {"markersize": 4.5, "zorder": 2.5}
+                kind |= {"markersize": 4.5, "zorder": 2.0 + kind["zorder"] / 10}
             plot(time, loss, label=label, **kind)
 
 
@@ -247,13 +250,14 @@ def _target(axes: Axes, lines: Lines) -> None:
         return
     ink = mpl.rcParams["text.color"]
     axes.axhline(wanted, color=ink, linewidth=0.9, linestyle=(0, (4, 3)), zorder=1.7)
+    # Falling curves leave the lower left free, unless the target is at the bottom.
+    _, height = (axes.transData + axes.transAxes.inverted()).transform((0.0, wanted))
     axes.annotate(
         f"target {words(wanted)}",
-        (1.0, wanted),
+        (0.0, wanted),
         xycoords=("axes fraction", "data"),
-        xytext=(0, 4),
+        xytext=(3, -12 if height > 0.12 else 4),
         textcoords="offset points",
-        ha="right",
         fontsize=8.5,
     )
 

@@ -140,6 +140,13 @@ def test_the_figure_for_a_phone_has_one_narrow_column():
     assert figure.get_figwidth() < 4.0
 
 
+@pytest.mark.parametrize("kind", ["dpsgd", "independent"])
+def test_the_open_marker_never_covers_the_filled_one(kind):
+    (axes,) = draw(run(kind, 1.0, seconds=1.01, rule="all-reduce")).axes
+    order = {line.get_label(): line.get_zorder() for line in axes.lines}
+    assert order[TIME_LABEL] > order[AVERAGE_LABEL]
+
+
 def test_a_panel_names_its_case_and_slowdown():
     (line,) = compare(combine([run("allreduce", 1.0, factor=10.0)]))
     figure = loss_figure.loss_against_time([replace(line, case="8 ranks")])
