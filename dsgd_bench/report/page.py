@@ -60,7 +60,7 @@ def render(studies: Sequence[Study], command: str, drawings: Sequence[Drawn]) ->
         openings=openings,
         drawings=others,
         command=command,
-        results=page_results.render,
+        results=page_results.rank,
         cautions=_cautions,
         SHOWN_VERDICTS=SHOWN_VERDICTS,
         cards=trial_cards.of,

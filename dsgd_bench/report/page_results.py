@@ -3,10 +3,8 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from markupsafe import Markup
-
 from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.report import renderers, tables
+from dsgd_bench.report import tables
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables import Column, Table
 from dsgd_bench.report.verdict import Certainty, Verdict, decide
@@ -34,11 +32,31 @@ class RankedRow:
     starts_block: bool
 
 
-def render(study: Study, number: int) -> Markup:
-    """Return the table of results of the page's study `number`, counted from 1.
+@dataclass(frozen=True)
+class RankedTable:
+    """The table of results, and the values that ``table.html.jinja`` adds to it.
+
+    Attributes
+    ----------
+    table : Table
+    ranking : list of RankedRow
+    bars : list of dict
+        Shares of the time by category, for each row.
+    roles : list of str
+        CSS class of each column; may be empty.
+    """
+
+    table: Table
+    ranking: list[RankedRow]
+    bars: list[dict[str, float]]
+    roles: list[str]
+
+
+def rank(study: Study) -> RankedTable:
+    """Return the table of results, arranged for the page.
 
     The ranked time directly follows the labels, so that it fits on a narrow screen.
-    Bars replace most columns of time shares, and each row links to its trials.
+    Bars replace most columns of time shares.
     """
     ranking = list(_ranking(study))
     table = tables.without(study.results, tables.BARS)
@@ -55,14 +73,8 @@ def render(study: Study, number: int) -> Markup:
             for name, keys in table.keys.items()
         },
     )
-    html = renderers.template("table.html.jinja").render(
-        table=shown,
-        bars=[tables.shown_shares(study.lines[row.point].group) for row in ranking],
-        number=number,
-        ranking=ranking,
-        roles=[roles[i] for i in order],
-    )
-    return Markup(html)
+    bars = [tables.shown_shares(study.lines[row.point].group) for row in ranking]
+    return RankedTable(shown, ranking, bars, [roles[i] for i in order])
 
 
 def _ranking(study: Study) -> Iterator[RankedRow]:

@@ -150,4 +150,4 @@ def test_the_open_marker_never_covers_the_filled_one(kind):
 def test_a_panel_names_its_case_and_slowdown():
     (line,) = compare(combine([run("allreduce", 1.0, factor=10.0)]))
     figure = loss_figure.loss_against_time([replace(line, case="8 ranks")])
-    assert figure.axes[0].get_title("left") == "8 ranks, 10x on rank 0"
+    assert figure.axes[0].get_title() == "8 ranks, 10x on rank 0"
