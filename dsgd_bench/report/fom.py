@@ -29,6 +29,8 @@ COUNTED = {
 }
 """What trials are counted as, each as one of these -> what became of them."""
 
+RULE = "algorithm.rule"
+
 NOT_RUN = ("crashed", "unreadable")
 """Statuses of rows that have no numbers."""
 
@@ -54,11 +56,15 @@ def lines(
         one, or, in a line each, under ``"both"``.
     """
     ran = [row for row in rows if row.status not in NOT_RUN]
-    current, former = names(rows), names(rows, former=True)
-    spellings = {"current": [current], "former": [former], "both": [current, former]}
+    formers = {"current": [False], "former": [True], "both": [False, True]}
+    spellings = [
+        names(rows, former=former, rules=rules)
+        for former in formers[spelling]
+        for rules in (True, False)
+    ]
     for row in ran:
         key = row.trial.study, row.trial.id
-        for label in dict.fromkeys(named[key] for named in spellings[spelling]):
+        for label in dict.fromkeys(named[key] for named in spellings):
             for metric, value, unit in _metrics(row):
                 yield line(f"{metric}[{label}]", value, unit)
     aimed = [row for row in ran if row.trial.target]
@@ -84,20 +90,25 @@ def sentinel(valid: bool, ids: Iterable[str]) -> str:
 
 
 def names(
-    rows: Sequence[Row], *, seeds: bool = True, former: bool = False
+    rows: Sequence[Row], *, seeds: bool = True, former: bool = False, rules: bool = True
 ) -> dict[tuple[str, str], str]:
     """Return a name without blanks for every trial, by study and id.
 
     Algorithm with its settings, ranks, slowdown; whatever else differs between the
     trials; the seed, unless `seeds` are left out. The id follows where that is still
-    not enough. With `former`, renamed settings have their former names.
+    not enough. With `former`, renamed settings have their former names. Without
+    `rules`, an earlier rule is not named, as when it was current, unless another rule
+    is present.
     """
     different = _different(rows)
     several = len({row.trial.study for row in rows}) > 1
+    present = {(row.trial.algorithm, row.trial.factors.get(RULE)) for row in rows}
+    rule_counts = Counter(kind for kind, _ in present)
     found = {}
     for row in rows:
         words = [f"study={row.trial.study}"] if several else []
-        label = _former_label(row) if former else row.trial.label
+        with_rule = rules or rule_counts[row.trial.algorithm] > 1
+        label = _label(row, former=former, with_rule=with_rule)
         words += [word.replace(" ", "=", 1) for word in label.split(", ")]
         words += [f"ranks={row.trial.ranks}", f"slowdown={row.trial.slowdown}"]
         words += [f"{name}={_value(row, name)}" for name in different]
@@ -110,9 +121,13 @@ def names(
     }
 
 
-def _former_label(row: Row) -> str:
+def _label(row: Row, *, former: bool, with_rule: bool) -> str:
     algorithm = former_settings.respelled(row.trial.algorithm, row.trial.settings)
-    return row.trial.label if algorithm is None else naming.label(algorithm)
+    label = naming.label(algorithm) if former and algorithm else row.trial.label
+    rule = f"rule {row.trial.factors.get(RULE)}"
+    kind, *words = (word for word in label.split(", ") if word != rule)
+    named = with_rule and rule in row.trial.label.split(", ")
+    return ", ".join([kind, *[rule] * named, *words])
 
 
 def _value(row: Row, name: str) -> str:

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 import released_names
-from released_data import NAMES, RELEASES, unpack
+from msgspec.structs import replace
+from released_data import NAMES, RAISED_RULES, RELEASES, unpack
 
 import dsgd_bench
 from dsgd_bench import cli
@@ -37,12 +38,18 @@ def write_data(plan, formats):
     return Drawing(plan.path, (path,), plan.caption, "<svg></svg>")
 
 
+def released_id(trial):
+    """Return the id of a trial with the rule of its algorithm that was released."""
+    rule = RAISED_RULES.get(trial.algorithm.kind, trial.algorithm.rule)
+    return trial_id(replace(trial, algorithm=replace(trial.algorithm, rule=rule)))
+
+
 def changed_ids(recorded, read):
     """Return the studies that are rejected, or whose trial ids have changed."""
     breaks = {}
     for name, ids in recorded.items():
         try:
-            current = sorted(map(trial_id, read(name).trials))
+            current = sorted(map(released_id, read(name).trials))
         except DsgdError as error:
             breaks[name] = str(error)
             continue

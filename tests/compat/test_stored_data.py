@@ -10,7 +10,14 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from released_data import CHECKPOINT_FORMATS, DATA, RELEASES, TRACE_FORMATS, unpack
+from released_data import (
+    CHECKPOINT_FORMATS,
+    DATA,
+    RAISED_RULES,
+    RELEASES,
+    TRACE_FORMATS,
+    unpack,
+)
 from released_names import csv_rows, figures_of_merit
 
 import dsgd_bench
@@ -19,6 +26,7 @@ from dsgd_bench.analysis.verify import verify
 from dsgd_bench.config import read_study
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.host import environment
+from dsgd_bench.trace.earlier import CAUSAL
 from dsgd_bench.trace.trials import Places
 from dsgd_bench.trial.run import Run
 
@@ -92,16 +100,24 @@ def test_finished_trials_are_skipped_and_give_the_same_numbers(version, study, c
     arguments = [COMMANDS[study], f"{study}.toml"]
     if (version, study) == ("cf87a62", "simulated"):  # see the README beside this file
         arguments += ["--set", 'network={preset="ethernet-10", model="ports"}']
-    assert cli.main(arguments) == 0
-    assert {path: path.read_bytes() for path in traces(folder)} == before
-    if version not in RELEASES:
-        return
-    printed = figures_of_merit(capsys.readouterr().out)
     released = figures_of_merit(Path(f"{study}.fom").read_text())
-    assert {name: printed.get(name) for name in released} == released
-    for old, new in zip(rows, csv_rows(folder / "summary.csv"), strict=True):
-        current = {column: numbers(new).get(column) for column in numbers(old)}
-        assert current == pytest.approx(numbers(old), rel=1e-6)
+    if version in RELEASES:
+        assert cli.main(["report", str(folder)]) == 0
+        printed = figures_of_merit(capsys.readouterr().out)
+        assert {name: printed.get(name) for name in released} == released
+        for old, new in zip(rows, csv_rows(folder / "summary.csv"), strict=True):
+            current = {column: numbers(new).get(column) for column in numbers(old)}
+            assert current == pytest.approx(numbers(old), rel=1e-6)
+    assert cli.main(arguments) == 0
+    assert {path: path.read_bytes() for path in before} == before
+    added = [path for path in traces(folder) if path not in before]
+    kinds = {dsgd_bench.open_trace(path).trial.algorithm.kind for path in added}
+    assert kinds <= RAISED_RULES.keys()  # another method, so another trial
+    if version in RELEASES or TRACE_FORMATS[version] >= CAUSAL:
+        printed = figures_of_merit(capsys.readouterr().out)
+        assert released.keys() <= printed.keys()
+        kept = [name for name in released if not any(f"[{k}," in name for k in kinds)]
+        assert [printed[name] for name in kept] == [released[name] for name in kept]
 
 
 @pytest.mark.parametrize("version", RELEASES)

@@ -154,6 +154,10 @@ def test_a_mixed_folder_pools_and_compares_nothing_across_definitions(mixed):
 def test_fom_lines_of_legacy_runs_are_the_same_in_a_mixed_folder(mixed, tmp_path):
     alone = report.read_report(unpack(BUNDLE, tmp_path / "alone")).standing().lines()
     per_trial = {line for line in alone if "[" in line}
+    # the released name of rule 1 belongs to the current rule once that is present
+    released = {line for line in per_trial if "[swift,ranks" in line}
+    assert released
+    per_trial -= released
     assert "FOM target_legacy[allreduce,ranks=3,slowdown=none,seed=0] 1 1" in per_trial
     assert per_trial < set(report.read_report(mixed).standing().lines())
 
