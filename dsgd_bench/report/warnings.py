@@ -13,7 +13,7 @@ from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.statistics import MIN_RUNS
 from dsgd_bench.analysis.summary import missed
 from dsgd_bench.io.trial_folder import JOB, LOG
-from dsgd_bench.report import legacy_warning
+from dsgd_bench.report import legacy_warning, no_traffic_warning
 from dsgd_bench.report.divergence import divergence_advice
 from dsgd_bench.report.evidence import Evidence
 from dsgd_bench.report.link_warnings import short_recordings, strange_links
@@ -311,6 +311,7 @@ CHECKS: dict[str, Callable[[Evidence], Iterator[str]]] = {
     "unfinished": unfinished,
     legacy_warning.KIND: legacy_warning.legacy_runs,
     "diverged": diverged,
+    no_traffic_warning.KIND: no_traffic_warning.no_traffic,
     "unreached": unreached,
     "flatters": flatters,
     "mixed-provenance": mixed_provenance,
