@@ -1,14 +1,15 @@
-"""dsgd_bench: which distributed SGD algorithm reaches the target first, and why?
+"""dsgd_bench: an MPI benchmarking suite for distributed SGD algorithms.
 
 >>> import dsgd_bench as db
 >>> results = db.simulate("smoke")  # doctest: +SKIP
 
-`run` does the same on MPI, `recommend` simulates all algorithms for a machine, `load`
-reads results, `read_study` files or dictionaries, `open_trace` the record of one trial.
-All of it is in `dsgd_bench.cli.python`, loaded when it is used.
+`run` runs a study on MPI and `simulate` runs it in the simulator. `recommend` ranks
+algorithms for a machine and a workload by simulation. `load` reads existing results,
+`read_study` reads a study from a file or dictionary, and `open_trace` opens the trace
+of one trial. These names are imported from `dsgd_bench.cli.python` on first use.
 """
 
-TYPE_CHECKING = False  # type checkers know the name; `typing` is slow to import
+TYPE_CHECKING = False  # type checkers recognize this name; `typing` is slow to import
 
 if TYPE_CHECKING:
     from dsgd_bench.cli.python import (
@@ -48,7 +49,7 @@ __all__ = [
 ]
 
 
-if not TYPE_CHECKING:  # else every misspelled name would have a type
+if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled names
 
     def __getattr__(name: str) -> object:
         if name in __all__:

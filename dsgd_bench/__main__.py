@@ -1,7 +1,7 @@
-"""``python -m dsgd_bench``, and the command ``dsgd-bench``.
+"""Entry point of ``python -m dsgd_bench`` and of the ``dsgd-bench`` command.
 
-Nearly nothing is imported before Ctrl-C is understood: a command may be interrupted
-while it still loads its libraries.
+Almost all imports happen inside the ``try`` block of `main`, so that Ctrl-C is handled
+cleanly even while libraries are still loading.
 """
 
 import os
@@ -9,7 +9,7 @@ import sys
 
 
 def main() -> int:
-    """Run the command; return its exit status, see `dsgd_bench.cli.main`."""
+    """Run the command and return its exit status (see `dsgd_bench.cli.main`)."""
     try:
         from dsgd_bench import cli
 
@@ -17,22 +17,22 @@ def main() -> int:
     except KeyboardInterrupt:
         import signal
 
-        signal.signal(signal.SIGINT, signal.SIG_IGN)  # nothing is left to interrupt
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # ignore a second Ctrl-C
         print("dsgd-bench: interrupted before it began", file=sys.stderr)
         return 130
 
 
 def forget_working_folder() -> None:
-    """Take the working folder off the path of modules, where ``-m`` put it.
+    """Remove the working directory, which ``python -m`` adds, from ``sys.path``.
 
-    A ``random.py`` or ``numpy.py`` there is no part of the program; the program itself
-    may be, where it was not installed.
+    Otherwise a ``random.py`` or ``numpy.py`` there would shadow the real module. The
+    entry is kept if the package itself is there, as in an uninstalled checkout.
     """
     home = __file__.rpartition(os.sep)[0].rpartition(os.sep)[0]
     try:
-        here = os.getcwd()  # noqa: PTH109 (pathlib imports much, perhaps from here)
+        here = os.getcwd()  # noqa: PTH109 (pathlib's imports could be shadowed)
     except OSError:
-        return  # it is gone, which `cli.main` says
+        return  # the directory was deleted; `cli.main` reports this
     if not sys.flags.safe_path and sys.path[0] == here != home:
         del sys.path[0]
 

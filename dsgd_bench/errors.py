@@ -1,33 +1,33 @@
-"""How dsgd_bench says no: each message says what, where and what to do."""
+"""Exception classes. Each message states what is wrong, where, and how to fix it."""
 
 
 class DsgdError(Exception):
-    """Base of every error that a user can mend; shown as one sentence, no traceback."""
+    """Base class of errors that a user can fix; printed without a traceback."""
 
 
 class ConfigError(DsgdError):
-    """A study, trial or machine file asks for something that does not exist."""
+    """A study, trial or machine configuration is invalid."""
 
 
 class LaunchError(DsgdError):
-    """The ranks could not be started as the trial needs them."""
+    """The ranks could not be launched as the trial requires."""
 
 
 class HangError(LaunchError):
-    """A launch that gives no sign of life any more."""
+    """The launched ranks have stopped responding."""
 
 
 class FabricError(DsgdError):
-    """The communication layer was used in a way that MPI forbids, or failed."""
+    """The communication layer failed, or was used in a way that MPI forbids."""
 
 
 class AlgorithmError(DsgdError):
-    """An algorithm does what none may: it ends, or takes steps in no time."""
+    """An algorithm broke a rule, such as by returning or by taking zero-time steps."""
 
 
 class GpuError(DsgdError):
-    """A GPU has too little memory for what a trial asks."""
+    """A GPU does not have enough memory for a trial."""
 
 
 class TraceError(DsgdError):
-    """A trace cannot be written, or is missing, truncated or of another schema."""
+    """A trace cannot be written, is missing or truncated, or has the wrong schema."""

@@ -1,4 +1,4 @@
-"""The command ``dsgd-bench``: each verb parses its words, then calls one function."""
+"""The ``dsgd-bench`` command line: argument parsing and subcommand dispatch."""
 
 import argparse
 import errno
@@ -45,22 +45,26 @@ VERBS = Offers[Callable[[Verbs], None]](
         "bench-rank": "bench_rank.add",
     },
 )
-"""What adds each verb, in the order of the help; the last four are those that the
-suite itself starts on ranks."""
+"""Registry of the functions that add each subcommand, in the order of ``--help``. The
+last four subcommands are internal: the suite launches them on MPI ranks."""
 
 UNPRINTED = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF)
-"""Why standard output may fail: no room for it, or no place."""
+"""Error numbers that indicate a full or unusable standard output."""
 
 
 def main(words: Sequence[str] | None = None) -> int:
-    """Run the command; return its exit status.
+    """Run the command and return its exit status.
 
-    0: all is well; 1: a trial failed, or what is to be printed or written cannot be
-    (nobody reads it, the disk is full); 2: the command,
-    a study or a machine file asks for something that cannot be; 3: a finished trial
-    failed verification; 4: a trial did not reach its target; 5: a point has become
-    slower than is allowed; 75: stopped before the end of the job around, to go on
-    later; 130: interrupted. Of several the first in the order 130, 2, 75, 1, 3, 4, 5.
+    - 0: success.
+    - 1: a trial failed, or output could not be written (broken pipe, full disk).
+    - 2: the command line, study or machine file is invalid.
+    - 3: a finished trial failed verification.
+    - 4: a trial did not reach its target.
+    - 5: a configuration has slowed down by more than the allowed amount.
+    - 75: stopped before the enclosing batch job ended; the study can be resumed.
+    - 130: interrupted.
+
+    If several apply, the order of precedence is 130, 2, 75, 1, 3, 4, 5.
     """
     printing.prepare()
     try:
@@ -68,16 +72,16 @@ def main(words: Sequence[str] | None = None) -> int:
         arguments = parser(words[0] if words else "").parse_args(words)
         environment.check_working_folder()
         code = int(arguments.verb(arguments))
-        printing.flush()  # else what is written at the end fails where none sees it
+        printing.flush()  # a write error during interpreter exit would go unreported
         return code
     except DsgdError as error:
         printing.complain(f"dsgd-bench: {error}")
         return REFUSED
     except KeyboardInterrupt:
-        signal.signal(signal.SIGINT, signal.SIG_IGN)  # nothing is left to interrupt
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # ignore a second Ctrl-C
         printing.complain("dsgd-bench: interrupted; finished trials are kept")
         return INTERRUPTED
-    except BrokenPipeError:  # who reads, such as head, has seen enough
+    except BrokenPipeError:  # the reader, such as `head`, closed the pipe
         printing.silence(sys.stdout)
         return FAILED
     except OSError as error:
@@ -85,7 +89,7 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 def _refused_by_system(error: OSError) -> int:
-    """Say what the operating system did not do: print, or what is not foreseen."""
+    """Report an output failure or an unexpected OS error; return the exit status."""
     said = error.strerror or str(error)
     if error.filename is not None:
         said = f"{error.filename}: {said}"
@@ -99,14 +103,14 @@ def _refused_by_system(error: OSError) -> int:
 
 
 class _Parser(argparse.ArgumentParser):
-    """Shows words that it does not understand without what they may do to a screen."""
+    """Argument parser that escapes terminal control characters in error messages."""
 
     def error(self, message: str) -> NoReturn:
         super().error(plain(message))
 
 
 def parser(asked: str = "") -> argparse.ArgumentParser:
-    """Return the parser of one verb, or of all if none has that name."""
+    """Return the parser for the subcommand `asked`, or for all if it is unknown."""
     top: argparse.ArgumentParser = _Parser(
         prog="dsgd-bench",
         description="Which distributed SGD algorithm reaches the target first on this "

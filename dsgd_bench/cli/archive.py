@@ -1,4 +1,4 @@
-"""The verb ``archive``: keep results over time in one file."""
+"""The ``archive`` command: long-term storage of results in an SQLite database."""
 
 import argparse
 from pathlib import Path
@@ -8,7 +8,7 @@ from dsgd_bench.io import printing
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "archive", help="keep the times of finished trials in a file, for compare"
     )
@@ -31,7 +31,7 @@ def add(verbs: Verbs) -> None:
 
 
 def archive(arguments: argparse.Namespace) -> int:
-    """Add the runs of results folders to an archive; say how many are new."""
+    """Add the runs in results folders to an archive and print how many are new."""
     from dsgd_bench.report import archive, runs
     from dsgd_bench.report.publishing import Policy
 

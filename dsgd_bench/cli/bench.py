@@ -1,4 +1,4 @@
-"""The verb ``bench``: times the suite itself."""
+"""The ``bench`` command: microbenchmarks of the suite itself."""
 
 import argparse
 
@@ -8,7 +8,7 @@ from dsgd_bench.spec.machine import Machine
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "bench",
         help="time the suite itself, as OSU times MPI; bench NAME -h prints more",
@@ -34,7 +34,7 @@ def add(verbs: Verbs) -> None:
 
 
 def bench(arguments: argparse.Namespace) -> int:
-    """Run one benchmark of the suite itself on ranks of its own."""
+    """Run one microbenchmark, launching MPI ranks if it needs them."""
     from dsgd_bench import config
     from dsgd_bench.bench.table import BENCHMARKS
     from dsgd_bench.study import rank_process

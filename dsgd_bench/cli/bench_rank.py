@@ -1,4 +1,4 @@
-"""The verb ``bench-rank``: one rank of a benchmark, started by ``bench``."""
+"""The internal ``bench-rank`` command: one rank of a job launched by ``bench``."""
 
 import argparse
 
@@ -7,7 +7,7 @@ from dsgd_bench.errors import DsgdError
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser("bench-rank", help="be one rank for bench")
     verb.add_argument("name")
     verb.add_argument("words", nargs=argparse.REMAINDER)
@@ -15,7 +15,7 @@ def add(verbs: Verbs) -> None:
 
 
 def bench_rank(arguments: argparse.Namespace) -> int:
-    """Be one rank of a benchmark."""
+    """Run this process as one rank of a benchmark."""
     from dsgd_bench.bench.table import BENCHMARKS
     from dsgd_bench.study import rank_process
 
@@ -27,6 +27,6 @@ def bench_rank(arguments: argparse.Namespace) -> int:
         with rank_process.busy(fabric):
             benchmark.rank(fabric, options)
     except (DsgdError, OSError) as error:
-        rank_process.end_all(fabric, error)  # the others would wait forever
+        rank_process.end_all(fabric, error)  # otherwise the other ranks would hang
     rank_process.leave(fabric)
     return 0

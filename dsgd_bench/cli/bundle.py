@@ -1,4 +1,4 @@
-"""The verbs ``bundle`` and ``verify``: results for others, checked by them."""
+"""The ``bundle`` and ``verify`` commands: packaging and checking published results."""
 
 import argparse
 import shlex
@@ -13,7 +13,7 @@ from dsgd_bench.io import printing
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb that writes a bundle to the command line."""
+    """Add the ``bundle`` subcommand to the parser."""
     verb = verbs.add_parser(
         "bundle",
         help="results, report, description and checksums in one file, for others",
@@ -39,7 +39,7 @@ def add(verbs: Verbs) -> None:
 
 
 def add_verify(verbs: Verbs) -> None:
-    """Add the verb that checks a bundle to the command line."""
+    """Add the ``verify`` subcommand to the parser."""
     verb = verbs.add_parser(
         "verify", help="check a bundle: checksums, runs, and its report"
     )
@@ -104,7 +104,7 @@ def verify(arguments: argparse.Namespace) -> int:
 
 
 def _listing(members: Mapping[str, int]) -> Iterator[str]:
-    """Yield a line per file; the files of trials, and the figures, are grouped."""
+    """Yield one line per file, grouping per-trial files and figures."""
     sizes = defaultdict(list)
     for name, size in members.items():
         path = PurePosixPath(name)

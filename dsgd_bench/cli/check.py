@@ -1,4 +1,4 @@
-"""The verb ``check``: whether algorithms keep what they promise."""
+"""The ``check`` command: contract tests for algorithms."""
 
 import argparse
 import shlex
@@ -9,7 +9,7 @@ from dsgd_bench.io import printing
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "check", help="try whether algorithms, yours too, keep what they promise"
     )
@@ -39,7 +39,7 @@ def add(verbs: Verbs) -> None:
 
 
 def check(arguments: argparse.Namespace) -> int:
-    """Try the contracts of every algorithm named; status 1 if one is broken."""
+    """Check the contracts of the named algorithms; return 1 if any is violated."""
     from dsgd_bench import config
     from dsgd_bench.cli.check_display import CheckDisplay
     from dsgd_bench.spec.machine import Machine
@@ -54,7 +54,7 @@ def check(arguments: argparse.Namespace) -> int:
         seed=arguments.seed,
         machine=None if arguments.no_mpi or arguments.seed is not None else machine,
     )
-    kinds = [known(name) for name in arguments.names]  # before any is tried
+    kinds = [known(name) for name in arguments.names]  # reject unknown names early
     held = True
     for name, kind in zip(arguments.names, kinds, strict=True):
         if len(kinds) > 1:

@@ -1,4 +1,4 @@
-"""What ``check`` prints: a line per contract, then the smallest cases that fail."""
+"""Output of ``check``: one line per contract, then the smallest failing cases."""
 
 from rich.text import Text
 
@@ -11,17 +11,18 @@ WIDTH = max(map(len, CONTRACTS))
 
 
 class CheckDisplay:
-    """Prints how the contracts of one algorithm fare.
+    """Printer of the contract results of one algorithm.
 
     Parameters
     ----------
     command : str
-        The words that check this algorithm.
+        Command line that checks this algorithm, used to print how to reproduce a
+        failure.
 
     Attributes
     ----------
     broken : list of Finding
-        Those that are broken.
+        Results of the violated contracts.
     """
 
     def __init__(self, command: str) -> None:
@@ -32,7 +33,7 @@ class CheckDisplay:
         self._unclaimed: list[str] = []
 
     def show(self, finding: Finding) -> None:
-        """Print a line, unless it only says again on MPI what virtual time said."""
+        """Print a result, except for an MPI pass that repeats a simulated pass."""
         contract = finding.contract
         if finding.broken:
             self.broken.append(finding)
@@ -52,7 +53,7 @@ class CheckDisplay:
         )
 
     def conclude(self) -> None:
-        """Print the smallest case of each that is broken, and how to see it again."""
+        """Print each violation's smallest failing case and how to reproduce it."""
         if self._unclaimed:
             names = ", ".join(self._unclaimed)
             self._console.print(Text(f"not promised by its traits: {names}", "dim"))

@@ -1,4 +1,4 @@
-"""The verb ``check-rank``: one rank of the job that ``check`` starts."""
+"""The internal ``check-rank`` command: one rank of a job launched by ``check``."""
 
 import argparse
 
@@ -7,7 +7,7 @@ from dsgd_bench.cli.verb_parts import Verbs
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser("check-rank", help="be one rank for check")
     verb.add_argument("name")
     verb.add_argument("ranks", type=flags.ranks)
@@ -16,7 +16,7 @@ def add(verbs: Verbs) -> None:
 
 
 def check_rank(arguments: argparse.Namespace) -> int:
-    """Be one rank that tries contracts."""
+    """Run this process as one rank of the contract checks on MPI."""
     from dsgd_bench.testing import on_mpi
 
     on_mpi.on_rank(arguments.name, arguments.ranks, arguments.contracts)

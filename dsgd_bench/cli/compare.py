@@ -1,4 +1,4 @@
-"""The verb ``compare``: what has become faster or slower between two sets of runs."""
+"""The ``compare`` command: performance regressions between two sets of runs."""
 
 import argparse
 import re
@@ -16,7 +16,7 @@ PERCENT = re.compile(r"(\d{1,6}(?:\.\d{1,6})?)\s*%")
 
 
 def _share(text: str) -> float:
-    """Read "5%", as 0.05."""
+    """Parse a percentage such as "5%" into a fraction (0.05)."""
     found = PERCENT.fullmatch(text.strip())
     if not found:
         raise argparse.ArgumentTypeError(
@@ -26,7 +26,7 @@ def _share(text: str) -> float:
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "compare", help="what has become faster or slower since an earlier run"
     )
@@ -47,7 +47,7 @@ def add(verbs: Verbs) -> None:
 
 
 def _read(text: str) -> "Runs":
-    """Return the runs of a results folder, or those that are selected of an archive."""
+    """Return the runs in a results folder, or the selected runs of an archive."""
     from dsgd_bench.report import archive, runs
 
     path, words = archive.selection(text)
@@ -59,7 +59,7 @@ def _read(text: str) -> "Runs":
 
 
 def compare(arguments: argparse.Namespace) -> int:
-    """Print what has changed; with ``--fail-above`` judge it, too."""
+    """Print the changes; with ``--fail-above``, return non-zero on a regression."""
     from dsgd_bench.report.compared import Compared
 
     before, after = _read(arguments.before), _read(arguments.after)

@@ -1,4 +1,4 @@
-"""Where tables are printed, and how sizes and durations are written."""
+"""Rich console for tables, and formatting of sizes and durations."""
 
 import math
 from typing import Any
@@ -10,26 +10,26 @@ from rich.text import Text
 from dsgd_bench.io.escape import plain
 
 PIPE_WIDTH = 140
-"""Columns of a table that does not go to a terminal."""
+"""Table width in columns when the output is not a terminal."""
 
 UNLIMITED = 100_000
-"""Columns that no table needs."""
+"""A width in columns that no table reaches."""
 
 
 class Plain(Console):
-    """Shows every text as it is: on one line, without markup, pictures or escapes.
+    """Console that prints strings on one line, without markup, emoji or escape codes.
 
-    What we mark or break into lines ourselves is given as a `Text` of our own words.
+    To print styled or multi-line output, pass a `Text` built from trusted strings.
     """
 
     def render_str(self, text: str, **how: Any) -> Text:
-        """Return a text that is shown as it is."""
+        """Convert a string to a `Text` without interpreting markup."""
         kept = ("style", "justify", "overflow")
         return Text(plain(text), **{name: how[name] for name in kept if name in how})
 
 
 def size(nbytes: float) -> str:
-    """Return a number of bytes with its unit, in powers of 1024."""
+    """Format a byte count with a binary unit (KiB, MiB, GiB)."""
     for unit in ("B", "KiB", "MiB", "GiB"):
         if nbytes < 1024 or unit == "GiB":
             break
@@ -38,7 +38,7 @@ def size(nbytes: float) -> str:
 
 
 def duration(seconds: float) -> str:
-    """Return seconds as hours, minutes and seconds."""
+    """Format a duration as hours, minutes and seconds."""
     if not math.isfinite(seconds):
         return "unknown"
     minutes, rest = divmod(round(seconds), 60)
@@ -48,13 +48,13 @@ def duration(seconds: float) -> str:
 
 
 def console() -> Console:
-    """Return where tables are printed; a pipe gets lines wide enough for them."""
+    """Return a console for tables, `PIPE_WIDTH` wide if it is not a terminal."""
     found = Plain(highlight=False)
     return found if found.is_terminal else Plain(highlight=False, width=PIPE_WIDTH)
 
 
 def print_whole(out: Console, table: Table) -> None:
-    """Print a table; a pipe gets lines so wide that no cell is broken."""
+    """Print a table; if the output is not a terminal, widen it so no cell wraps."""
     if out.is_terminal:
         out.print(table)
     else:

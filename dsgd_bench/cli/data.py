@@ -1,4 +1,4 @@
-"""The verb ``data``: fetches published data sets, or lists them."""
+"""The ``data`` command: download and listing of public data sets."""
 
 import argparse
 from pathlib import Path
@@ -8,7 +8,7 @@ from dsgd_bench.io import printing
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser("data", help="fetch published data sets, or list them")
     actions = verb.add_subparsers(required=True, metavar="ACTION")
     fetch = actions.add_parser("fetch", help="download what is missing of a data set")
@@ -26,7 +26,7 @@ def add(verbs: Verbs) -> None:
 
 
 def fetch_set(arguments: argparse.Namespace) -> int:
-    """Download a data set; ranks never do this."""
+    """Download a data set. Ranks never download data themselves."""
     from dsgd_bench.cli.data_display import download_display
     from dsgd_bench.problems import catalog, fetch
 
@@ -38,7 +38,7 @@ def fetch_set(arguments: argparse.Namespace) -> int:
 
 
 def show(arguments: argparse.Namespace) -> int:
-    """Print every data set that can be fetched, and whether it is there and intact."""
+    """List the downloadable data sets and whether each is present and intact."""
     from dsgd_bench.cli.data_display import print_data_sets
 
     print_data_sets(arguments.folder)

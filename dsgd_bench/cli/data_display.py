@@ -1,4 +1,4 @@
-"""What ``data`` shows: downloads while they run, and the data sets there are."""
+"""Output of ``data``: download progress and the table of data sets."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -22,7 +22,7 @@ from dsgd_bench.problems import catalog
 
 
 class Download:
-    """The progress of one file, in the way that pooch tells it."""
+    """Download progress of one file, implementing pooch's progress bar interface."""
 
     def __init__(self, bar: Progress, file: catalog.File) -> None:
         self._bar = bar
@@ -31,7 +31,7 @@ class Download:
 
     @property
     def total(self) -> int:
-        """Bytes of the file; set when its download begins."""
+        """File size in bytes; pooch sets it when the download starts."""
         return self._file.nbytes
 
     @total.setter
@@ -41,20 +41,20 @@ class Download:
         self._task = self._bar.add_task(plain(self._file.name), total=nbytes or None)
 
     def update(self, nbytes: int) -> None:
-        """Move on by that many bytes."""
+        """Advance the bar by `nbytes`."""
         self._bar.advance(self._task, nbytes)
 
     def reset(self) -> None:
-        """Go back to the start."""
+        """Reset the bar to zero."""
         self._bar.update(self._task, completed=0)
 
     def close(self) -> None:
-        """Leave the bar as it is."""
+        """Do nothing, so that the finished bar stays visible."""
 
 
 @contextmanager
 def download_display() -> Iterator[Callable[[catalog.File], Download]]:
-    """Show downloads: a bar for each on a terminal, a plain line elsewhere."""
+    """Show a progress bar per download on a terminal, or a plain line otherwise."""
     terminal = Plain(stderr=True)
     columns = (
         BarColumn(),
@@ -68,7 +68,7 @@ def download_display() -> Iterator[Callable[[catalog.File], Download]]:
 
 
 def print_data_sets(folder: Path) -> None:
-    """Print the data sets that can be fetched, and how they stand in `folder`."""
+    """Print the downloadable data sets and their state in `folder`."""
     table = Table("data", "download", box=box.SIMPLE_HEAD)
     for heading in ("folder", "state"):
         table.add_column(heading, overflow="fold")

@@ -1,4 +1,4 @@
-"""What commands show while they work: a bar on a terminal, lines elsewhere."""
+"""Progress display: a progress bar on a terminal, plain log lines otherwise."""
 
 import itertools
 import threading
@@ -25,29 +25,30 @@ from dsgd_bench.study.helpers import Silent
 from dsgd_bench.study.simulation import Simulated
 
 REFRESH = 0.25
-"""Seconds between two looks at a simulation."""
+"""Seconds between updates of a simulation's progress bar."""
 
 SILENCE = 60.0
-"""Seconds between two lines in a log about a simulation that has not ended."""
+"""Seconds between log lines about a running simulation."""
 
 SHORTEST = 0.05
-"""Seconds that are printed; no trial takes less, unless another process ran it."""
+"""Shortest duration that is printed, in seconds. A trial only appears to be faster than
+this if another process ran it."""
 
 
 @dataclass(frozen=True)
 class Stage:
-    """One thing that is measured."""
+    """One measurement stage, displayed like a trial."""
 
     description: str
 
 
 def described(what: Trial | Stage) -> str:
-    """Return what a line says of a trial of a study, or of a thing that is measured."""
+    """Return the display label of a trial or measurement stage."""
     return what.description if isinstance(what, Stage) else naming.description(what)
 
 
 class Lines:
-    """For logs and pipes: a line per trial, and one a minute of a long simulation."""
+    """Progress for logs and pipes: a line per trial, and per minute of simulation."""
 
     def __init__(self) -> None:
         self._started = time.monotonic()
@@ -56,13 +57,13 @@ class Lines:
         self._over = threading.Event()
 
     def starting(self, _: Trial | Stage, number: int, of: int) -> None:
-        """Note the time; the line is written when the trial has ended."""
+        """Record the start time; the line is printed when the trial ends."""
         self._started = time.monotonic()
         self._heading = f"[{number}/{of}]"
         self._simulated = None
 
     def running(self, progress: Simulated) -> None:
-        """Say now and then how far a simulation is, and at its end how quick it was."""
+        """Log a simulation's progress periodically, and its speed when it ends."""
         self._simulated = progress
         self._over = over = threading.Event()
         name = f"{self._heading} {described(progress.trial)}"
@@ -78,12 +79,12 @@ class Lines:
         """Show nothing: there is one line per trial."""
 
     def ended(self, trial: Trial | Stage, outcome: str) -> None:
-        """Write the line."""
+        """Print the trial's outcome and duration, unless it was skipped."""
         self._over.set()
         if outcome == "skipped":
             return
         seconds = time.monotonic() - self._started
-        took = [f"{seconds:.1f} s"] if seconds >= SHORTEST else []  # else a helper's
+        took = [f"{seconds:.1f} s"] if seconds >= SHORTEST else []
         if self._simulated is not None:
             took += [speed(self._simulated)]
         more = f" ({', '.join(took)})" if took else ""
@@ -91,7 +92,7 @@ class Lines:
 
 
 class Bar:
-    """A progress bar with the time that is left."""
+    """Progress bar with an estimate of the remaining time."""
 
     def __init__(self, bar: Progress, trials: int) -> None:
         self._bar = bar
@@ -100,18 +101,18 @@ class Bar:
         self._running = ""
 
     def starting(self, trial: Trial | Stage, *_: object) -> None:
-        """Say what is running."""
+        """Show the label of the running trial."""
         self._running = plain(described(trial))
         self._bar.update(self._task, description=self._running)
 
     def evaluating(self, done: int, of: int) -> None:
-        """Say that it has run, and how far its evaluation is."""
+        """Show the progress of the evaluation that follows the trial."""
         self._bar.update(
             self._task, description=f"{self._running}, {evaluation(done, of)}"
         )
 
     def running(self, progress: Simulated) -> None:
-        """Show a bar of its own for a simulation until it has ended."""
+        """Show a separate progress bar for a simulation until it ends."""
         self._simulated = over = threading.Event()
         task = self._bar.add_task("", total=1.0)
 
@@ -124,7 +125,7 @@ class Bar:
         threading.Thread(target=watch, daemon=True).start()
 
     def ended(self, trial: Trial | Stage, outcome: str) -> None:
-        """Move on; say what did not go well."""
+        """Advance the bar, and print any outcome other than finished or skipped."""
         self._simulated.set()
         if outcome not in ("finished", "skipped"):
             self._bar.console.print(f"{described(trial)}: {outcome}")
@@ -135,7 +136,7 @@ class Bar:
 def study_display(
     study: Study, *, silent: bool = False
 ) -> Iterator[Bar | Lines | Silent]:
-    """Show a study's progress: a bar on a terminal, plain lines elsewhere."""
+    """Show a study's progress: a bar on a terminal, plain lines otherwise."""
     with _display(len(study.trials), silent=silent) as display:
         yield display
 
@@ -165,7 +166,7 @@ def _display(count: int, *, silent: bool) -> Iterator[Bar | Lines | Silent]:
 def stages_display(
     count: int, *, silent: bool
 ) -> Iterator[Callable[[str], AbstractContextManager[None]]]:
-    """Show the progress of `count` measurements, each in the block of its name."""
+    """Show the progress of `count` stages; yield a context manager for each stage."""
     numbers = itertools.count(1)
     with _display(count, silent=silent) as display:
 
@@ -179,12 +180,12 @@ def stages_display(
 
 
 def evaluation(done: int, of: int) -> str:
-    """Return how far an evaluation is."""
+    """Format the progress of an evaluation."""
     return f"evaluated {done} of {of} points"
 
 
 def speed(progress: Simulated) -> str:
-    """Return how far and how quick a simulation is."""
+    """Format the progress and speed of a simulation."""
     budget = progress.trial.budget.seconds
     of = f" of {budget:g}" if budget else ""
     return (

@@ -1,4 +1,4 @@
-"""The verb ``doctor``: looks at MPI, launcher, cores and HDF5."""
+"""The ``doctor`` command: diagnostics for MPI, the launcher, CPU cores and HDF5."""
 
 import argparse
 
@@ -8,7 +8,7 @@ from dsgd_bench.spec.machine import Machine
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser("doctor", help="look at MPI, launcher, cores and HDF5")
     verb.add_argument(
         "-n", "--ranks", type=flags.ranks, default=2, help="ranks (default: 2)"
@@ -18,7 +18,7 @@ def add(verbs: Verbs) -> None:
 
 
 def doctor(arguments: argparse.Namespace) -> int:
-    """Examine this machine; status 1 if something is bad."""
+    """Run the diagnostics on this machine; return 1 if any of them fails."""
     from dsgd_bench import config
     from dsgd_bench.cli.findings_table import print_findings
     from dsgd_bench.study import doctor

@@ -1,4 +1,4 @@
-"""The verb ``doctor-rank``: one rank of the job that ``doctor`` starts."""
+"""The internal ``doctor-rank`` command: one rank of a job launched by ``doctor``."""
 
 import argparse
 
@@ -7,7 +7,7 @@ from dsgd_bench.cli.verb_parts import Verbs
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser("doctor-rank", help="be one rank for doctor")
     verb.add_argument("ranks", type=flags.ranks)
     verb.add_argument("mode")
@@ -15,7 +15,7 @@ def add(verbs: Verbs) -> None:
 
 
 def doctor_rank(arguments: argparse.Namespace) -> int:
-    """Be one rank of the doctor's job."""
+    """Run this process as one rank of the diagnostic job."""
     from dsgd_bench.study import doctor
 
     return doctor.on_rank(arguments.ranks, arguments.mode)

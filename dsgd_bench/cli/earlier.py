@@ -1,7 +1,7 @@
-"""What a run says of the trials that it skips: when, where and how they were made.
+"""Messages about skipped trials: when, where and with which settings they were run.
 
-A trial that is finished is not run again, even where the machine file has changed: then
-its numbers are of another machine than the one that was asked for now.
+A finished trial is not run again, even if the machine file has changed. Its results
+then come from different machine settings than those requested, which needs a warning.
 """
 
 import time
@@ -21,20 +21,20 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study.runner import StudyOutcome
 
 FEW = 4
-"""Hosts, or keys of a machine file, that are named; of more it is said how many."""
+"""Maximum number of hosts or machine-file keys to list; the rest are only counted."""
 
 
 def sentences(outcome: StudyOutcome, rows: Sequence[Row], of: int) -> Iterator[str]:
-    """Yield how many trials were skipped, when and where they were made, and with what.
+    """Yield messages on the number, time, hosts and settings of skipped trials.
 
     Parameters
     ----------
     outcome : StudyOutcome
-        Of the run.
+        Outcome of the current run.
     rows : sequence of Row
-        What is known of the trials of the study.
+        Per-run metrics of the study's trials.
     of : int
-        How many were asked for.
+        Number of trials requested.
     """
     skipped = {trial_id(trial): outcome.places.of(trial) for trial in outcome.skipped}
     if not skipped:
@@ -54,7 +54,7 @@ def sentences(outcome: StudyOutcome, rows: Sequence[Row], of: int) -> Iterator[s
 
 
 def _other_settings(skipped: Iterable[TrialFolder], machine: Machine) -> Iterator[str]:
-    """Yield in which settings of the machine file trials differ from what is asked."""
+    """Yield warnings about trials that were run with different machine settings."""
     found: Counter[tuple[str, ...]] = Counter()
     unknown = 0
     for folder in skipped:
@@ -80,9 +80,9 @@ def _other_settings(skipped: Iterable[TrialFolder], machine: Machine) -> Iterato
 
 
 def differences(then: Machine, now: Machine) -> list[str]:
-    """Return what differs between two machine files: "threads_per_rank 1, now 2".
+    """Return the differences between machine files, as "threads_per_rank 1, now 2".
 
-    Values of variables that may be secrets are withheld.
+    Values of environment variables that may be secrets are redacted.
     """
     before, after = provenance.settings(then), provenance.settings(now)
     return [
@@ -94,7 +94,7 @@ def differences(then: Machine, now: Machine) -> list[str]:
 
 
 def _time(origin: Mapping[str, Any], folder: TrialFolder) -> str:
-    """Return when a trial was run, by its trace, or else by the mark in its folder."""
+    """Return when a trial ran, from its trace or else the mtime of its READY file."""
     told = fact(origin, "time_utc")
     if isinstance(told, str):
         return plain(told)
@@ -103,7 +103,7 @@ def _time(origin: Mapping[str, Any], folder: TrialFolder) -> str:
 
 
 def _hosts(origin: Mapping[str, Any]) -> list[str]:
-    """Return the names of the hosts of a trial's ranks, each once."""
+    """Return the unique host names of a trial's ranks."""
     hosts = fact(origin, "hosts")
     if not isinstance(hosts, list):
         host = fact(origin, "host")

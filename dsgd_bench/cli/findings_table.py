@@ -1,4 +1,4 @@
-"""The table of ``doctor``."""
+"""Table of diagnostic results printed by ``doctor``."""
 
 from rich import box
 from rich.table import Table
@@ -11,7 +11,7 @@ KINDS = {"ok": "green", "note": "yellow", "bad": "red"}
 
 
 def print_findings(findings: list[Finding]) -> None:
-    """Print what the doctor found."""
+    """Print the diagnostic results as a table."""
     table = Table("", "what", "found", box=box.SIMPLE_HEAD)
     for finding in findings:
         verdict = Text(finding.verdict, style=KINDS[finding.verdict])

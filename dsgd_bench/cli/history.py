@@ -1,4 +1,4 @@
-"""The verb ``history``: points over time, from an archive."""
+"""The ``history`` command: performance of archived configurations over time."""
 
 import argparse
 from pathlib import Path
@@ -8,7 +8,7 @@ from dsgd_bench.io import printing
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "history", help="what a point took at every commit that was archived"
     )
@@ -33,7 +33,7 @@ def add(verbs: Verbs) -> None:
 
 
 def history(arguments: argparse.Namespace) -> int:
-    """Print a table per point, with a line for every time at which it was measured."""
+    """Print one table per configuration, with a row for each time it was measured."""
     check_target("--figure", arguments.figure, folder=True)
     from dsgd_bench.report import (
         archive,

@@ -1,4 +1,4 @@
-"""The verb ``list``: algorithms, problems, graphs and slowdowns there are."""
+"""The ``list`` command: available algorithms, problems, graphs and slowdowns."""
 
 import argparse
 
@@ -6,7 +6,7 @@ from dsgd_bench.cli.verb_parts import Verbs
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser("list", help="algorithms, problems, graphs, slowdowns")
     verb.set_defaults(verb=show)
 

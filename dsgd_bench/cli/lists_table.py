@@ -1,4 +1,4 @@
-"""The tables of ``list``: algorithms, problems, graphs and slowdowns."""
+"""Tables printed by ``list``: algorithms, problems, graphs and slowdowns."""
 
 from rich import box
 from rich.table import Table
@@ -14,7 +14,7 @@ from dsgd_bench.spec.strict import keys_of
 from dsgd_bench.spec.trial import SlowdownSpec
 
 LISTED_RANKS = (4, 8, 16)
-"""Numbers of ranks for which graphs are listed."""
+"""Rank counts at which graph properties are listed."""
 
 
 def print_lists() -> None:
@@ -74,7 +74,7 @@ def _graphs() -> Table:
 
 
 def _slowdowns() -> Table:
-    """Tabulate the kinds of ``[slowdown]``, each with the keys that it reads."""
+    """Return a table of the ``[slowdown]`` kinds and their settings."""
     table = Table("slowdown", "what", "settings", box=box.SIMPLE_HEAD)
     defaults = keys_of(SlowdownSpec)
     for name, kind in KINDS.items():

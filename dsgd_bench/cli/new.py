@@ -1,4 +1,4 @@
-"""The verb ``new``: writes a file to begin with, one function for each thing."""
+"""The ``new`` command: templates for algorithms, problems, studies and machines."""
 
 import argparse
 import inspect
@@ -16,7 +16,7 @@ from dsgd_bench.spec.strict import nearest
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "new", help="write an algorithm, a problem, a study or a machine to begin with"
     )
@@ -54,7 +54,7 @@ def _add_source(
 
 
 def write_algorithm(arguments: argparse.Namespace) -> int:
-    """Write an algorithm that works, with comments, or a copy of one of ours."""
+    """Write the commented algorithm template, or a copy of a built-in algorithm."""
     name, source = arguments.source, shipped.OWN / "my_sgd.py"
     if name in ALGORITHMS:
         steps = ALGORITHMS[name].steps
@@ -70,7 +70,7 @@ def write_algorithm(arguments: argparse.Namespace) -> int:
 
 
 def write_problem(arguments: argparse.Namespace) -> int:
-    """Write a problem that works, with comments."""
+    """Write the commented problem template."""
     file = _copied(shipped.OWN / "my_problem.py", arguments.file)
     printing.line(
         f"{file} is written; after editing, in a study: problem.kind = "
@@ -80,7 +80,7 @@ def write_problem(arguments: argparse.Namespace) -> int:
 
 
 def write_study(arguments: argparse.Namespace) -> int:
-    """Write a copy of a study, and of the code beside it that it names."""
+    """Copy a study, along with the plug-in files in its folder that it refers to."""
     source = shipped.study_file(arguments.source)
     trials = config.read_study(source).trials
     own = {Path(code.place) for trial in trials for code in trial.sources.values()}
@@ -102,16 +102,18 @@ def _conclude(file: Path, *words: str) -> None:
 
 
 def _copied(source: Path, target: Path | None, named: Iterable[Path] = ()) -> Path:
-    """Copy a file to `target`, or under its own name to that folder, or to this one.
+    """Copy `source` to `target` and return the path of the copy.
 
-    A target without a suffix gets that of the source. Files that it names and that lie
-    beside it, or below, lie there at the copy too.
+    If `target` is a folder, or None for the working directory, the copy keeps the name
+    of the source. A target without a suffix gets the suffix of the source. Files in
+    `named` that are in or below the source's folder are copied to the same relative
+    paths next to the target, unless they already exist.
 
     Raises
     ------
     ConfigError
-        If something is there already, nothing can be written there, or its name ends in
-        what another kind of file has.
+        If the target exists, cannot be written, or has a different suffix than the
+        source.
     """
     target, home = target or Path(), source.resolve().parent
     if user_text.is_there(target) and target.is_dir():

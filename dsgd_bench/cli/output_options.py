@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Output:
-    """The parts of a report that a command prints; by default, as for a pipe.
+    """The parts of a report that a command prints; the defaults suit a pipe.
 
     Attributes
     ----------
@@ -27,7 +27,7 @@ class Output:
 
     @classmethod
     def choose(cls, arguments: argparse.Namespace, *, in_job: bool = False) -> "Output":
-        """Return the output that the options and the standard output call for.
+        """Choose the output from the options and whether stdout is a terminal.
 
         Inside an MPI job the launcher hides where the output goes: Open MPI gives its
         ranks a pseudo-terminal even if its own output is a file.
@@ -36,7 +36,7 @@ class Output:
         return cls(full=full, fom=full or arguments.fom)
 
     def lines(self, report: "Report") -> list[str]:
-        """Return the lines of a report for people."""
+        """Return the lines of the human-readable report."""
         return (report.terminal() if self.full else report.brief()).split("\n")
 
 

@@ -1,4 +1,4 @@
-"""The verb ``plan``: what a study would cost."""
+"""The ``plan`` command: cost estimates for a study."""
 
 import argparse
 
@@ -7,7 +7,7 @@ from dsgd_bench.io import printing
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "plan", help="trials, memory, traffic and duration of a study; runs nothing"
     )
@@ -17,7 +17,7 @@ def add(verbs: Verbs) -> None:
 
 
 def plan(arguments: argparse.Namespace) -> int:
-    """Print what a study would cost."""
+    """Print the estimated cost of a study without running it."""
     from dsgd_bench.cli.plan_table import print_plan
     from dsgd_bench.study.plan import lacks
 

@@ -1,4 +1,4 @@
-"""The table of ``plan``: what every trial of a study costs."""
+"""Table printed by ``plan``: the estimated cost of a study's trials."""
 
 from collections.abc import Sequence
 
@@ -24,11 +24,11 @@ NUMBERS = (
     "memory\nper rank",
     "seconds",
 )
-"""Headings of the columns."""
+"""Headings of the numeric columns."""
 
 
 def print_plan(study: Study) -> None:
-    """Print what every trial of a study costs, and the sum."""
+    """Print the estimated cost of a study's trials, and the total."""
     costs = plan.costs(study)
     out = console()
     print_whole(out, _plan_table(study, costs))
@@ -58,7 +58,7 @@ def _trials(costs: Sequence[plan.Cost]) -> str:
 
 
 def _plan_table(study: Study, costs: Sequence[plan.Cost]) -> Table:
-    """Return one line per point of the study; its repeats are counted."""
+    """Return a table with one row per configuration and its number of repeats."""
     table = Table(
         box=box.SIMPLE_HEAD, title=f"study {study.name}", title_justify="left"
     )
@@ -119,7 +119,7 @@ def _evaluation(cost: plan.Cost) -> str:
 
 
 def _short_recordings(cost: plan.Cost) -> list[str]:
-    """Say which recorded speeds and rates end before a trial does, or start after."""
+    """Return warnings on speed or bandwidth recordings that start late or end early."""
     seconds = (cost.seconds or 0.0) - plan.START_SECONDS
     factors = labels.factors(cost.trial)
     late = [
@@ -135,7 +135,7 @@ def _short_recordings(cost: plan.Cost) -> list[str]:
 
 
 def _cases(trials: Sequence[Trial]) -> list[str]:
-    """Return for each trial what else the study varies, in words."""
+    """Return a label for each trial that lists the other swept settings."""
     factors = [labels.factors(trial) for trial in trials]
     varying = [name for name in labels.differing(factors) if name != "ranks"]
     return [labels.chosen(each, varying) for each in factors]

@@ -1,4 +1,4 @@
-"""The verb ``probe``: what this machine takes, as a profile for ``simulate``."""
+"""The ``probe`` command: measurement of a machine profile for ``simulate``."""
 
 import argparse
 import shlex
@@ -12,7 +12,7 @@ from dsgd_bench.io import printing
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "probe",
         help="measure what this machine takes, under mpiexec or srun: a profile for "
@@ -31,7 +31,7 @@ def add(verbs: Verbs) -> None:
 
 
 def probe(arguments: argparse.Namespace) -> int:
-    """Be one rank of a probe; rank 0 writes the machine profile and prints tables."""
+    """Run one rank of the probe; rank 0 writes the profile and prints the tables."""
     environment.limit_threads()
     from dsgd_bench.cli.display import stages_display
     from dsgd_bench.probe import Probe, ProbeOptions
@@ -40,7 +40,7 @@ def probe(arguments: argparse.Namespace) -> int:
     rank_process.prepare_process()
     fabric = rank_process.meet()
     try:
-        if fabric.rank == 0:  # its folder may be on this host only
+        if fabric.rank == 0:  # the output folder may exist only on this host
             check_target("--output", arguments.output)
         names = ("sizes", "iterations", "warm_up", "percentiles", "full", "output")
         options = ProbeOptions(**{name: getattr(arguments, name) for name in names})
@@ -56,6 +56,6 @@ def probe(arguments: argparse.Namespace) -> int:
     except Exception as error:
         if fabric.size == 1:
             raise
-        rank_process.end_all(fabric, error)  # the others would wait forever
+        rank_process.end_all(fabric, error)  # otherwise the other ranks would hang
     rank_process.leave(fabric)
     return 0

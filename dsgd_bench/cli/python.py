@@ -1,7 +1,7 @@
-"""The Python interface: studies are read, run, simulated and looked at.
+"""Python API for reading, running and simulating studies and loading their results.
 
-``import dsgd_bench as db`` offers the functions of this file; nothing of them is loaded
-before it is used. They do what the verbs of ``dsgd-bench`` do, by the same functions.
+``import dsgd_bench as db`` exposes the functions of this module and imports them on
+first use. They share their implementation with the ``dsgd-bench`` commands.
 """
 
 from collections.abc import Sequence
@@ -56,22 +56,22 @@ def run(
     progress: bool = True,
     rerun_legacy: bool = False,
 ) -> Results:
-    """Run a study on MPI, on ranks that are started for it; return its results.
+    """Launch MPI ranks, run a study on them, and return its results.
 
-    Trials that have finished before, with the same settings, are not run again.
+    Trials that have already finished with the same settings are not run again.
 
     Parameters
     ----------
     study : Study, path-like or mapping
-        What to run: `read_study` reads files and tables.
+        Study to run. Files and mappings are read with `read_study`.
     ranks : int or sequence of int, optional
-        Numbers of ranks, instead of the study's.
+        Rank counts that override those of the study.
     machine : path-like, optional
-        Machine file: how ranks are started.
+        Machine file, which defines how ranks are launched.
     results : path-like
-        Folder in which the study gets one of its name.
+        Results folder. The study is written to a subfolder named after it.
     progress : bool
-        Whether to show it on standard error.
+        Whether to show progress on standard error.
     rerun_legacy : bool
         Whether to run finished trials again if their time to target has the legacy
         definition. The old results are moved aside.
@@ -79,11 +79,11 @@ def run(
     Raises
     ------
     ConfigError
-        If the study or the machine file asks for what cannot be.
+        If the study or the machine file is invalid.
     LaunchError
-        If the ranks cannot be started, or this process is itself a rank.
+        If the ranks cannot be launched, or this process is itself an MPI rank.
     TraceError
-        If the results cannot be written, or no trial came to an end.
+        If the results cannot be written, or no trial completed.
 
     Examples
     --------
@@ -112,7 +112,7 @@ def run(
     return results_of(outcome, chosen)
 
 
-def simulate(  # noqa: PLR0913 (each is a word of the verb)
+def simulate(  # noqa: PLR0913 (mirrors the command-line options)
     study: AnyStudy,
     *,
     ranks: int | Sequence[int] | None = None,
@@ -123,28 +123,29 @@ def simulate(  # noqa: PLR0913 (each is a word of the verb)
     progress: bool = True,
     rerun_legacy: bool = False,
 ) -> Results:
-    """Run a study in virtual time, all ranks in one process; return its results.
+    """Simulate a study in virtual time and return its results.
 
-    Trials that have finished before, with the same settings, are not simulated again.
+    All ranks of a trial run in one process. Trials that have already finished with the
+    same settings are not simulated again.
 
     Parameters
     ----------
     study : Study, path-like or mapping
-        What to simulate: `read_study` reads files and tables.
+        Study to simulate. Files and mappings are read with `read_study`.
     ranks : int or sequence of int, optional
-        Numbers of ranks, instead of the study's: thousands are possible.
+        Rank counts that override those of the study. Thousands of ranks are feasible.
     profile : str or path-like, optional
-        Network of a study that has none: a preset's name, such as ``"ethernet-10"``,
-        the default, or a machine profile that ``dsgd-bench probe`` has written.
+        Network to use if the study defines none: the name of a preset (the default is
+        ``"ethernet-10"``), or a machine profile written by ``dsgd-bench probe``.
     seed : int, optional
-        Of the schedule: another one is another interleaving.
+        Scheduler seed. Different seeds interleave the ranks differently.
     jobs : int
-        Trials that are simulated at once, each in a process of its own; the results are
-        the same.
+        Number of trials to simulate in parallel, each in its own process. It does not
+        affect the results.
     results : path-like
-        Folder in which the study gets one of its name.
+        Results folder. The study is written to a subfolder named after it.
     progress : bool
-        Whether to show it on standard error.
+        Whether to show progress on standard error.
     rerun_legacy : bool
         Whether to run finished trials again if their time to target has the legacy
         definition. The old results are moved aside.
@@ -152,9 +153,9 @@ def simulate(  # noqa: PLR0913 (each is a word of the verb)
     Raises
     ------
     ConfigError
-        If the study asks for what cannot be, or for more than this computer's memory.
+        If the study is invalid or needs more memory than is available.
     TraceError
-        If the results cannot be written, or no trial came to an end.
+        If the results cannot be written, or no trial completed.
 
     Examples
     --------
@@ -177,7 +178,7 @@ def simulate(  # noqa: PLR0913 (each is a word of the verb)
     jobs = _count(jobs, "jobs")
     if rerun_legacy:
         legacy_trials.set_aside(chosen, Path(results))
-    with threadpool_limits(1, "blas"):  # as in every rank, see `limit_threads`
+    with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
         outcome = simulated(chosen, Path(results), jobs, silent=not progress)
     return results_of(outcome, chosen)
 
@@ -191,20 +192,20 @@ def recommend(
     progress: bool = True,
     rerun_legacy: bool = False,
 ) -> Recommendation:
-    """Simulate all algorithms for a machine and a job; return which is first, and why.
+    """Rank algorithms by simulated time to target for a machine and a workload.
 
     Parameters
     ----------
     asked : Conditions
-        The machine and the job.
+        The machine and the workload.
     repeats : int
-        Simulations of each algorithm.
+        Number of simulations per algorithm.
     jobs : int
-        Trials that are simulated at once, each in a process of its own.
+        Number of trials to simulate in parallel, each in its own process.
     results : path-like
-        Folder in which the results get one called ``recommend``.
+        Results folder. The trials are written to its subfolder ``recommend``.
     progress : bool
-        Whether to show it on standard error.
+        Whether to show progress on standard error.
     rerun_legacy : bool
         Whether to run finished trials again if their time to target has the legacy
         definition. The old results are moved aside.
@@ -212,9 +213,9 @@ def recommend(
     Raises
     ------
     ConfigError
-        If the conditions cannot be simulated, or not in this computer's memory.
+        If the conditions are invalid or need more memory than is available.
     TraceError
-        If the results cannot be written, or no trial came to an end.
+        If the results cannot be written, or no trial completed.
 
     Examples
     --------
@@ -234,19 +235,19 @@ def recommend(
     def simulate(study: Study) -> StudyOutcome:
         if rerun_legacy:
             legacy_trials.set_aside(study, Path(results))
-        with threadpool_limits(1, "blas"):  # as in every rank, see `limit_threads`
+        with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
             return simulated(study, Path(results), jobs, silent=not progress)
 
     return _recommend(asked, repeats, simulate)
 
 
 def load(*folders: str | PathLike[str]) -> Results:
-    """Return results that were written before.
+    """Load existing results.
 
     Parameters
     ----------
     *folders : path-like
-        Each of one trial, of one study, such as ``"results/smoke"``, or of many.
+        Each holds one trial, one study (such as ``"results/smoke"``) or many studies.
 
     Raises
     ------
@@ -270,15 +271,15 @@ def load(*folders: str | PathLike[str]) -> Results:
 
 
 def _count(value: int, name: str) -> int:
-    """Return how many of something are asked for."""
+    """Validate that the argument called `name` is a positive integer."""
     found: int = read_value(given.builtin(value), Few, name)
     return found
 
 
 def _study(study: AnyStudy, ranks: int | Sequence[int] | None) -> Study:
-    """Return a study, read where that is needed, on as many ranks as are asked for."""
+    """Return the study, reading it if necessary and overriding its rank counts."""
     if isinstance(study, Study) and ranks is None:
-        if not study.tables:  # the trial of a trace, which keeps its recorded inputs
+        if not study.tables:  # a trial read from a trace keeps its recorded inputs
             return study
         return structs.replace(study, trials=with_inputs(study.trials))
     return read_study(study, {} if ranks is None else {"study.ranks": ranks})

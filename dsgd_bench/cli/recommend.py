@@ -1,4 +1,4 @@
-"""The verb ``recommend``: which algorithm suits a machine and a job."""
+"""The ``recommend`` command: algorithm selection for a machine and a workload."""
 
 import argparse
 import os
@@ -24,16 +24,16 @@ if TYPE_CHECKING:
     from dsgd_bench.study.runner import StudyOutcome
 
 Axes: TypeAlias = dict[str, tuple[float, ...]]
-"""What a map varies: names of conditions, and their values if they were given."""
+"""Axes of a winner map: each condition's name and values (empty for the defaults)."""
 
 
 def _factor(text: str) -> float:
-    """Read how many times slower something is."""
+    """Parse a slowdown factor."""
     return _number(text, least=1.0, most=1e6)
 
 
 def _rate(text: str) -> float:
-    """Read bit/s, with K, M or G."""
+    """Parse a bandwidth in bit/s, with an optional suffix K, M or G."""
     rate = quantities.parse_bit_rate(text)
     if not SLOWEST <= rate <= FASTEST:
         raise argparse.ArgumentTypeError(
@@ -63,11 +63,11 @@ AXES: dict[str, Callable[[str], float]] = {
     "bytes": flags.model_size,
     "gradient": flags.seconds,
 }
-"""What a map can vary, and how a value of it is read."""
+"""Conditions that can be axes of a winner map, and the parser of each."""
 
 
 def _slow(text: str) -> tuple[int, float, str]:
-    """Read "1:10", how many workers are slow and how many times, or a file's name."""
+    """Parse "1:10" (number of stragglers, slowdown factor) or a speed file's path."""
     if user_text.is_there(Path(text)):
         return 1, 1.0, text
     count, _, factor = text.partition(":")
@@ -82,7 +82,7 @@ def _slow(text: str) -> tuple[int, float, str]:
 
 
 def _links(text: str) -> tuple[int, float]:
-    """Read "1:100M", how many ranks have slow links and of which rate."""
+    """Parse "1:100M" (number of ranks with slow links, bandwidth of these links)."""
     count, _, rate = text.partition(":")
     try:
         return flags.count(count), _rate(rate)
@@ -94,7 +94,7 @@ def _links(text: str) -> tuple[int, float]:
 
 
 def _axes(text: str) -> Axes:
-    """Read "latency,rate=1G:10G": two axes, with values of their own or without."""
+    """Parse two axes, each with optional values, such as "latency,rate=1G:10G"."""
     found: Axes = {}
     for word in re.split("[,\N{MULTIPLICATION SIGN}]", text):
         name, own, values = word.partition("=")
@@ -118,7 +118,7 @@ def _axes(text: str) -> Axes:
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "recommend", help="which algorithm reaches the target first, on which machine"
     )
@@ -148,7 +148,7 @@ def add(verbs: Verbs) -> None:
 
 
 def _add_job(verb: argparse.ArgumentParser) -> None:
-    """Add the flags that say what is trained."""
+    """Add the options that describe the training workload."""
     add = verb.add_argument
     model = "bytes of the model, with K, M or G (ResNet-50's 100 MB; or of --study)"
     add("--model-bytes", type=flags.model_size, metavar="B", help=model)
@@ -160,7 +160,7 @@ def _add_job(verb: argparse.ArgumentParser) -> None:
 
 
 def recommend(arguments: argparse.Namespace) -> int:
-    """Simulate all algorithms for a machine and a job; say which is first, and why."""
+    """Simulate the algorithms, and print which reaches the target first and why."""
     environment.limit_threads()
     from dsgd_bench.cli import recommendation
 
@@ -179,7 +179,7 @@ def recommend(arguments: argparse.Namespace) -> int:
 def _draw_map(
     asked: "Conditions", arguments: argparse.Namespace, simulate: "Simulate"
 ) -> int:
-    """Simulate all algorithms under every pair of two conditions; draw who is first."""
+    """Simulate the algorithms on a grid of two conditions and plot the winners."""
     from dsgd_bench.cli import recommendation
     from dsgd_bench.config import conditions
 
@@ -197,7 +197,7 @@ def _draw_map(
 
 
 def _print(failed: Sequence[str], lines: Iterable[str]) -> int:
-    """Print what failed, and an answer; return the exit status."""
+    """Print the failures and the result; return the exit status."""
     for reason in failed:
         printing.complain(f"dsgd-bench: {reason}")
     printing.lines(lines)
@@ -205,7 +205,7 @@ def _print(failed: Sequence[str], lines: Iterable[str]) -> int:
 
 
 def _map(found: "Report", own: Mapping[str, Any]) -> list[str]:
-    """Return the map of winners, and the nearest border to the settings asked about."""
+    """Return the winner map and the boundary nearest to the requested settings."""
     from dsgd_bench.report import renderers, winners_table
 
     winners = next(map(winners_table.of, found.studies), None)
@@ -218,7 +218,7 @@ def _map(found: "Report", own: Mapping[str, Any]) -> list[str]:
 
 
 def _conditions(arguments: argparse.Namespace) -> "Conditions":
-    """Return the machine and the job that are asked about."""
+    """Build the machine and workload description from the arguments."""
     from dsgd_bench.config.conditions import Conditions
 
     slow_ranks, slow, speeds = arguments.slow

@@ -1,4 +1,4 @@
-"""Which algorithm suits a machine and a job: for the verb, and for Python."""
+"""Algorithm recommendation, shared by the ``recommend`` command and the Python API."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -22,30 +22,33 @@ from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.runner import StudyOutcome
 
 MARGIN = 1.2
-"""How many times as long as the first algorithm should take all others may take."""
+"""Time limit in the sensitivity analysis, as a multiple of the winner's expected time
+to target."""
 
 Simulate: TypeAlias = Callable[[Study], StudyOutcome]
-"""Simulates what is left of a study."""
+"""Function that simulates the unfinished trials of a study."""
 
 
 @dataclass(frozen=True, repr=False)
 class Recommendation:
-    """The algorithms in the order in which they reach the target; printed, all of it.
+    """Ranking of algorithms by time to target; its ``repr`` is the full report.
 
     Attributes
     ----------
     asked : Conditions
-        The machine and the job.
+        The machine and the workload.
     order : tuple of str
-        The algorithms, the first one first, without the control.
-    verdict, changes : str
-        Which one is first, and how surely; what would make another one first.
+        The algorithms, fastest first, excluding the no-communication control.
+    verdict : str
+        The winner, and whether its lead is statistically significant.
+    changes : str
+        The changes of the conditions that would produce a different winner.
     left_out : tuple of str
-        Algorithms that are not in the study.
+        Algorithms that were not simulated.
     results : Results
-        What was simulated for the order, as `dsgd_bench.simulate` returns it.
+        The simulations behind the ranking, as returned by `dsgd_bench.simulate`.
     failed : tuple of str
-        Which simulations failed, and why.
+        One message per failed simulation, with the reason.
     """
 
     asked: Conditions
@@ -72,24 +75,24 @@ class Recommendation:
 
 
 def recommend(asked: Conditions, repeats: int, simulate: Simulate) -> Recommendation:
-    """Simulate the algorithms for a machine and a job, and under conditions beside.
+    """Rank the algorithms by simulation, and test the winner under nearby conditions.
 
     Parameters
     ----------
     asked : Conditions
-        The machine and the job.
+        The machine and the workload.
     repeats : int
-        Simulations of each algorithm.
+        Number of simulations per algorithm.
     simulate : callable
-        Simulates what is left of a study, such as `simulated`.
+        Function that simulates the unfinished trials of a study, such as `simulated`.
 
     Raises
     ------
     ConfigError
-        If the conditions cannot be simulated, or not in this computer's memory, or the
-        target is reached before the first step.
+        If the conditions are invalid or need more memory than is available, or the
+        initial model already meets the target.
     TraceError
-        If the results cannot be written, or no trial came to an end.
+        If the results cannot be written, or no trial completed.
     """
     study = conditions.study(asked, repeats)
     outcome = simulate(study)
@@ -112,12 +115,12 @@ def recommend(asked: Conditions, repeats: int, simulate: Simulate) -> Recommenda
 def simulated(
     study: Study, results: Path, jobs: int, *, silent: bool = False
 ) -> StudyOutcome:
-    """Simulate what is left of a study, `jobs` trials at once, and show progress.
+    """Simulate the unfinished trials, `jobs` at a time, with a progress display.
 
     Raises
     ------
     ConfigError
-        If this computer's memory is too small.
+        If there is not enough memory.
     TraceError
         If the results folder cannot be written.
     """
@@ -131,7 +134,7 @@ def simulated(
 
 
 def results_of(outcome: StudyOutcome, study: Study) -> Results:
-    """Return what there is of the trials of a study."""
+    """Return the available results of a study's trials."""
     from dsgd_bench.study import unhashed_results
 
     study = unhashed_results.match(study, outcome.folder)
@@ -139,7 +142,7 @@ def results_of(outcome: StudyOutcome, study: Study) -> Results:
 
 
 def failures(outcome: StudyOutcome) -> tuple[str, ...]:
-    """Return which trials failed, and why."""
+    """Return one message per failed trial, with the reason."""
     return tuple(
         f"{naming.label(trial.algorithm)} failed: {reason}"
         for trial, reason in outcome.failed
@@ -147,12 +150,12 @@ def failures(outcome: StudyOutcome) -> tuple[str, ...]:
 
 
 def check_target(found: Results) -> None:
-    """Refuse a target by which no algorithm can be first.
+    """Reject a target that is too easy to rank the algorithms.
 
     Raises
     ------
     ConfigError
-        If the initial model of any repeat has reached it.
+        If the initial model of any repeat already meets the target.
     """
     for study in found.report.studies:
         rows = (row for line in study.lines for row in line.group.rows)
@@ -176,7 +179,7 @@ def short_recordings(found: Results) -> list[str]:
 
 
 def question(asked: Conditions) -> str:
-    """Return what was asked, in a sentence."""
+    """Describe the requested conditions in one line."""
     given = (asked.latency, "s"), (asked.rate, "bit/s")
     links = " and ".join(scaled(value, unit) for value, unit in given if value)
     network = f"{asked.profile} with {links}" if links else asked.profile
@@ -207,16 +210,17 @@ def _lines(found: Results) -> tuple[Line, ...]:
 def _changes(
     asked: Conditions, lines: Sequence[Line], simulate: Simulate
 ) -> tuple[str, tuple[str, ...]]:
-    """Return in a sentence which change makes another algorithm first; and failures.
+    """Run the sensitivity analysis; return its summary and the failed trials.
 
-    All algorithms are simulated once, no longer than the first one should take there.
-    That is no bound where speeds change over time: if none has reached the target by
-    then, they get their whole budget.
+    Under each variation of the conditions, every algorithm is simulated once, up to
+    `MARGIN` times the winner's expected time to target. That estimate can be too low if
+    speeds vary over time, so a variation in which no algorithm reaches the target
+    within the limit is simulated again with the full budget.
     """
     if not ranking.leaders(lines):
         return "", ()
     first = ranked(lines)[0]
-    # the repeat whose seed the variations have
+    # the variations use the same seed as the first repeat
     taken = run_seconds(min(first.group.rows, key=lambda row: row.trial.repeat))
     if taken == inf:
         taken = seconds(first)
@@ -227,7 +231,7 @@ def _changes(
         limits[words] = MARGIN * taken * conditions.slower(asked, each)
     short = {words: conditions.ending(whole[words], limits[words]) for words in whole}
     there, failed = _together(short, simulate)
-    # synchronous ones end steps after their limit, and may reach the target in these
+    # synchronous algorithms run some steps past the limit and may reach the target then
     late = [w for w in whole if min(map(seconds, there[w]), default=0.0) > limits[w]]
     if late:
         longer, more = _together({words: whole[words] for words in late}, simulate)
@@ -238,7 +242,7 @@ def _changes(
 def _together(
     studies: Mapping[str, Study], simulate: Simulate
 ) -> tuple[dict[str, tuple[Line, ...]], tuple[str, ...]]:
-    """Simulate studies as one; return the lines of each, and which trials failed."""
+    """Simulate several studies as one; return their summaries and the failures."""
     trials = tuple(trial for study in studies.values() for trial in study.trials)
     outcome = simulate(structs.replace(next(iter(studies.values())), trials=trials))
     found = {name: _lines(results_of(outcome, each)) for name, each in studies.items()}
@@ -246,7 +250,7 @@ def _together(
 
 
 def _difference(asked: Conditions, other: Conditions) -> str:
-    """Say what conditions beside those asked have instead."""
+    """Describe how the variation `other` differs from the requested conditions."""
     if other.gradient != asked.gradient:
         return f"gradients of {scaled(other.gradient, 's')}"
     return (

@@ -1,4 +1,4 @@
-"""The option ``--until-told``: repeats are added until they tell what is faster."""
+"""The ``--until-told`` option: extra repeats until comparisons are significant."""
 
 import argparse
 from collections.abc import Callable, Iterator, Sequence
@@ -17,12 +17,12 @@ from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study.runner import StudyOutcome
 
 FEW = 10
-"""Repeats up to which as many are added as seem to be needed. Of more, at most as many
-as there are: from few runs it cannot be seen well how many more it takes."""
+"""Number of repeats up to which the estimated need is added in full. Beyond it, a round
+at most doubles the repeats, because an estimate from few runs is unreliable."""
 
 
 def add_until_told(verb: argparse.ArgumentParser) -> None:
-    """Add the option to a verb that runs a study."""
+    """Add the option to a command that runs a study."""
     verb.add_argument(
         "--until-told",
         type=flags.count,
@@ -38,24 +38,26 @@ def repeated(
     most: int | None,
     agreed: Callable[[Callable[[], Study | None]], Study | None] = lambda ask: ask(),
 ) -> tuple[StudyOutcome, Study]:
-    """Run a study, and then more repeats of what cannot be told yet.
+    """Run a study, then add repeats while comparisons are inconclusive.
+
+    No repeats are added once a trial has failed, was stopped, or is being run by
+    another process.
 
     Parameters
     ----------
     study : Study
-        What to run first.
+        The initial study.
     run : callable
-        Runs a study.
+        Function that runs a study.
     most : int or None
-        Repeats that a point may have in the end; None adds none.
+        Maximum number of repeats per configuration. None adds no repeats.
     agreed : callable
-        Has one of several ranks ask a question, and returns its answer on all.
+        Function that calls its argument on one rank and broadcasts the result.
 
     Returns
     -------
     (StudyOutcome, Study)
-        What became of all trials, and the study with those that were added. None are
-        after trials that failed, were stopped, or are being run by others.
+        The outcome of all trials, and the study including the added trials.
     """
     outcome = run(study)
     while most and not (outcome.failed or outcome.stopped or outcome.elsewhere):
@@ -68,7 +70,7 @@ def repeated(
 
 
 def _joined(first: StudyOutcome, later: StudyOutcome) -> StudyOutcome:
-    """Return what became of the trials of two runs as if they had been one."""
+    """Merge the outcomes of two consecutive runs."""
     return replace(
         first,
         finished=first.finished + later.finished,
@@ -80,7 +82,7 @@ def _joined(first: StudyOutcome, later: StudyOutcome) -> StudyOutcome:
 
 
 def _addition(study: Study, outcome: StudyOutcome, most: int) -> Study | None:
-    """Return the repeats that are to be added now, if any, and say of how much."""
+    """Return and announce the next round of repeats; None if there is none."""
     from dsgd_bench import report
 
     simulated = any(trial.network is not None for trial in study.trials)
@@ -100,11 +102,11 @@ def _addition(study: Study, outcome: StudyOutcome, most: int) -> Study | None:
 
 
 def _requested(rows: Sequence[Row], trials: Sequence[Trial]) -> list[Row]:
-    """Return `rows` without those repeats of the study's points that are not in it yet.
+    """Return `rows` without the repeats that the study has not requested yet.
 
-    The folder may hold repeats that an earlier, perhaps killed, command has added.
-    Ignoring them until they are requested makes every command take the same decisions,
-    and so end with the same trials; finished ones are skipped as usual.
+    The folder may hold repeats added by an earlier, possibly killed, command. Ignoring
+    them until they are requested makes every command take the same decisions and end
+    with the same trials. Finished trials are skipped as usual.
     """
     ids = {trial_id(trial) for trial in trials}
     points = {row.trial.point for row in rows if row.trial.id in ids}
@@ -114,18 +116,18 @@ def _requested(rows: Sequence[Row], trials: Sequence[Trial]) -> list[Row]:
 def more_repeats(
     trials: Sequence[Trial], lines: Sequence[Line], most: int
 ) -> Iterator[Trial]:
-    """Yield further repeats of points that cannot be told from their reference yet.
+    """Yield more repeats of configurations whose comparison is still inconclusive.
 
-    The reference is repeated as often: runs are compared with those of the same seed.
+    The reference configuration gets as many repeats, because runs are paired by seed.
 
     Parameters
     ----------
     trials : sequence of Trial
-        Those of the study; points without any of them are left alone.
+        The study's trials. Configurations that have none of them are ignored.
     lines : sequence of Line
-        What is known of them.
+        Summaries and comparisons of the configurations so far.
     most : int
-        Repeats that a point may have in the end.
+        Maximum number of repeats per configuration.
     """
     known = {trial_id(trial): trial for trial in trials}
     wanted: dict[str, tuple[Group, int]] = {}

@@ -1,4 +1,4 @@
-"""The verb ``replay``: who cost what in a run, and what if."""
+"""The ``replay`` command: time attribution and what-if analysis of a finished run."""
 
 import argparse
 from pathlib import Path
@@ -11,12 +11,12 @@ from dsgd_bench.io.trial_folder import TRACE
 
 
 def _worker_ranks(text: str) -> tuple[int, ...]:
-    """Return the numbers in a word such as "0,3"."""
+    """Parse a comma-separated list of ranks, such as "0,3"."""
     return tuple(flags.rank(word) for word in text.split(","))
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "replay",
         help="who cost what in a run, and what if a rank were not slow or the network "
@@ -65,7 +65,7 @@ def _add_run_plugins(verb: argparse.ArgumentParser) -> None:
 
 
 def replay(arguments: argparse.Namespace) -> int:
-    """Replay a run in virtual time with one thing after the other changed; print."""
+    """Replay a run in virtual time with one change at a time; print the results."""
     environment.limit_threads()
     check_target("--json", arguments.json, folder=True)
     check_target("--figure", arguments.figure, folder=True)

@@ -1,4 +1,4 @@
-"""The verb ``report``: tables, figures and a page from results."""
+"""The ``report`` command: tables, figures and an HTML page from results."""
 
 import argparse
 from pathlib import Path
@@ -8,11 +8,11 @@ from dsgd_bench.cli.verb_parts import FAILED, Verbs, add_mllog, print_for_machin
 from dsgd_bench.io import printing
 
 FOR_PAPERS = ("pdf", "pgf", "svg")
-"""Formats of figures that have no pixels."""
+"""Vector formats for figures."""
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser("report", help="tables, figures and a page from results")
     verb.add_argument(
         "results", type=Path, nargs="+", help="folders, such as results/smoke"

@@ -1,4 +1,4 @@
-"""The option ``--rerun-legacy`` of the commands that run trials."""
+"""The ``--rerun-legacy`` option of the commands that run trials."""
 
 import argparse
 from typing import TYPE_CHECKING

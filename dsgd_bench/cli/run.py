@@ -1,4 +1,4 @@
-"""The verb ``run``: a study, here or on the ranks of the job around."""
+"""The ``run`` command: execution of a study on new ranks or inside an MPI job."""
 
 import argparse
 from collections.abc import Callable
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "run", help="run a study, skipping what is finished, and report"
     )
@@ -55,7 +55,7 @@ def add(verbs: Verbs) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Run a study, here or on the ranks of the MPI job around us, and report."""
+    """Run and report a study, on the enclosing MPI job's ranks if there is one."""
     environment.check_numbers()
     if environment.started_ranks() is not None:
         environment.limit_threads()
@@ -119,17 +119,17 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
                 )
 
         def agreed(ask: Callable[[], "Study | None"]) -> "Study | None":
-            with rank_process.busy(fabric):  # traces of many trials are read
+            with rank_process.busy(fabric):  # reading many traces can be slow
                 answer = ask() if fabric.rank == 0 else None
                 return cast("Study | None", fabric.gather(answer)[0])
 
         outcome, study = repeated(study, run_all, arguments.until_told, agreed)
-        with rank_process.busy(fabric):  # figures of many trials may take their time
+        with rank_process.busy(fabric):  # plotting many trials can be slow
             if fabric.rank == 0:
                 output = Output.choose(arguments, in_job=True)
                 status = conclude(outcome, study, mllog=arguments.mllog, output=output)
             fabric.barrier()
-    except Exception as error:  # noqa: BLE001 - the others would wait forever
+    except Exception as error:  # noqa: BLE001 - otherwise the other ranks would hang
         rank_process.end_all(fabric, error)
     rank_process.leave(fabric)
     return status

@@ -1,4 +1,4 @@
-"""The verb ``simulate``: a study in virtual time, in this process."""
+"""The ``simulate`` command: discrete-event simulation of a study in virtual time."""
 
 import argparse
 import json
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
 
 
 def _ranks(text: str) -> list[int]:
-    """Return the numbers in a word such as "128,1024,10000"."""
+    """Parse a comma-separated list of rank counts, such as "128,1024,10000"."""
     return flags.rank_counts(text)
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "simulate",
         help="run a study in virtual time, thousands of ranks in this process",
@@ -75,14 +75,14 @@ def add(verbs: Verbs) -> None:
 
 
 def simulate(arguments: argparse.Namespace) -> int:
-    """Simulate a study in this process, skipping what is finished, and report."""
+    """Simulate the unfinished trials of a study and print the report."""
     environment.limit_threads()
     from dsgd_bench.cli.display import study_display
     from dsgd_bench.cli.plan_table import print_plan
     from dsgd_bench.study import plan, simulation, unhashed_results
 
     study = _read(arguments)
-    costs = plan.costs(study)  # refuses what cannot be built
+    costs = plan.costs(study)  # also rejects invalid trials
     if arguments.dry_run:
         print_plan(study)
         return 0
@@ -102,7 +102,7 @@ def simulate(arguments: argparse.Namespace) -> int:
 
 
 def _read(arguments: argparse.Namespace) -> "Study":
-    """Read the study with all that the words say laid over it."""
+    """Read the study and apply the command-line overrides."""
     from dsgd_bench.config import networks
     from dsgd_bench.errors import ConfigError
     from dsgd_bench.study import asked
@@ -124,7 +124,7 @@ def _read(arguments: argparse.Namespace) -> "Study":
 
 
 def _resampled(path: str) -> str:
-    """Return the change to a study by which gradient times come from a trace."""
+    """Return the study override that resamples gradient times from a trace."""
     values = {"mode": "resampled", "trace": path, "distribution": "constant"}
     words = [f"{key}={json.dumps(value)}" for key, value in values.items()]
     return f"compute={{{', '.join([*words, 'seconds=0.0', 'variation=0.0'])}}}"

@@ -1,4 +1,4 @@
-"""The verb ``status``: how far a study is, and its jobs."""
+"""The ``status`` command: progress of a study and of its batch jobs."""
 
 import argparse
 
@@ -6,7 +6,7 @@ from dsgd_bench.cli.verb_parts import Verbs, add_results, add_study
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser("status", help="how far a study is, and its jobs")
     add_study(verb, "its folder, such as results/smoke, or its file")
     add_results(verb)

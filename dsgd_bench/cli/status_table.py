@@ -1,4 +1,4 @@
-"""The tables of the verb ``status``: trials by state, and the jobs of a study."""
+"""Tables printed by ``status``: trial counts by state, and batch jobs."""
 
 from rich import box
 from rich.table import Table
@@ -10,7 +10,7 @@ from dsgd_bench.study.status import STATES, Status
 
 
 def print_status(status: Status) -> None:
-    """Print how many trials are in which state, every job, and why trials failed."""
+    """Print the trial counts by state, the jobs, and the reasons for failures."""
     out = console()
     table = Table("trials", "", "", box=box.SIMPLE_HEAD)
     table.columns[0].justify = "right"
@@ -42,7 +42,7 @@ def print_status(status: Status) -> None:
 
 
 def _job(record: Record) -> str:
-    """Return the number of a job and its elements, or the name it was sent under."""
+    """Return the job id with its array range, or the job name if there is no id."""
     if not record.job:
         return record.name
     return record.job + (f"_[1-{record.jobs}]" if record.jobs > 1 else "")

@@ -1,4 +1,4 @@
-"""The verb ``submit``: what is missing of a study, as jobs."""
+"""The ``submit`` command: submission of a study's missing trials as batch jobs."""
 
 import argparse
 from pathlib import Path
@@ -15,7 +15,7 @@ from dsgd_bench.cli.verb_parts import (
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "submit", help="send what is missing of a study to a batch system"
     )
@@ -38,7 +38,7 @@ def add(verbs: Verbs) -> None:
 
 
 def submit(arguments: argparse.Namespace) -> int:
-    """Send what is missing of a study to the batch system, or show what that is."""
+    """Submit the missing trials to the batch system, or print a dry run."""
     from dsgd_bench.batch.groups import Order
     from dsgd_bench.cli import submit_table
     from dsgd_bench.config import shipped

@@ -1,4 +1,4 @@
-"""What the verb ``submit`` sends, and the table of the jobs that it needs."""
+"""Job submission, dry runs and the job table of the ``submit`` command."""
 
 from collections.abc import Sequence
 
@@ -15,12 +15,13 @@ from dsgd_bench.study import submit as sending
 
 
 def submit(order: Order, *, failed: bool, rerun_legacy: bool = False) -> None:
-    """Send what is missing of a study, and say what was sent.
+    """Submit the missing trials of a study and print the submitted jobs.
 
     Raises
     ------
     LaunchError
-        If another submission is at work there, or the batch system refuses.
+        If another submission to the same folder is in progress, or the batch system
+        rejects a job.
     """
     with sending.alone(order.folder / JOBS):
         again = _legacy_ids(order, dry_run=False) if rerun_legacy else set()
@@ -37,7 +38,7 @@ def submit(order: Order, *, failed: bool, rerun_legacy: bool = False) -> None:
 
 
 def dry_run(order: Order, *, failed: bool, rerun_legacy: bool = False) -> None:
-    """Print the scripts that `submit` would send, and what they would cost."""
+    """Print the scripts that `submit` would submit, and their estimated cost."""
     again = _legacy_ids(order, dry_run=True) if rerun_legacy else set()
     missing = sending.missing(order, failed=failed, again=again)
     for text in _scripts(order, missing):
@@ -53,7 +54,7 @@ def _legacy_ids(order: Order, *, dry_run: bool) -> set[str]:
 
 
 def _scripts(order: Order, missing: sending.Missing) -> list[str]:
-    """Return the scripts as they are sent, but for the numbers of their folders."""
+    """Return the job scripts, with a placeholder for each job folder's number."""
     system = SYSTEMS[order.batch.system]
     return [
         system.render(order, group, order.folder / JOBS / f"NNNN-{group.ranks}-ranks")
@@ -62,7 +63,7 @@ def _scripts(order: Order, missing: sending.Missing) -> list[str]:
 
 
 def _say_what_is_dropped(order: Order, missing: sending.Missing) -> None:
-    """Name the variables that would have changed what submission does."""
+    """Report the environment variables that are withheld from ``sbatch``, and why."""
     system = SYSTEMS[order.batch.system]
     dropped: dict[str, str] = {}
     for text in _scripts(order, missing):
@@ -83,7 +84,7 @@ def _print_missing(order: Order, missing: sending.Missing) -> None:
 
 
 def print_groups(groups: Sequence[Group], stop_margin: float) -> None:
-    """Print the jobs that a study needs, what they cost, and which do not fit."""
+    """Print the jobs, their cost, and warnings about their time limits."""
     table = Table(box=box.SIMPLE_HEAD)
     headings = (
         "ranks,nodes,trials,jobs,time limit\neach,estimated\ntogether,"

@@ -1,4 +1,4 @@
-"""The verb ``timeline``: one run, step by step, for a viewer."""
+"""The ``timeline`` command: export of a run for Perfetto or Chrome's trace viewer."""
 
 import argparse
 from pathlib import Path
@@ -9,11 +9,11 @@ from dsgd_bench.io import files, printing
 from dsgd_bench.io.trial_folder import TRACE
 
 STEPS = 1000
-"""Of every rank by default: viewers become slow at a million slices."""
+"""Default number of steps per rank. Viewers become slow at about a million slices."""
 
 
 def add(verbs: Verbs) -> None:
-    """Add the verb to the command line."""
+    """Add the subcommand to the parser."""
     verb = verbs.add_parser(
         "timeline",
         help="a run step by step, to be opened in Perfetto or Chrome",
@@ -37,7 +37,7 @@ def add(verbs: Verbs) -> None:
 
 
 def timeline(arguments: argparse.Namespace) -> int:
-    """Write the steps of a run as slices, arrows and curves."""
+    """Write the steps of a run as trace events: slices, flow arrows and counters."""
     check_target("--out", arguments.out, folder=True)
     from dsgd_bench.report.timeline import text
     from dsgd_bench.trace import open_trace

@@ -1,4 +1,4 @@
-"""What several verbs have in common: words, exit statuses, reading, concluding."""
+"""Shared parts of the commands: options, exit statuses, input and final reporting."""
 
 import argparse
 import sys
@@ -18,12 +18,11 @@ if TYPE_CHECKING:
     from dsgd_bench.study.runner import StudyOutcome
 
 Verbs: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
-"""Where a verb is added to the command line."""
+"""The argparse object to which subcommands are added."""
 
 FAILED, REFUSED, INVALID, MISSED, SLOWER, STOPPED, INTERRUPTED = 1, 2, 3, 4, 5, 75, 130
-"""Exit statuses: a trial failed; the command asks for what cannot be; a finished trial
-is not valid; one did not reach its target, which is a result; a point has become slower
-than is allowed; the job around ends, and the same command goes on; Ctrl-C."""
+"""Exit statuses; see `dsgd_bench.cli.main` for their meaning. `MISSED` is a valid
+result rather than a failure. After `STOPPED`, the same command resumes the study."""
 
 FULL_OUTPUT = Output()
 
@@ -34,7 +33,7 @@ def add_study(
     verb: argparse.ArgumentParser,
     what: str = "study file, or the name of one that comes with dsgd-bench, as smoke",
 ) -> None:
-    """Add the words that name a study and change it."""
+    """Add the study argument and the ``--set`` option."""
     verb.add_argument(
         "study", type=Path, help=f"{what}; or the {TRACE} of a trial, to repeat it"
     )
@@ -48,7 +47,7 @@ def add_study(
 
 
 def add_results(verb: argparse.ArgumentParser) -> None:
-    """Add the word that says where results go."""
+    """Add the ``--results`` option."""
     verb.add_argument(
         "--results",
         type=Path,
@@ -58,7 +57,7 @@ def add_results(verb: argparse.ArgumentParser) -> None:
 
 
 def add_mllog(verb: argparse.ArgumentParser) -> None:
-    """Add the word that asks for lines of MLPerf's loggers."""
+    """Add the ``--mllog`` option, which prints results in MLPerf's logging format."""
     verb.add_argument(
         "--mllog",
         action="store_true",
@@ -67,17 +66,17 @@ def add_mllog(verb: argparse.ArgumentParser) -> None:
 
 
 def add_machine(verb: argparse.ArgumentParser) -> None:
-    """Add the word that names a machine file."""
+    """Add the ``--machine`` option."""
     verb.add_argument("--machine", type=Path, help=MACHINE_HELP)
 
 
 def read(arguments: argparse.Namespace) -> tuple["Study", Machine]:
-    """Read a study and a machine file, and refuse what cannot be.
+    """Read and validate the study and the machine file.
 
     Raises
     ------
     ConfigError
-        If one of them asks for something that cannot be built.
+        If either is invalid.
     """
     from dsgd_bench import config
     from dsgd_bench.study import asked, plan
@@ -94,7 +93,7 @@ def read(arguments: argparse.Namespace) -> tuple["Study", Machine]:
 
 
 def read_measured(arguments: argparse.Namespace) -> tuple["Study", Machine]:
-    """Read a study that is to run on MPI."""
+    """Read the study and machine file, and check that the study can run on MPI."""
     from dsgd_bench import config
 
     study, machine = read(arguments)
@@ -109,7 +108,7 @@ def conclude(
     mllog: bool,
     output: Output = FULL_OUTPUT,
 ) -> int:
-    """Write and print the report of what there is; say what failed."""
+    """Report the available results and the failures; return the exit status."""
     from dsgd_bench import report
     from dsgd_bench.cli import earlier
     from dsgd_bench.config import former_settings
@@ -129,7 +128,7 @@ def conclude(
     whole = True
     if ended:
         written = found.write(outcome.folder)
-        printing.lines(output.lines(written))  # last: people read the end
+        printing.lines(output.lines(written))  # last, so that it stays on screen
         whole = written.whole
     status = _status(outcome, standing)
     if output.fom:
@@ -158,7 +157,7 @@ def _print_unfinished(outcome: "StudyOutcome") -> None:
 
 
 def foresee_bugs(study: "Study", machine: Machine, nodes: int = 1) -> None:
-    """Say which bugs of this environment's MPI library a study can meet."""
+    """Warn about known bugs of the installed MPI library that the study may hit."""
     from dsgd_bench.host import mpi_bugs
     from dsgd_bench.study import launch
 
@@ -166,7 +165,7 @@ def foresee_bugs(study: "Study", machine: Machine, nodes: int = 1) -> None:
     try:
         variables = launch.variables(ranks, machine, sys.executable)
     except LaunchError:
-        return  # a plan needs no MPI library
+        return  # planning must work without an MPI library
     for sentence in mpi_bugs.foreseen(ranks, nodes, variables):
         printing.complain(f"dsgd-bench: known bug: {sentence}")
 
@@ -178,7 +177,7 @@ def print_for_machines(
     mllog: bool,
     fom: bool = True,
 ) -> None:
-    """Print what other programs read, before anything is drawn or written."""
+    """Print the machine-readable lines; called before figures and files are written."""
     if fom:
         printing.lines(standing.lines(spelling))
     if mllog:
@@ -186,21 +185,21 @@ def print_for_machines(
 
 
 def check_target(option: str, path: Path | None, *, folder: bool = False) -> None:
-    """Refuse a file that cannot be written, before anything is measured for it.
+    """Check that an output file is writable before any time is spent on measuring.
 
     Parameters
     ----------
     option : str
-        By which it was named.
+        Command-line option that named the file, for the error message.
     path : Path or None
-        The file; None is none.
+        The output file. None skips the check.
     folder : bool
-        Whether its folder is made.
+        Whether to create the parent folder.
 
     Raises
     ------
     ConfigError
-        If it lies in no folder, cannot be written, or is no file.
+        If the parent folder is missing, or the path is not a writable file.
     """
     if path is None:
         return
@@ -216,7 +215,7 @@ def check_target(option: str, path: Path | None, *, folder: bool = False) -> Non
 
 
 def _status(outcome: "StudyOutcome", standing: "Standing") -> int:
-    """Return the exit status of a study, see `cli.main`."""
+    """Return the exit status of a study (see `cli.main`)."""
     if outcome.stopped:
         return STOPPED
     if outcome.failed:
