@@ -1,10 +1,11 @@
-"""The contracts of algorithms: what every one promises, and what it claims by traits.
+"""Contract tests for algorithms: universal invariants and those implied by traits.
 
-The tests of our own algorithms try them in virtual time and on MPI:
+The test suite checks the built-in algorithms against these contracts, in the simulator
+and on MPI. For example,
 
     CONTRACTS["mean-preserving"].holds(Case("adpsgd", size=5, seed=3))
 
-raises `ContractError` if the contract is broken on five ranks and the third schedule.
+raises `ContractError` if the contract is violated on five ranks with scheduler seed 3.
 """
 
 from dsgd_bench.testing.broken import ContractError

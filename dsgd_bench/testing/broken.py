@@ -1,4 +1,4 @@
-"""What a contract says when it is broken: what was expected, what came, and where."""
+"""Contract violations: `ContractError` and the assertions that raise it."""
 
 import traceback
 from dataclasses import dataclass
@@ -12,18 +12,18 @@ from dsgd_bench.errors import DsgdError
 
 @dataclass(eq=False)
 class ContractError(DsgdError):
-    """An algorithm does not do what it promises; shown as one sentence.
+    """An algorithm violates a contract.
 
     Attributes
     ----------
     what : str
-        What was looked at, or what happened.
+        The quantity that was checked, or a description of the failure.
     expected, came : str
-        What it should be and what it is; empty where `what` says it all.
+        Expected and actual value; empty if `what` is the complete message.
     difference : float
-        The largest one, where both are numbers.
+        Largest absolute difference, for numeric comparisons.
     rank, step : int, optional
-        Where it was seen first; None if it is a matter of all ranks, or of a whole run.
+        Where the violation first occurred; None if it concerns all ranks or all steps.
     """
 
     what: str
@@ -43,19 +43,19 @@ class ContractError(DsgdError):
 
     @property
     def where(self) -> str:
-        """Say on which rank and in which step."""
+        """The rank and step of the violation, as text."""
         rank = "" if self.rank is None else f"rank {self.rank}"
         step = "" if self.step is None else f"step {self.step}"
         return ", ".join(part for part in (rank, step) if part)
 
     def __reduce__(self) -> tuple[type, tuple[object, ...]]:
-        """Let ranks send it to each other."""
+        """Support pickling, so that ranks can send the error to each other."""
         fields = self.what, self.expected, self.came, self.difference
         return type(self), (*fields, self.rank, self.step)
 
 
 class EndlessError(ContractError):
-    """A case that does not end: no other one is worth such a wait."""
+    """A test case timed out; the search stops rather than wait for more timeouts."""
 
 
 def equal(
@@ -67,19 +67,19 @@ def equal(
     rank: int | None = None,
     step: int | None = None,
 ) -> None:
-    """Compare numbers with what they should be.
+    """Assert that `came` equals `expected` within an absolute tolerance.
 
     Raises
     ------
     ContractError
-        If one of them is off by more than `within`, or is no number.
+        If the shapes differ, or an element is NaN or differs by more than `within`.
     """
     found, wanted = np.atleast_1d(came), np.atleast_1d(expected)
     if found.shape != wanted.shape:
         sizes = str(wanted.size), str(found.size)
         raise ContractError(f"the length of {what}", *sizes, rank=rank, step=step)
     off = np.abs(found - wanted)
-    if (off <= within).all():  # NaN is not
+    if (off <= within).all():  # false for NaN
         return
     worst = int(np.argmax(np.where(np.isnan(off), np.inf, off)))
     of = f" in element {worst}" if found.size > 1 else ""
@@ -101,12 +101,12 @@ def equal_steps(
     *,
     rank: int | None = None,
 ) -> None:
-    """Compare the models after every step with what they should be.
+    """Assert that two sequences of per-step arrays are equal within a tolerance.
 
     Raises
     ------
     ContractError
-        Of the first step that differs, see `equal`.
+        At the first step that differs (see `equal`), or if the lengths differ.
     """
     for step, (one, other) in enumerate(zip(came, expected, strict=False)):
         equal(what, one, other, within, rank=rank, step=step)
@@ -114,16 +114,16 @@ def equal_steps(
 
 
 def raised(error: Exception, source: str, rank: int, step: int) -> ContractError:
-    """Return what is said of an exception of an algorithm's, on a rank in a step.
+    """Convert an exception raised by an algorithm into a `ContractError`.
 
     Parameters
     ----------
     error : Exception
-        As it was caught.
+        The exception, with its traceback.
     source : str
-        The algorithm's file: its innermost line in there is named.
+        The algorithm's source file. The message cites the innermost line in this file.
     rank, step : int
-        Where it was caught.
+        Where the exception was caught.
     """
     lines = [
         frame.lineno

@@ -1,4 +1,4 @@
-"""One case of a contract: an algorithm on so many ranks, on one schedule."""
+"""Test cases for contracts: an algorithm, a rank count and a scheduler seed."""
 
 import inspect
 from dataclasses import dataclass, field
@@ -19,20 +19,20 @@ from dsgd_bench.testing.driving import Walk, own_start, walk
 from dsgd_bench.testing.ranks import Ranks, VirtualRanks, Work
 
 HOSTILE = {"latency": 1e-4, "bandwidth": 1e6, "jitter": 3.0, "pieces": 2}
-"""A network on which an exchange takes about as long as a gradient, every delay up to
-four times as long as it need be, and every transfer arrives in pieces."""
+"""Adversarial network: an exchange takes about as long as a gradient, jitter stretches
+each delay by up to a factor of four, and every transfer arrives in pieces."""
 
 VARIATION = 0.5
-"""Coefficient of variation of the gradients' times on such a network."""
+"""Coefficient of variation of the gradient times on the adversarial network."""
 
 
 def known(name: str) -> str:
-    """Return what trials call an algorithm that the user calls `name`.
+    """Resolve a user-supplied algorithm name to the name that trials use.
 
     Raises
     ------
     ConfigError
-        If there is none, or it cannot be imported.
+        If the algorithm does not exist or cannot be imported.
     """
     kind = pinning.offered(ALGORITHMS, name)
     if kind not in ALGORITHMS:
@@ -40,28 +40,28 @@ def known(name: str) -> str:
             f"there is no algorithm {name[:80]!r}{nearest(name, ALGORITHMS)}: "
             "dsgd-bench list names all, and one of your own is 'file.py:name'"
         )
-    ALGORITHMS[kind]  # what cannot be one is refused here
+    ALGORITHMS[kind]  # the lookup imports and validates the algorithm
     return kind
 
 
 @dataclass(frozen=True)
 class Case:
-    """An algorithm, ranks and a schedule.
+    """One test case: an algorithm, a number of ranks and a schedule.
 
     Attributes
     ----------
     kind : str
-        The algorithm: a name of the table, or a place such as ``mine.py:my_sgd``, which
-        becomes the name that trials have for it.
+        The algorithm: a registered name, or a plug-in such as ``mine.py:my_sgd``. It is
+        normalized with `known`.
     size : int
-        Number of ranks, servers included.
+        Number of ranks, including servers.
     seed : int
-        Of the schedule: 0 is an even network and gradients that take equally long, any
-        other a hostile one.
+        Scheduler seed. 0 selects a uniform network and constant gradient times; any
+        other value selects an adversarial schedule.
     ranks : Ranks
-        Where they run.
+        Backend that runs the ranks.
     longest : int
-        Steps that a walk has at most, to find the first one that is wrong.
+        Maximum number of steps, lowered to find the first failing step.
     """
 
     kind: str
@@ -75,31 +75,32 @@ class Case:
 
     @property
     def algorithm(self) -> Algorithm:
-        """The entry of the table."""
+        """The algorithm's registry entry."""
         return ALGORITHMS[self.kind]
 
     @property
     def file(self) -> str:
-        """The algorithm's, of which sentences name lines."""
+        """The algorithm's source file, whose lines error messages cite."""
         return inspect.getsourcefile(inspect.unwrap(self.algorithm.steps)) or ""
 
     @property
     def virtual(self) -> bool:
-        """Whether time is virtual."""
+        """Whether the case runs in the simulator."""
         return self.ranks.kind == "virtual"
 
     def steps(self, usual: int) -> int:
-        """Return how many steps to take, where `usual` ones would show it."""
+        """Return the contract's `usual` number of steps, capped at `longest`."""
         return min(usual, self.longest)
 
     def start(self, rank: int) -> Array:
-        """Return the first model of a rank: its own, if the algorithm allows that."""
+        """Return a rank's initial model, distinct per rank if the algorithm allows."""
         return own_start(self.kind, rank)
 
     def graphs(self) -> list[dict[str, str]]:
-        """Return the settings for the graphs to try: all, or one on a hostile schedule.
+        """Return the algorithm settings for each graph to test.
 
-        Those that the algorithm can run on, over its workers.
+        Only graphs that the algorithm supports at this size are included. An
+        adversarial schedule tests one of them, chosen by the seed.
         """
         if "graph" not in self.algorithm.settings:
             return [{}]
@@ -115,12 +116,14 @@ class Case:
         return self.ranks.some(possible)
 
     def walk(self, *, apart: bool = False, **more: Any) -> list[Walk]:
-        """Walk on every rank, from models `apart` or a common one; see `driving.walk`.
+        """Run the algorithm on every rank; see `driving.walk`.
+
+        The ranks start from distinct models if `apart` is true, else from a common one.
 
         Raises
         ------
         ContractError
-            As `together`.
+            See `together`.
         """
 
         def work(fabric: Fabric) -> Walk:
@@ -130,7 +133,7 @@ class Case:
         return self.together(work)
 
     def walk_on(self, fabric: Fabric, **more: Any) -> Walk:
-        """Walk on one rank, with gradients as uneven as the schedule."""
+        """Run the algorithm on one rank; a nonzero seed varies the gradient times."""
         if self.seed:
             more = {"variation": VARIATION, "seed": self.seed, **more}
         return walk(
@@ -138,19 +141,19 @@ class Case:
         )
 
     def together(self, work: Work) -> list[Any]:
-        """Run ``work(fabric)`` on every rank; return what each returned.
+        """Run ``work(fabric)`` on every rank and return the results by rank.
 
         Raises
         ------
         ContractError
-            If a rank raises anything, or all wait for each other.
+            If a rank raises an exception, or the ranks deadlock.
         """
         fabrics: list[Fabric] = []
 
         def guarded(fabric: Fabric) -> Any:
             fabrics.append(fabric)
             try:
-                with np.errstate(all="ignore"):  # what is not finite is a finding
+                with np.errstate(all="ignore"):  # the contracts report inf and NaN
                     return work(fabric)
             except Exception as error:
                 step = fabric.ledger.steps + 1
@@ -159,6 +162,6 @@ class Case:
         network = HOSTILE if self.seed else {}
         try:
             return self.ranks.together(self.size, guarded, seed=self.seed, **network)
-        except FabricError as error:  # of no single rank: a deadlock
+        except FabricError as error:  # not raised by any one rank: a deadlock
             step = min(fabric.ledger.steps for fabric in fabrics) + 1
             raise ContractError(str(error), step=step) from error

@@ -1,4 +1,4 @@
-"""Tries all that an algorithm promises: in virtual time, then on MPI."""
+"""Contract checking for one algorithm: first in the simulator, then on MPI."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -14,16 +14,17 @@ from dsgd_bench.testing.search import Broken
 
 @dataclass(frozen=True)
 class Asked:
-    """What is to be tried.
+    """Selection of the contracts and cases to check.
 
     Attributes
     ----------
     contracts : sequence of Contract
-        In this order.
+        The contracts, in the order in which they are checked.
     ranks, seed : int, optional
-        The only number of ranks, and the only schedule; by default many.
+        Restrict the check to one rank count or scheduler seed. By default several are
+        tested.
     machine : Machine, optional
-        Whose launcher starts the ranks of MPI; None leaves that part out.
+        Machine whose launcher starts the MPI ranks. None skips the checks on MPI.
     """
 
     contracts: Sequence[Contract] = tuple(CONTRACTS.values())
@@ -34,16 +35,16 @@ class Asked:
 
 @dataclass(frozen=True)
 class Finding:
-    """How one contract fared.
+    """Result of checking one contract.
 
     Attributes
     ----------
     contract : Contract
-        Which one.
+        The contract.
     on : str
-        ``"virtual"`` or ``"mpi"``; empty if it does not apply.
+        ``"virtual"`` or ``"mpi"``; empty if the contract does not apply.
     broken : Broken, optional
-        The smallest case in which it is broken.
+        The smallest failing case, or None if there is no violation.
     """
 
     contract: Contract
@@ -52,12 +53,12 @@ class Finding:
 
 
 def contracts(names: Sequence[str] | None) -> tuple[Contract, ...]:
-    """Return the contracts of these names, or all.
+    """Return the named contracts, or all contracts if `names` is empty.
 
     Raises
     ------
     ConfigError
-        If there is none of a name.
+        If a name is unknown.
     """
     for name in names or ():
         if name not in CONTRACTS:
@@ -69,17 +70,17 @@ def contracts(names: Sequence[str] | None) -> tuple[Contract, ...]:
 
 
 def check(kind: str, asked: Asked) -> Iterator[Finding]:
-    """Yield how every contract fares, as soon as it is known.
+    """Check the contracts and yield each result as soon as it is available.
 
-    On MPI only those are tried that hold in virtual time. If the algorithm does not
-    even run, that is all there is to know.
+    Contracts that fail in the simulator are not checked on MPI. If the contract
+    ``runs`` fails, all remaining contracts are skipped.
 
     Raises
     ------
     ConfigError
-        If it cannot run on the ranks that were asked for.
+        If the algorithm does not support the requested number of ranks.
     LaunchError
-        If ranks of MPI cannot be started.
+        If the MPI ranks cannot be launched.
     """
     algorithm = ALGORITHMS[kind]
     sizes = search.possible(kind, [asked.ranks] if asked.ranks else search.SIZES)

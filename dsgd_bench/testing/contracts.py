@@ -1,4 +1,4 @@
-"""The table of contracts: who promises what, and where that is tried."""
+"""Registry of contracts, with the algorithms and backends to which each applies."""
 
 import inspect
 from collections.abc import Callable
@@ -13,22 +13,23 @@ from dsgd_bench.trial import resume_probe
 
 @dataclass(frozen=True)
 class Contract:
-    """One promise.
+    """An invariant that an algorithm must satisfy.
 
     Attributes
     ----------
     holds : callable
-        Raises `ContractError` for a case in which it is broken.
+        Test function; raises `ContractError` if a case violates the contract.
     claims : set of str
-        Traits that an algorithm must claim for it to apply.
+        The contract applies only to algorithms that declare all of these traits.
     alone : bool
-        Whether it is about a single rank.
+        Whether the contract applies to single-rank runs only.
     only : str
-        ``"virtual"`` or ``"mpi"`` if it means something only there.
+        ``"virtual"`` or ``"mpi"`` to restrict the contract to that backend.
     lossless : bool
-        Whether it compares with plain SGD, and so exempts the trait ``lossy``.
+        Whether the contract compares with plain SGD, and therefore does not apply to
+        algorithms with the trait ``lossy``.
     hint : str
-        Advice that ``check`` prints when it is broken.
+        Advice that ``check`` prints when the contract is violated.
     """
 
     holds: Callable[[Case], None]
@@ -40,21 +41,21 @@ class Contract:
 
     @property
     def name(self) -> str:
-        """What the command line calls it."""
+        """The contract's name on the command line."""
         return self.holds.__name__.replace("_", "-")
 
     @property
     def sentence(self) -> str:
-        """The promise."""
+        """One-line description: the first line of the test function's docstring."""
         return (inspect.getdoc(self.holds) or "").partition("\n")[0].rstrip(".")
 
     def lacks(self, algorithm: Algorithm) -> list[str]:
-        """Return the traits that the algorithm would have to claim."""
+        """Return the traits that the algorithm lacks for this contract to apply."""
         exempt = ["not lossy"] if self.lossless and "lossy" in algorithm.traits else []
         return sorted(self.claims - algorithm.traits) + exempt
 
     def means_something(self, size: int, kind: str) -> bool:
-        """Tell whether it can be tried on so many ranks of that kind."""
+        """Return whether the contract applies to `size` ranks on backend `kind`."""
         return self.only in ("", kind) and (size == 1 or not self.alone)
 
 
@@ -100,4 +101,4 @@ CONTRACTS = {
         Contract(traits.per_gradient_lr, _claimed("per-gradient-lr")),
     )
 }
-"""Name -> contract, in the order in which they are tried."""
+"""Contracts by name, in the order in which they are checked."""

@@ -1,7 +1,7 @@
-"""Drive an algorithm on one rank with gradients that the contract chooses.
+"""Test harness that runs an algorithm on one rank with scripted gradients.
 
-Everything between the gradient and the network is what a trial has: `Worker`,
-optimizer, budget and accounts.
+Everything between the gradient and the network is the code that real trials use:
+`Worker`, the optimizer, the budget and the step timers.
 """
 
 from collections.abc import Callable, Generator, Mapping, Sequence
@@ -35,26 +35,26 @@ from dsgd_bench.trial.budget import Budget, Service
 from dsgd_bench.trial.worker import Worker, drive
 
 DIMENSION = 7
-"""Elements of a model, so that halves and quarters of it differ."""
+"""Model dimension, chosen so that it does not split evenly into halves or quarters."""
 
 SAMPLES = 1024
-"""Samples of an epoch, each a gradient."""
+"""Samples per epoch. Each gradient uses one sample."""
 
 Slope = Callable[[int, int, Array], Any]
 """``slope(rank, step, x)`` is the gradient of one rank in one step."""
 
 Put = Callable[[Array], Array]
-"""Copies a model to where it is to lie."""
+"""Function that copies a model to the target device."""
 
 
 def flat(rank: int, step: int, x: Array) -> float:
-    """Return no gradient at all."""
+    """Return a zero gradient."""
     del rank, step, x
     return 0.0
 
 
 def bowl(rank: int, step: int, x: Array) -> Array:
-    """Return the gradient of f(x) = 1/4 ||x - c||^2, with a center c of every rank."""
+    """Return the gradient of f(x) = 1/4 ||x - c||^2, where c depends on the rank."""
     del step
     return 0.5 * (x - np.cos(np.arange(x.size) + rank))
 
@@ -65,20 +65,20 @@ def start_of(rank: int, dimension: int = DIMENSION) -> Array:
 
 
 def own_start(kind: str, rank: int) -> Array:
-    """Return the first model of a rank: its own, if the algorithm allows that."""
+    """Return a rank's initial model, distinct per rank if the algorithm allows it."""
     common = ALGORITHMS[kind].traits & {"center", "eventually-identical"}
     return start_of(0 if common else rank)
 
 
 class Sloped:
-    """`Problem` whose gradient is `slope`; it remembers every gradient it gave.
+    """`Problem` that takes its gradients from `slope` and records them.
 
     Parameters
     ----------
     rank : int
-        Whose gradients these are.
+        The rank that computes the gradients.
     start : array of shape (dim,)
-        The first model.
+        The initial model.
     slope : callable
         See `Slope`.
     put : callable
@@ -121,28 +121,28 @@ class Sloped:
 
 @dataclass
 class Walk:
-    """What one rank saw: models as yielded, gradients as given, and its accounts.
+    """Record of one rank's run: its models, gradients, timers and counters.
 
     Attributes
     ----------
     models : list of array
-        As they were yielded: the first one, then one per step.
+        The yielded models: the initial model, then one per step.
     gradients : list of array
-        As they were given.
+        The computed gradients, in order.
     final : array of shape (dim,)
-        What the array that was handed in holds after closing.
+        Contents of the algorithm's input array after its generator was closed.
     rows : list of tuple
-        The ledger's, one per step.
+        The ledger's rows, one per step.
     counts : dict
-        The ledger's, by name.
+        The ledger's counters, by name.
     exchanges : dict of int to int
-        Exchanges by the other rank.
+        Number of exchanges with each peer rank.
     serves : bool
         Whether this rank is a server.
     handed_over : int
-        Bytes handed over to be sent until everything was closed.
+        Bytes submitted for sending, including those sent while closing.
     state : State
-        What this rank needs to go on from here.
+        Checkpoint state from which this rank can resume.
     """
 
     models: list[Array]
@@ -156,24 +156,24 @@ class Walk:
     state: State = field(default_factory=State)
 
     def column(self, name: str) -> Array:
-        """Return what the ledger noted under a name, by step."""
+        """Return the named ledger column, with one value per step."""
         index = COLUMNS.index(name)
         return np.array([row[index] for row in self.rows], np.float64)
 
     @property
     def spent(self) -> Array:
-        """All gradients of this rank, added up."""
+        """Sum of all gradients of this rank."""
         total: Array = sum(self.gradients, np.zeros_like(self.final))
         return total
 
 
 def workers(walks: list[Walk]) -> list[Walk]:
-    """Return what those ranks saw that compute gradients."""
+    """Return the records of the worker ranks, excluding servers."""
     return [w for w in walks if not w.serves]
 
 
 def settled(walks: list[Walk]) -> Array:
-    """Return the model that counts in the end: the center, or the mean of all."""
+    """Return the final global model: the servers' model, or the mean over ranks."""
     center = [w.final for w in walks if w.serves]
     if center:
         return np.asarray(np.sum(center, axis=0))
@@ -181,7 +181,7 @@ def settled(walks: list[Walk]) -> Array:
 
 
 def models_after(walks: list[Walk], step: int) -> Array:
-    """Return the model that counts after a step of a synchronous algorithm."""
+    """Return the global model after a step of a synchronous algorithm."""
     n = len(workers(walks))
     center = [w.models[n * step] for w in walks if w.serves]
     if center:
@@ -195,7 +195,7 @@ def mean(vectors: Sequence[Array] | Array) -> Array:
     return average
 
 
-def a_trial(  # noqa: PLR0913 (a contract names what it is about)
+def a_trial(  # noqa: PLR0913 (each contract passes only the options it tests)
     fabric: Fabric,
     kind: str,
     *,
@@ -207,7 +207,7 @@ def a_trial(  # noqa: PLR0913 (a contract names what it is about)
     variation: float = 0.0,
     seed: int = 0,
 ) -> Trial:
-    """Return a trial for `Worker`; gradients take a while, on MPI a short one."""
+    """Return a trial for `Worker`, with a shorter default gradient time on MPI."""
     if compute is None:
         compute = 0.003 if fabric.kind == "virtual" else 0.001
     times = ComputeSpec("emulated" if compute else "measured", compute)
@@ -225,7 +225,7 @@ def a_trial(  # noqa: PLR0913 (a contract names what it is about)
     )
 
 
-def walk(  # noqa: PLR0913 (a contract names what it is about)
+def walk(  # noqa: PLR0913 (each contract passes only the options it tests)
     fabric: Fabric,
     algorithm: str,
     *,
@@ -238,10 +238,10 @@ def walk(  # noqa: PLR0913 (a contract names what it is about)
     before: Walk | None = None,
     **more: Any,
 ) -> Walk:
-    """Run one rank as `dsgd_bench.trial.run` does, up to step `steps` or a `budget`.
+    """Run one rank as `dsgd_bench.trial.run` does, for `steps` steps or a `budget`.
 
-    `start` is the first model of this rank, by default a model common to all; it goes
-    on from `before` if there is one; `more` goes into `a_trial`.
+    `start` is this rank's initial model (by default the same on all ranks). If `before`
+    is given, the run resumes from it. `more` is passed to `a_trial`.
     """
     entry = ALGORITHMS[algorithm]
     start = start_of(0) if start is None else start
@@ -283,14 +283,14 @@ def walk(  # noqa: PLR0913 (a contract names what it is about)
 
 
 def saved(step: int, state: State) -> State:
-    """Return a state as it would be read from a checkpoint."""
+    """Return a copy of a state, as if it were read back from a checkpoint."""
     copied = State(step)
     copied.arrays = {name: host(array).copy() for name, array in state.arrays.items()}
     return copied
 
 
 def later(slope: Slope, before: Walk) -> Slope:
-    """Return `slope` counted from the gradients that were given before."""
+    """Return `slope` with its step offset by the number of gradients in `before`."""
     given = before.state.arrays["gradients"].item(0)
     return lambda rank, step, x: slope(rank, step + given, x)
 
@@ -298,7 +298,7 @@ def later(slope: Slope, before: Walk) -> Slope:
 def a_budget(
     spec: BudgetSpec, board: Board, worker: Worker, algorithm: Algorithm
 ) -> Budget:
-    """Return a budget as a trial has it."""
+    """Return a budget set up as in a real trial."""
     return Budget(
         spec,
         board,
@@ -311,12 +311,12 @@ def a_budget(
 
 
 def noting(steps: Steps, models: list[Array], like: Array) -> Steps:
-    """Yield what `steps` yields and keep a copy of it.
+    """Forward the models that `steps` yields, appending a copy of each to `models`.
 
     Raises
     ------
     ContractError
-        If it is no generator, or yields anything but a model `like` the first one.
+        If `steps` is not a generator, or yields a value without the shape of `like`.
     """
     if not isinstance(steps, Generator):
         raise ContractError(
@@ -324,7 +324,7 @@ def noting(steps: Steps, models: list[Array], like: Array) -> Steps:
         )
     try:
         for x in steps:
-            if x is not None:  # of which `drive` says what is wrong
+            if x is not None:  # `drive` reports a yielded None
                 if getattr(x, "shape", None) != like.shape:
                     said = f"yields {name_of(x)}, not the model: write `yield x`"
                     raise ContractError(said)
@@ -335,7 +335,7 @@ def noting(steps: Steps, models: list[Array], like: Array) -> Steps:
 
 
 def name_of(value: object) -> str:
-    """Return what a value is, in words for people."""
+    """Describe the type or shape of a value for an error message."""
     shape = getattr(value, "shape", None)
     kind = "None" if value is None else f"a value of type {type(value).__name__}"
     return kind if shape is None else f"an array of shape {shape}"

@@ -1,8 +1,8 @@
-"""What every algorithm promises, whatever it claims.
+"""Universal contracts, which apply to every algorithm regardless of its traits.
 
-Each contract is a function of a `Case`: its docstring is the promise, and it raises
-`ContractError` where that is broken. Tolerances are rounding, in double precision, of
-so many steps on models of size one.
+Each contract is a function that takes a `Case` and raises `ContractError` on a
+violation. ``check`` prints the first line of its docstring. The tolerances allow for
+double-precision rounding over the steps taken, for model elements of order one.
 """
 
 import tracemalloc
@@ -56,7 +56,7 @@ OPTIMIZERS = {
 
 
 def runs(case: Case) -> None:
-    """Take every step on any schedule: no error, no deadlock, no infinite model."""
+    """Run on any schedule without errors, deadlocks or non-finite models."""
     steps = case.steps(12)
     for rank, w in enumerate(case.walk(apart=True, steps=steps)):
         for step, model in enumerate([*w.models, w.final]):
@@ -68,7 +68,7 @@ def runs(case: Case) -> None:
 
 
 def first_model(case: Case) -> None:
-    """Yield the given model before the first step."""
+    """Yield the initial model before the first step."""
     walks = case.walk(apart=True, steps=1)
     for rank, w in enumerate(workers(walks)):
         equal("the first model", w.models[0], case.start(rank), rank=rank, step=0)
@@ -77,7 +77,7 @@ def first_model(case: Case) -> None:
 
 
 def final_model(case: Case) -> None:
-    """Leave the last model in the given array when closed."""
+    """Leave the final model in the input array when closed."""
     steps = case.steps(5)
     walks = case.walk(slope=lambda *_: 1.0, steps=steps)
     ends = mean([w.final for w in workers(walks)])
@@ -90,7 +90,7 @@ def final_model(case: Case) -> None:
     if "lossy" in case.algorithm.traits or not case.algorithm.traits:
         _check_lossy_final_model(case, walks, moved)
         return
-    # messages may be under way: its last step at least, and no step thrice
+    # messages may be in flight: require at least one step, and at most three times all
     wrong = (moved < 0.09) | (moved > 0.3 * steps)
     if wrong.any():
         came = f"{moved[wrong][0]:.6g}"
@@ -108,10 +108,10 @@ def _check_lossy_final_model(case: Case, walks: list[Walk], moved: Array) -> Non
 
 
 def one_worker(case: Case) -> None:
-    """Be sequential SGD if alone, with every optimizer that it takes."""
+    """Match sequential SGD on one worker, with every supported optimizer."""
     steps = case.steps(12)
-    more: dict[str, Any] = {"budget": BudgetSpec(steps=steps)}  # it knows the epochs
-    if case.algorithm.free_running and case.virtual:  # its thread has to keep pace
+    more: dict[str, Any] = {"budget": BudgetSpec(steps=steps)}  # schedules need epochs
+    if case.algorithm.free_running and case.virtual:  # its helper thread must keep up
         more["compute"] = 0.01
     for name, spec in OPTIMIZERS.items():
         if takes(case.algorithm, spec):
@@ -122,7 +122,7 @@ def one_worker(case: Case) -> None:
 
 
 def sequential_sgd(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
-    """Return the models of plain sequential SGD on `bowl`, by the textbook."""
+    """Return the iterates of a reference implementation of SGD on `bowl`."""
     if spec.kind != "sgd":
         return sequential_adam(x, spec, steps)
     models, velocity = [x], np.zeros_like(x)
@@ -139,7 +139,7 @@ def sequential_sgd(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
 
 
 def sequential_adam(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
-    """Return the models of Adam or AdamW on `bowl`, by the papers."""
+    """Return the iterates of a reference implementation of Adam or AdamW on `bowl`."""
     models, m, v = [x], np.zeros_like(x), np.zeros_like(x)
     for step in range(steps):
         decay = spec.weight_decay * x
@@ -155,12 +155,12 @@ def sequential_adam(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
 
 
 def takes(algorithm: Algorithm, spec: OptimizerSpec) -> bool:
-    """Tell whether one worker of an algorithm does what the optimizer alone does.
+    """Return whether one worker of an algorithm should match the optimizer `spec`.
 
-    Not if it moves models by gradients or a momentum of its own, too, or if these are
-    not yet in the models at which gradients are taken while a center answers. Weight
-    decay and schedules of one that is free running act when its thread applies a
-    gradient.
+    It does not if the algorithm also updates the model with raw gradients or its own
+    momentum, or if these terms are missing from the model at which a gradient is
+    computed while the server's reply is pending. A free-running algorithm applies
+    weight decay and schedules only when its helper thread applies a gradient.
     """
     apart = algorithm.traits & {"own-momentum", "sgd"}
     if apart and (spec.kind != "sgd" or spec.clip):
@@ -175,7 +175,7 @@ def takes(algorithm: Algorithm, spec: OptimizerSpec) -> bool:
 
 
 def reproducible(case: Case) -> None:
-    """Do the same for the same seed, bit by bit."""
+    """Give bit-identical results for the same seed."""
     first, again = (case.walk(apart=True, steps=case.steps(6)) for _ in range(2))
     for rank, (one, other) in enumerate(zip(first, again, strict=True)):
         equal_steps("the model of a second run", other.models, one.models, rank=rank)
@@ -184,7 +184,7 @@ def reproducible(case: Case) -> None:
 
 
 def resumes(case: Case) -> None:
-    """Reach the same model after a stop and a resume as without them."""
+    """Reach the same model with and without a stop and resume."""
     checked = case.algorithm.checked_with
     variants = [checked]
     # `checked_with` often turns off the feature that has state, such as a momentum
@@ -201,7 +201,7 @@ def resumes(case: Case) -> None:
 
 
 def traffic(case: Case) -> None:
-    """Send as many models per gradient as stated."""
+    """Send the declared number of models per gradient."""
     steps = case.steps(6)
     walks = case.walk(steps=steps)
     stated = case.algorithm.sent(case.algorithm.checked_with, case.size)
@@ -209,7 +209,7 @@ def traffic(case: Case) -> None:
     restarts = "restarts" in case.algorithm.traits
     for rank, w in enumerate(walks):
         if stated is None and not w.exchanges:
-            continue  # the number is a result, and nothing but the bytes tells it
+            continue  # no declared or counted number to compare the bytes with
         if restarts and w.serves:  # it sends a model per fetch, not per gradient
             continue
         sent = float(sum(w.exchanges.values()))
@@ -217,12 +217,12 @@ def traffic(case: Case) -> None:
             sent = stated * steps * (share if w.serves else 1)
         nbytes = w.final.nbytes
         if "push-sum" in case.algorithm.traits:
-            nbytes += w.final.itemsize  # the weight is really sent
-        # where ranks send as they can, one may receive more than it sends
+            nbytes += w.final.itemsize  # the push-sum weight is sent too
+        # with asynchronous sends, a rank may receive more than it sends
         heard = sum(other.exchanges.get(rank, 0) for other in walks)
         heard += w.counts.get("abandoned", 0)
         for direction, most in (("out", sent), ("in", max(sent, heard))):
-            # what is sent after the last step has been closed is in no step
+            # only an upper bound: bytes sent after the last step belong to no step
             booked = w.column(f"bytes_{direction}").sum() / nbytes
             if booked > most + 1e-9:
                 what = f"the number of models that went {direction} in {steps} steps"
@@ -232,12 +232,12 @@ def traffic(case: Case) -> None:
 
 
 def accounts(case: Case) -> None:
-    """Account for the time of every step, once."""
+    """Attribute the time of every step exactly once."""
     for rank, w in enumerate(case.walk(steps=case.steps(6))):
         parts = sum(w.column(name) for name in SPANS)
         duration = w.column("duration")
         equal("the time booked twice", np.maximum(parts - duration, 0), 0 * parts, 1e-9)
-        if case.virtual and not case.seed:  # looks at words take time on a hostile one
+        if case.virtual and not case.seed:  # otherwise polling control words takes time
             exchanged = w.column("transfer") + w.column("waiting") > 0
             missing = np.where(exchanged, 0.0, 0.9 * duration - parts)
             equal("the time not booked", np.maximum(missing, 0), 0 * parts, rank=rank)
@@ -247,7 +247,7 @@ def accounts(case: Case) -> None:
 
 
 def memory(case: Case) -> None:
-    """Allocate nothing of the model's size in a step."""
+    """Allocate no model-sized buffers during a step."""
     dimension, algorithm = 2**18, case.algorithm
 
     def work(fabric: Fabric) -> float:
@@ -264,7 +264,7 @@ def memory(case: Case) -> None:
         peak = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
         for _ in walking if worker.serves else ():
-            pass  # until the workers have left
+            pass  # serve until the workers have finished
         walking.close()
         return peak / x.nbytes
 
@@ -275,7 +275,7 @@ def memory(case: Case) -> None:
 
 
 class _Still:
-    """`Problem` of a large model whose gradient is always the same, and costs none."""
+    """`Problem` with a large model and a constant gradient that allocates nothing."""
 
     labels = optimum = held = None
     samples, dtype = SAMPLES, np.dtype(np.float64)

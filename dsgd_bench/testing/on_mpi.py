@@ -1,7 +1,8 @@
-"""The same contracts on the ranks of an MPI job, which the launcher of `run` starts.
+"""Contract checking on real MPI ranks, launched in the same way as by ``run``.
 
-One job tries one contract after the other. Where the numbers are wrong, all ranks see
-it and go on with the next; a rank that raises ends the job, or the others would wait.
+One job checks the contracts in sequence. All ranks see a numerical mismatch and move on
+to the next contract. An exception on one rank aborts the job, because the other ranks
+would hang.
 """
 
 import json
@@ -28,18 +29,18 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 SIZES = (1, 2, 4)
-"""Numbers of ranks: with four there is one that is no neighbor, so all is tried there;
-on fewer only what is broken."""
+"""Rank counts. All contracts are checked on four ranks, where some pairs of ranks are
+not neighbors. Only the violated ones are checked again on fewer ranks."""
 
 WATCHDOG = 20.0
-"""Seconds without a step after which the ranks are ended."""
+"""Seconds without a completed step after which the ranks are terminated."""
 
 ANSWER = "DSGD_BENCH_CHECK "
-"""Begins the line that tells how a contract fared."""
+"""Prefix of the output lines that report the start and the result of a contract."""
 
 
 HANGS = re.compile(r"watchdog: (rank \d+) ")
-"""Begins the stacks of a rank that is ended."""
+"""Pattern of the line before the stack dump of a rank that the watchdog terminates."""
 
 
 class LaunchedRanks:
@@ -48,14 +49,15 @@ class LaunchedRanks:
     Parameters
     ----------
     fabric : MpiFabric
-        Of all ranks of the job.
+        Fabric that spans all ranks of the job.
     watchdog : Watchdog
-        Follows what they do.
+        Monitors the progress of the ranks.
 
     Attributes
     ----------
     apart : bool
-        Whether this rank does work of its own; what it raises then no other knows.
+        Whether this rank is running rank-local work, so that the other ranks would not
+        see an exception that it raises.
     """
 
     kind = "mpi"
@@ -65,14 +67,14 @@ class LaunchedRanks:
         self.apart = False
 
     def some(self, cases: list[Any]) -> list[Any]:
-        return cases[:1]  # virtual time had all
+        return cases[:1]  # the simulator has covered all of them
 
     def together(
         self, size: int, work: Work, *, seed: int = 0, **network: Any
     ) -> list[Any]:
         del seed, network
         fabric, results = self._fabric, None
-        part = fabric.part(range(size))  # with accounts of its own
+        part = fabric.part(range(size))  # has its own ledger
         self.apart = True
         with rank_process.in_trial(self._watchdog, fabric, part, None, WATCHDOG):
             if part is not None:
@@ -89,14 +91,15 @@ class LaunchedRanks:
 def smallest(
     contracts: Sequence[Contract], kind: str, sizes: Sequence[int], machine: Machine
 ) -> list[tuple[Contract, Broken | None]]:
-    """Return what is broken on the most ranks, in the smallest case, by contract.
+    """Check the contracts on the largest size, and shrink each failing case.
 
-    Where ranks had to be ended, the contracts after that one were not tried.
+    Returns each contract with its smallest failing case, or None if it holds. If the
+    job was aborted, the contracts that it did not reach are omitted.
 
     Raises
     ------
     LaunchError
-        If the ranks cannot be started.
+        If the ranks cannot be launched.
     """
     *fewer, most = sizes
     names = [one.name for one in contracts if one.means_something(most, "mpi")]
@@ -113,14 +116,14 @@ def smallest(
 def try_out(
     names: Sequence[str], kind: str, size: int, machine: Machine
 ) -> dict[str, Broken | None]:
-    """Try contracts on MPI; return for each that was tried what is broken.
+    """Check contracts in one MPI job; map each name to its violation or None.
 
-    Those after one whose ranks had to be ended are missing.
+    If the job was aborted, the contracts that it did not reach are omitted.
 
     Raises
     ------
     LaunchError
-        If the ranks cannot be started.
+        If the ranks cannot be launched.
     """
     found: dict[str, Broken | None] = {}
     begun: list[str] = []
@@ -148,12 +151,12 @@ def try_out(
 
 
 class LastWords:
-    """What ranks print that are ended, as one sentence.
+    """Parser that condenses the output of aborted ranks into one error message.
 
     Parameters
     ----------
     file : str
-        The algorithm's: its lines are looked for in the stacks of ranks that hang.
+        The algorithm's source file, which is searched for in the stacks of hung ranks.
     """
 
     def __init__(self, file: str) -> None:
@@ -163,15 +166,15 @@ class LastWords:
         self._lines: dict[str, str] = {}
 
     def hear(self, line: str) -> None:
-        """Take note of a line of output."""
+        """Process one line of output."""
         self._said = self._said or rank_process.sentence(line)
         if hangs := HANGS.match(line):
             self._rank = hangs[1]
-        elif frame := self._frame.match(line):  # the innermost one comes first
+        elif frame := self._frame.match(line):  # the innermost frame comes first
             self._lines.setdefault(self._rank, frame[1])
 
     def sentence(self) -> str:
-        """Return why they ended, or nothing."""
+        """Return the reason for the abort, or an empty string if it is unknown."""
         if not self._lines:
             return self._said
         where = [f"{rank} is in line {at}" for rank, at in sorted(self._lines.items())]
@@ -179,7 +182,7 @@ class LastWords:
 
 
 def on_rank(algorithm: str, size: int, names: Sequence[str]) -> None:
-    """Be one rank of the job that `try_out` starts."""
+    """Run this process as one rank of the job that `try_out` launches."""
     rank_process.prepare_process()
     kind = known(algorithm)
     fabric = rank_process.meet(size)

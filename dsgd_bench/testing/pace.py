@@ -1,4 +1,4 @@
-"""How far ranks go, and how far ahead of each other: budgets of contracts."""
+"""Step budgets for contracts, including budgets that keep ranks in lockstep."""
 
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.fabric.base import Fabric
@@ -6,28 +6,28 @@ from dsgd_bench.testing.broken import ContractError
 from dsgd_bench.trial.budget import Budget
 
 PATIENCE = 60.0
-"""Seconds in which even a busy computer lets a thread have its turn."""
+"""Seconds within which even a loaded machine is expected to schedule a thread."""
 
 
 class Exactly:
-    """`Budget` of so many steps on every rank, asynchronous or not."""
+    """`Budget` of a fixed number of steps per rank, for asynchronous ranks too."""
 
     def __init__(self, steps: int) -> None:
         self._steps = steps
         self.epochs = 0.0
 
     def lasts(self, steps: int, elapsed: float) -> bool:
-        """Tell whether this rank takes another step."""
+        """Return whether this rank takes another step."""
         del elapsed
         return steps < self._steps
 
 
 class InTurn(Exactly):
-    """As many steps, no rank more than one ahead, each with an averaging of its own.
+    """Fixed step budget with a barrier and at least one averaging per step.
 
-    How fast ranks that share cores get on is the operating system's affair: one may
-    take all its steps before another begins, or before its own communication thread
-    has averaged once.
+    When ranks share cores, the OS scheduler could otherwise let one rank take all its
+    steps before another starts, or before its own communication thread has averaged
+    even once.
     """
 
     def __init__(self, steps: int, fabric: Fabric, algorithm: Algorithm) -> None:
@@ -43,10 +43,10 @@ class InTurn(Exactly):
 
 
 class KeepingPace:
-    """A budget that goes on once the communication thread has taken over all gradients.
+    """Budget wrapper that waits until the communication thread applies all gradients.
 
-    A lone worker is sequential SGD as long as that thread keeps pace, which on a busy
-    computer it may not: how soon a thread has its turn is the system's affair.
+    A single worker matches sequential SGD only while that thread keeps up, which the OS
+    scheduler does not guarantee on a loaded machine.
     """
 
     def __init__(self, budget: Budget, fabric: Fabric) -> None:
@@ -55,14 +55,14 @@ class KeepingPace:
 
     @property
     def epochs(self) -> float:
-        """Epochs done."""
+        """Number of completed epochs."""
         return self._budget.epochs
 
     def lasts(self, steps: int, elapsed: float) -> bool:
-        """Tell whether this rank takes another step."""
+        """Return whether this rank takes another step."""
         if self._begun:  # the first step starts the thread
             self._await_pass()
-            self._await_pass()  # the one before may have begun too early
+            self._await_pass()  # the first pass may have started before the gradient
         self._begun = True
         return self._budget.lasts(steps, elapsed)
 

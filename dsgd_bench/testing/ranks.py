@@ -1,4 +1,4 @@
-"""Where contracts run ranks: in virtual time, or on the ranks of an MPI job."""
+"""Backend protocol for running contracts on ranks, and its simulated backend."""
 
 from collections.abc import Callable
 from typing import Any, Protocol
@@ -7,11 +7,11 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
 
 Work = Callable[[Fabric], Any]
-"""What one rank does."""
+"""Function that each rank runs."""
 
 
 class Ranks(Protocol):
-    """Ranks that do some work together.
+    """Backend that runs a function on a group of ranks.
 
     Attributes
     ----------
@@ -22,24 +22,24 @@ class Ranks(Protocol):
     kind: str
 
     def some(self, cases: list[Any]) -> list[Any]:
-        """Return those of many cases that are worth a launch of ranks here.
+        """Return the subset of `cases` that is worth running on this backend.
 
-        All in virtual time. On MPI fewer: what differs between them (the graphs, say)
-        is computed and not exchanged.
+        The simulator runs all cases. MPI runs fewer, because the cases (such as graphs)
+        differ in what is computed, not in the communication mechanism.
         """
 
     def together(
         self, size: int, work: Work, *, seed: int = 0, **network: Any
     ) -> list[Any]:
-        """Run ``work(fabric)`` on `size` ranks; return every rank's result, by rank.
+        """Run ``work(fabric)`` on `size` ranks and return the results by rank.
 
-        On MPI all ranks get all results, those that had no work too, so that all of
-        them fail together; `seed` and `network` mean something in virtual time only.
+        On MPI, all ranks, including idle ones, receive all results, so that they pass
+        or fail together. `seed` and `network` apply only to the simulator.
         """
 
 
 class VirtualRanks:
-    """`Ranks` in virtual time: any number of them, and every seed another schedule."""
+    """`Ranks` in the simulator, for any rank count and with one schedule per seed."""
 
     kind = "virtual"
 

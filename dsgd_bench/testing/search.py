@@ -1,6 +1,6 @@
-"""Looks for the smallest case in which a contract is broken, in virtual time.
+"""Search for the smallest simulated case that violates a contract (shrinking).
 
-Fewest ranks first, then the earliest step, then the first schedule.
+Cases are ordered by rank count, then by the failing step, then by scheduler seed.
 """
 
 import signal
@@ -16,30 +16,30 @@ from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import Contract
 
 SIZES = (1, 2, 3, 4, 5, 8)
-"""Numbers of ranks: small ones and powers of two, and neither."""
+"""Rank counts to test: small counts, powers of two, and one that is neither."""
 
 SEEDS = range(5)
-"""Schedules of each of them: an even one and hostile ones."""
+"""Scheduler seeds for each rank count: 0 is uniform, the others are adversarial."""
 
 LIMIT_SECONDS = 20.0
-"""Of computing, in which a case ends that takes less than one: an endless loop."""
+"""Timeout that catches infinite loops. A normal case takes less than a second."""
 
 
 @dataclass(frozen=True)
 class Broken:
-    """A case in which a contract is broken, and what is wrong there."""
+    """A failing case and its contract violation."""
 
     case: Case
     error: ContractError
 
 
 def possible(kind: str, sizes: Sequence[int]) -> list[int]:
-    """Return on how many ranks an algorithm can run.
+    """Return the rank counts in `sizes` that the algorithm supports.
 
     Raises
     ------
     ConfigError
-        If on none of them; the sentence is that of the largest.
+        If it supports none. The error is the one for the last rank count.
     """
     found, refusal = [], None
     for size in sizes:
@@ -58,7 +58,7 @@ def possible(kind: str, sizes: Sequence[int]) -> list[int]:
 def smallest(
     contract: Contract, kind: str, sizes: Sequence[int], seeds: Sequence[int]
 ) -> Broken | None:
-    """Return the smallest case in which a contract is broken; None if it holds."""
+    """Return the smallest case that violates a contract, or None if it holds."""
     for size in sizes:
         if not contract.means_something(size, "virtual"):
             continue
@@ -75,7 +75,7 @@ def smallest(
 
 
 def try_out(contract: Contract, case: Case) -> Broken | None:
-    """Return what is wrong in one case; None if the contract holds there."""
+    """Check one case and return the violation, or None if the contract holds."""
     try:
         with _limited(LIMIT_SECONDS):
             contract.holds(case)
@@ -85,7 +85,7 @@ def try_out(contract: Contract, case: Case) -> Broken | None:
 
 
 def _shortest(contract: Contract, broken: Broken) -> Broken:
-    """Return the same case with as few steps as show that it is broken."""
+    """Shrink a failing case to the fewest steps that still fail."""
     for longest in range(1, broken.error.step or 1):
         shorter = try_out(contract, replace(broken.case, longest=longest))
         if shorter is not None:
@@ -95,7 +95,7 @@ def _shortest(contract: Contract, broken: Broken) -> Broken:
 
 @contextmanager
 def _limited(seconds: float) -> Iterator[None]:
-    """End a block that takes longer, where a signal can: in the main thread."""
+    """Time out a block with SIGALRM; this has no effect outside the main thread."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return

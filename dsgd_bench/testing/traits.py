@@ -1,6 +1,6 @@
-"""What an algorithm promises by claiming a trait.
+"""Trait contracts, which apply only to algorithms that declare a given trait.
 
-Contracts like those of `everybody`, for algorithms with a trait out of
+They have the same form as the contracts in `everybody`. The traits are listed in
 `dsgd_bench.algorithms.facts.TRAITS`.
 """
 
@@ -36,19 +36,20 @@ from dsgd_bench.testing.ranks import VirtualRanks
 MOMENTUM = OptimizerSpec(lr=0.2, momentum=0.9)
 
 ADAMW = OptimizerSpec("adamw", lr=0.02, epsilon=0.01)
-"""With a smaller epsilon it makes steps of what rounding leaves of a gradient of 0."""
+"""A smaller epsilon would amplify rounding errors in zero gradients into full steps."""
 
 CLIPPED = OptimizerSpec(lr=0.2, clip=0.1)
 
 OPTIMIZERS = {"momentum": MOMENTUM, "AdamW": ADAMW, "clipping": CLIPPED}
 
 STEPS = (10, 40, 400)
-"""Steps in which models may come to agree. D-PSGD on a ring of eight leaves 0.804 of
-the distance in each: 0.11 after 10, 0.0002 after 40. Lazier averages take longer."""
+"""Step counts after which consensus is tested. D-PSGD on a ring of eight contracts the
+consensus distance by a factor of 0.804 per step: to 0.11 after 10 steps and 0.0002
+after 40. Algorithms that mix more slowly need more steps."""
 
 
 def mean_preserving(case: Case) -> None:
-    """Move the mean model by -lr times the mean gradient, whichever is slow."""
+    """Move the mean model by -lr times the mean gradient, even with a straggler."""
     synchronous = case.algorithm.synchronous
     steps = case.steps(5 if synchronous else 7)
     slow = SlowdownSpec() if synchronous else SlowdownSpec("constant", (0,), 3.0)
@@ -65,7 +66,7 @@ def mean_preserving(case: Case) -> None:
 
 
 def per_gradient_lr(case: Case) -> None:
-    """Apply each gradient alone: the raw rate is too high by the workers."""
+    """Apply each gradient separately at lr / workers, or at lr with raw_lr."""
     steps = case.steps(4)
     for raw in (False, True):
         spec = OptimizerSpec(lr=0.1, raw_lr=raw)
@@ -82,7 +83,7 @@ def per_gradient_lr(case: Case) -> None:
 
 
 def eventually_identical(case: Case) -> None:
-    """Have equal models on all workers once nothing is under way."""
+    """Have identical models on all workers once no messages are in flight."""
     steps = case.steps(7)
     slow = SlowdownSpec("constant", ranks=(0,), factor=5.0)
     first, *others = case.walk(steps=steps, slowdown=slow)
@@ -91,22 +92,22 @@ def eventually_identical(case: Case) -> None:
 
 
 def identical(case: Case) -> None:
-    """Have equal models on all workers after every step."""
+    """Have identical models on all workers after every step."""
     first, *others = workers(case.walk(steps=case.steps(6)))
-    rounding = 0.0 if case.virtual else 1e-14  # a library may add in another order
+    rounding = 0.0 if case.virtual else 1e-14  # MPI's reduction order may differ
     for rank, w in enumerate(others, 1):
         equal_steps("the model", w.models, first.models, rounding, rank=rank)
 
 
 def consensus(case: Case) -> None:
-    """Bring all models to their mean where there are no gradients."""
+    """Converge to the mean of the initial models when all gradients are zero."""
     starts = np.array([start_of(rank) for rank in range(case.size)])
     near = 0.05 * np.abs(starts - mean(starts)).max()
     for graph in case.graphs():
         on = "".join(f" on graph '{name}'" for name in graph.values())
         for steps in STEPS:
             final = _without_gradients(case, steps, graph)
-            # rounding of some averagings per step
+            # the tolerance allows for the rounding of a few averagings per step
             equal(
                 f"the mean of all models{on}", mean(final), mean(starts), steps * 3e-15
             )
@@ -119,7 +120,7 @@ def consensus(case: Case) -> None:
 
 
 def _without_gradients(case: Case, steps: int, graph: dict[str, str]) -> Array:
-    """Return the final models of all ranks, each from a start of its own."""
+    """Return the final models after zero-gradient steps from distinct starts."""
     settings = {**case.algorithm.checked_with, **graph}
 
     def work(fabric: Fabric) -> Array:
@@ -132,8 +133,8 @@ def _without_gradients(case: Case, steps: int, graph: dict[str, str]) -> Array:
 
 
 def synchronous(case: Case) -> None:
-    """Take equally many steps on all workers, although one clock ends the run."""
-    # every second gradient or so of every rank takes longer
+    """Take the same number of steps on all workers under a time budget."""
+    # on each rank, about half of the gradients are slowed down
     uneven = SlowdownSpec("transient", factor=3.0, probability=0.5)
     budget = BudgetSpec(seconds=0.1 if case.virtual else 0.02)
     first, *others = workers(case.walk(budget=budget, slowdown=uneven))
@@ -145,8 +146,8 @@ def synchronous(case: Case) -> None:
 
 
 def one_batch(case: Case) -> None:
-    """Do what a single worker does with the samples of all."""
-    batch, steps = 3, case.steps(14)  # more than an epoch of 100 from four ranks on
+    """Match a single worker that uses the combined batch of all workers."""
+    batch, steps = 3, case.steps(14)  # exceeds one epoch (100 samples) on 4+ ranks
 
     def work(batch: int, optimizer: OptimizerSpec) -> Callable[[Fabric], Walk]:
         def drive(fabric: Fabric) -> Walk:
@@ -168,7 +169,7 @@ def one_batch(case: Case) -> None:
 
 
 def push_sum(case: Case) -> None:
-    """Conserve the sums of numerators and of weights."""
+    """Conserve the sums of the push-sum numerators and weights."""
     steps = case.steps(6)
     walks = case.walk(apart=True, slope=flat, steps=steps)
     for rank, w in enumerate(walks):
@@ -183,7 +184,7 @@ def push_sum(case: Case) -> None:
 
 
 def same_everywhere(case: Case) -> None:
-    """Have the same models on MPI as in virtual time."""
+    """Produce the same models on MPI as in the simulator."""
     plain = {"plain", "own-momentum"} & case.algorithm.traits
     spec = OptimizerSpec() if plain else MOMENTUM
     here, there = (
