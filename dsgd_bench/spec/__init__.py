@@ -1,6 +1,6 @@
-"""What can be asked for: records of trials, machines, networks and batches, and names.
+"""Configuration records for trials, machines, networks and batch systems.
 
-Algorithms, problems, graphs and slowdowns are each a table of `offers`. A study names
-one by its name in that table, or by the place where the code stands: ``mine.py:my_sgd``
-or ``package.module:my_sgd`` (`own_code`).
+Algorithms, problems, graphs and slowdowns each have a registry (see `offers`). A study
+selects an entry by its registered name, or names a plug-in by its location:
+``mine.py:my_sgd`` or ``package.module:my_sgd`` (see `own_code`).
 """

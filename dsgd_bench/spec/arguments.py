@@ -1,4 +1,4 @@
-"""Settings of an algorithm or a problem: its keyword-only arguments."""
+"""Settings of an algorithm or problem, derived from its keyword-only arguments."""
 
 import dataclasses
 import inspect
@@ -14,7 +14,7 @@ from dsgd_bench.spec.strict import REQUIRED, Keys
 
 
 def settings_of(function: Callable[..., Any]) -> Keys:
-    """Return type and default of every keyword-only argument.
+    """Return the type and default of every keyword-only argument.
 
     An argument without a type takes any value; one without a default is required. An
     argument whose default cannot be stored in a trial, such as an array or a function,
@@ -62,7 +62,7 @@ def _is_storable(value: Any) -> bool:
 def _checkable(type_: Any, default: Any) -> Any:
     """Return the type that values are validated against.
 
-    That is `Any` if the annotation excludes the default None, as in ``n: int = None``.
+    This is `Any` if the annotation excludes the default None, as in ``n: int = None``.
     """
     if default is None:
         try:
@@ -73,10 +73,10 @@ def _checkable(type_: Any, default: Any) -> Any:
 
 
 def _type(annotation: Any, function: Callable[..., Any]) -> Any:
-    """Return a type; ``from __future__ import annotations`` leaves its text."""
+    """Return the type of an annotation, evaluating it first if it is a string."""
     if isinstance(annotation, str):
         names = getattr(inspect.unwrap(function), "__globals__", {})
-        with suppress(Exception):  # the user's own: what has no type takes any value
+        with suppress(Exception):  # an unresolvable annotation accepts any value
             return _type(eval(annotation, names), function)
         return Any
     if isinstance(annotation, dataclasses.InitVar):

@@ -1,7 +1,8 @@
-"""What a machine file may ask of the batch system, every text fit for a job script.
+"""Batch system settings of a machine file, validated for use in job scripts.
 
-A text that reaches a script is one line. Those that stand on ``#SBATCH`` lines have no
-quotes and backslashes either: Slurm reads these in a way of its own.
+Every string that is inserted into a script must be a single line. Strings on
+``#SBATCH`` lines must also be free of quotes and backslashes, because Slurm parses
+these by its own rules.
 """
 
 import sys
@@ -14,7 +15,7 @@ from dsgd_bench.spec.ranges import Few, Index, Ranks
 from dsgd_bench.spec.strict import SAYS
 
 _WORD = r"""[^\x00-\x1f\x7f-\x9f\u2028\u2029'"`\\]"""
-"""A character that means nothing to a shell within quotes, and nothing to Slurm."""
+"""Pattern of a character with no special meaning to Slurm or inside shell quotes."""
 
 Word = Annotated[
     str,
@@ -47,20 +48,20 @@ TimeLimit = Annotated[
 
 
 System = Literal["slurm", "local"]
-"""Names of batch systems: of their tables in a machine file."""
+"""Name of a batch system, which is also the name of its table in a machine file."""
 
 
 class BatchSpec(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """What every batch system is asked for.
+    """Job settings common to all batch systems.
 
     Attributes
     ----------
     time : str
         Time limit of a job: ``HH:MM:SS``, ``D-HH:MM:SS`` or minutes.
     restarts : int
-        How often a job that stopped before its end is put back into the queue.
+        Maximum number of times that a job is requeued after stopping unfinished.
     preamble : tuple of str
-        Lines of shell that are run before the trials.
+        Shell commands to run before the trials.
     """
 
     time: TimeLimit
@@ -78,7 +79,7 @@ class BatchSpec(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class LocalSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """What to ask the queue of this computer for; a job has all of the computer."""
+    """Job settings for the local queue, where a job gets the whole computer."""
 
     system: ClassVar[System] = "local"
     more: ClassVar[str] = "local.time or local.restarts"
@@ -90,31 +91,32 @@ class LocalSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 
 class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """What to ask the batch system Slurm for; None is not asked for.
+    """Job settings for Slurm; a setting that is None is not passed to sbatch.
 
     Attributes
     ----------
     template : str
-        File from which job scripts are made; beside the machine file, and once that
-        has been read, with its whole path.
+        Job script template, relative to the machine file. It becomes an absolute path
+        when the machine file is read.
     ranks_per_node : int
-        At most so many ranks on one node; a job gets as few nodes as that allows.
+        Maximum number of ranks per node. A job requests as few nodes as this allows.
     cores_per_rank : int or None
-        None: as many as the machine's `threads_per_rank`.
+        Cores per rank. None means the machine's `threads_per_rank`.
     gpus_per_node : int
-        0 for none.
+        GPUs per node; 0 requests none.
     account, partition, qos, constraint : str or None
-        Words of the site.
+        Site-specific values of the sbatch options with the same names.
     exclusive : bool
-        Whether no other job may run on the nodes.
+        Whether to request exclusive use of the nodes.
     array : int
-        So many identical jobs share the trials of one size.
+        Number of identical jobs that share the trials of one size.
     at_once : int or None
-        At most so many of them run at a time; None: no such limit.
+        Maximum number of array jobs running concurrently; None means no limit.
     modules : tuple of str
-        Loaded in this order, after ``module purge`` and before the preamble.
+        Environment modules to load, in order, after ``module purge`` and before the
+        preamble.
     options : tuple of str
-        Further options of sbatch, such as ``--mem=0``.
+        Additional sbatch options, such as ``--mem=0``.
     """
 
     system: ClassVar[System] = "slurm"
@@ -136,5 +138,5 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
 
     @property
     def templates(self) -> tuple[Path, ...]:
-        """The template and those beside it, which it may extend."""
+        """The ``*.j2`` files in the template's directory, which it may extend."""
         return tuple(filter(Path.is_file, Path(self.template).parent.glob("*.j2")))

@@ -16,9 +16,9 @@ class InputFile(Struct, frozen=True, forbid_unknown_fields=True):
     Attributes
     ----------
     section : str
-        The table of the study that names it: ``problem``, ``algorithm`` or ``compute``.
+        The study table that refers to it: ``problem``, ``algorithm`` or ``compute``.
     path : str
-        As the study names it.
+        The path as written in the study.
     sha256 : str
         Hash of its content.
     assumed : bool

@@ -1,4 +1,4 @@
-"""One trial on its way to the ranks, as a file."""
+"""The job file, which passes one trial from the launching process to the ranks."""
 
 from pathlib import Path
 
@@ -12,23 +12,23 @@ from dsgd_bench.spec.trial import Trial
 
 
 class Job(Struct, frozen=True, forbid_unknown_fields=True):
-    """One trial on its way to the ranks: all that they read.
+    """The complete input of the ranks that run one trial.
 
     Attributes
     ----------
     study : str
         Name of the study that the trial belongs to.
     trial : Trial
-        What is run.
+        The trial to run.
     machine : Machine
-        Where, and how long a rank may be silent.
+        The machine settings, including the watchdog timeout.
     largest : bool
-        Whether no trial of the study has more ranks, so that all hosts are there.
+        Whether no trial of the study has more ranks, so that all hosts take part.
     earlier : str
-        The trial of the same run that has finished last on as many ranks: its folder's
-        name beside this one's. Empty without one.
+        Name of the sibling folder of the trial that finished most recently in this run
+        with the same number of ranks. Empty if there is none.
     input_copies : dict of str to str
-        Input files that have changed since submission -> the copies to read instead.
+        Maps input files that have changed since submission to the copies to read.
     """
 
     study: str
@@ -39,7 +39,7 @@ class Job(Struct, frozen=True, forbid_unknown_fields=True):
     input_copies: dict[str, str] = {}
 
     def write(self, path: Path) -> None:
-        """Write the job as JSON, whole or not at all.
+        """Write the job as JSON, atomically.
 
         Raises
         ------
@@ -57,12 +57,12 @@ class Job(Struct, frozen=True, forbid_unknown_fields=True):
 
     @classmethod
     def read(cls, path: Path) -> "Job":
-        """Read what `write` wrote.
+        """Read a job file created by `write`.
 
         Raises
         ------
         ConfigError
-            If there is no such file, or it is not a job of this version.
+            If the file is missing or is not a job file of this version.
         """
         try:
             return msgspec.json.decode(files.read_bytes(path), type=cls)

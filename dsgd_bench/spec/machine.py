@@ -1,4 +1,4 @@
-"""Where trials run: the launcher, the batch system, links and GPUs."""
+"""Machine settings: MPI launcher, batch system, link bandwidths and GPUs."""
 
 from typing import Annotated, Literal
 
@@ -11,13 +11,16 @@ ETHERNET_MTU = 1500
 
 
 class LinksSpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """What the links of the hosts can carry, bit/s each way; 0 is unknown.
+    """Bandwidth of the hosts' network links, in bit/s per direction; 0 means unknown.
 
-    `hosts` are those by name whose links differ; case does not matter, a short name
-    means the host of any domain, and one that means no host of a trial is refused when
-    it starts. It sets nothing: the report compares times per step with what such links
-    allow. `mtu` is the bytes of the largest packet, as ``ip link`` shows them: it tells
-    how much of what the devices count are headers.
+    These values configure nothing. The report uses them to compare measured step times
+    with the bandwidth limit.
+
+    `hosts` overrides the bandwidth by host name. Names are case-insensitive, and a
+    short name matches that host in any domain. A name that matches none of a trial's
+    hosts is rejected when the trial starts. `mtu` is the maximum packet size in bytes,
+    as shown by ``ip link``. It determines the fraction of packet headers in the byte
+    counters of the network devices.
     """
 
     rate: Rate = 0.0
@@ -26,12 +29,13 @@ class LinksSpec(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class GpuSpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """How ranks use their GPUs.
+    """GPU settings of a machine.
 
-    `transport` is how vectors on a GPU reach other ranks: ``staged`` through pinned
-    host memory, ``ipc`` from GPU to GPU on one host, handed to a ``gpu-aware`` MPI
-    library as they are, or ``auto``, the best of what proves itself. `memory` is the
-    share of a GPU's memory that all ranks on it may take together.
+    `transport` selects how vectors in GPU memory reach other ranks: ``staged`` copies
+    them through pinned host memory, ``ipc`` uses CUDA IPC within one host,
+    ``gpu-aware`` passes them directly to a GPU-aware MPI library, and ``auto`` picks
+    the best transport that passes a test. `memory` is the fraction of a GPU's memory
+    that its ranks may use in total.
     """
 
     transport: Literal["auto", "staged", "gpu-aware", "ipc"] = "auto"
@@ -39,37 +43,39 @@ class GpuSpec(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Machine(Struct, frozen=True, forbid_unknown_fields=True):
-    """Where trials run.
+    """Settings of the machine on which trials run.
 
     Attributes
     ----------
     launcher : tuple of str
-        Words that start the ranks; ``{ranks}`` stands for their number.
+        Command that starts the ranks; ``{ranks}`` is replaced by their number.
     env : dict
         Environment variables for every rank.
     threads_per_rank : int
-        Threads of the linear algebra library on each rank.
+        Number of BLAS threads per rank.
     watchdog : float
-        Seconds without a step after which a trial is ended.
+        Seconds without a step after which a trial is aborted.
     progress : str
-        Who keeps MPI answering during a gradient: a ``thread`` of ours, ``none``, or
-        ``auto`` for what the preflight finds necessary.
+        Source of asynchronous MPI progress during gradient computation: ``thread``
+        starts a progress thread, ``none`` does not, and ``auto`` starts one if the
+        preflight finds it necessary.
     transport : str
-        How ranks of one node exchange vectors in host memory: ``shared``, by loads and
-        stores, by ``mpi``, or ``auto``, shared where a preflight proves it.
+        How ranks on one node exchange vectors in host memory: ``shared`` uses loads and
+        stores in shared memory, ``mpi`` uses MPI calls, and ``auto`` uses shared memory
+        if a preflight shows that it works.
     stop_margin : float
-        Seconds before the end of a batch job at which its ranks stop by themselves.
+        Seconds before a batch job's time limit at which the ranks stop voluntarily.
     when_stopped : str
-        What becomes of a trial that was stopped: it can ``resume`` from a checkpoint,
-        or ``rerun`` from its start, right for benchmarks of minutes.
+        How a stopped trial continues: ``resume`` from a checkpoint, or ``rerun`` from
+        the start, which suits benchmarks that take only minutes.
     slurm : SlurmSpec or None
-        What to ask the batch system Slurm for; None where it is not to be used.
+        Slurm job settings; None if Slurm is not used.
     local : LocalSpec or None
-        The same of the queue of this computer.
+        Job settings for the local queue; None if it is not used.
     links : LinksSpec
-        What the links of the hosts can carry, as far as known.
+        Bandwidth of the hosts' network links, if known.
     gpu : GpuSpec
-        How ranks use their GPUs, where a study computes on them.
+        Settings for studies that compute on GPUs.
     """
 
     launcher: tuple[str, ...] = ("mpiexec", "-n", "{ranks}")
@@ -87,5 +93,5 @@ class Machine(Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def batch(self) -> SlurmSpec | LocalSpec | None:
-        """What to ask the batch system for; None if there is none."""
+        """The settings of the configured batch system, or None if there is none."""
         return self.slurm or self.local

@@ -1,7 +1,7 @@
-"""The machine profile: what `dsgd-bench probe` has measured, and the network it makes.
+"""Machine profiles: the results of `dsgd-bench probe`, stored as JSON.
 
-A file of JSON. It holds medians and the straight lines fitted to them, in the
-vocabulary of LogGP, and turns into the network that a simulation takes.
+A profile holds median times and the LogGP parameters of linear fits to them. It can be
+converted to a network model for the simulator.
 """
 
 from pathlib import Path
@@ -37,27 +37,28 @@ from dsgd_bench.spec.ranges import (
 )
 
 LARGEST = 2**24
-"""Bytes of a machine profile: a thousand times what is written."""
+"""Maximum size of a profile in bytes, about 1,000 times the usual size."""
 
 VERSION = 1
-"""Of the schema; grows when old profiles cannot be read any more."""
+"""Schema version, incremented when older profiles become unreadable."""
 
 NEAR, FAR = "near", "far"
-"""Classes of pairs: two ranks of one node, or of two nodes."""
+"""Classes of rank pairs: intra-node and inter-node."""
 
 ALLOCATED, CREATED = "allocate", "create"
-"""Windows by ``MPI_Win_allocate``, as our fabric makes them, or ``MPI_Win_create``."""
+"""Window kinds: ``MPI_Win_allocate`` (used by the fabric) and ``MPI_Win_create``."""
 
 PASSIVE: Literal["passive"] = "passive"
 NEEDS_PROGRESS: Literal["needs-progress"] = "needs-progress"
 NONE: Literal["none"] = "none"
 
 Verdict: TypeAlias = Literal["passive", "needs-progress", "none"]
-"""How a target that computes answers: by itself; if a thread of its own enters MPI now
-and then; not before it calls MPI itself."""
+"""RMA progress at a target that is busy computing: fully asynchronous (``passive``),
+only with a progress thread (``needs-progress``), or not until the target itself calls
+MPI (``none``)."""
 
 Busy: TypeAlias = dict[str, dict[str, dict[str, "Answer"]]]
-"""Class of pairs -> kind of window -> operation -> how it is answered."""
+"""Pair class -> window kind -> operation -> RMA progress measurement."""
 
 MESSAGES = "send_receive"
 
@@ -68,29 +69,29 @@ VECTORS: dict[Operation, str] = {
     "fetch": "get_accumulate",
 }
 WORDS = ("fetch_and_op", "compare_and_swap")
-"""What a network calls its operations -> what they are called here, where MPI's names
-are used; the two of `WORDS` are its ``word``."""
+"""Profiles use MPI's operation names. `VECTORS` maps the network model's names to them,
+and the two atomics in `WORDS` correspond to the model's ``word`` operation."""
 
 
 class Measured(Struct, frozen=True, forbid_unknown_fields=True):
-    """One operation over a range of sizes, and the line through its times.
+    """Timings of one operation over a range of sizes, with a linear fit.
 
     Attributes
     ----------
     sizes : tuple of int
-        Bytes.
+        Message sizes in bytes.
     medians, p10, p90 : tuple of float
-        Seconds, per size.
+        Median, 10th and 90th percentile of the time in seconds, per size.
     samples : tuple of int
-        How many times each size was timed.
+        Number of timings per size.
     seconds : float
-        Of an empty one, by the line.
+        Intercept of the fit: the time of a zero-byte operation.
     rate : float
-        Bit/s that the line grows with; 0 where size makes no difference.
+        Fitted bandwidth in bit/s; 0 if the time does not depend on the size.
     overhead : float
-        Seconds until the starting call returns, median over small sizes.
+        Seconds until the initiating call returns, as the median over small sizes.
     residual_median, residual_max : float
-        How far the medians lie from the line, relative to them.
+        Median and maximum residual of the fit, relative to the measured medians.
     """
 
     sizes: tuple[Bytes, ...]
@@ -106,9 +107,10 @@ class Measured(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Answer(Struct, frozen=True, forbid_unknown_fields=True):
-    """How long an operation takes whose target computes; seconds.
+    """Time of an RMA operation whose target is busy computing, in seconds.
 
-    Without and with the progress thread; what we conclude.
+    It is measured without (`alone`) and with a progress thread. `verdict` is the
+    resulting classification.
     """
 
     alone: Seconds
@@ -117,7 +119,7 @@ class Answer(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class GradientTime(Struct, frozen=True, forbid_unknown_fields=True):
-    """What a gradient takes if all ranks compute; seconds."""
+    """Time per gradient in seconds, measured while all ranks compute."""
 
     batch: Count
     dimension: Many
@@ -127,23 +129,23 @@ class GradientTime(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class PatternTime(Struct, frozen=True, forbid_unknown_fields=True):
-    """Seconds of several messages at once: the median, and what fitted ports take."""
+    """Measured median and fitted time of a set of concurrent messages, in seconds."""
 
     measured: Seconds
     fitted: Seconds
 
 
 class Sharing(Struct, frozen=True, forbid_unknown_fields=True):
-    """How messages between nodes share ports with each other, and cores with gradients.
+    """Contention of inter-node messages for NICs, and with gradients for CPU cores.
 
     Attributes
     ----------
     nodes, size : int
-        How many took part; bytes of every message.
+        Number of participating nodes, and size of each message in bytes.
     patterns : dict
-        Name -> its time.
+        Time of each traffic pattern, by name.
     duplex, crowded, cpu_rate : float
-        As `NetworkSpec` has them.
+        See `NetworkSpec`.
     """
 
     nodes: Ranks
@@ -155,40 +157,42 @@ class Sharing(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """What `dsgd-bench probe` has measured on one machine.
+    """The measurements of `dsgd-bench probe` on one machine.
 
     Attributes
     ----------
     dsgd_profile : int
-        Version of the schema.
+        Schema version.
     provenance : dict
         Time, hosts, libraries, environment, command.
     ranks, nodes, ranks_per_node : int
-        How many took part, on how many nodes, and on the fullest one.
+        Number of ranks, number of nodes, and largest number of ranks on one node.
     pairs : dict
-        ``near`` or ``far`` -> operation -> what it takes between two ranks.
+        ``near`` or ``far`` -> operation -> timings between two ranks.
     allreduce, neighborhood : dict
-        Number of ranks -> an all-reduce of them; an exchange with both neighbors on a
-        ring of them.
+        Number of ranks -> timings of an all-reduce, and of an exchange with both
+        neighbors on a ring.
     busy_target : float
-        Seconds that targets computed when `busy` was measured.
+        Seconds for which the targets computed while `busy` was measured.
     busy : dict
-        Class of pairs -> kind of window -> operation -> how it is answered.
+        Pair class -> window kind -> operation -> RMA progress measurement.
     remedies : tuple of str
-        What mends operations that wait.
+        Suggested fixes for operations that lack asynchronous progress.
     gradients : dict
-        Problem -> what a gradient takes.
+        Time per gradient, by problem.
     timer : float
-        Seconds that looking at the clock takes.
+        Seconds needed to read the clock.
     updates : dict
-        ``update`` and ``busy_update``: an optimizer's update on all ranks at once, and
-        while each sends a vector and receives one. Earlier profiles lack them.
+        Timings of an optimizer update on all ranks concurrently, both without
+        communication (``update``) and while each rank sends and receives a vector
+        (``busy_update``). Empty in older profiles.
     sharing : Sharing, optional
-        Of several nodes. For earlier profiles, which lack it, rings tell of ports.
+        Contention, measured only with several nodes. For older profiles, which lack it,
+        NIC contention is estimated from the ring exchanges.
     codecs : dict
-        Name of a codec -> how fast it is on all ranks at once, if that was measured.
+        Throughput of each measured codec, running on all ranks concurrently.
     name : str
-        Of the file, without its ending; not written.
+        File name without its extension; not stored in the file.
     """
 
     dsgd_profile: int
@@ -210,20 +214,20 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
     name: str = ""
 
     def network(self, ranks: int, ranks_per_node: int | None = None) -> NetworkSpec:
-        """Return the network of `ranks` ranks that this machine would be.
+        """Return the network model of this machine for `ranks` ranks.
 
         Parameters
         ----------
         ranks : int
-            How many are simulated.
+            Number of simulated ranks.
         ranks_per_node : int, optional
-            How many of them share a node; by default as many as were measured.
+            Number of ranks per node; defaults to the measured number.
 
         Raises
         ------
         ConfigError
-            If fewer ranks shared a node when it was measured, or only one node was
-            measured and more are needed.
+            If the profile was measured with fewer ranks per node, or on a single node
+            when several are needed.
         """
         per_node = self.ranks_per_node if ranks_per_node is None else ranks_per_node
         if per_node > self.ranks_per_node:
@@ -255,16 +259,16 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
         )
 
     def _updated(self, name: str) -> float:
-        """Return bit/s of the largest model that was updated; 0 if it is not known."""
+        """Return the update throughput for the largest model in bit/s; 0 if unknown."""
         found = self.updates.get(name)
         if found is None or not found.medians[-1]:
             return 0.0
         return 8 * found.sizes[-1] / found.medians[-1]
 
     def _duplex(self) -> float:
-        """Tell what a port carries both ways at once, over what it does one way.
+        """Estimate the ratio of a NIC's bidirectional to its one-way bandwidth.
 
-        Two ranks that exchange vectors send one each way at once.
+        An exchange between two ranks sends one vector in each direction concurrently.
         """
         alone, both = self.pairs.get(FAR, {}).get(MESSAGES), self._exchanged(2)
         if not both or alone is None or not alone.rate:
@@ -272,9 +276,9 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
         return min(max(2 * both / alone.rate, 1.0), 2.0)
 
     def _crowded(self) -> float:
-        """Tell what is left of a port where several messages share it.
+        """Estimate the fraction of a NIC's bandwidth that remains under contention.
 
-        On a ring every rank sends and receives two at once.
+        On a ring, every rank sends and receives two messages concurrently.
         """
         several, two = (
             self._exchanged(max(self.neighborhood, default=0)),
@@ -285,13 +289,13 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
         return min(max(2 * several / two, 1e-3), 1.0)
 
     def _exchanged(self, ranks: int) -> float:
-        """Return bit/s of an exchange between as many nodes; 0 if it is not known."""
+        """Return the bit/s of a ring exchange among `ranks` nodes; 0 if unknown."""
         found = self.neighborhood.get(ranks)
-        apart = self.ranks_per_node == 1  # else it is not known whose port was full
+        apart = self.ranks_per_node == 1  # otherwise the saturated NIC is unknown
         return found.rate if found is not None and apart else 0.0
 
     def _allreduce(self, ranks: int) -> AllReduceSpec:
-        """Take the all-reduce of as many ranks, or of the next fewer measured."""
+        """Return the all-reduce fit for `ranks`, or the next smaller measured count."""
         if not self.allreduce:
             return AllReduceSpec()
         counts = sorted(self.allreduce)
@@ -300,7 +304,7 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
         return AllReduceSpec(seconds=found.seconds, rate=found.rate)
 
     def _progress(self) -> Literal["hardware", "thread", "none"]:
-        """Say who answers operations of other nodes, if runs may start the thread."""
+        """Return the source of inter-node RMA progress, if a thread may be started."""
         answers = self.busy.get(FAR, {}).get(ALLOCATED, {}).values()
         verdicts = {answer.verdict for answer in answers}
         if NONE in verdicts:
@@ -308,7 +312,7 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
         return "thread" if NEEDS_PROGRESS in verdicts else "hardware"
 
     def write(self, path: Path) -> None:
-        """Write the file, whole or not at all.
+        """Write the profile atomically.
 
         Raises
         ------
@@ -327,9 +331,9 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
 
 
 def _link(operations: dict[str, Measured]) -> LinkSpec:
-    """Return what messages and one-sided operations of one class of pairs cost.
+    """Return the cost model of messages and RMA operations for one class of pairs.
 
-    A message takes o + L + m G, so L is what the line starts with, less o.
+    In LogGP a message of m bytes takes o + L + m G, so L is the intercept minus o.
     """
     if not operations:
         return LinkSpec()
@@ -350,8 +354,8 @@ def read(path: Path) -> Profile:
     Raises
     ------
     ConfigError
-        If there is no such file, or it is no machine profile, or one of another
-        version.
+        If the file is missing, is not a valid machine profile, or has a different
+        schema version.
     """
     advice = "write one with `dsgd-bench probe`, on the ranks of an MPI job"
     try:

@@ -1,8 +1,8 @@
-"""What a simulated network is: numbers in LogGP's vocabulary, and networks by name.
+"""LogGP parameters of simulated networks, and named presets.
 
-A message of m bytes costs its sender `overhead` seconds (o), passes the port of a node
-at `rate` (8 / G bit/s) and arrives `latency` seconds later (L). A one-sided operation
-is a request and an answer, so an empty one takes 2 (L + o), unless measured.
+A message occupies its sender for `overhead` seconds (o), passes through the node's NIC
+at `rate` bit/s (8 / G), and arrives `latency` seconds later (L). An RMA operation is a
+request and a reply, so a zero-byte one takes 2 (L + o) unless a measured cost is given.
 """
 
 from typing import Literal
@@ -28,29 +28,29 @@ from dsgd_bench.spec.ranges import (
 from dsgd_bench.spec.strict import nearest
 
 Operation = Literal["get", "put", "fetch", "accumulate", "word"]
-"""One-sided operations; ``word`` is an atomic one on a single word."""
+"""RMA operations; ``word`` is an atomic operation on a single word."""
 
 
 class OperationSpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """A one-sided operation as measured: `seconds` for an empty one, then bit/s."""
+    """Measured cost of an RMA operation: zero-byte time and bandwidth in bit/s."""
 
     seconds: Seconds = 0.0
     rate: Rate = 0.0
 
 
 class LinkSpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """What a message costs; a `rate` of 0 is no limit.
+    """Cost model of a link.
 
     Attributes
     ----------
     latency : float
-        Seconds from leaving the sender's port to arriving at the receiver's.
+        Seconds from leaving the sender's NIC to arriving at the receiver's NIC.
     overhead : float
-        Seconds that one message or operation occupies who starts it.
+        Seconds for which a message or RMA operation occupies the initiating rank.
     rate : float
-        Bit/s through a port, each way.
+        Bandwidth of a NIC in bit/s per direction; 0 means unlimited.
     operations : dict
-        One-sided operations that were measured, by name.
+        Measured costs of RMA operations, by name.
     """
 
     latency: Seconds = 0.0
@@ -60,11 +60,11 @@ class LinkSpec(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AllReduceSpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """How an all-reduce is done, and how well.
+    """Algorithm and performance limits of the all-reduce.
 
-    ``auto`` is the quickest of the three for each size. An empty one takes at least
-    `seconds`, and `rate` caps what it gets through, bit/s of the model per all-reduce;
-    0 is what the links allow.
+    ``auto`` selects the fastest of the three algorithms for each size. A zero-byte
+    all-reduce takes at least `seconds`. `rate` caps the algorithm bandwidth (model size
+    divided by all-reduce time) in bit/s; with 0, only the links limit it.
     """
 
     algorithm: Literal["auto", "ring", "recursive-doubling", "rabenseifner"] = "auto"
@@ -73,10 +73,10 @@ class AllReduceSpec(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BackgroundSpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """Traffic of others on the same links.
+    """Background traffic from other users of the network.
 
-    In every `period` of seconds each node's port is crowded with the given
-    `probability`, and then has only 1 - `share` of its rate for us.
+    In every interval of `period` seconds, each node's NIC is congested with the given
+    `probability`. Only the fraction 1 - `share` of its bandwidth is then available.
     """
 
     share: ShareBelowOne = 0.0
@@ -85,23 +85,23 @@ class BackgroundSpec(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TopologySpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """Switches between the nodes, which messages share as they do ports.
+    """Switch topology between the nodes; messages contend for its links as for NICs.
 
     Attributes
     ----------
     kind : str
-        ``switch``, one that carries whatever its ports do; ``two-level``, a switch for
-        every group of nodes and one above them; ``fat-tree``, with several `spines`
-        above, of which all that is sent to a node takes the same; ``dragonfly``, with a
-        cable from every group to each other one; ``cables``, any, cable by cable.
+        ``switch`` is a single non-blocking switch. ``two-level`` has one leaf switch
+        per group of nodes and one switch above them. ``fat-tree`` has several spine
+        switches, and all traffic to a given node uses the same spine. ``dragonfly``
+        links every group to every other group. ``cables`` is an explicit list of links.
     group : int
-        Nodes of a group, consecutive ones.
+        Number of consecutive nodes per group.
     oversubscription : float
-        What the ports of a group carry together, over what its cables do.
+        Total bandwidth of a group's NICs divided by the bandwidth of its uplinks.
     spines : int
-        Switches above those of the groups, in a fat tree.
+        Number of spine switches in a fat tree.
     cables : tuple of str
-        Lines "from,to,rate" for the kind ``cables``, see `fabric.virtual.cables`.
+        Lines "from,to,rate" for the kind ``cables``; see `fabric.virtual.cables`.
     """
 
     kind: Literal["switch", "two-level", "fat-tree", "dragonfly", "cables"] = "switch"
@@ -112,24 +112,24 @@ class TopologySpec(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class CodecSpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """How fast a codec writes and reads: bit/s of the plain vector; 0 takes no time."""
+    """Codec throughput in bit/s of the uncompressed vector; 0 means instantaneous."""
 
     encode: Rate = 0.0
     decode: Rate = 0.0
 
 
 class UpdateSpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """What one pass over a model takes, such as an optimizer's update.
+    """Cost model of one pass over the model, such as an optimizer update.
 
     Attributes
     ----------
     rate : float
-        Bit/s of the model; 0 takes no time.
+        Throughput in bit/s of the model; 0 means instantaneous.
     busy_rate : float
-        The same while messages pass the port of the rank's node: moving them takes
-        memory and, with TCP, cores from the arithmetic. 0 is no difference.
+        Throughput while messages pass through the NIC of the rank's node. Transfers
+        compete for memory bandwidth and, with TCP, for cores. 0 means equal to `rate`.
     codecs : dict
-        Name of a codec -> what it takes besides; one that is missing takes no time.
+        Additional cost of each codec, by name. A codec that is not listed is free.
     """
 
     rate: Rate = 0.0
@@ -143,49 +143,50 @@ class NetworkSpec(Struct, frozen=True, forbid_unknown_fields=True):
     Attributes
     ----------
     name : str
-        Of the preset or the machine profile it began with; for tables.
+        Name of the preset or machine profile that it is based on, shown in tables.
     far, near : LinkSpec
-        Between two nodes, through a port of each; between two ranks of one node.
+        The inter-node link, which uses a NIC of each node, and the intra-node link.
     ranks_per_node : int
-        Ranks of a node, in blocks of consecutive ranks.
+        Number of ranks per node, assigned in blocks of consecutive ranks.
     rails : int
-        Ports of a node, to which its ranks are dealt in turn.
+        Number of NICs per node. Ranks are assigned to them round-robin.
     allreduce : AllReduceSpec
-        How an all-reduce is done.
+        Algorithm and performance limits of the all-reduce.
     eager : int
-        Bytes up to which a message leaves before a rank has asked for it: the library
-        keeps it at the receiver. By default what MPICH has within a node, and Open MPI
-        over TCP.
+        Eager limit in bytes. Messages up to this size are sent before the receive is
+        posted and are buffered at the receiver. The default matches MPICH within a node
+        and Open MPI over TCP.
     progress : str
-        What answers one-sided operations of other nodes while a rank computes: the
-        ``hardware``, a ``thread`` that looks every `poll` seconds, or nothing before
-        the rank calls MPI again (``none``).
+        Source of inter-node RMA progress while the target computes: the ``hardware``,
+        a ``thread`` that polls every `poll` seconds, or ``none`` until the target next
+        calls MPI.
     poll : float
-        Seconds between two looks of that thread.
+        Polling interval of the progress thread in seconds.
     background : BackgroundSpec
-        Traffic of others.
+        Background traffic from other users.
     rates : tuple of str
-        Lines "seconds,node,rate": what the ports of a node let through from
-        a moment on.
+        Lines "seconds,node,rate", each setting the bandwidth of a node's NICs from that
+        time on.
     wire_bytes : int
-        Size of the model on the wire; 0 is its own.
+        Size of the model on the wire; 0 means its actual size.
     seed : int
-        Of the schedule: another one orders simultaneous events differently.
+        Seed of the scheduler, which determines the order of simultaneous events.
     model : str
-        How messages share a link: side by side, each with its fair part of the rate
-        (``flows``), or one after the other (``ports``), which is quicker to simulate
-        and as good where links are mostly empty.
+        How messages share a link: concurrently with fair shares of the bandwidth
+        (``flows``), or one after another (``ports``). The latter is faster to simulate
+        and equally accurate when links are mostly idle.
     duplex : float
-        What a node's port carries both ways at once, over what it does one way.
+        Ratio of a NIC's total bidirectional bandwidth to its one-way bandwidth.
     crowded : float
-        Share of a port's rate that is left where several messages share it.
+        Fraction of a NIC's bandwidth that remains when several messages contend for it.
     topology : TopologySpec
-        Switches between the nodes.
+        Switch topology between the nodes.
     update : UpdateSpec
-        What arithmetic on a model takes.
+        Cost model of arithmetic on the model.
     cpu_rate : float
-        Bit/s through a node's ports, out and in together, that take the cores of one
-        rank; gradients lose that time. 0: they lose none, as on a GPU.
+        Traffic through a node's NICs, in bit/s summed over both directions, that fully
+        occupies the cores of one rank. Gradient computation loses that CPU time. 0
+        means that it loses none, as on a GPU.
     """
 
     name: str = ""
@@ -227,19 +228,19 @@ PRESETS = {
         _preset("infiniband-200", 200e9, 1.0e-6, 3e-7),
     )
 }
-"""Networks by name: nominal rates, and what TCP and RDMA usually take per message."""
+"""Network presets: nominal bandwidths with typical TCP or RDMA per-message costs."""
 
 DEFAULT = "ethernet-10"
-"""The name of that over which a study without a network is simulated."""
+"""Preset used to simulate a study that specifies no network."""
 
 
 def preset(name: str) -> NetworkSpec:
-    """Return a network by its name.
+    """Return the network preset with the given name.
 
     Raises
     ------
     ConfigError
-        If there is none of that name.
+        If there is no such preset.
     """
     if name not in PRESETS:
         raise ConfigError(

@@ -1,7 +1,8 @@
-"""A table of what is offered by name, imported when it is asked for.
+"""Registry of named components that are imported on first use.
 
-Every rank of a trial needs one algorithm and one problem. Importing them all took each
-rank 0.2 s, and thousands of ranks on one file system a hundred files more.
+A rank needs only one algorithm and one problem. Importing all of them would cost each
+rank 0.2 s and a hundred more file accesses, which matters when thousands of ranks share
+a file system.
 """
 
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
@@ -15,20 +16,20 @@ Offer = TypeVar("Offer")
 
 
 class Offers(MutableMapping[str, Offer]):
-    """Name -> what a package offers under it; own code under its pinned name.
+    """A lazily imported mapping from names to the components of a package.
 
-    Own code can be asked for and is never listed.
+    Plug-ins can be looked up by their pinned names, but iteration does not list them.
 
     Parameters
     ----------
     package : str
-        Dotted name of the package; also the group of entry points by which other
-        packages add to the table.
+        Dotted name of the package. It is also the entry point group through which other
+        packages extend the registry.
     places : mapping of str to str
-        Name -> where it is in the package: ``"module.attribute"``.
+        Location of each component within the package, as ``"module.attribute"``.
     adopt : callable, optional
-        Makes an entry of a user's own object: ``adopt(name, found)``. It raises
-        `ConfigError` for what cannot be one.
+        Called as ``adopt(name, found)`` to convert a plug-in object into a registry
+        entry. It raises `ConfigError` if the object is unsuitable.
     """
 
     def __init__(
@@ -61,7 +62,7 @@ class Offers(MutableMapping[str, Offer]):
         del self._get[name]
 
     def __contains__(self, name: object) -> bool:
-        # without importing it
+        # The inherited method would import the component.
         return name in self._get or (isinstance(name, str) and own_code.is_known(name))
 
     def __iter__(self) -> Iterator[str]:
@@ -71,16 +72,16 @@ class Offers(MutableMapping[str, Offer]):
         return len(self._get)
 
     def installed(self) -> dict[str, str]:
-        """Return what other packages add: name -> its place, as a study may write it.
+        """Return the plug-in references registered by other packages, by name.
 
-        They do so by entry points of the group that is called as the package.
+        They are the entry points in the group named after `package`.
         """
         return _installed(self.package)
 
 
 @cache
 def _installed(group: str) -> dict[str, str]:
-    from importlib import metadata  # it reads all that is installed
+    from importlib import metadata  # it scans all installed distributions
 
     return {each.name: each.value for each in metadata.entry_points(group=group)}
 

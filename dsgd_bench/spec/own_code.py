@@ -1,14 +1,15 @@
-"""Code of the user's own, found, pinned to its text, and loaded.
+"""Plug-in loading: locating user code, pinning it to its source, and importing it.
 
-A study says ``mine.py:my_sgd``. A trial says ``my_sgd@3fa2c17b``, after a hash of the
-file, and carries the file's text: a changed file makes other trials, every rank runs
-the same text on whatever host, and the trial can be repeated from its trace alone.
+A study refers to a plug-in as ``mine.py:my_sgd``. A trial uses the pinned name
+``my_sgd@3fa2c17b``, which contains a hash of the file, and stores the source. As a
+result, editing the file yields new trials, every rank runs the same source on any host,
+and a trial can be repeated from its trace alone.
 
-A module of a package is imported as always, for it may need the rest of its package;
-its text is compared with that of the trial. The hash also covers the user's modules
-that the code imports.
+A module in a package is imported normally, because it may need the rest of its package,
+and its source is compared with the copy in the trial. The hash also covers the user's
+modules that the plug-in imports.
 
-Code is loaded only after `pin` or `trust`, which reading results never calls.
+Code is loaded only after `pin` or `trust`, which are never called to read results.
 """
 
 import hashlib
@@ -32,43 +33,43 @@ from dsgd_bench.spec.source import DIGITS, PINNED, Source
 REFERENCE = re.compile(
     r"(?P<place>[^:]+\.py|[A-Za-z_][\w.]*):(?P<name>[A-Za-z_]\w*)(?P<more>:.*)?"
 )
-"""Where own code stands, and its name; arguments may follow, as those of a graph."""
+"""A plug-in reference: location, name, and optional arguments such as a graph's."""
 
 NAMED = re.compile(rf"(?P<name>{PINNED})(?P<more>:.*)?")
 
 _known: dict[str, Source] = {}
-"""Hash -> the source that may be run in this process."""
+"""Sources that this process is allowed to run, by hash."""
 
 
 def is_reference(text: str) -> bool:
-    """Say whether a text names own code by its place.
+    """Return whether a string is a plug-in reference such as ``mine.py:my_sgd``.
 
-    A place without a dot would look like a graph with an argument. Installed packages
-    name such modules all the same.
+    The location must contain a dot; otherwise the string would look like a graph name
+    with an argument. Entry points of installed packages may still use such locations.
     """
     found = REFERENCE.fullmatch(text)
     return found is not None and "." in found["place"]
 
 
 def is_pinned(name: str) -> bool:
-    """Say whether this is what trials call own code."""
+    """Return whether a name has the form of a pinned plug-in name."""
     return re.fullmatch(PINNED, name) is not None
 
 
 def is_known(name: str) -> bool:
-    """Say whether a pinned name is one of code that may be run here."""
+    """Return whether a pinned name refers to code that this process may run."""
     return is_pinned(name) and _digest(name) in _known
 
 
 def pin(reference: str, folder: Path | None = None) -> str:
-    """Return what own code is called in trials: ``my_sgd@3fa2c17b``; it is not run yet.
+    """Return a plug-in's pinned name, such as ``my_sgd@3fa2c17b``, without running it.
 
     Parameters
     ----------
     reference : str
-        Such as ``mine.py:my_sgd`` or ``package.module:my_sgd``.
+        For example ``mine.py:my_sgd`` or ``package.module:my_sgd``.
     folder : Path, optional
-        Where a relative path is looked for first; then the working folder.
+        Directory searched for a relative path before the working directory.
 
     Raises
     ------
@@ -89,7 +90,7 @@ def pin(reference: str, folder: Path | None = None) -> str:
 
 
 def source_digest(source: Source) -> str:
-    """Return the hash in a pinned name: of the text and of the imported modules."""
+    """Return the hash for a pinned name, covering the source and imported modules."""
     imports = (
         f"\0{name}\0{value}" for name, value in sorted((source.imports or {}).items())
     )
@@ -98,12 +99,12 @@ def source_digest(source: Source) -> str:
 
 
 def load(name: str) -> Any:
-    """Return what a pinned name, or a reference, stands for.
+    """Return the object identified by a pinned name or a plug-in reference.
 
     Raises
     ------
     ConfigError
-        If its code is not at hand, fails, or lacks the name.
+        If the source is unavailable, fails to import, or does not define the name.
     """
     if ":" in name:
         name = pin(name)
@@ -119,19 +120,19 @@ def load(name: str) -> Any:
 
 
 def place_of(name: str) -> str:
-    """Return where known code lies, for sentences."""
+    """Return the file path or module name of a known plug-in, for messages."""
     return _known[_digest(name)].place
 
 
 def reference_to(name: str) -> str:
-    """Return the place of known code, as `pin` takes it; any other name as it is."""
+    """Convert a known pinned name to a reference; return other names unchanged."""
     if not is_known(name):
         return name
     return f"{place_of(name)}:{name.partition('@')[0]}"
 
 
 def used(values: Iterable[Any]) -> dict[str, Source]:
-    """Return the sources of all own code that some settings name, by their hashes."""
+    """Return the sources of all plug-ins named in the given values, by hash."""
     found = {}
     for value in values if _known else ():
         if isinstance(value, str) and (match := NAMED.fullmatch(value)):
@@ -141,7 +142,7 @@ def used(values: Iterable[Any]) -> dict[str, Source]:
 
 
 def trust(sources: Mapping[str, Source]) -> None:
-    """Let the code of a trial be run: the user asked for that trial."""
+    """Allow the plug-ins of a trial that the user requested to be run."""
     _known.update(sources)
 
 
@@ -215,7 +216,7 @@ def _file(place: str, folder: Path | None) -> Source:
 
 
 def _text_at(place: str) -> str:
-    """Return the text of a file, or of an installed module."""
+    """Return the source of a file or an installed module."""
     if not place.endswith(".py"):
         return _module_text(place).text
     try:
@@ -227,7 +228,7 @@ def _text_at(place: str) -> str:
 def _module_text(place: str) -> Source:
     try:
         spec = importlib.util.find_spec(place)
-    except Exception as error:  # the packages around it are imported
+    except Exception as error:  # find_spec imports the parent packages
         absent = error.name if isinstance(error, ModuleNotFoundError) else None
         if absent is None or not f"{place}.".startswith(f"{absent}."):
             raise _failure(place, error) from error
@@ -242,7 +243,7 @@ def _module_text(place: str) -> Source:
 
 @cache
 def _imported(digest: str) -> ModuleType:
-    """Return the module that a text makes, run once in a process."""
+    """Return the module for a source hash, executing it once per process."""
     source = _known[digest]
     if source.imports:
         _check_imports(source)
@@ -257,27 +258,27 @@ def _imported(digest: str) -> ModuleType:
         )
     try:
         return importlib.import_module(source.place)
-    except Exception as error:  # it is the user's code
+    except Exception as error:  # user code may raise anything
         raise _failure(source.place, error) from error
 
 
 def _run(source: Source, name: str) -> ModuleType:
-    """Run a text as a module of its own; tracebacks show its lines on every host."""
+    """Execute source as a new module whose lines appear in tracebacks on any host."""
     module = ModuleType(name)
     module.__file__, module.__package__ = source.place, ""
     lines = source.text.splitlines(keepends=True)
     linecache.cache[source.place] = (len(source.text), None, lines, source.place)
-    sys.modules[name] = module  # classes look there for where they were defined
+    sys.modules[name] = module  # classes look up their defining module there
     try:
         exec(compile(source.text, source.place, "exec"), module.__dict__)
-    except (Exception, SystemExit) as error:  # it is the user's code
+    except (Exception, SystemExit) as error:  # user code may raise anything
         del sys.modules[name]
         raise _failure(source.place, error) from error
     return module
 
 
 def _failure(place: str, error: BaseException) -> ConfigError:
-    """Return what went wrong in own code, with the line of it that was to blame."""
+    """Return a `ConfigError` that describes a plug-in's failure and names the line."""
     frames = traceback.extract_tb(error.__traceback__)
     lines = [frame.lineno for frame in frames if frame.filename == place]
     lines += [error.lineno] if isinstance(error, SyntaxError) else []
@@ -286,7 +287,7 @@ def _failure(place: str, error: BaseException) -> ConfigError:
 
 
 def _remedy(place: str, error: BaseException) -> str:
-    """Return what to do about an error in a plug-in."""
+    """Return advice on how to fix an error in a plug-in."""
     if not place.endswith(".py") or not isinstance(error, ImportError):
         return "fix the error"
     folder, top = Path(place).parent, (error.name or "").partition(".")[0]
@@ -305,6 +306,6 @@ def _remedy(place: str, error: BaseException) -> str:
 
 
 def said(error: BaseException) -> str:
-    """Return type and first line of what an error says."""
+    """Return the type of an exception and the first line of its message."""
     text = str(error).strip().partition("\n")[0]
     return f"{type(error).__name__}: {text}" if text else type(error).__name__

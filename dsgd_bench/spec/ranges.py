@@ -1,7 +1,8 @@
-"""Types of what a user may give: a number has two ends, and they stand here.
+"""Range-constrained types for user-supplied values.
 
-Beyond its ends a number would overflow, ask for more memory than there is, or never
-come to an end; so it is refused where it is read, in a sentence that names both.
+Every numeric type has a lower and an upper limit. Values outside them would overflow,
+exhaust memory or never finish, so they are rejected on input with an error message that
+states both limits.
 """
 
 from typing import Annotated
@@ -9,135 +10,135 @@ from typing import Annotated
 from msgspec import Meta
 
 LEAST = "least"
-"""Key under which a type of numbers tells the smallest one above 0."""
+"""Metadata key for the smallest positive value that a numeric type accepts."""
 
 TINY = 1e-15
-"""The smallest number above 0 where a type says nothing: its square and its inverse are
-still numbers."""
+"""Default smallest positive value; its square and inverse are still representable."""
 
 MOST_RANKS = 100_000
-"""Ranks, measured or simulated: graphs over so many are still made within seconds."""
+"""Maximum number of real or simulated ranks; graphs of this size build in seconds."""
 
 MOST_TRIALS = 10_000
-"""Trials of a study: at two seconds each, they take six hours."""
+"""Maximum number of trials in a study; at two seconds each they take six hours."""
 
 LARGEST_SEED = 2**63 - 1
-"""Seeds are keys of 64 bits, and the reader of JSON has whole numbers of so many."""
+"""Largest seed; both the generator keys and the JSON decoder use 64-bit integers."""
 
 Ranks = Annotated[int, Meta(ge=1, le=MOST_RANKS)]
-"""How many ranks."""
+"""A number of ranks."""
 
 Rank = Annotated[int, Meta(ge=0, lt=MOST_RANKS)]
-"""Which rank."""
+"""The index of a rank."""
 
 Repeats = Annotated[int, Meta(ge=1, le=MOST_TRIALS)]
-"""How often every trial is repeated."""
+"""Number of repetitions of each trial."""
 
 FirstSeed = Annotated[int, Meta(ge=0, le=2**62)]
-"""Seed of the first repeat; those of the others follow it."""
+"""Seed of the first repetition; later repetitions use the following integers."""
 
 Seed = Annotated[int, Meta(ge=0, le=LARGEST_SEED)]
-"""Seed of a random generator."""
+"""Seed of a random number generator."""
 
 Count = Annotated[int, Meta(ge=1, le=10**9)]
-"""Counts something, at least one."""
+"""A positive integer."""
 
 Index = Annotated[int, Meta(ge=0, le=10**9)]
-"""Counts something, perhaps nothing."""
+"""A non-negative integer."""
 
 Servers = Annotated[int, Meta(ge=1, le=10**9, title="servers")]
-"""How many ranks, the last ones, serve and compute no gradients."""
+"""Number of parameter servers, which are the last ranks and compute no gradients."""
 
 GraphName = Annotated[str, Meta(title="graph")]
-"""The name of a graph over the workers; empty where it names none by default."""
+"""Name of a graph over the workers; it may be empty if the setting's default is."""
 
 Few = Annotated[int, Meta(ge=1, le=10**6)]
-"""Counts what each takes memory or a request of its own: threads, jobs, classes."""
+"""A count of items that each need memory or a request: threads, jobs, classes."""
 
 Classes = Annotated[int, Meta(ge=2, le=10_000)]
-"""Classes to tell apart."""
+"""Number of classes in a classification problem."""
 
 Widths = Annotated[tuple[Few, ...], Meta(max_length=64)]
-"""Sizes of layers, or of the dimensions of a sample."""
+"""Layer widths, or the shape of a sample."""
 
 Layers = Annotated[int, Meta(ge=1, le=64)]
-"""Layers of a network, or heads in one of them."""
+"""Number of layers in a neural network, or of attention heads in a layer."""
 
 Many = Annotated[int, Meta(ge=1, le=10**15)]
-"""Counts what is only added up: steps, samples, bytes."""
+"""A large count that is only accumulated, such as steps, samples or bytes."""
 
 Bytes = Annotated[int, Meta(ge=0, le=10**15)]
-"""Bytes, perhaps none."""
+"""A non-negative number of bytes."""
 
 Copies = Annotated[int, Meta(ge=3, le=10_000)]
-"""Models that a rank keeps for judging."""
+"""Number of model snapshots that a rank keeps for evaluation."""
 
 Sample = Annotated[int, Meta(ge=0, le=10**9)]
-"""Training samples that losses are estimated on; 0 for all."""
+"""Number of training samples used to estimate the loss; 0 means all."""
 
 Positive = Annotated[float, Meta(gt=0, le=1e30)]
-"""A number above 0; learning rates may be beyond reason: divergence is a result."""
+"""A positive number. Huge learning rates are allowed: divergence is a valid result."""
 
 NotNegative = Annotated[float, Meta(ge=0, le=1e30)]
-"""A number that may be 0 but not less."""
+"""A non-negative number."""
 
 AnyNumber = Annotated[float, Meta(ge=-1e30, le=1e30)]
 """A number of either sign."""
 
 Rails = Annotated[int, Meta(ge=1, le=64)]
-"""Ports of a node."""
+"""Number of NICs per node."""
 
 Share = Annotated[float, Meta(ge=0, le=1)]
-"""From 0 to 1."""
+"""A fraction in [0, 1]."""
 
 ShareBelowOne = Annotated[float, Meta(ge=0, lt=1)]
-"""From 0 to 1, but not 1."""
+"""A fraction in [0, 1)."""
 
 PartLeft = Annotated[float, Meta(ge=1e-3, le=1)]
-"""From next to nothing to 1."""
+"""A fraction in [0.001, 1]."""
 
 Duplex = Annotated[float, Meta(ge=1, le=2)]
-"""Both ways at once over one way."""
+"""Ratio of total bidirectional bandwidth to one-way bandwidth."""
 
 Ratio = Annotated[float, Meta(ge=1, le=1e12)]
-"""How many times, at least once."""
+"""A ratio of at least 1."""
 
 Seconds = Annotated[float, Meta(ge=0, le=1e9)]
-"""Seconds; a billion are 31 years."""
+"""A non-negative time in seconds; the upper limit is about 31 years."""
 
 Duration = Annotated[float, Meta(gt=0, le=1e9)]
-"""Seconds above 0."""
+"""A positive time in seconds."""
 
 Pause = Annotated[float, Meta(ge=0, le=1e5)]
-"""Seconds that a rank waits on purpose, a day at most: no call of the system waits for
-`Slower` times as many as nanoseconds of 64 bits can count."""
+"""A deliberate delay in seconds, up to about a day. The limit keeps the delay within a
+64-bit count of nanoseconds even after multiplication by a `Slower` factor."""
 
 Slower = Annotated[float, Meta(ge=1, le=1e4)]
-"""How many times as long a slow step takes."""
+"""Slowdown factor: the duration of a slow step relative to a normal one."""
 
 Variation = Annotated[float, Meta(ge=0, le=100)]
-"""Standard deviation over the mean."""
+"""Coefficient of variation: the standard deviation divided by the mean."""
 
 Period = Annotated[float, Meta(ge=1e-6, le=1e9)]
-"""Seconds after which something is drawn anew."""
+"""Interval in seconds after which a random state is resampled."""
 
 FASTEST = 1e18
-"""Bit/s of the fastest link: nothing that is sent takes any time."""
+"""Largest link bandwidth in bit/s, at which transfers are practically instantaneous."""
 
 SLOWEST = 1e3
-"""Bit/s of the slowest link."""
+"""Smallest link bandwidth in bit/s."""
 
 Rate = Annotated[float, Meta(ge=0, le=FASTEST, extra={LEAST: SLOWEST})]
-"""Bit/s; 0 where there is no limit, or where it is not known."""
+"""Bandwidth in bit/s; 0 means unlimited or unknown."""
 
 KnownRate = Annotated[float, Meta(ge=SLOWEST, le=FASTEST)]
-"""Bit/s, where it must be known."""
+"""Bandwidth in bit/s that must not be 0."""
 
 PacketBytes = Annotated[int, Meta(ge=576, le=65_535)]
-"""Bytes of the largest packet that a link takes."""
+"""Maximum transmission unit (MTU) of a link, in bytes."""
 
 FittedRate = Annotated[float, Meta(ge=0, le=1e300)]
-"""Bit/s of a line through times that hardly grow with the size; 0 if they do not."""
+"""Fitted bandwidth in bit/s; huge if time barely grows with size, 0 if it does not."""
 
 Concentration = Annotated[float, Meta(gt=0, le=1e9, extra={LEAST: 1e-6})]
-"""Of a Dirichlet distribution; with less all is on one rank, with more all is even."""
+"""Dirichlet concentration. At the lower limit a class falls on a single rank, and at
+the upper limit it is split evenly."""

@@ -1,28 +1,27 @@
-"""Code of the user's own that a trial runs: its text travels with the trial."""
+"""The record of a plug-in's source code, which is stored in the trial."""
 
 from msgspec import Struct
 
 DIGITS = 8
-"""Hexadecimal digits of a hash that tell one text from another."""
+"""Number of hexadecimal digits of the source hash in a pinned name."""
 
 PINNED = rf"[A-Za-z_]\w*@[0-9a-f]{{{DIGITS}}}"
-"""Pattern of what own code is called in a trial: its name, and the text it stands in,
-as ``my_sgd@3fa2c17b``. A study names it by its place, as ``mine.py:my_sgd``."""
+"""Pattern of a plug-in's pinned name, which trials use: its name and source hash, as in
+``my_sgd@3fa2c17b``. A study refers to it by location, as in ``mine.py:my_sgd``."""
 
 
 class Source(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A file, or a module of a package, that own code stands in.
+    """The file or module that defines a plug-in.
 
     Attributes
     ----------
     place : str
-        Where it lay when the study was read: the whole path of a file, or the dotted
-        name of a module.
+        Absolute file path or dotted module name at the time the study was read.
     text : str
-        What it said.
+        The source code at that time.
     imports : dict of str to str, or None
-        SHA-256 hash of each other module of the user's that it imports, by name;
-        None in trials of versions that did not record them.
+        SHA-256 hash of each other user module that it imports, by name. None in trials
+        from versions that did not record them.
     """
 
     place: str

@@ -1,8 +1,8 @@
-"""Strict reading of tables: every key known, every value of its type, or one sentence.
+"""Strict validation of TOML tables, rejecting unknown keys and invalid values.
 
-A set of keys is a dict from a name to (type, default); `REQUIRED` as default means that
-there is none. Types are those msgspec understands, and nested structs are nested
-tables.
+A schema (`Keys`) maps each key name to (type, default), where the default `REQUIRED`
+marks a mandatory key. Any type supported by msgspec can be used, and nested structs
+correspond to nested tables.
 """
 
 import json
@@ -24,7 +24,7 @@ Keys = dict[str, tuple[Any, Any]]
 """Name of a key -> (type, default)."""
 
 ALSO_CALLED = {"gpu": "cuda"}
-"""What people also write -> our word, where another one is spelled more alike."""
+"""Synonyms to suggest where the closest match by spelling would be the wrong name."""
 
 NOUNS: dict[type[inspect.Type], str] = {
     inspect.BoolType: "true or false",
@@ -35,16 +35,16 @@ NOUNS: dict[type[inspect.Type], str] = {
 }
 
 NAMES = "names"
-"""Key under which a type of text tells which names it begins with."""
+"""Metadata key for the names that a value of a string type may begin with."""
 
 OWN = "own"
-"""Key under which such a type tells that own code may stand there."""
+"""Metadata key that marks a string type as also accepting plug-ins."""
 
 SHOWN = 80
-"""Characters that a sentence shows of a value."""
+"""Maximum number of characters of a value shown in an error message."""
 
 SAYS = "says"
-"""Key under which a type of text tells in words what it takes."""
+"""Metadata key for the description of a string type in error messages."""
 
 PLUGIN_SETTINGS = (
     "; the settings of a plug-in are its keyword-only arguments (after * in the "
@@ -54,11 +54,11 @@ PLUGIN_SETTINGS = (
 """Explanation that follows an unknown setting of a plug-in."""
 
 REQUIRED = msgspec.NODEFAULT
-"""Stands where a key has no default."""
+"""Sentinel default of a mandatory key."""
 
 
 def keys_of(struct: type[msgspec.Struct]) -> Keys:
-    """Return the keys that a struct reads from a table."""
+    """Return the type and default of each field of a struct."""
     return dict(_keys_of(struct))
 
 
@@ -74,17 +74,17 @@ def _keys_of(struct: type[msgspec.Struct]) -> Keys:
 
 
 def is_struct(kind: Any) -> bool:
-    """Say whether values of `kind` are tables of their own."""
+    """Return whether `kind` is a struct type, which is read from a nested table."""
     return isinstance(kind, type) and issubclass(kind, msgspec.Struct)
 
 
 def is_list(kind: Any) -> bool:
-    """Say whether values of `kind` are lists."""
+    """Return whether `kind` is a list or variable-length tuple type."""
     return isinstance(_info(kind), inspect.VarTupleType | inspect.ListType)
 
 
 def one_of(names: Iterable[str]) -> Any:
-    """Return the type whose values are these names."""
+    """Return a `Literal` type that accepts the given names."""
     literal: Any = Literal
     return literal[tuple(names)]
 
@@ -92,10 +92,10 @@ def one_of(names: Iterable[str]) -> Any:
 def one_of_or_own(
     names: Iterable[str], *, arguments: bool = False, empty: bool = False
 ) -> Any:
-    """Return the type of these names, and of own code.
+    """Return a string type that accepts the given names and pinned plug-in names.
 
-    With `arguments` there may be some, after colons; with `empty` there may be no name
-    at all.
+    With `arguments`, colon-separated arguments may follow the name. With `empty`, the
+    empty string is also accepted.
     """
     known = tuple(names)
     more = "(:.*)?" if arguments else ""
@@ -105,32 +105,32 @@ def one_of_or_own(
 
 
 def names(kind: Any) -> tuple[str, ...]:
-    """Return the names that values of a type have, own code aside."""
+    """Return the names that a type accepts, excluding plug-ins."""
     return _names(_info(kind))
 
 
 def choose(
     name: str, allowed: Iterable[str], called: str, hint: str = "", note: str = ""
 ) -> None:
-    """Refuse a name that is not one of `allowed`.
+    """Check that a name is one of `allowed`.
 
     Parameters
     ----------
     name : str
-        What the file says.
+        The name given by the user.
     allowed : iterable of str
-        What it may say.
+        The valid names.
     called : str
-        What the sentence calls it.
+        How the error message refers to the name.
     hint : str, optional
-        What was meant, where the caller knows better than the nearest of `allowed`.
+        A suggestion to use instead of the closest match in `allowed`.
     note : str, optional
         Appended to the error message.
 
     Raises
     ------
     ConfigError
-        If it is none of them, with all of them and the nearest.
+        If the name is invalid. The message lists the valid names and the closest match.
     """
     known = list(allowed)
     if name not in known:
@@ -141,7 +141,7 @@ def choose(
 
 
 def nearest(name: Any, known: Iterable[object], hint: str = "") -> str:
-    """Return what was probably meant, to stand behind a name, or nothing."""
+    """Return a "did you mean" suffix for a name, or "" if nothing is similar."""
     from difflib import get_close_matches  # ranks never need it
 
     words = [str(word) for word in known]
@@ -153,15 +153,15 @@ def nearest(name: Any, known: Iterable[object], hint: str = "") -> str:
 
 
 def read_value(value: Any, kind: Any, name: str) -> Any:
-    """Convert one value to its type; whole numbers pass where a number is asked.
+    """Convert a value to its type, accepting integers where a float is expected.
 
     Raises
     ------
     ConfigError
-        If it is of another type, out of bounds, not finite, or text with a NUL
-        character, which no name of a file can have.
+        If the value has the wrong type, is out of range, is not finite, or contains a
+        NUL character, which is invalid in file names.
     """
-    if isinstance(kind, UnionType) and value is not None:  # a table or nothing
+    if isinstance(kind, UnionType) and value is not None:  # an optional table
         kind = next(filter(is_struct, get_args(kind)), kind)
     if is_struct(kind):
         return kind(**read_table(value, keys_of(kind), name))
@@ -190,7 +190,7 @@ def read_value(value: Any, kind: Any, name: str) -> Any:
 
 
 def _has_tables(kind: Any) -> bool:
-    """Tell whether a type is that of tables under names that the user chooses."""
+    """Return whether a type is a dict of structs, with keys chosen by the user."""
     return get_origin(kind) is dict and is_struct(get_args(kind)[1])
 
 
@@ -207,21 +207,21 @@ def read_table(
     Parameters
     ----------
     table : object
-        What the file says.
+        The table as parsed from the file.
     keys : Keys
-        What it may say.
+        The valid keys with their types and defaults.
     name : str
-        Dotted name of the table in sentences; empty for the whole file.
+        Dotted name of the table for error messages; empty for the top level.
     kind : str, optional
-        Kind of algorithm or problem that decides which keys there are.
+        The kind of algorithm or problem that determines the valid keys.
     home : callable, optional
-        Returns the dotted name of the table key that an unknown key may have meant.
+        Given an unknown key, returns the dotted name that the user may have meant.
 
     Raises
     ------
     ConfigError
-        If it is no table, has an unknown key, lacks a required one, or a value is of
-        the wrong type.
+        If `table` is not a table, has an unknown key, lacks a required key, or has an
+        invalid value.
     """
     if not isinstance(table, dict):
         allowed = ", ".join(keys)
@@ -251,9 +251,9 @@ def _info(kind: Any) -> inspect.Type:
 
 
 def _fits(value: Any, least: float) -> bool:
-    """Say whether all in a value is a finite number, or text without a NUL.
+    """Return whether all nested floats are finite and all strings are free of NUL.
 
-    Numbers above 0 and below `least` do not fit.
+    Positive floats below `least` also fail the check.
     """
     if isinstance(value, msgspec.Struct):
         return all(
@@ -272,7 +272,7 @@ def _fits(value: Any, least: float) -> bool:
 
 
 def _with_nul(value: Any, name: str) -> str:
-    """Return the name of the first text in a value that has a NUL; empty if none."""
+    """Return the key of the first nested string that contains NUL; empty if none."""
     if isinstance(value, str):
         return name if "\0" in value else ""
     if isinstance(value, dict):
@@ -285,7 +285,7 @@ def _with_nul(value: Any, name: str) -> str:
 
 
 def _least(info: inspect.Type) -> float:
-    """Return the smallest number above 0 that a type of numbers, or of lists, takes."""
+    """Return the smallest positive value that a numeric or container type accepts."""
     if isinstance(info, inspect.Metadata):
         return float((info.extra or {}).get(LEAST) or _least(info.type))
     if isinstance(info, inspect.UnionType):
@@ -298,23 +298,23 @@ def _least(info: inspect.Type) -> float:
 
 
 def _what(kind: Any) -> str:
-    """Say what values a type has, tables included."""
+    """Describe the valid values of a type, including struct types."""
     if is_struct(kind):
         return f"a table of {', '.join(keys_of(kind))}"
     return describe(inspect.type_info(kind))
 
 
 def show(value: Any) -> str:
-    """Return a value as the file would write it, or how it begins."""
+    """Format a value for an error message, truncated to `SHOWN` characters."""
     try:
         said = json.dumps(value, default=str, ensure_ascii=False)
-    except ValueError:  # a whole number of thousands of digits is not written out
+    except ValueError:  # Python limits the number of digits when formatting an int
         said = "a number of thousands of digits"
     return said if len(said) <= SHOWN else f"{said[:SHOWN]}..."
 
 
 def _names(info: inspect.Type) -> tuple[Any, ...]:
-    """Return the names that values of a type must have, if it is such a type."""
+    """Return the names that a type is restricted to; empty for other types."""
     if isinstance(info, inspect.LiteralType):
         return tuple(info.values)
     if isinstance(info, inspect.Metadata):
@@ -323,7 +323,7 @@ def _names(info: inspect.Type) -> tuple[Any, ...]:
 
 
 def describe(info: inspect.Type) -> str:
-    """Say in words what values a type has."""
+    """Describe the valid values of a type for an error message."""
     if isinstance(info, inspect.UnionType):
         parts = [t for t in info.types if not isinstance(t, inspect.NoneType)]
         return " or ".join(describe(part) for part in parts)
@@ -342,7 +342,7 @@ def describe(info: inspect.Type) -> str:
 
 
 def _describe_more(info: inspect.Metadata) -> str:
-    """Say what a type has that tells more than its name."""
+    """Describe a type that is annotated with metadata."""
     extra = info.extra or {}
     if SAYS in extra:
         return str(extra[SAYS])
@@ -362,14 +362,14 @@ def _bounds(info: inspect.IntType | inspect.FloatType) -> str:
 
 
 def exact(value: float) -> str:
-    """Return a number as text that gives it back: "0.1", "1e+06", "0.12345678".
+    """Format a float so that it round-trips: "0.1", "1e+06", "0.12345678".
 
-    Where six digits are enough there are no more; numbers that differ look different.
+    At most six digits are used if they suffice. Distinct numbers give distinct strings.
     """
     short = f"{value:g}"
     return short if float(short) == value else repr(value).removesuffix(".0")
 
 
 def nearly(value: float) -> str:
-    """Return a product or quotient as `exact` does, without its last rounding."""
+    """Format a computed float like `exact`, hiding rounding error beyond 12 digits."""
     return exact(float(f"{value:.12g}"))

@@ -1,7 +1,7 @@
-"""What can be asked for: trials, studies and machines, frozen.
+"""Immutable records that describe trials and studies.
 
-The defaults stand here and nowhere else. Files are read, and combinations checked, in
-`dsgd_bench.config`.
+All defaults are defined here. `dsgd_bench.config` reads study files and validates
+combinations of settings.
 """
 
 import math
@@ -57,9 +57,9 @@ Pair = Annotated[
 class AlgorithmSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """Which algorithm, with all its settings (lists as tuples).
+    """The algorithm and all its settings, with lists stored as tuples.
 
-    `rule` is the version of the algorithm's rule that is run, or was.
+    `rule` is the version of the algorithm's update rule that the trial uses.
     """
 
     kind: str
@@ -73,11 +73,11 @@ class AlgorithmSpec(
 class ScheduleSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """How the learning rate changes; times in epochs of all ranks together.
+    """Learning rate schedule; times are in epochs, counted over all ranks together.
 
-    ``constant``; ``step``: times `factor` at each of `at`; ``cosine``: from `lr` to 0
-    over `length`; ``warmup-step``: rising linearly to `lr` over `warmup`, then as
-    ``step``.
+    ``constant`` keeps `lr` fixed. ``step`` multiplies it by `factor` at each epoch in
+    `at`. ``cosine`` anneals from `lr` to 0 over `length`. ``warmup-step`` rises
+    linearly to `lr` over `warmup` and then behaves like ``step``.
     """
 
     kind: Literal["constant", "step", "cosine", "warmup-step"] = "constant"
@@ -90,12 +90,13 @@ class ScheduleSpec(
 class OptimizerSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """The optimizer that every algorithm shares.
+    """Optimizer hyperparameters, common to all algorithms.
 
-    `lr` is what the average model moves by for the mean gradient, in every algorithm;
-    with `raw_lr` it is what the algorithm's own formula has. Adam divides the gradient
-    by its size, so there `lr` is about what an element moves by in a step. `clip` is
-    the largest Euclidean norm that a gradient keeps; 0 means any.
+    `lr` is normalized across algorithms: the average model moves by `lr` times the mean
+    gradient. With `raw_lr`, it is instead used unchanged in the algorithm's own update
+    formula. Adam normalizes the gradient by its magnitude, so there `lr` is roughly the
+    change of each element per step. `clip` is the Euclidean norm to which gradients are
+    clipped; 0 disables clipping.
     """
 
     kind: Literal["sgd", "adam", "adamw"] = "sgd"
@@ -114,7 +115,7 @@ class OptimizerSpec(
 class ShardsSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """How samples are dealt to the ranks; small `alpha` means uneven classes."""
+    """Partitioning of samples among ranks; a small `alpha` gives non-IID classes."""
 
     by: Literal["even", "dirichlet"] = "even"
     alpha: Concentration = 1.0
@@ -123,7 +124,7 @@ class ShardsSpec(
 class ProblemSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """Which problem, with all its settings; `batch` is per rank and step."""
+    """The problem and all its settings; `batch` is the batch size per rank."""
 
     kind: str
     batch: Count = 32
@@ -138,14 +139,16 @@ class ProblemSpec(
 class ComputeSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """Real gradients, measured, or padded by sleep.
+    """Timing mode, device and precision of the gradient computation.
 
-    ``emulated`` pads to `seconds` on average: to them always, or to times of that
-    `distribution` with the coefficient of `variation`. ``resampled`` pads to times that
-    are drawn from those in a `trace`: rank r draws from its rank r modulo its workers.
+    Gradients are always computed. ``measured`` uses their actual duration. ``emulated``
+    pads them by sleeping to a mean of `seconds`, either constant or drawn from
+    `distribution` with the coefficient of variation `variation`. ``resampled`` pads
+    them to times drawn from the recorded `trace`: rank r draws from that trace's rank r
+    modulo its number of workers.
 
-    They are computed on the host, or on a GPU; there matrices of float32 may be
-    multiplied in less `precision`, and the sums are float32 all the same.
+    `device` selects the CPU or a GPU. On a GPU, float32 matrices may be multiplied at a
+    lower `precision`; sums are still accumulated in float32.
     """
 
     mode: Literal["measured", "emulated", "resampled"] = "measured"
@@ -160,10 +163,10 @@ class ComputeSpec(
 class SlowLinksSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """Links that are slow, in software; no `ranks` and no `pairs` named means all.
+    """Slow links emulated in software; all links if `ranks` and `pairs` are empty.
 
-    A message arrives `seconds` later than it has passed the link, which lets `rate`
-    bit/s through each way; 0 means no delay, and no limit.
+    `rate` limits the bandwidth in bit/s per direction, and `seconds` is latency added
+    after transmission. A value of 0 disables the limit or the latency.
     """
 
     ranks: tuple[Rank, ...] = ()
@@ -173,7 +176,7 @@ class SlowLinksSpec(
 
     @property
     def label(self) -> str:
-        """The slow links in a few words, for tables; empty if there are none."""
+        """A short description of the slow links for tables; empty if there are none."""
         words = [_bits(self.rate)] if self.rate else []
         if self.seconds:
             words.append(f"{nearly(self.seconds * 1e3)} ms later")
@@ -190,12 +193,12 @@ class SlowLinksSpec(
 class SlowdownSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """Who is slow, when, by how much; no `ranks` named means all of them.
+    """Injected stragglers and slow links; empty `ranks` selects all ranks.
 
-    `speeds` are lines "seconds,rank,factor".
+    `speeds` holds lines of the form "seconds,rank,factor".
 
-    Mode ``minimum`` pads a step to `factor` times the emulated seconds, ``added``
-    sleeps (`factor` - 1) times what the gradient took.
+    Mode ``minimum`` pads a step to `factor` times the emulated gradient time. Mode
+    ``added`` sleeps for (`factor` - 1) times the duration of the gradient.
     """
 
     kind: SlowdownKind = "none"
@@ -211,9 +214,9 @@ class SlowdownSpec(
 class BudgetSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """When a trial ends at the latest: the first of these that is used up.
+    """Limits on a trial's length; it ends when the first of them is reached.
 
-    `steps` are per rank; `samples` and `epochs` are of all ranks together.
+    `steps` is counted per rank; `samples` and `epochs` are totals over all ranks.
     """
 
     seconds: Duration | None = None
@@ -225,12 +228,12 @@ class BudgetSpec(
 class MeasureSpec(
     Struct, frozen=True, forbid_unknown_fields=True, repr_omit_defaults=True
 ):
-    """The target, and the extent of evaluation.
+    """Target loss or accuracy, and evaluation settings.
 
-    The loss curve has at most `copies` intervals. Losses of a larger training set are
-    estimated on `sample` samples; with 0 they are exact. `final_average` decides the
-    time to target: "charged" includes forming the average model if nobody holds it,
-    "free" does not, as in most papers.
+    The loss curve has at most `copies` intervals. The loss on a larger training set is
+    estimated from `sample` samples; with 0 it is exact. `final_average` affects the
+    time to target: "charged" includes the time to form the average model if no rank
+    holds it, and "free" excludes that time, as most papers do.
     """
 
     target_loss: AnyNumber | None = None
@@ -247,9 +250,9 @@ class MeasureSpec(
     def margin(self, losses: "ArrayLike", accuracies: "ArrayLike") -> "NDArray[Any]":
         """Return by how much models miss the target; at most 0 where they meet it.
 
-        The margin is infinite for a diverged model and without a target. A loss counts
-        without its standard error: all trials are evaluated on the same sample, which
-        shifts the target a little, equally for all.
+        The margin is infinite for a diverged model or if there is no target. The
+        standard error of the loss is ignored, because all trials are evaluated on the
+        same sample, which shifts the target slightly but equally for all of them.
         """
         import numpy as np
 
@@ -273,12 +276,12 @@ class Trial(
     kw_only=True,
     repr_omit_defaults=True,
 ):
-    """One run, with every default filled in: all that a worker needs to know.
+    """The complete specification of one run, with every default filled in.
 
-    With a `network` it is simulated in virtual time; without one it runs on MPI. Code
-    of the user's own that it names is in `sources`, by its hash, and `plugin_facts`
-    holds the facts of that code as data, for analysis. `inputs` lists the files that it
-    reads at run time, with their content hashes.
+    A trial with a `network` is simulated in virtual time; otherwise it runs on MPI.
+    `sources` holds the source code of its plug-ins by hash, and `plugin_facts` holds
+    their properties as data, for analysis. `inputs` lists the files that it reads at
+    run time, with their content hashes.
     """
 
     ranks: Ranks
@@ -302,7 +305,7 @@ class Trial(
 
     @classmethod
     def from_json(cls, text: str | bytes) -> "Trial":
-        """Return the trial that `to_json` wrote.
+        """Parse a trial serialized by `to_json`.
 
         Raises
         ------
@@ -317,7 +320,7 @@ class Trial(
             ) from None
 
     def flat(self) -> dict[str, Any]:
-        """Return every value under its dotted name, as study files name it."""
+        """Return all values as a flat dict, keyed by dotted names as in study files."""
         names: dict[str, Any] = {}
         _flatten(
             msgspec.structs.replace(self, sources={}, plugin_facts=None), "", names
@@ -329,18 +332,18 @@ class Trial(
 
 
 class Study(Struct, frozen=True):
-    """Many trials that answer one question.
+    """A set of trials defined by one study file.
 
     Attributes
     ----------
     name, path : str, Path
-        Stem of the file, and the file.
+        Stem and path of the study file.
     trials : tuple of Trial
-        In the order in which they run: shuffled, the same each time.
+        The trials in execution order, which is a deterministic shuffle.
     excluded : tuple of (Trial, str)
-        Trials that the study leaves out, with the reason.
+        Trials that the study excludes, each with the reason.
     tables : dict
-        What it was read from.
+        The TOML tables from which the study was built.
     """
 
     name: str
@@ -359,7 +362,7 @@ class Study(Struct, frozen=True):
 
 
 def _bits(rate: float) -> str:
-    """Return a rate in bit/s in words."""
+    """Format a bandwidth in bit/s with a suitable unit."""
     for unit, word in ((1e9, "Gbit/s"), (1e6, "Mbit/s"), (1e3, "kbit/s")):
         if rate >= unit:
             return f"{nearly(rate / unit)} {word}"
@@ -379,7 +382,7 @@ def _tupled(settings: dict[str, Any]) -> dict[str, Any]:
 
 
 def _flatten(value: Any, name: str, into: dict[str, Any]) -> None:
-    """Add the leaves of a struct to `into`; settings lie beside the kind."""
+    """Add a struct's leaves to `into`, placing `settings` on the level of `kind`."""
     if isinstance(value, Struct):
         value = msgspec.structs.asdict(value)
     if not isinstance(value, dict):
