@@ -1,4 +1,4 @@
-"""What to run and where, read from TOML: study file -> trials, machine file."""
+"""Parsing and validation of TOML study files and machine files."""
 
 from dsgd_bench.config.checks import check
 from dsgd_bench.config.machine import read_machine

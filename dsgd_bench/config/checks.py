@@ -1,4 +1,4 @@
-"""What goes together in a trial: what no machine can run, and what has no effect."""
+"""Validation of a trial: incompatible settings, and settings that have no effect."""
 
 from collections.abc import Iterator
 from operator import attrgetter
@@ -11,11 +11,11 @@ from dsgd_bench.spec.strict import keys_of
 from dsgd_bench.spec.trial import BudgetSpec, Trial
 
 PLACE = ("device", "precision")
-"""Keys of [compute] that say where; they count in every mode."""
+"""Keys of [compute] that apply in every mode."""
 
 SHARED = ("lr", "clip", "weight_decay", "schedule", "raw_lr")
 ADAM = ("beta1", "beta2", "epsilon")
-"""Keys of [optimizer] that count for all kinds, and for those of Adam."""
+"""Keys of [optimizer] that apply to all optimizers, and only to Adam and AdamW."""
 
 EFFECTIVE: dict[str, tuple[str, dict[str, tuple[str, ...]]]] = {
     "problem.shards": ("by", {"dirichlet": ("alpha",)}),
@@ -27,7 +27,7 @@ EFFECTIVE: dict[str, tuple[str, dict[str, tuple[str, ...]]]] = {
             "resampled": ("trace", *PLACE),
         },
     ),
-    "slowdown": ("kind", {}),  # each kind says it itself
+    "slowdown": ("kind", {}),  # each kind declares its own settings
     "optimizer": (
         "kind",
         {
@@ -45,16 +45,16 @@ EFFECTIVE: dict[str, tuple[str, dict[str, tuple[str, ...]]]] = {
         },
     ),
 }
-"""Table -> (its deciding key, value of that key -> the other keys that then count)."""
+"""Table -> (selector key, {selector value: other keys that then have an effect})."""
 
 
 def check(trial: Trial) -> None:
-    """Refuse a trial that no machine can run, or that asks for what has no effect.
+    """Reject a trial that no machine can run, or that has settings with no effect.
 
     Raises
     ------
     ConfigError
-        Naming the key and the way out.
+        If a check fails. The message names the key and suggests a fix.
     """
     rules = (
         _without_effect,

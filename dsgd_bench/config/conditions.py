@@ -1,4 +1,4 @@
-"""A machine and a job in a few numbers, and the study that answers for them."""
+"""Input conditions of `dsgd-bench recommend`, and the studies that simulate them."""
 
 import itertools
 import math
@@ -30,25 +30,25 @@ from dsgd_bench.spec.strict import keys_of, read_value
 from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Study, Trial
 
 STUDY = "recommend"
-"""The study that is filled in."""
+"""Name of the bundled template study, which defines the default proxy workload."""
 
 MODEL_BYTES = 10**8
-"""What its model stands for by default: ResNet-50 in single precision."""
+"""Default model size on the wire: ResNet-50 in single precision."""
 
 MACHINE = ("ranks", "compute.", "slowdown.", "network.")
-"""How the keys of a user's study begin that conditions take the place of."""
+"""Prefixes of the keys in a user's study that the conditions replace."""
 
 SAMPLES = 2
-"""Samples that each worker needs at least: one batch of the stand-in."""
+"""Minimum number of samples per worker: one batch of the proxy workload."""
 
 SMALL_SET, LARGE_SET = 256, 10_000
-"""Samples of the stand-in, and the minimum if the ranks need more than it has."""
+"""Size of the proxy training set, and its minimum size if the ranks need more."""
 
 LARGE_SET_TARGET = 0.6
-"""Target loss on the large set, which the stand-in's model cannot fit as closely."""
+"""Target loss on the large set, which the proxy model cannot fit as closely."""
 
 STEP_SAMPLES = 8
-"""Fewest samples per step of all ranks together at which the stand-in is stable."""
+"""Smallest global batch size at which the proxy workload trains stably."""
 
 CONTROL = "independent"
 """The control that is added to a user's study that has none."""
@@ -61,48 +61,48 @@ VALUES: dict[str, tuple[float, ...]] = {
     "bytes": (10**6, 10**7, 10**8, 10**9),
     "gradient": (0.01, 0.1, 1.0),
 }
-"""What a map can vary, and the values that it has besides the one that is asked."""
+"""Conditions that a map can vary, with the default values of each axis."""
 
 
 VARIATION = 4.0
-"""How many times more or less `variations` have of a condition."""
+"""Factor by which `variations` scales a condition up or down."""
 
 
 class Conditions(Struct, frozen=True, repr_omit_defaults=True):
-    """A machine and a job.
+    """A summary of the machine and the workload for which to recommend an algorithm.
 
     Parameters
     ----------
     ranks : int
-        How many.
+        Number of ranks.
     profile : str or path-like
-        Network: a preset's name, or a machine profile.
+        Name of a network preset, or path of a machine profile.
     bytes : int, optional
-        Of the model; by default 100 MB, or those of the model of `study`.
+        Model size in bytes. Defaults to 100 MB, or to the size of the model in `study`.
     gradient : float
-        Seconds that one takes.
+        Time per gradient in seconds.
     slow : float
-        How many times longer it takes on the first `slow_ranks` workers.
+        Slowdown factor of the first `slow_ranks` workers.
     slow_ranks : int
-        How many workers are slow.
+        Number of stragglers.
     speeds : str or path-like
-        File that says who is slow when, in place of these two.
+        File of slowdown factors by time and rank; replaces `slow` and `slow_ranks`.
     latency, rate : float, optional
-        Between nodes, seconds and bit/s, instead of what the profile has.
+        Inter-node latency in seconds and bandwidth in bit/s, overriding the profile.
     link_rate : float, optional
-        Bit/s of the links of the first `slow_links` ranks.
+        Bandwidth in bit/s of the links of the first `slow_links` ranks.
     slow_links : int
-        How many ranks have such a link.
+        Number of ranks with a slow link.
     study : str or path-like
-        A study whose problem, optimizer, algorithms, budget and target take the place
-        of the stand-in. Its ranks, gradient times, slowdowns and network do not count.
+        A study whose problem, optimizer, algorithms, budget and target replace the
+        proxy workload. Its ranks, gradient times, slowdowns and network are ignored.
     target : float, optional
-        Loss to be reached, instead of the study's target.
+        Target loss, overriding the study's target.
 
     Raises
     ------
     ConfigError
-        If one of them is no such number.
+        If a parameter has the wrong type or is out of range.
     """
 
     ranks: Ranks
@@ -134,13 +134,13 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
         return bool(self.speeds) or self.slow > 1.0
 
     def network(self) -> NetworkSpec:
-        """Return the network, with what it does not have from its profile.
+        """Return the profile's network with the overrides of these conditions applied.
 
         Raises
         ------
         ConfigError
-            If there is no such network, it does not fit, or latency and rate between
-            nodes are asked for where there is one node.
+            If the profile does not exist or does not fit the number of ranks, or if
+            `latency` or `rate` is given although all ranks are on one node.
         """
         found = networks.named(self.profile, self.ranks)
         changes = {"latency": self.latency, "rate": self.rate}
@@ -157,11 +157,12 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
 
 
 def _with_far(network: NetworkSpec, far: LinkSpec) -> NetworkSpec:
-    """Return a network with another latency and rate between nodes.
+    """Return a network with a different inter-node latency and bandwidth.
 
-    What was measured on it moves along: rates keep their share of the link's, and an
-    operation pays the latency there and back. The least time of an all-reduce only
-    shrinks, as its rounds pay a longer latency by themselves.
+    Measured costs are adjusted to match: bandwidths scale with the link bandwidth, and
+    each RMA operation changes by twice the change in latency (a round trip). The
+    minimum all-reduce time is only ever reduced, because the simulated rounds already
+    account for a higher latency.
     """
     old, measured = network.far, network.allreduce
     times = far.rate / old.rate if old.rate else 1.0
@@ -181,20 +182,21 @@ def _with_far(network: NetworkSpec, far: LinkSpec) -> NetworkSpec:
 
 
 def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:
-    """Return the study of all algorithms under these conditions.
+    """Return the study that compares the algorithms under the given conditions.
 
     Parameters
     ----------
     asked : Conditions
+        The conditions to simulate.
     repeats : int
-        Of each algorithm.
+        Number of repetitions of each algorithm.
     samples : int
-        Of the stand-in's training set at least.
+        Minimum size of the proxy workload's training set.
 
     Raises
     ------
     ConfigError
-        If they cannot be simulated.
+        If the conditions cannot be simulated.
     """
     network = asked.network()
     for what, count in (("workers", asked.slow_ranks), ("links", asked.slow_links)):
@@ -222,7 +224,7 @@ def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:
 
 
 def _stand_in(asked: Conditions, samples: int) -> dict[str, Any]:
-    """Return the changes that fit the stand-in workload to the number of ranks.
+    """Return the overrides that adapt the proxy workload to the number of ranks.
 
     `samples` is given by a map over ranks, whose cells must share one problem.
     """
@@ -282,12 +284,12 @@ def without_control(study: Study) -> Study:
 
 
 def _own_study(asked: Conditions, changes: Mapping[str, Any]) -> Study:
-    """Return the user's study on the machine that is asked about.
+    """Return the user's study, with its machine settings replaced by the conditions.
 
     Raises
     ------
     ConfigError
-        If it cannot be read, or its trials cannot be put in one order.
+        If the study cannot be read, or its trials cannot be ranked against each other.
     """
     own, ours = read_study(asked.study), load(study_file(STUDY))
     tables = own.tables | {name: ours[name] for name in ("compute", "slowdown")}
@@ -297,7 +299,7 @@ def _own_study(asked: Conditions, changes: Mapping[str, Any]) -> Study:
         for keys in tables["study"].get("zip", [])
     ]
     tables["study"] = tables["study"] | {"zip": [keys for keys in zipped if keys]}
-    if asked.target is not None:  # emptied first, or an accuracy would stay beside it
+    if asked.target is not None:  # clear first, so that no accuracy target remains
         tables = sweep.override(tables, {"measure.target": []})
     name = f"recommend-{own.name}"
     found = read_study(structs.replace(own, name=name, tables=tables), changes)
@@ -317,7 +319,7 @@ def _own_study(asked: Conditions, changes: Mapping[str, Any]) -> Study:
 
 
 def _slowdown(asked: Conditions) -> dict[str, Any]:
-    """Return the changes to the study that make workers slow."""
+    """Return the study overrides that inject the stragglers."""
     if not asked.speeds:
         ranks = list(range(asked.slow_ranks))
         return {"slowdown.ranks": ranks, "slowdown.factor": asked.slow}
@@ -331,10 +333,11 @@ def _slowdown(asked: Conditions) -> dict[str, Any]:
 
 
 def variations(asked: Conditions) -> list[Conditions]:
-    """Return the same but for one condition each, which is `VARIATION` times as much.
+    """Return three variants of the conditions for a sensitivity check.
 
-    Gradients are quicker, and slower; no worker is slow, or one is. That of a network
-    is not among them: one that is slower as a whole is as good as quicker gradients.
+    Two have gradients that are `VARIATION` times faster and slower. The third removes
+    the stragglers, or adds one if there are none. The network is not varied, because a
+    uniformly slower network is equivalent to faster gradients.
     """
     slow = 1.0 if asked.slows else VARIATION
     return [
@@ -345,13 +348,13 @@ def variations(asked: Conditions) -> list[Conditions]:
 
 
 def slower(asked: Conditions, other: Conditions) -> float:
-    """Return how many times as long everything takes at most, if it takes longer."""
+    """Return an upper bound, at least 1, on the slowdown of the variant `other`."""
     slow = 1.0 if asked.slows else other.slow
     return max(1.0, slow * other.gradient / asked.gradient)
 
 
 def ending(study: Study, seconds: float) -> Study:
-    """Return the study with all trials ended after so many seconds, if not before."""
+    """Return the study with every trial's time budget capped at `seconds`."""
 
     def ended(trial: Trial) -> Trial:
         first = min(seconds, trial.budget.seconds or seconds)
@@ -364,21 +367,22 @@ def ending(study: Study, seconds: float) -> Study:
 def map_of(
     asked: Conditions, axes: Mapping[str, Sequence[float]], repeats: int
 ) -> Study:
-    """Return the study of a map: all combinations of two conditions, the rest as asked.
+    """Return the study for a map: a grid over two conditions, with the others fixed.
 
     Parameters
     ----------
     asked : Conditions
+        The base conditions.
     axes : mapping
-        From the names of conditions to their values; where there are none, to `VALUES`
-        and the one that is asked.
+        Values of each varied condition, by name. An empty sequence selects the defaults
+        in `VALUES` plus the value in `asked`.
     repeats : int
-        Of each algorithm.
+        Number of repetitions of each algorithm.
 
     Raises
     ------
     ConfigError
-        If one of them cannot be simulated, or recorded speeds are to vary.
+        If a cell cannot be simulated, or `slow` is varied although `speeds` is given.
     """
     if asked.speeds and "slow" in axes:
         raise ConfigError(
@@ -402,7 +406,7 @@ def map_of(
 
 
 def on_map(asked: Conditions, axes: Container[str]) -> Conditions:
-    """Return the same conditions with the size of the model, where a map varies it."""
+    """Return the conditions with the model size filled in if it is one of the axes."""
     if asked.bytes or "bytes" not in axes:
         return asked
     trial = study(asked, 1).trials[0]
@@ -411,8 +415,8 @@ def on_map(asked: Conditions, axes: Container[str]) -> Conditions:
 
 
 def _around(asked: Conditions, name: str) -> Sequence[float]:
-    """Return the values of an axis that has none of its own."""
+    """Return the default values of an axis, including the value in `asked`."""
     own = getattr(asked, name)
-    if own is None:  # the profile's
+    if own is None:  # not overridden, so use the profile's value
         own = getattr(asked.network().far, name)
     return sorted({*VALUES[name], own})

@@ -1,4 +1,4 @@
-"""Tables that a Python program gives, in place of a file."""
+"""Conversion of studies given as Python dictionaries to the types that TOML yields."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -9,14 +9,14 @@ from dsgd_bench.spec.strict import show
 
 
 def tables(source: Mapping[str, Any]) -> dict[str, Any]:
-    """Return nested dictionaries with the types that a TOML file would give.
+    """Return nested dictionaries with the types that a TOML file would produce.
 
-    Whatever is none of a file's is left as it is: it is refused where its key is read.
+    Values with no TOML equivalent are left unchanged, to be rejected during validation.
 
     Raises
     ------
     ConfigError
-        If a key is no text, or tables lie too deep within each other.
+        If a key is not a string, or the tables are nested too deeply.
     """
     try:
         table: dict[str, Any] = builtin(source)
@@ -26,12 +26,12 @@ def tables(source: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def check_name(name: object) -> None:
-    """Refuse a name that no folder can have.
+    """Check that a study name can be used as a directory name.
 
     Raises
     ------
     ConfigError
-        If it is one.
+        If the name is not a string, consists only of dots, or contains "/" or NUL.
     """
     if not isinstance(name, str) or not name.strip(".") or set(name) & set("/\0"):
         raise ConfigError(
@@ -41,12 +41,12 @@ def check_name(name: object) -> None:
 
 
 def builtin(value: Any) -> Any:
-    """Return a value in which NumPy's, tuples and ranges are numbers and lists.
+    """Convert NumPy values, tuples and ranges to built-in numbers and lists.
 
     Raises
     ------
     ConfigError
-        If a key of a table is no text.
+        If a key of a table is not a string.
     """
     if isinstance(value, Mapping):
         for key in value:

@@ -1,10 +1,11 @@
-"""What makes two trials the same: what was asked for, and the rule that was run.
+"""Trial ids: hashes of a trial's non-default settings and its algorithm's `rule`.
 
-Defaults are left out, at every level, so a key that comes later, with a default that
-means what was done before, changes no id. (Until a first release ids were hashes of all
-values; each new key then orphaned every result, see `trace.trials.Places`.) A default
-must therefore never change its value: a new meaning gets a new key, or, where it is an
-algorithm's, a higher `rule`.
+Defaults are omitted at every level, so adding a key whose default preserves the earlier
+behavior changes no id. A default must therefore never change its value. New behavior
+needs a new key or, for an algorithm, a higher `rule` (the version of its update rule).
+
+Results from before the first release have ids that hash all values; see
+`trace.trials.Places`.
 """
 
 import hashlib
@@ -23,10 +24,10 @@ from dsgd_bench.spec.trial import AlgorithmSpec, ProblemSpec, Trial
 
 
 def trial_id(trial: Trial) -> str:
-    """Return the name of a trial, 12 hexadecimal digits: a hash of what was `asked`."""
+    """Return the trial's id: 12 hex digits of a hash of its non-default settings."""
     trial = structs.replace(
         trial,
-        sources={},  # names of own code have their hashes
+        sources={},  # pinned plug-in names already contain the source hashes
         plugin_facts=None,
         inputs=identifying(trial.inputs),
     )
@@ -40,7 +41,7 @@ def unhashed_id(trial: Trial) -> str:
 
 
 def today(trial: Trial) -> Trial:
-    """Return a trial that an earlier version wrote in the settings of this one."""
+    """Return a stored trial with former setting names converted to the current ones."""
     spec = trial.algorithm
     known = None if own_code.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
     if known is None or known.former_settings.keys().isdisjoint(spec.settings):
@@ -66,9 +67,9 @@ def runnable(trial: Trial) -> Trial:
 
 
 def asked(value: Any) -> Any:
-    """Return what differs from the defaults: tables of a trial, or of a part of it.
+    """Return the non-default values of a trial, or of a part of it, as nested dicts.
 
-    Settings of an algorithm or a problem that this version does not have are all kept.
+    Algorithm and problem settings that are unknown to this version are always kept.
     """
     if isinstance(value, Struct):
         fields = keys_of(type(value))
@@ -85,7 +86,7 @@ def asked(value: Any) -> Any:
 
 
 def _unusual(table: Mapping[str, Any], keys: Keys) -> dict[str, Any]:
-    """Return the values of a table that are not the defaults of its keys."""
+    """Return the entries of a table that differ from their defaults."""
     return {
         name: asked(value)
         for name, value in table.items()
@@ -94,9 +95,9 @@ def _unusual(table: Mapping[str, Any], keys: Keys) -> dict[str, Any]:
 
 
 def _settings(value: Struct) -> Keys:
-    """Return the settings that one of our kinds of algorithm or problem has.
+    """Return the settings of a built-in algorithm or problem.
 
-    None for own code: a trial has one id whether that is at hand or not.
+    Plug-ins yield none, so that the id does not depend on whether they are available.
     """
     if isinstance(value, AlgorithmSpec) and value.kind in list(ALGORITHMS):
         return ALGORITHMS[value.kind].settings

@@ -30,7 +30,7 @@ DIRECTORY_WORDS = frozenset(
 
 
 def candidates(trial: Trial) -> Iterator[tuple[str, str, str]]:
-    """Yield (section, setting, text) for every text that may be an input's path."""
+    """Yield (section, setting, text) for every string that may be an input's path."""
     problem, algorithm = trial.problem, trial.algorithm
     for setting, text in _texts(problem.settings):
         if own_code.is_pinned(problem.kind) or setting == "file":
@@ -83,7 +83,7 @@ def resolve(text: str, trial: Trial) -> Path | None:
 
 
 def copy_path(store: Path, file: InputFile) -> Path:
-    """Return where `submit` keeps the copy of an input; it keeps its file name."""
+    """Return the path of `submit`'s copy of an input, which keeps its file name."""
     return store / file.sha256 / (Path(file.path).name or "input")
 
 
@@ -93,7 +93,7 @@ def verify(trial: Trial, store: Path) -> dict[str, str]:
     Parameters
     ----------
     trial : Trial
-        With the hashes taken when its study was read.
+        The trial, with the hashes recorded when its study was read.
     store : Path
         The folder in which `submit` keeps copies.
 

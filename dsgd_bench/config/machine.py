@@ -1,4 +1,4 @@
-"""Where to run, read from TOML: machine file -> `Machine`."""
+"""Parsing and validation of TOML machine files into `Machine` records."""
 
 from os import PathLike
 from pathlib import Path
@@ -15,12 +15,12 @@ from dsgd_bench.spec.machine import Machine
 
 
 def read_machine(path: str | PathLike[str]) -> Machine:
-    """Read a machine file, or the one of that name that comes with the package.
+    """Read a machine file, given its path or the name of a bundled one.
 
     Raises
     ------
     ConfigError
-        In one sentence, if it cannot be read or something in it is wrong.
+        If the file cannot be read or is invalid.
     """
     path = machine_file(path)
     try:
@@ -42,7 +42,7 @@ def read_machine(path: str | PathLike[str]) -> Machine:
 
 
 def _check_names(machine: Machine) -> None:
-    """Refuse names that no environment can have."""
+    """Reject invalid environment variable names."""
     for name in machine.env:
         if not name or "=" in name:
             raise ConfigError(
@@ -52,7 +52,7 @@ def _check_names(machine: Machine) -> None:
 
 
 def _check_batch(machine: Machine) -> None:
-    """Refuse two batch systems, and jobs that would have no time."""
+    """Reject multiple batch systems, and time limits not above `stop_margin`."""
     if machine.slurm and machine.local:
         raise ConfigError(
             "there are both tables [slurm] and [local], but a study is submitted to "
@@ -68,13 +68,13 @@ def _check_batch(machine: Machine) -> None:
 
 
 def _check_options(slurm: SlurmSpec) -> None:
-    from dsgd_bench.batch.slurm import options  # only here, as ranks read this file
+    from dsgd_bench.batch.slurm import options  # deferred: ranks import this module
 
     options.check(slurm.options)
 
 
 def _template(folder: Path, name: str) -> Path:
-    """Return the path of a job template in `folder`, or of one that is shipped."""
+    """Return the path of a job template in `folder`, or else of a bundled one."""
     for place in (folder, MACHINES):
         path = place / name
         if path.parent == place and user_text.is_there(path) and path.is_file():
@@ -92,7 +92,7 @@ def load(path: Path) -> Table:
     Raises
     ------
     ConfigError
-        If it cannot be read, or is no TOML.
+        If the file cannot be read or is not valid TOML.
     """
     try:
         return user_text.toml(user_text.read(path))

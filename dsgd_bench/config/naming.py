@@ -1,4 +1,4 @@
-"""What trials are called in tables and messages."""
+"""Labels for trials, algorithms and slowdowns in tables and messages."""
 
 from collections.abc import Container
 
@@ -9,10 +9,10 @@ from dsgd_bench.spec.trial import AlgorithmSpec, Trial
 
 
 def label(algorithm: AlgorithmSpec) -> str:
-    """Return the algorithm and those of its settings that are not its defaults.
+    """Return the algorithm's name followed by its non-default settings.
 
-    An algorithm that this version does not have is labeled with all its settings. A
-    rule that is not today's is named as well.
+    An algorithm unknown to this version is labeled with all its settings. The `rule`
+    is included if it is not the current one.
     """
     known = ALGORITHMS.get(algorithm.kind)
     if known is None:
@@ -44,7 +44,7 @@ def _label(
 
 
 def description(trial: Trial) -> str:
-    """Return the trial in a few words."""
+    """Return a short description of a trial."""
     named = slowdown(trial)
     slow = "" if named == "none" else f", slow {named}"
     over = f", {trial.network.name or 'a network'}" if trial.network else ""
@@ -53,7 +53,7 @@ def description(trial: Trial) -> str:
 
 
 def slowdown(trial: Trial) -> str:
-    """Return the slowdown of a trial in a few words, for tables."""
+    """Return a short description of a trial's slowdown, for tables."""
     s = trial.slowdown
     kind = slowdown_facts(trial)
     if not kind.slows:

@@ -1,4 +1,7 @@
-"""The rules of `checks` for simulated trials: each yields what is broken, and why."""
+"""Validation rules for simulated trials, applied by `checks`.
+
+Each rule yields (violated, error message) pairs.
+"""
 
 from collections.abc import Iterator
 
@@ -17,7 +20,7 @@ TOPOLOGY_KEYS = {
     "dragonfly": GROUPS,
     "cables": ("cables",),
 }
-"""Kind of topology -> the other keys that then count."""
+"""The keys that apply to each kind of topology, besides ``kind``."""
 
 
 def _simulated(trial: Trial) -> Iterator[tuple[object, str]]:
@@ -94,13 +97,13 @@ def _ports(trial: Trial) -> Iterator[tuple[object, str]]:
         n.cpu_rate and not n.far.rate,
         "network.cpu_rate needs the rate of a node's port: set network.far.rate",
     )
-    Rates(n.rates)  # they refuse by themselves
+    Rates(n.rates)  # the constructors validate their input
     if n.topology.kind == "cables":
         Cabling(n, trial.ranks)
 
 
 def _slow_links(trial: Trial) -> Iterator[tuple[object, str]]:
-    """Slow links are those between nodes: within one a message passes no port."""
+    """Check that slow links are inter-node, as intra-node messages use no NIC."""
     links = trial.slowdown.links
     per_node = trial.network.ranks_per_node if trial.network else 1
     yield (
@@ -118,7 +121,7 @@ def _slow_links(trial: Trial) -> Iterator[tuple[object, str]]:
 
 
 def _of_shared_links(network: NetworkSpec) -> Iterator[str]:
-    """Yield the keys of a network that mean nothing where ports take turns."""
+    """Yield the non-default network keys that have no effect in the ``ports`` model."""
     usual = NetworkSpec()
     for key in ("duplex", "crowded", "cpu_rate"):
         if _differ(network, usual, key):

@@ -1,4 +1,4 @@
-"""The networks over which the trials of a study are simulated."""
+"""Assignment of simulated networks to the trials of a study."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -16,12 +16,12 @@ from dsgd_bench.spec.trial import Study, Trial
 
 
 def named(profile: str, ranks: int) -> NetworkSpec:
-    """Return a preset by its name, or the network that a machine profile describes.
+    """Return the named preset, or the network that a machine profile describes.
 
     Raises
     ------
     ConfigError
-        If there is no such preset and no such file, or the profile does not fit.
+        If there is no such preset or file, or the profile does not support `ranks`.
     """
     if profile in PRESETS:
         return PRESETS[profile]
@@ -37,7 +37,7 @@ def named(profile: str, ranks: int) -> NetworkSpec:
 
 
 def has_network(study: Study) -> bool:
-    """Say whether a trial of the study has a network of its own."""
+    """Return whether any trial of the study specifies a network."""
     return any(trial.network is not None for trial in study.trials)
 
 
@@ -51,17 +51,17 @@ def simulated(
     Parameters
     ----------
     study : Study
-        What to simulate.
+        The study to simulate.
     profile : str, optional
-        Network of a study that has none: a preset's name, or a machine profile; by
-        default `DEFAULT`.
+        Preset name or machine profile for a study that specifies no network. Defaults
+        to `DEFAULT`.
     seed : int, optional
-        Of the schedule: another one is another interleaving.
+        Seed of the scheduler; different seeds give different interleavings.
 
     Raises
     ------
     ConfigError
-        If a trial cannot be simulated, or the network not be made.
+        If a trial cannot be simulated, or the network cannot be built.
     """
     if not has_network(study):
         name = profile or DEFAULT
@@ -78,12 +78,12 @@ def simulated(
 
 
 def on_cpu(study: Study, profile: str | None) -> Study:
-    """Return a simulated study whose gradients lose to transfers what was measured.
+    """Return a simulated study with the profile's measured CPU cost of transfers.
 
     Raises
     ------
     ConfigError
-        If `profile` is no machine profile that has measured it.
+        If `profile` is not a machine profile that contains this measurement.
     """
     from dsgd_bench.spec import machine_profile
 
@@ -100,12 +100,12 @@ def on_cpu(study: Study, profile: str | None) -> Study:
 
 
 def over(study: Study, network: Callable[[Trial], NetworkSpec]) -> Study:
-    """Return the study with every trial simulated, each over the network it gets.
+    """Return the study with each trial simulated over ``network(trial)``.
 
     Raises
     ------
     ConfigError
-        If a trial cannot be simulated over it.
+        If a trial cannot be simulated over its network.
     """
 
     def changed(trial: Trial) -> Trial:
@@ -121,5 +121,5 @@ def over(study: Study, network: Callable[[Trial], NetworkSpec]) -> Study:
 
 
 def _changed(trial: Trial, **keys: float) -> NetworkSpec:
-    """Return the network of a trial with other values of some keys."""
+    """Return a trial's network with the given keys replaced."""
     return structs.replace(trial.network or NetworkSpec(), **keys)

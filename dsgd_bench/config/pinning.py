@@ -1,6 +1,7 @@
-"""Files that a study names: their content becomes part of its trials.
+"""Pinning of the plug-ins and table files that a study refers to.
 
-Own code gets a name that has its text's hash; a file of lines is replaced by them.
+Their content becomes part of the trials: a plug-in gets a name that contains the hash
+of its source, and the path of a table file is replaced by its rows.
 """
 
 from pathlib import Path
@@ -20,25 +21,25 @@ TABLES: dict[tuple[str, ...], Offers[Any]] = {
     ("problem", "kind"): PROBLEMS,
     ("slowdown", "kind"): KINDS,
 }
-"""Key -> the table in which its names stand."""
+"""The registry in which the value of each study key is looked up."""
 
 
 def pinned(value: Any, folder: Path | None, key: tuple[str, ...] = ()) -> Any:
-    """Return a table, or a value in it, with all that it names in files pinned.
+    """Return a table or value with all plug-in references and table files pinned.
 
     Parameters
     ----------
     value : object
-        What the study says.
+        A table or value from the study.
     folder : Path or None
-        Where the study lies: relative paths are looked for there first.
+        The study's directory, which is searched first for relative paths.
     key : tuple of str
-        Where the value stands.
+        Path of keys that leads to `value`.
 
     Raises
     ------
     ConfigError
-        If code or a file that is named is not there, or is none.
+        If a plug-in or file is missing or invalid.
     """
     if isinstance(value, dict):
         return {
@@ -55,22 +56,22 @@ def pinned(value: Any, folder: Path | None, key: tuple[str, ...] = ()) -> Any:
     try:
         name = offered(table, value, folder)
         if last in TABLES and name != value:
-            TABLES[last][name]  # what cannot be one is refused here
+            TABLES[last][name]  # the lookup rejects an invalid plug-in
     except ConfigError as error:
         raise ConfigError(f"{'.'.join(key)}: {error}") from None
     return name
 
 
 def offered(table: Offers[Any] | None, name: str, folder: Path | None = None) -> str:
-    """Return the name that trials have for what a user calls `name`.
+    """Return the name that trials use for a user-supplied component name.
 
-    It is another one for own code only: for a place where that stands, or a name under
-    which an installed package adds it to the table.
+    Plug-ins get their pinned name, whether they are given by location or by a name that
+    an installed package registers. All other names are returned unchanged.
 
     Raises
     ------
     ConfigError
-        If code that is named is not there.
+        If the plug-in's code is not found.
     """
     base, colon, more = name.partition(":")
     place = ""

@@ -50,7 +50,7 @@ def evaluate_plugin_facts(trial: Trial) -> PluginFacts | None:
         return msgspec.convert(tables, PluginFacts) if tables else None
     except ConfigError:
         raise
-    except Exception as error:  # it is the user's code
+    except Exception as error:  # user code may raise anything
         raise ConfigError(
             f"the facts of {own_code.reference_to(name)} cannot be evaluated "
             f"({own_code.said(error)}): fix them or leave them out"

@@ -1,7 +1,7 @@
-"""Studies and machine files that come with the package, called by their names.
+"""Lookup by name of the studies and machine files bundled with the package.
 
-``studies`` and ``machines`` beside this file are links to ``configs/`` and ``jobs/`` of
-the repository, so an editable installation has them too; a wheel has the files.
+``studies`` and ``machines`` in this directory are symbolic links to the repository's
+``configs/`` and ``jobs/``, so editable installations have them. Wheels contain copies.
 """
 
 from collections.abc import Mapping
@@ -13,44 +13,44 @@ from dsgd_bench.io import user_text
 from dsgd_bench.spec.strict import nearest
 
 STUDIES, MACHINES = (Path(__file__).parent / name for name in ("studies", "machines"))
-"""Where they are."""
+"""Directories of the bundled studies and machine files."""
 
 OWN = STUDIES / "own"
-"""Code to begin with: an algorithm and a problem."""
+"""Directory of the plug-in templates: an algorithm and a problem."""
 
 EMULATED = ("emulated-hosts", "emulated-hosts-slow")
 """Former paths of the machine files in ``jobs/emulate/``, which need a checkout."""
 
 
 def studies() -> dict[str, Path]:
-    """Return the studies that come with the package, name -> file."""
+    """Return the paths of the bundled studies, by name."""
     return _named(STUDIES)
 
 
 def machines() -> dict[str, Path]:
-    """Return the machine files that come with the package, name -> file."""
+    """Return the paths of the bundled machine files, by name."""
     named = _named(MACHINES)
     return {name: path for name, path in named.items() if name not in EMULATED}
 
 
 def study_file(named: str | PathLike[str]) -> Path:
-    """Return the file that is meant by a path, or by the name of a shipped study.
+    """Resolve a path, or the name of a bundled study, to a file.
 
     Raises
     ------
     ConfigError
-        If it is neither a file nor such a name.
+        If it is neither a file nor the name of a bundled study.
     """
     return _file(Path(named), studies(), "studies")
 
 
 def machine_file(named: str | PathLike[str]) -> Path:
-    """Return the file that is meant by a path, or by the name of a shipped machine.
+    """Resolve a path, or the name of a bundled machine file, to a file.
 
     Raises
     ------
     ConfigError
-        If it is neither a file nor such a name.
+        If it is neither a file nor the name of a bundled machine file.
     """
     return _file(Path(named), machines(), "machines")
 
@@ -60,7 +60,7 @@ def _named(folder: Path) -> dict[str, Path]:
 
 
 def _file(path: Path, shipped: Mapping[str, Path], kinds: str) -> Path:
-    """Return `path` if it is a file, or else the shipped one that it names."""
+    """Return `path` if it is a file, or else the bundled file with that name."""
     if user_text.is_there(path) and not path.is_dir():
         return path
     if str(path) in shipped:
@@ -70,4 +70,4 @@ def _file(path: Path, shipped: Mapping[str, Path], kinds: str) -> Path:
             f"{path} is no file here{nearest(path.stem, shipped)}: name a file, or one "
             f"of the {kinds} that come with dsgd-bench: {', '.join(shipped)}"
         )
-    return path  # what cannot be read is said where it is read
+    return path  # the caller reports the error when it reads the file

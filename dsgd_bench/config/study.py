@@ -1,8 +1,8 @@
-"""What to run, read from TOML: study file -> trials.
+"""Parsing of TOML study files and their expansion into trials.
 
-A study file (``configs/``) says *what*, a machine file (``jobs/``) says *where*.
-Everything wrong in them is found here, before a rank is launched, and said in one
-sentence that names the file and the key.
+A study file (``configs/``) defines the experiments, and a machine file (``jobs/``)
+defines where they run. Both are validated before any rank is launched, and error
+messages name the file and the key.
 """
 
 import math
@@ -69,13 +69,13 @@ __all__ = [
 
 
 class Exclusion(Struct, frozen=True, forbid_unknown_fields=True):
-    """Trials that a study leaves out: those that have all the values of `when`."""
+    """A rule that excludes the trials matching all values in `when`."""
 
     when: dict[str, Any]
     reason: Annotated[str, Meta(min_length=1)]
 
     def covers(self, values: dict[str, Any]) -> bool:
-        """Say whether a trial with these flat values is left out."""
+        """Return whether a trial with these flattened values is excluded."""
         return all(
             name in values and values[name] in wanted
             for name, wanted in self.when.items()
@@ -88,32 +88,32 @@ def read_study(
     *,
     name: str = "study",
 ) -> Study:
-    """Read a study, from a file or from tables, and expand it into trials.
+    """Read a study from a file or a dictionary, and expand it into trials.
 
-    Traces are studies, too: `study.asked.read_study` knows them.
+    To read a trace as a study, use `study.asked.read_study`.
 
     Parameters
     ----------
     source : path-like, mapping or Study
-        A TOML file, or the name of one that comes with the package; what such a file
-        would hold as nested dictionaries, in which numbers and lists may be NumPy's; or
-        a study that is to be changed.
+        The path of a TOML file, the name of a bundled study, nested dictionaries with
+        the content of such a file (NumPy numbers and arrays are accepted), or an
+        existing study to modify.
     changes : sequence of str, or mapping
-        Made first: each as TOML, ``"optimizer.lr=[0.1, 0.2]"``, or as
-        ``{"optimizer.lr": [0.1, 0.2]}``.
+        Overrides applied before expansion, either as TOML assignments such as
+        ``"optimizer.lr=[0.1, 0.2]"``, or as ``{"optimizer.lr": [0.1, 0.2]}``.
     name : str
-        What a study without a file is called, and its folder of results.
+        Name of a study given as a dictionary, and of its results folder.
 
     Returns
     -------
     Study
-        With its `trials` in the order in which they run.
+        The study, with its `trials` in execution order.
 
     Raises
     ------
     ConfigError
-        In one sentence, if the file cannot be read, has an unknown key, a wrong value
-        or an impossible combination, or leaves no trial.
+        If the file cannot be read, has an unknown key, an invalid value or an
+        impossible combination of settings, or yields no trials.
     """
     if isinstance(source, Mapping):
         given.check_name(name)
@@ -152,19 +152,19 @@ def _overridden(
 
 
 def _tables(source: str | PathLike[str] | Mapping[str, Any] | Study) -> Table:
-    """Return the tables of a study, wherever they are."""
+    """Return the tables of a study given as a file, a mapping or a `Study`."""
     if isinstance(source, Study):
         return source.tables
     return given.tables(source) if isinstance(source, Mapping) else load(Path(source))
 
 
 def on_ranks(study: Study, ranks: Sequence[int]) -> Study:
-    """Return the study with only its trials on one of these numbers of ranks.
+    """Return the study restricted to trials with one of the given rank counts.
 
     Raises
     ------
     ConfigError
-        If it has none.
+        If no trial matches.
     """
     kept = tuple(trial for trial in study.trials if trial.ranks in ranks)
     if not kept:
@@ -177,7 +177,7 @@ def on_ranks(study: Study, ranks: Sequence[int]) -> Study:
 
 
 def listed(study: Study, path: Path) -> Study:
-    """Return the study with only the trials whose ids begin the lines of a file.
+    """Return the study restricted to trials whose id starts a line of the file.
 
     Raises
     ------
@@ -199,12 +199,12 @@ def listed(study: Study, path: Path) -> Study:
 
 
 def check_measured(study: Study) -> None:
-    """Refuse a study whose trials are to be simulated.
+    """Reject a study that is meant for simulation.
 
     Raises
     ------
     ConfigError
-        If one of them has a network.
+        If any trial specifies a network.
     """
     if any(trial.network is not None for trial in study.trials):
         raise ConfigError(
@@ -214,7 +214,7 @@ def check_measured(study: Study) -> None:
 
 
 def _trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
-    """Return the trials, those left out with the reason, and the study's seed."""
+    """Return the trials, the excluded trials with reasons, and the study's seed."""
     table = dict(table)
     exclusions = _exclusions(table.pop("exclude", []))
     for name in table:
@@ -239,7 +239,7 @@ def _trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
             if reasons:
                 left_out[trial_id(trial)] = (trial, reasons[0])
                 continue
-            if not checked:  # what is checked is the same for all repeats
+            if not checked:  # the result is the same for all repeats
                 check(trial)
                 facts = evaluate_plugin_facts(trial)
                 first = structs.replace(first, plugin_facts=facts)
@@ -252,7 +252,7 @@ def _trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
 
 
 def _exclusions(tables: Any) -> list[Exclusion]:
-    """Read [[exclude]]; every value of `when` becomes the tuple of those it may be."""
+    """Read [[exclude]], turning each value of `when` into a tuple of alternatives."""
     if not isinstance(tables, list):
         raise ConfigError("exclude must be a list of tables: write [[exclude]]")
     known = study_keys.known() | former_settings.keys()
@@ -276,7 +276,7 @@ def _exclusions(tables: Any) -> list[Exclusion]:
 def _combinations(
     table: Table, zips: Sequence[Sequence[str]], repeats: int
 ) -> Iterator[Table]:
-    """Yield a table without lists of alternatives or swept keys for each trial."""
+    """Yield one table per configuration, with all alternatives and sweeps expanded."""
     groups = [[_path(name) for name in names] for names in zips]
     sweep.check_count(sweep.how_many(table), "its lists of tables")
     choices = [_with_own_optimizer(choice) for choice in sweep.alternatives(table)]
@@ -292,13 +292,13 @@ def _combinations(
 
 
 def _path(name: str) -> sweep.Path:
-    """Return where a value lies in the file; ``study.`` may be left out."""
+    """Return the key path of a dotted name, in which ``study.`` is optional."""
     path = tuple(name.split("."))
     return ("study", *path) if path[0] in ("ranks", "budget") else path
 
 
 def _takes_list(path: sweep.Path, table: Table) -> bool:
-    """Say whether the key at `path` has a list as its value."""
+    """Return whether the key at `path` has a list type."""
     section = table[path[0]]
     sections = (*SECTIONS, NETWORK)
     if path[0] not in sections or not isinstance(section, dict):
@@ -313,7 +313,7 @@ def _takes_list(path: sweep.Path, table: Table) -> bool:
 
 
 def _with_own_optimizer(table: Table) -> Table:
-    """Return the table with what the algorithm says of the optimizer laid over it."""
+    """Return the table with ``algorithm.optimizer`` merged into ``optimizer``."""
     algorithm = table["algorithm"]
     if not isinstance(algorithm, dict) or "optimizer" not in algorithm:
         return table
@@ -326,7 +326,7 @@ def _with_own_optimizer(table: Table) -> Table:
 
 
 def _trial(table: Table, *, repeat: int, seed: int) -> Trial:
-    """Read one table into one trial; every value strict, every default filled in."""
+    """Build a trial from a table, validating all values and filling in defaults."""
     values = {name: _section(name, table.get(name, {})) for name in SECTIONS}
     slowdown = table.get("slowdown", {})
     counting = KINDS[slowdown.get("kind", "none")].settings
@@ -350,13 +350,13 @@ def _trial(table: Table, *, repeat: int, seed: int) -> Trial:
 
 
 def _algorithm(values: dict[str, Any]) -> AlgorithmSpec:
-    """Return the algorithm with its settings and the rule that it has now."""
+    """Return the algorithm with its settings and its current `rule`."""
     spec: AlgorithmSpec = _with_settings(AlgorithmSpec, values)
     return structs.replace(spec, rule=ALGORITHMS[spec.kind].rule)
 
 
 def _network(table: Any) -> NetworkSpec:
-    """Read a network: what the table says, laid over the preset that it names."""
+    """Read a [network] table, whose keys override the preset that it names."""
     if isinstance(table, dict) and "preset" in table:
         name = strict.read_value(table["preset"], str, "network.preset")
         base = msgspec.to_builtins(preset(name))
@@ -367,7 +367,7 @@ def _network(table: Any) -> NetworkSpec:
 
 
 def _section(name: str, table: Any) -> dict[str, Any]:
-    """Read one table of a trial."""
+    """Read and validate one section of a trial."""
     if name not in ("problem", "algorithm") or not isinstance(table, dict):
         return strict.read_table(table, study_keys.keys(name, []), name, home=home)
     given = {key: table[key] for key in table if key == "kind"}
@@ -382,7 +382,7 @@ def _section(name: str, table: Any) -> dict[str, Any]:
 
 
 def _with_settings(struct: type[Any], values: dict[str, Any]) -> Any:
-    """Return a struct; what is no field of it goes into its settings."""
+    """Build a struct, putting the values that are not fields into its `settings`."""
     fields = strict.keys_of(struct)
     settings = {key: value for key, value in values.items() if key not in fields}
     own = {key: value for key, value in values.items() if key in fields}

@@ -1,6 +1,6 @@
-"""What a study file may say: the keys of every table, their types and defaults.
+"""Schema of study files: the keys of every table, with their types and defaults.
 
-Settings of algorithms and problems are looked up here and nowhere else.
+The study reader looks up the settings of algorithms and problems through this module.
 """
 
 from collections.abc import Iterable, Mapping
@@ -40,7 +40,7 @@ from dsgd_bench.spec.trial import (
 
 
 class Target(Struct, frozen=True, forbid_unknown_fields=True):
-    """The target as study files write it."""
+    """The ``measure.target`` table of a study file."""
 
     loss: AnyNumber | None = None
     accuracy: Share | None = None
@@ -53,14 +53,14 @@ STUDY: Keys = {
     "seed": (FirstSeed, 0),
     "zip": (tuple[tuple[str, ...], ...], ()),
 }
-"""Keys of [study]; ranks and budget may be swept, so they are read trial by trial."""
+"""Keys of [study]. ``ranks`` and ``budget`` can be swept and are read per trial."""
 
 PLAIN: dict[str, type[Struct]] = {
     "optimizer": OptimizerSpec,
     "compute": ComputeSpec,
     "slowdown": SlowdownSpec,
 }
-"""Tables that are read straight into a struct."""
+"""Tables that map directly to a struct."""
 
 SECTIONS = ("study", "problem", "algorithm", *PLAIN, "measure")
 """Tables that describe every trial."""
@@ -69,16 +69,16 @@ KINDS: Mapping[str, Offers[Any]] = {
     "problem": problems.PROBLEMS,
     "algorithm": algorithms.ALGORITHMS,
 }
-"""Tables whose kind decides which other keys there are."""
+"""Tables whose ``kind`` determines their other keys, with the registry of kinds."""
 
 NETWORK = "network"
-"""The table that only studies of simulated trials have."""
+"""Name of the table that is present only in simulated studies."""
 
 GRAPH = {
     needless: one_of_or_own(graphs.GRAPHS, arguments=True, empty=needless)
     for needless in (False, True)
 }
-"""Type of a setting that names a graph, by whether it may name none."""
+"""Type of a graph setting, keyed by whether the setting may be empty."""
 
 
 def settings(section: str, kind: str) -> Keys:
@@ -99,8 +99,9 @@ def keys(section: str, kinds: Iterable[Any]) -> Keys:
     section : str
         One of `SECTIONS`, or `NETWORK`.
     kinds : iterable
-        Kinds of algorithm or problem whose settings are keys too; unknown ones and
-        other tables add none. A setting whose type differs between them has any type.
+        Kinds of algorithm or problem whose settings are added as keys. Unknown kinds
+        are ignored, as is this argument for other tables. A setting whose type differs
+        between the kinds accepts any type.
     """
     if section in PLAIN:
         return keys_of(PLAIN[section])
@@ -128,7 +129,7 @@ def keys(section: str, kinds: Iterable[Any]) -> Keys:
 
 
 def known() -> Keys:
-    """Return everything that a trial may say, under its flat name."""
+    """Return the type and default of every trial key, by dotted name."""
     found: Keys = {"repeat": (Index, 0), "seed": (Seed, 0)}
 
     def add(table: Keys, prefix: str) -> None:
@@ -146,7 +147,7 @@ def known() -> Keys:
 
 
 def home(key: str) -> str:
-    """Return the dotted name that a misplaced key has in a study file, if only one."""
+    """Return the full dotted name of a misplaced key; empty unless it is unique."""
     full = [f"study.{name}" if "." not in name else name for name in known()]
     full += ["study.repeats", "study.zip", "study.budget"]
     names = [name for name in full if name.split(".")[-1] == key]

@@ -1,7 +1,7 @@
-"""From one table with lists in it to many tables without.
+"""Parameter sweeps: expansion of a table with lists into one table per combination.
 
-A list of tables is a set of alternatives; a list where one value is expected is swept.
-Swept keys form a product, except those that are zipped: they advance together.
+A list of tables is a set of alternatives. A list in place of a single value is swept.
+Swept keys form a Cartesian product, except that zipped keys advance together.
 """
 
 import copy
@@ -20,10 +20,10 @@ from dsgd_bench.spec.strict import SHOWN
 
 Table = dict[str, Any]
 Path = tuple[str, ...]
-"""Where a value lies in nested tables: ``("problem", "shards", "alpha")``."""
+"""Key path of a value in nested tables, such as ``("problem", "shards", "alpha")``."""
 
 Column = list[list[tuple[Path, Any]]]
-"""Values of keys that advance together, advance by advance."""
+"""One sweep dimension: for each position, the (path, value) pairs of its keys."""
 
 
 def leaves(table: Table, above: Path = ()) -> Iterator[tuple[Path, Any]]:
@@ -36,15 +36,15 @@ def leaves(table: Table, above: Path = ()) -> Iterator[tuple[Path, Any]]:
 
 
 WORD = re.compile(r"(^[^=]+=\s*)(?!(?:true|false|inf|nan)$)([A-Za-z~./][\w~./:@-]*)$")
-"""An assignment of a word, a name or a path, that is no value of TOML's own."""
+"""An assignment of an unquoted name or path that is not a TOML literal."""
 
 
 def override(table: Table, changes: Sequence[str] | Mapping[str, Any]) -> Table:
-    """Return `table` with changes made, such as ``"optimizer.lr=[0.1, 0.2]"``.
+    """Return `table` with overrides applied, such as ``"optimizer.lr=[0.1, 0.2]"``.
 
-    A change to a table of alternatives is made in each of them. A single word needs no
-    quotes, which a shell would take away: ``compute.device=cuda``. In Python they are
-    values under their dotted names: ``{"optimizer.lr": [0.1, 0.2]}``.
+    An override of a list of alternative tables applies to each of them. A single word
+    needs no quotes, since a shell would strip them: ``compute.device=cuda``. Overrides
+    can also be a mapping from dotted names to values: ``{"optimizer.lr": [0.1, 0.2]}``.
 
     Raises
     ------
@@ -68,7 +68,7 @@ def override(table: Table, changes: Sequence[str] | Mapping[str, Any]) -> Table:
 
 
 def merged(old: Any, new: Any) -> Any:
-    """Return `new` laid over `old`, table by table; lists of tables in each of them."""
+    """Merge `new` recursively into `old`, or into each table of a list of tables."""
     if isinstance(new, dict) and isinstance(old, dict):
         changed = {key: merged(old.get(key), value) for key, value in new.items()}
         return {**old, **changed}
@@ -78,7 +78,7 @@ def merged(old: Any, new: Any) -> Any:
 
 
 def _is_tables(value: Any) -> bool:
-    """Say whether `value` is a list of tables, at least one."""
+    """Return whether `value` is a non-empty list of tables."""
     tables = isinstance(value, list) and all(isinstance(item, dict) for item in value)
     return tables and bool(value)
 
@@ -94,7 +94,7 @@ def alternatives(value: Any) -> list[Any]:
 
 
 def how_many(value: Any) -> int:
-    """Return how many `alternatives` there are, without making them."""
+    """Return the number of `alternatives` without generating them."""
     if _is_tables(value):
         return sum(map(how_many, value))
     if isinstance(value, dict):
@@ -103,19 +103,19 @@ def how_many(value: Any) -> int:
 
 
 def check_count(trials: int, of: str) -> None:
-    """Refuse more trials than a study may have, before they are made.
+    """Reject a study with too many trials, before they are generated.
 
     Parameters
     ----------
     trials : int
-        How many they would be.
+        The number of trials.
     of : str
-        What they come from, for the sentence.
+        The keys or tables that produce them, for the error message.
 
     Raises
     ------
     ConfigError
-        If they are too many.
+        If there are more than `MOST_TRIALS`.
     """
     if trials > MOST_TRIALS:
         said = f"{trials:,}" if trials < 10**15 else "more than 10^15"
@@ -132,10 +132,10 @@ def axes(table: Table, is_list: Callable[[Path, Table], bool]) -> dict[Path, lis
     Parameters
     ----------
     table : dict
-        Without lists of tables.
+        A table that contains no lists of tables.
     is_list : callable
-        Says of a path and the table whether the key's own type is a list; then a list
-        is its value, and only a list of lists is swept.
+        Given a path and the table, returns whether the key has a list type. For such a
+        key a list is a single value, and only a list of lists is swept.
 
     Raises
     ------
@@ -153,19 +153,19 @@ def axes(table: Table, is_list: Callable[[Path, Table], bool]) -> dict[Path, lis
 
 
 def is_swept(value: Any, takes_list: bool) -> bool:
-    """Say whether a value is many, for a key whose own type is a list or is not."""
+    """Return whether a value is a sweep, given whether its key has a list type."""
     if not isinstance(value, list) or not takes_list:
         return isinstance(value, list)
     return bool(value) and all(isinstance(item, list) for item in value)
 
 
 def check_zips(groups: Sequence[Sequence[Path]], swept: set[Path]) -> None:
-    """Refuse zipped keys that are not swept, or zipped twice.
+    """Check that every zipped key is swept and is zipped only once.
 
     Raises
     ------
     ConfigError
-        Naming the key.
+        If a key is not swept or is listed twice. The message names the key.
     """
     names = [path for group in groups for path in group]
     for path in names:
@@ -182,19 +182,19 @@ def check_zips(groups: Sequence[Sequence[Path]], swept: set[Path]) -> None:
 def columns(
     swept: dict[Path, list[Any]], groups: Sequence[Sequence[Path]]
 ) -> list[Column]:
-    """Return what advances together, and its values, for one product of all.
+    """Return the sweep dimensions: one per zip group and one per other swept key.
 
     Parameters
     ----------
     swept : dict
         The `axes` of a table.
     groups : sequence of sequences of paths
-        Keys that advance together. Those not swept in this table are passed over.
+        Groups of zipped keys. Keys that are not swept in this table are ignored.
 
     Raises
     ------
     ConfigError
-        If zipped keys have unequally many values.
+        If zipped keys have different numbers of values.
     """
     zipped = [[path for path in group if path in swept] for group in groups]
     single = [[path] for path in swept if not any(path in group for group in zipped)]
@@ -207,7 +207,7 @@ def expand(table: Table, columns: Sequence[Column]) -> Iterator[Table]:
     Parameters
     ----------
     table : dict
-        Without lists of tables.
+        A table that contains no lists of tables.
     columns : sequence of Column
         The `columns` of its `axes`.
     """
@@ -222,7 +222,7 @@ def expand(table: Table, columns: Sequence[Column]) -> Iterator[Table]:
 
 
 def _column(group: list[Path], swept: dict[Path, list[Any]]) -> Column:
-    """Return the settings of keys that advance together, one list per advance."""
+    """Return the (path, value) pairs of a group of zipped keys at each position."""
     lengths = {".".join(path): len(swept[path]) for path in group}
     if len(set(lengths.values())) > 1:
         said = ", ".join(f"{name} has {count}" for name, count in lengths.items())

@@ -47,7 +47,7 @@ def resolve(value: str, folder: Path | None, key: str) -> str | list[str]:
 
 
 def _reject_timestamp(row: str, key: str) -> None:
-    """Check here, because the slowdown must still accept those of stored trials."""
+    """Reject a Unix timestamp; the slowdown itself must accept them in old trials."""
     with suppress(ValueError):  # the slowdown reports malformed rows
         if float(row.partition(",")[0].replace(" ", "")) > table_layouts.LATEST_SECONDS:
             raise ConfigError(

@@ -1,4 +1,4 @@
-"""The settings of one trial as the text of a study file, to be read by people."""
+"""Formatting of one trial's settings as a human-readable TOML study file."""
 
 import json
 from collections.abc import Mapping
@@ -9,23 +9,23 @@ from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Trial
 
 UNWRITTEN = ("algorithm.rule", "repeat", "links", *INPUT_KEYS)
-"""What no study file has: it follows from it, or from the machine."""
+"""Settings that are derived from the study or the machine and are never written."""
 OF_STUDY = ("ranks", "seed", "budget")
-"""Settings that a study file has in its table ``study``."""
+"""Settings that belong in the ``study`` table."""
 
 
 def text(settings: Mapping[str, Any]) -> str:
-    """Return a study file of one trial, without what is a default anyway.
+    """Return the text of a study file for one trial, omitting default values.
 
     Parameters
     ----------
     settings : mapping
-        Values by the names that `Trial.flat` gives them.
+        The trial's values, keyed by dotted names as in `Trial.flat`.
     """
     tables: dict[str, list[str]] = {"study": []}
     usual = _defaults(simulated="network.name" in settings)
     if settings["slowdown.kind"] != usual["slowdown.kind"]:
-        usual.pop("slowdown.factor")  # which a slowdown has to name
+        usual.pop("slowdown.factor")  # a slowdown must state its factor explicitly
     for name, value in settings.items():
         if value is None or name in UNWRITTEN or usual.get(name, ...) == value:
             continue
@@ -39,7 +39,7 @@ def text(settings: Mapping[str, Any]) -> str:
 
 
 def _defaults(*, simulated: bool) -> dict[str, Any]:
-    """Return the settings that a trial has unless a study says otherwise."""
+    """Return the default settings of a trial, by dotted name."""
     nothing = Trial(
         ranks=1,
         algorithm=AlgorithmSpec(""),
@@ -52,7 +52,7 @@ def _defaults(*, simulated: bool) -> dict[str, Any]:
 
 
 def _value(value: Any) -> str:
-    """Return a value as TOML; all that a trial holds but floats is as in JSON."""
+    """Format a value as TOML, which matches JSON for all trial values except floats."""
     if isinstance(value, tuple):
         return f"[{', '.join(map(_value, value))}]"
     if isinstance(value, float):
