@@ -1,7 +1,7 @@
-"""Benchmarks of the framework itself: beside bare MPI, the hardware, no recording.
+"""Microbenchmarks of the framework against raw MPI, hardware limits and PyTorch.
 
-In the manner of the OSU benchmarks: lines that begin with ``#`` say what was used, then
-come tables, then a line ``FOM name value unit`` per figure of merit, and at last the
-command. What is compared is interleaved in random order, since computers change their
-speed over minutes; figures are medians, and ratios carry their interval.
+The output follows the OSU micro-benchmarks: header lines that start with ``#`` describe
+the setup, followed by tables, one line ``FOM name value unit`` per figure of merit, and
+the command line. The compared variants are interleaved in random order, because machine
+speed drifts over minutes. Results are medians, and ratios have confidence intervals.
 """

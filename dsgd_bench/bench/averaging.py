@@ -1,4 +1,4 @@
-"""What the framework adds to one pairwise averaging by bare MPI calls."""
+"""``bench average``: framework overhead of pairwise averaging over raw MPI calls."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -22,35 +22,35 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 RATIO_AIM = 1.3
-"""What the framework may take, times the bare form."""
+"""Target for the ratio of the framework's time to the raw-MPI baseline's."""
 
 BLOCKS = (64 * KIB, 128 * KIB, 256 * KIB, 512 * KIB, 1 * MIB)
-"""Bytes per block that the bare form tries, beside the whole model."""
+"""Block sizes in bytes that the baseline tries, in addition to the whole model."""
 
 TRIES = 7
-"""Times that each of them is tried; the best median counts."""
+"""Timings per block size. The size with the lowest median is used."""
 
 BARRIERS = 200
-"""Barriers whose median is the latency."""
+"""Number of barriers timed to estimate the latency."""
 
 
 @dataclass(frozen=True)
 class AverageOptions(Options):
-    """What ``dsgd-bench bench average`` was asked.
+    """Options of ``dsgd-bench bench average``.
 
     Attributes
     ----------
     sizes : tuple of int
-        Bytes of the models.
+        Model sizes in bytes.
     ranks, iterations, warm_up, percentiles, full, words
-        As `flags.Options` has them.
+        See `flags.Options`.
     """
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)
 
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
-        """Read the words of a command line; wrong ones end the program, as usual."""
+        """Parse the command-line arguments, exiting if they are invalid."""
         parser = Parser("average", iterations=cls.iterations, warm_up=cls.warm_up)
         parser.add_sizes(cls.sizes)
         return cls(**vars(parser.parse_args(words)), words=tuple(words))
@@ -58,7 +58,7 @@ class AverageOptions(Options):
 
 @dataclass(frozen=True)
 class Comparison:
-    """Times of one size in one situation; seconds, one per iteration."""
+    """Timings for one size and scenario, in seconds; lists are per iteration."""
 
     nbytes: int
     situation: str
@@ -70,12 +70,12 @@ class Comparison:
 
 
 def average(fabric: "MpiFabric", options: AverageOptions) -> None:
-    """Compare averagings with the bare MPI calls; rank 0 prints. Collective.
+    """Compare pairwise averaging with raw MPI calls; rank 0 prints. Collective.
 
     Raises
     ------
     ConfigError
-        Unless there are two ranks.
+        If there are not exactly two ranks.
     """
     if fabric.size != 2:
         raise ConfigError(
@@ -115,7 +115,7 @@ def _header(fabric: "MpiFabric", options: AverageOptions) -> list[str]:
 def _compare(
     fabric: "MpiFabric", nbytes: int, options: AverageOptions
 ) -> list[Comparison]:
-    """Measure one size, alone and with both ranks averaging."""
+    """Measure one size, first with one rank averaging and then with both."""
     from dsgd_bench.fabric.mpi.bare import BarePair
 
     length = max(1, nbytes // 4)
@@ -148,7 +148,7 @@ def _compare(
 
 
 def _unmoved(x: object, g: object) -> None:
-    """Do nothing: models are only averaged here."""
+    """Skip the gradient update, because this benchmark only averages models."""
 
 
 Form = Callable[[], None]
@@ -158,7 +158,7 @@ Times = list[list[float]]
 def alone(
     fabric: "MpiFabric", forms: Sequence[Form], iterations: int, warm_up: int
 ) -> Times:
-    """Time `forms` on rank 0 in turns, rank 1 idling; rank 0's times, everywhere."""
+    """Time `forms` interleaved on rank 0 while rank 1 idles; broadcast the times."""
     from dsgd_bench.fabric.mpi.bare import idle
 
     times: Times = [[] for _ in forms]
@@ -177,7 +177,7 @@ def alone(
 def both(
     fabric: "MpiFabric", forms: Sequence[Form], iterations: int, warm_up: int
 ) -> Times:
-    """Time `forms` on both ranks at once, in turns; of each, the slower rank counts."""
+    """Time `forms` interleaved on both ranks at once; keep the slower rank's times."""
     times: Times = [[] for _ in forms]
     stream = rng.generator(0, "order")  # the same on both ranks
     for _ in range(iterations + warm_up):
@@ -200,7 +200,7 @@ def _best_block(
     nbytes: int,
     interleaved: Callable[..., Times],
 ) -> int:
-    """Return the bytes per block with which the bare form is quickest."""
+    """Return the block size in bytes at which the raw-MPI baseline is fastest."""
     tried = [*(block for block in BLOCKS if block < nbytes), nbytes]
     forms = [partial(bare.average, bare.blocks(block)) for block in tried]
     medians = [median(times) for times in interleaved(fabric, forms, TRIES, 1)]
@@ -208,7 +208,7 @@ def _best_block(
 
 
 def _memcpy(x: "np.ndarray[Any, Any]") -> float:
-    """Return the median seconds of copying `x` on both ranks at once."""
+    """Return the median time in seconds to copy `x`, with both ranks copying."""
     out, seconds = np.zeros_like(x), []
     for _ in range(TRIES + 1):
         started = monotonic()
@@ -218,7 +218,7 @@ def _memcpy(x: "np.ndarray[Any, Any]") -> float:
 
 
 def _barrier(fabric: "MpiFabric") -> float:
-    """Return the median seconds of a barrier: it tells the computer's state."""
+    """Return the median barrier time in seconds, an indicator of machine load."""
     seconds = []
     for _ in range(BARRIERS):
         started = fabric.now()

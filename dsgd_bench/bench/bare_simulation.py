@@ -1,8 +1,8 @@
-"""What `bench simulator` compares with: pairwise gossip in one loop over a heap.
+"""Baseline for ``bench simulator``: a minimal discrete-event loop for pairwise gossip.
 
-One event per step, models as rows of one matrix, and nothing else: no network, locks,
-accounts, slowdowns, budget or records. What one would write for this one
-question.
+There is one heap event per step, and the models are the rows of one matrix. It has no
+network model, locks, timers, slowdowns, budget or trace, like a one-off script written
+for a single experiment.
 """
 
 from heapq import heapify, heapreplace
@@ -15,7 +15,7 @@ from dsgd_bench.arrays import rng
 LR = 0.1
 
 CENTERS = 1024
-"""Different samples; a worker takes one for each gradient."""
+"""Number of distinct samples. Each gradient uses one."""
 
 
 def run(workers: int, dimension: int, steps: int, seconds: float) -> float:
@@ -24,14 +24,14 @@ def run(workers: int, dimension: int, steps: int, seconds: float) -> float:
     Parameters
     ----------
     workers, dimension, steps : int
-        How many; elements of each model, in single precision; steps per worker.
+        Number of workers, float32 elements per model, and steps per worker.
     seconds : float
-        Virtual time of a gradient, on average.
+        Median virtual time of a gradient; the times are log-normal.
 
     Returns
     -------
     float
-        Seconds that it took.
+        Wall-clock time of the simulation, in seconds.
     """
     drawn = rng.generator(0, "bench")
     centers = drawn.random((CENTERS, dimension), np.float32)

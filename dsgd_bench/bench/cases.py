@@ -1,9 +1,9 @@
-"""What ``bench problems`` computes: networks, their data, and the work that they need.
+"""Neural networks timed by ``bench problems``, with their data, flop and byte counts.
 
-The least work of a gradient is its products: of the inputs of every layer with its
-weights, of the errors with the inputs, and of the errors with the weights, this last
-one not in the first layer. And its memory: the model and the batch are read, and the
-gradient is written, each at least once.
+The minimum arithmetic of a gradient is three matrix products per layer: inputs by
+weights (forward pass), errors by inputs (weight gradient) and errors by weights (input
+gradient, which the first layer does not need). The minimum memory traffic is to read
+the model and the batch once and to write the gradient once.
 """
 
 import math
@@ -23,12 +23,12 @@ from dsgd_bench.spec.trial import ProblemSpec
 
 CLASSES = 10
 SAMPLES = 2048
-"""Generated data: enough for different batches, few enough to be made at once."""
+"""Number of synthetic samples: enough for distinct batches, yet quick to generate."""
 
 
 @dataclass(frozen=True)
 class Product:
-    """What one layer is for one sample: a product of (rows, n) and (n, m) numbers."""
+    """One layer for one sample, as a product of (rows, n) and (n, m) matrices."""
 
     rows: int
     n: int
@@ -36,28 +36,29 @@ class Product:
 
     @property
     def operations(self) -> int:
-        """Additions and multiplications."""
+        """Number of floating-point operations (additions and multiplications)."""
         return 2 * self.rows * self.n * self.m
 
 
 @dataclass(frozen=True)
 class Case:
-    """A network that both this suite and PyTorch have.
+    """A neural network implemented both in this suite and in PyTorch.
 
     Attributes
     ----------
     kind : str
-        Our problem, and the name in `dsgd_bench.problems.torch_models`.
+        Name of the built-in problem and of the model in
+        `dsgd_bench.problems.torch_models`.
     batch : int
-        Samples of a gradient, if nothing else is asked for.
+        Default batch size.
     shape : tuple of int
         Shape of one sample.
     products : callable
-        From the shape to the products of the layers, first to last.
+        Maps the sample shape to the matrix products of the layers, first to last.
     settings : mapping
-        Of our problem, but for the size of the generated data.
+        Settings of the built-in problem, other than the size of the synthetic data.
     options : mapping
-        What the module is made with, besides shape and classes.
+        Arguments of the PyTorch module, other than the shape and number of classes.
     """
 
     kind: str
@@ -69,11 +70,11 @@ class Case:
 
     @property
     def flat(self) -> bool:
-        """Whether samples have no rows and columns."""
+        """Whether the samples are vectors rather than images."""
         return len(self.shape) == 1
 
     def problem(self, dtype: str, device: Host) -> Problem:
-        """Return our problem, without regularization, which the module has not."""
+        """Return the built-in problem, unregularized to match the PyTorch module."""
         sizes = {"samples": SAMPLES, "classes": CLASSES}
         if self.flat:
             sizes["features"] = math.prod(self.shape)
@@ -88,7 +89,7 @@ class Case:
         return problems.make(spec, 0, device=device)
 
     def samples(self, dtype: np.dtype[Any]) -> Data:
-        """Return the samples of our problem, on the host."""
+        """Return the built-in problem's samples in host memory."""
         if self.flat:
             size = Size(SAMPLES, math.prod(self.shape), CLASSES)
             return data.load("generated", size, seed=0, dtype=dtype)
@@ -96,24 +97,24 @@ class Case:
         return pictures.load("generated", size, seed=0, dtype=dtype)[0]
 
     def operations(self, batch: int) -> int:
-        """Return the additions and multiplications of one gradient, at least."""
+        """Return a lower bound on the floating-point operations of one gradient."""
         first, *others = self.products(self.shape)
         later = sum(3 * product.operations for product in others)
         return batch * (2 * first.operations + later)
 
     def nbytes(self, batch: int, problem: Problem) -> int:
-        """Return the bytes that one gradient reads and writes, at least."""
+        """Return a lower bound on the bytes that one gradient reads and writes."""
         numbers = 2 * problem.dimension + batch * math.prod(self.shape)
         return numbers * problem.dtype.itemsize
 
 
 def dense(*widths: int) -> list[Product]:
-    """Return fully connected layers of these widths."""
+    """Return the products of fully connected layers with the given widths."""
     return [Product(1, n, m) for n, m in pairwise(widths)]
 
 
 def lenet(shape: tuple[int, ...]) -> list[Product]:
-    """Return the layers of LeNet: convolutions of 5 x 5 that keep the size."""
+    """Return the products of LeNet, whose 5 x 5 convolutions use "same" padding."""
     channels, height, width = shape
     found = [
         Product(height * width, 25 * channels, 6),
@@ -123,7 +124,7 @@ def lenet(shape: tuple[int, ...]) -> list[Product]:
 
 
 def resnet20(shape: tuple[int, ...]) -> list[Product]:
-    """Return the layers of ResNet-20: convolutions of 3 x 3, shortcuts for nothing."""
+    """Return the products of ResNet-20: 3 x 3 convolutions; shortcuts add none."""
     before, pixels = shape[0], shape[1] * shape[2]
     found = [Product(pixels, 9 * before, 16)]
     before = 16
@@ -159,4 +160,4 @@ CASES = {
     "lenet": Case("lenet", 64, (3, 32, 32), lenet),
     "resnet20": Case("resnet20", 32, (3, 32, 32), resnet20),
 }
-"""Every network by its name; ``mlp`` is the size of the studies here."""
+"""Networks by name. ``mlp`` has the size that the bundled studies use."""

@@ -1,9 +1,8 @@
-"""What codecs take: writing and reading vectors, beside a copy of the same vector.
+"""``bench codecs``: encoding and decoding throughput of compressors, versus a copy.
 
-On several ranks it is the mean over all that is timed, by `coded_means`. Here, times
-are those of the processor: all of this is done by one thread that waits for nothing,
-and on a busy computer the clock would count other programs, too, more of them the
-longer a call takes.
+With several ranks, the compressed all-reduce is timed instead; see `coded_means`. This
+module measures thread CPU time. The work is single-threaded and never blocks, and on a
+loaded machine wall-clock time would include other processes, especially for long calls.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,24 +28,24 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 SHARE = 0.01
-"""Of the elements, where a codec sends only some."""
+"""Density: the fraction of elements that sparsifying codecs send."""
 
 ZEROS = 0.9
-"""Of the elements of a sparse vector, such as the mean of what several ranks sent."""
+"""Fraction of zeros in the sparse test vector, as in a mean of sparsified vectors."""
 
 
 @dataclass(frozen=True)
 class CodecOptions(Options):
-    """What ``dsgd-bench bench codecs`` was asked.
+    """Options of ``dsgd-bench bench codecs``.
 
     Attributes
     ----------
     sizes : tuple of int
-        Bytes of the vectors.
+        Vector sizes in bytes.
     machine : Path or None
-        Machine file: how ranks start.
+        Machine file, which defines how ranks are launched.
     ranks, iterations, warm_up, percentiles, full, words
-        As `flags.Options` has them.
+        See `flags.Options`.
     """
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)
@@ -57,7 +56,7 @@ class CodecOptions(Options):
 
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
-        """Read the words of a command line; wrong ones end the program, as usual."""
+        """Parse the command-line arguments, exiting if they are invalid."""
         parser = Parser("codecs", iterations=cls.iterations, warm_up=cls.warm_up)
         parser.add_sizes(cls.sizes)
         parser.add_ranks(cls.ranks, "ranks; with several, time means over all of them")
@@ -67,16 +66,16 @@ class CodecOptions(Options):
 
 @dataclass(frozen=True)
 class Found:
-    """What was measured of one codec.
+    """Timings of one codec.
 
     Attributes
     ----------
     codec : str
-        Its name.
+        Name of the codec.
     nbytes, coded : int
-        Bytes of the vector, and of what is written of it.
+        Size of the vector in bytes, before and after encoding.
     encode, decode, copy : list of float
-        Seconds of writing and reading it, and of a copy of the vector, by iteration.
+        Seconds per iteration to encode, decode and copy the vector.
     """
 
     codec: str
@@ -88,7 +87,7 @@ class Found:
 
 
 def codecs(fabric: Fabric, options: CodecOptions) -> None:
-    """Time all codecs, or means over several ranks; rank 0 prints. Collective."""
+    """Time the codecs, or all-reduces on several ranks; rank 0 prints. Collective."""
     facts = {
         "CPU": provenance.host().cpu,
         "Sizes": ", ".join(map(short, options.sizes)) + ", float32",
@@ -121,14 +120,14 @@ def _means(fabric: "MpiFabric", options: CodecOptions) -> list[str]:
 
 
 def measure(nbytes: int, options: CodecOptions) -> list[Found]:
-    """Time every codec on one vector, all in turns, in random order."""
+    """Time all codecs on one vector, interleaved in random order."""
     size, stream = max(1, nbytes // 4), rng.generator(0, "bench")
     values = stream.standard_normal(size, np.float32)
     read = np.zeros_like(values)
     forms: dict[str, Callable[[], None]] = {"copy": partial(np.copyto, read, values)}
     made = {str(name): make(values, SHARE) for name, make in CODECS.items()}
     vectors = dict.fromkeys(made, values)
-    # only selecting takes a time that depends on the values
+    # only the time of top-k selection depends on the values
     made["top_sparse"] = Top(values, SHARE)
     vectors["top_sparse"] = values * (stream.random(size, np.float32) >= ZEROS)
     for name, codec in made.items():

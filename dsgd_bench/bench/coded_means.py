@@ -1,4 +1,4 @@
-"""What codecs make of a mean over all ranks: its time beside that of plain numbers."""
+"""Timing of compressed versus uncompressed all-reduce, for ``bench codecs``."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -24,16 +24,16 @@ PLAIN, CODED = "plain", "coded"
 
 @dataclass(frozen=True)
 class Found:
-    """Seconds of means over all ranks, with one codec and without; the slowest rank's.
+    """All-reduce times on the slowest rank, with one codec and without compression.
 
     Attributes
     ----------
     codec : str
-        Its name.
+        Name of the codec.
     nbytes : int
-        Of the vector.
+        Size of the vector in bytes.
     plain, coded : list of float
-        By iteration; the two took turns.
+        Seconds per iteration, uncompressed and compressed; the two were interleaved.
     """
 
     codec: str
@@ -45,23 +45,23 @@ class Found:
 def measure(
     fabric: "MpiFabric", nbytes: int, share: float, options: Options
 ) -> Iterator[Found]:
-    """Time every codec in turns with the plain all-reduce; collective.
+    """Time each codec interleaved with the uncompressed all-reduce. Collective.
 
     Parameters
     ----------
     fabric : MpiFabric
-        This rank.
+        This rank's fabric.
     nbytes : int
-        Of the vector, in single precision.
+        Size of the float32 vector in bytes.
     share : float
-        Of the elements, where a codec sends only some.
+        Fraction of elements that sparsifying codecs send.
     options : Options
-        How often.
+        Numbers of timed and warm-up iterations.
     """
     x = rng.generator(0, "bench", fabric.rank).random(max(1, nbytes // 4), np.float32)
     codec: CodecName
     for codec in CODECS:
-        vector = x.copy()  # one that was averaged may have few elements left
+        vector = x.copy()  # a previous codec may have made its vector sparse
         mean = CodedMean(fabric, vector, codec, share, feedback=True, state=State())
         forms: dict[str, Form] = {
             PLAIN: partial(fabric.average, x),

@@ -1,4 +1,4 @@
-"""How a benchmark is asked, in the manner of the OSU benchmarks; cheap to import."""
+"""OSU-style command-line options and argument parsers; cheap to import."""
 
 import argparse
 from dataclasses import dataclass
@@ -10,34 +10,34 @@ from dsgd_bench.spec.ranges import LARGEST_SEED, MOST_RANKS
 
 KIB, MIB, GIB = 1024, 1024**2, 1024**3
 LARGEST = 2**40
-"""Bytes of anything that is measured."""
+"""Upper limit for sizes, in bytes."""
 
 MOST_SAMPLES = 10**7
-"""Times that something is timed at most: all are kept in memory."""
+"""Upper limit for the number of timing samples, all of which are kept in memory."""
 
 DAY = 86_400.0
-"""Seconds."""
+"""Seconds per day."""
 
 SHOWN = 40
-"""Characters that a sentence shows of a wrong word."""
+"""Number of characters of an invalid argument that an error message quotes."""
 
 
 @dataclass(frozen=True)
 class Options:
-    """What every benchmark is asked; each has defaults of its own, and more beside.
+    """Options common to all benchmarks; subclasses add options and change defaults.
 
     Attributes
     ----------
     ranks : int
-        How many run it.
+        Number of ranks.
     iterations, warm_up : int
-        Samples of each form that count, and that come before.
+        Numbers of timed and warm-up iterations of each variant.
     percentiles : tuple of float
-        Printed beside the median.
+        Percentiles to print in addition to the median.
     full : bool
-        Whether minimum, maximum and number of samples are printed.
+        Whether to print the minimum, maximum and number of samples.
     words : tuple of str
-        The words it was made of.
+        The command-line arguments from which the options were parsed.
     """
 
     ranks: int = 2
@@ -49,7 +49,7 @@ class Options:
 
 
 class Parser(argparse.ArgumentParser):
-    """The flags that all benchmarks share.
+    """Argument parser with the options that all benchmarks share.
 
     Parameters
     ----------
@@ -64,7 +64,7 @@ class Parser(argparse.ArgumentParser):
         add_samples(self, iterations=iterations, warm_up=warm_up)
 
     def add_ranks(self, default: int, what: str = "ranks") -> None:
-        """Add ``-n``, how many ranks run it."""
+        """Add ``-n``, the number of ranks."""
         self.add_argument(
             "-n",
             dest="ranks",
@@ -75,11 +75,11 @@ class Parser(argparse.ArgumentParser):
         )
 
     def add_sizes(self, default: tuple[int, ...]) -> None:
-        """Add ``-m``, the sizes of what is measured, in bytes."""
+        """Add ``-m``, the message or model sizes in bytes."""
         add_sizes(self, default)
 
     def add_json(self) -> None:
-        """Add ``--json``, for all numbers and not only their medians."""
+        """Add ``--json``, which writes all samples rather than only the medians."""
         self.add_argument(
             "--json", type=Path, metavar="FILE", help="write all numbers there too"
         )
@@ -88,7 +88,7 @@ class Parser(argparse.ArgumentParser):
 def add_samples(
     parser: argparse.ArgumentParser, *, iterations: int, warm_up: int
 ) -> None:
-    """Add ``-i``, ``-x``, ``-z`` and ``-f``: how often, and what is printed of it."""
+    """Add ``-i`` and ``-x`` (iterations), and ``-z`` and ``-f`` (extra statistics)."""
     add = parser.add_argument
     add(
         "-i",
@@ -127,7 +127,7 @@ def add_sizes(
     default: tuple[int, ...],
     what: str = "of the models",
 ) -> None:
-    """Add ``-m``, the sizes of what is measured, in bytes."""
+    """Add ``-m``, the message or model sizes in bytes."""
     parser.add_argument(
         "-m",
         "--size",
@@ -140,16 +140,16 @@ def add_sizes(
 
 
 def whole(text: str, least: int, most: int) -> int:
-    """Read a whole number with both ends.
+    """Parse an integer from `least` to `most`, inclusive.
 
     Raises
     ------
     argparse.ArgumentTypeError
-        If it is none, with the ends.
+        If `text` is not an integer in that range.
     """
     try:
         value = int(text)
-    except ValueError:  # of thousands of digits, too
+    except ValueError:  # also raised for thousands of digits
         value = least - 1
     if not least <= value <= most:
         raise argparse.ArgumentTypeError(
@@ -159,27 +159,27 @@ def whole(text: str, least: int, most: int) -> int:
 
 
 def count(text: str) -> int:
-    """Read how many there are of something, at least one."""
+    """Parse a positive integer."""
     return whole(text, 1, 10**9)
 
 
 def samples(text: str) -> int:
-    """Read how often something is timed."""
+    """Parse a number of timed iterations."""
     return whole(text, 1, MOST_SAMPLES)
 
 
 def warm_ups(text: str) -> int:
-    """Read how often something is done before it is timed."""
+    """Parse a number of warm-up iterations."""
     return whole(text, 0, MOST_SAMPLES)
 
 
 def ranks(text: str) -> int:
-    """Read a number of ranks."""
+    """Parse a number of ranks."""
     return whole(text, 1, MOST_RANKS)
 
 
 def rank_counts(text: str) -> list[int]:
-    """Read "128,1024" as numbers of ranks; "1,024" is not 1 and 24."""
+    """Parse rank counts such as "128,1024"; reject thousands separators ("1,024")."""
     words = text.split(",")
     if any(len(word) == 3 and word.startswith("0") for word in words[1:]):
         raise argparse.ArgumentTypeError(
@@ -190,17 +190,17 @@ def rank_counts(text: str) -> list[int]:
 
 
 def rank(text: str) -> int:
-    """Read the number of one rank."""
+    """Parse a rank index."""
     return whole(text, 0, MOST_RANKS - 1)
 
 
 def seed(text: str) -> int:
-    """Read a seed."""
+    """Parse a seed."""
     return whole(text, 0, LARGEST_SEED)
 
 
 def seconds(text: str) -> float:
-    """Read seconds above zero, at most a day; the unit may be s, ms, us or ns."""
+    """Parse a positive time of at most a day; the unit may be s, ms, us or ns."""
     value = quantities.parse_seconds(text)
     if not 0 < value <= DAY:
         raise argparse.ArgumentTypeError(
@@ -210,7 +210,7 @@ def seconds(text: str) -> float:
 
 
 def percentiles(text: str) -> tuple[float, ...]:
-    """Read "99,90" as (99.0, 90.0)."""
+    """Parse "99,90" into (99.0, 90.0)."""
     found = tuple(float(word) for word in text.split(","))
     if not all(0 <= value <= 100 for value in found):
         raise argparse.ArgumentTypeError(f"{text}: percentiles lie between 0 and 100")
@@ -218,7 +218,7 @@ def percentiles(text: str) -> tuple[float, ...]:
 
 
 def simulated_size(text: str) -> int:
-    """Read "4M", "256KiB" or "1000" as bytes of something that is nowhere in memory."""
+    """Parse a size such as "4M", "256KiB" or "1000" that need not fit in memory."""
     found = quantities.parse_bytes(text)
     if found > LARGEST:
         raise argparse.ArgumentTypeError(f"{text} is more than {short(LARGEST)}")
@@ -226,13 +226,13 @@ def simulated_size(text: str) -> int:
 
 
 def model_size(text: str) -> int:
-    """Read the bytes of a simulated model, but not a number of parameters like "7B"."""
+    """Parse a simulated model's size in bytes; reject parameter counts like "7B"."""
     quantities.reject_parameter_count(text)
     return simulated_size(text)
 
 
 def size(text: str) -> int:
-    """Read a size in bytes that must fit into the memory here."""
+    """Parse a size in bytes that must fit in the available memory."""
     found, there = simulated_size(text), environment.available_memory()
     if there is not None and found > there:
         raise argparse.ArgumentTypeError(
@@ -242,7 +242,7 @@ def size(text: str) -> int:
 
 
 def sizes(text: str) -> tuple[int, ...]:
-    """Read "MAX" as one size, "MIN:MAX" as MIN, its doubles, and MAX."""
+    """Parse "MAX" into one size, or "MIN:MAX" into MIN, 2 MIN, 4 MIN, ..., MAX."""
     words = text.split(":")
     if len(words) > 2:
         raise argparse.ArgumentTypeError(f"{text!r} is not [MIN:]MAX")
@@ -257,7 +257,7 @@ def sizes(text: str) -> tuple[int, ...]:
 
 
 def short(nbytes: int) -> str:
-    """Return "4MiB" for 4194304, and "1000" for what is no whole number of units."""
+    """Format a size in the largest binary unit that divides it: "4MiB" or "1000"."""
     for unit, factor in (("GiB", GIB), ("MiB", MIB), ("KiB", KIB)):
         if nbytes % factor == 0:
             return f"{nbytes // factor}{unit}"

@@ -1,9 +1,9 @@
-"""The least time that memory and arithmetic allow: measured copies and products.
+"""Measured roofline model: peak memory bandwidth and floating-point rate of a device.
 
-A floor is what this device did best, here and now: bytes per second, read and written,
-of the fastest copy of a large vector, and operations per second of the fastest product
-of two large matrices. Nothing is taken from a data sheet. The best of several tries
-counts, as in STREAM (J. McCalpin, 1995): other programs only ever slow a try down.
+The bandwidth (bytes read plus written) comes from the fastest copy of a large vector,
+and the flop rate from the fastest product of two large matrices. No data sheet values
+are used. As in STREAM (J. McCalpin, 1995), the best of several runs is taken, because
+interference from other programs can only slow a run down.
 """
 
 from collections.abc import Callable
@@ -23,36 +23,36 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.ledger import monotonic
 
 COPIED = {"cpu": 128 * MIB, "cuda": 512 * MIB}
-"""Bytes of the vector that is copied: far more than any cache holds."""
+"""Size of the copied vector in bytes, far larger than any cache."""
 
 ORDER = {"cpu": 1024, "cuda": 8192}
-"""Rows and columns of the matrices: products of this size keep every core busy."""
+"""Order of the square matrices, large enough to keep every core busy."""
 
 TRIES = 7
-"""Stretches that are timed; the best one counts."""
+"""Number of timed runs, of which the fastest is used."""
 
 STRETCH = 0.05
-"""Seconds that one stretch lasts at least, so that starting and finishing it is
-nothing: about 10 us on a GPU."""
+"""Minimum duration of a timed run in seconds. It makes the launch and synchronization
+overhead, about 10 us on a GPU, negligible."""
 
 
 @dataclass(frozen=True)
 class Floor:
-    """What one device does best, and the least time that work can take there.
+    """Roofline model of one device, which gives a lower bound on execution time.
 
     Attributes
     ----------
     bandwidth : float
         Bytes read and written per second.
     rate : float
-        Operations per second, an addition or a multiplication each.
+        Floating-point operations (additions or multiplications) per second.
     """
 
     bandwidth: float
     rate: float
 
     def seconds(self, *, nbytes: float, operations: float) -> float:
-        """Return the least time of such work: its arithmetic and its copying overlap.
+        """Return the lower bound, assuming that arithmetic and memory traffic overlap.
 
         Parameters
         ----------
@@ -67,19 +67,19 @@ class Floor:
 def copy_bandwidth(
     device: Host = HOST, *, nbytes: int | None = None, threads: int = 1
 ) -> float:
-    """Return bytes read and written per second by the fastest copy of a vector.
+    """Return the peak copy bandwidth, in bytes read plus written per second.
 
     Parameters
     ----------
     device : Host
-        Where the vector lies.
+        Device that holds the vector.
     nbytes : int, optional
-        Its size; `COPIED` if nothing is said.
+        Size of the vector; the default is taken from `COPIED`.
     threads : int
-        Threads of the host that copy a part each; a GPU takes no notice.
+        Number of CPU threads that copy one part each; ignored on a GPU.
     """
     length = (nbytes or COPIED[device.kind]) // 4
-    # Filled, not only allocated: pages that were never written do not exist yet.
+    # Fill the arrays, because the OS maps pages only when they are first written.
     x = device.xp.full(length, 1, np.float32)
     out = device.xp.full(length, 0, np.float32)
     if device.kind == "cpu" and threads > 1:
@@ -87,14 +87,14 @@ def copy_bandwidth(
             seconds = fastest(device, partial(_copy_parts, pool, threads, x, out))
     else:
         seconds = fastest(device, partial(device.xp.copyto, out, x))
-    if device.kind == "cuda":  # the driver's copy and a kernel's: either may be ahead
+    if device.kind == "cuda":  # either the driver's copy or a kernel may be faster
         kernel = partial(device.xp.multiply, x, np.float32(1), out=out)
         seconds = min(seconds, fastest(device, kernel))
     return float(2 * x.nbytes / seconds)
 
 
 def _copy_parts(pool: ThreadPoolExecutor, threads: int, x: Array, out: Array) -> None:
-    """Copy `x` to `out`, a part in every thread: NumPy lets go of Python's lock."""
+    """Copy `x` to `out` with one part per thread; NumPy releases the GIL."""
     sources, targets = np.array_split(x, threads), np.array_split(out, threads)
     list(pool.map(np.copyto, targets, sources))
 
@@ -107,7 +107,7 @@ def matmul_rate(
     order: int | None = None,
     multiply: Callable[..., Any] | None = None,
 ) -> float:
-    """Return operations per second of the fastest product of two square matrices.
+    """Return the peak flop rate of a product of two square matrices.
 
     A product of order n counts as ``2 n**3`` operations. It runs on as many threads as
     this process may use.
@@ -115,21 +115,21 @@ def matmul_rate(
     Parameters
     ----------
     device : Host
-        Where the matrices lie.
+        Device that holds the matrices.
     dtype : str
-        Their element type, as `device.xp` knows it.
+        Element type, as a name that `device.xp` accepts.
     precision : str
-        How a GPU multiplies float32; see `dsgd_bench.arrays.layers.matmul`.
+        Precision of float32 products on a GPU; see `dsgd_bench.arrays.layers.matmul`.
     order : int, optional
-        Rows and columns; `ORDER` if nothing is said, for bfloat16 twice that, so that
-        rounding to it takes no time to speak of.
+        Order of the matrices. The default is taken from `ORDER`, and doubled for
+        bfloat16 so that the conversion time is negligible.
     multiply : callable, optional
-        ``multiply(a, b, out)``; that of our layers if nothing is said.
+        ``multiply(a, b, out)``; the default is the `matmul` of the built-in layers.
 
     Raises
     ------
     ConfigError
-        For an unknown precision, or one that the device or the type does not have.
+        If the precision is unknown, or not supported for this device and dtype.
     """
     if precision not in PRECISIONS:
         raise ConfigError(
@@ -154,12 +154,12 @@ def _matrix(stream: np.random.Generator, n: int, dtype: str) -> NDArray[Any]:
 
 
 def fastest(device: Host, work: Callable[[], object]) -> float:
-    """Return the least seconds per call of `work`, over `TRIES` stretches of calls.
+    """Return the lowest time per call of `work` in seconds, over `TRIES` timed runs.
 
-    Calls of one stretch are started one after the other and finished together, so a
+    The calls of a run are launched back to back and synchronized only at the end, so a
     GPU is never idle between them.
     """
-    _stretch(device, work, 1)  # warms up
+    _stretch(device, work, 1)  # warm-up
     calls = 1
     while (seconds := _stretch(device, work, calls)) < STRETCH:
         calls = max(2 * calls, int(calls * STRETCH / max(seconds, 1e-9)))
@@ -168,7 +168,7 @@ def fastest(device: Host, work: Callable[[], object]) -> float:
 
 
 def _stretch(device: Host, work: Callable[[], object], calls: int) -> float:
-    """Return the seconds of so many calls, from start to completion."""
+    """Return the total time of `calls` calls in seconds, including synchronization."""
     device.finish()
     started = monotonic()
     for _ in range(calls):

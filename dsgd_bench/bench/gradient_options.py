@@ -1,4 +1,4 @@
-"""What ``bench problems`` can be asked."""
+"""Command-line options of ``bench problems``."""
 
 import argparse
 from collections.abc import Sequence
@@ -13,26 +13,26 @@ from dsgd_bench.bench.flags import Options, Parser, count
 
 @dataclass(frozen=True)
 class ProblemOptions(Options):
-    """What ``dsgd-bench bench problems`` was asked.
+    """Options of ``dsgd-bench bench problems``.
 
     Attributes
     ----------
     names : tuple of str
-        Networks, of `CASES`.
+        Names of the networks, from `CASES`.
     device : str
         ``"cpu"`` or ``"cuda"``.
     batches : tuple of int
-        Batch sizes; empty for that of the network.
+        Batch sizes; empty for each network's default.
     dtype, precision : str
-        Element type, and how a GPU multiplies float32.
+        Element type, and the precision of float32 products on a GPU.
     threads : int
-        Threads of linear algebra, of ours and of torch.
+        Number of BLAS threads, for both the built-in problems and PyTorch.
     torch, compiled : bool
-        Whether to compare with PyTorch, and with what it compiles.
+        Whether to compare with PyTorch, and also with `torch.compile`.
     json : Path or None
-        Where to write all numbers.
+        Output file for all samples.
     ranks, iterations, warm_up, percentiles, full, words
-        As `flags.Options` has them.
+        See `flags.Options`.
     """
 
     names: tuple[str, ...] = tuple(CASES)
@@ -50,7 +50,7 @@ class ProblemOptions(Options):
 
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
-        """Read the words of a command line; wrong ones end the program, as usual."""
+        """Parse the command-line arguments, exiting if they are invalid."""
         parser = Parser("problems", iterations=cls.iterations, warm_up=cls.warm_up)
         add = parser.add_argument
         add("--device", choices=("cpu", "cuda"), default=cls.device)
@@ -85,7 +85,7 @@ class ProblemOptions(Options):
 
 
 def networks(text: str) -> tuple[str, ...]:
-    """Read "mlp,resnet20" as names of `CASES`."""
+    """Parse a list of names from `CASES`, such as "mlp,resnet20"."""
     names = tuple(text.split(","))
     for name in names:
         if name not in CASES:
@@ -96,7 +96,7 @@ def networks(text: str) -> tuple[str, ...]:
 
 
 def counts(text: str) -> tuple[int, ...]:
-    """Read "32,128" as batch sizes."""
+    """Parse a list of batch sizes, such as "32,128"."""
     found = tuple(count(word) for word in text.split(","))
     if max(found) > SAMPLES:
         raise argparse.ArgumentTypeError(f"{text}: there are {SAMPLES} samples")

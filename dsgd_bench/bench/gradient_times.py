@@ -1,8 +1,8 @@
-"""How fast gradients are: against the floor, and against the same network in PyTorch.
+"""``bench problems``: gradient times versus the roofline and versus PyTorch.
 
-First every form computes the gradient of the same model on the same batch, and how far
-the others are from ours is said in the table. Then they take turns, in stretches of at
-least `SLICE` seconds, each stretch with the same batches.
+Each implementation first computes the gradient of the same model on the same batch, and
+the table reports its relative error from the built-in gradient. The implementations are
+then timed in interleaved runs of about `SLICE` seconds, all on the same batches.
 """
 
 import time
@@ -38,44 +38,45 @@ if TYPE_CHECKING:
     from dsgd_bench.bench.torch_forms import TorchForms
 
 DASH = "-"
-"""Stands where there is no number; why is said above the table."""
+"""Placeholder for a missing value; the header above the table gives the reason."""
 
 SLICE = 0.02
-"""Seconds of gradients that are computed at a stretch, the forms taking turns."""
+"""Duration in seconds of one timed run, after which the implementation changes."""
 
 SETTLED = 0.05
-"""Seconds between stretches if there are several threads: those of NumPy's library and
-those of torch go on asking for work for a while, and would slow the other ones down."""
+"""Pause in seconds between multi-threaded runs. The thread pools of NumPy's BLAS and of
+PyTorch keep spinning for a while after a call, and would slow each other down."""
 
 BATCHES = 8
-"""Different batches that take turns."""
+"""Number of distinct batches to cycle through."""
 
 APART = {"float64": 1e-8, "float32": 1e-2, "tf32": 0.1, "bfloat16": 0.2}
-"""How far, relative to ours, another gradient may be before it is an error. Float32 is
-usually within 1e-5; a unit that rounding turns on or off makes a thousandth. The other
-two round what they multiply to 10 and 7 bits, in every layer."""
+"""Largest allowed relative error between PyTorch's gradient and the built-in one.
+Float32 usually agrees within 1e-5, but a ReLU that rounding turns on or off causes
+about 1e-3. TF32 and bfloat16 round operands to 10 and 7 bits in every layer."""
 
 
 Form = Callable[[NDArray[np.intp]], float]
-"""Computes the gradient of a batch, given by its positions; returns the loss."""
+"""Function that computes the gradient for a batch of indices and returns the loss."""
 
 
 @dataclass
 class Timed:
-    """What one network has shown at one batch size.
+    """Timings of one network at one batch size.
 
     Attributes
     ----------
     name : str
-        In `CASES`.
+        Name of the network in `CASES`.
     batch, dimension : int
-        Samples of a gradient; elements of the model.
+        Batch size and number of model parameters.
     floor : float
-        The least seconds of a gradient on this device.
+        Roofline lower bound on the gradient time on this device, in seconds.
     seconds : dict
-        Form -> seconds of one gradient, one per stretch; ``"ours"`` is there always.
+        Seconds per gradient in each timed run, by implementation. The built-in
+        implementation, ``"ours"``, is always present.
     apart : dict
-        Form -> distance of its gradient from ours, relative to ours.
+        Relative error from the built-in gradient, by implementation.
     """
 
     name: str
@@ -87,14 +88,14 @@ class Timed:
 
 
 def gradients(fabric: Fabric, options: ProblemOptions) -> None:
-    """Time gradients of our problems and of torch's modules in turns, and print.
+    """Time the built-in and PyTorch gradients interleaved, and print the results.
 
     Raises
     ------
     ConfigError
-        If the device, or a precision on it, is not there.
+        If the device is unavailable or does not support the precision.
     DsgdError
-        If torch's gradient is another one than ours.
+        If PyTorch's gradient differs from the built-in one.
     """
     device = arrays.device(options.device, precision=options.precision)
     floor = measured_floor(device, options)
@@ -113,7 +114,7 @@ def gradients(fabric: Fabric, options: ProblemOptions) -> None:
 
 
 def measured_floor(device: Host, options: ProblemOptions) -> Floor:
-    """Measure what this device does best in the element type asked for."""
+    """Measure the device's roofline for the requested element type."""
     return Floor(
         copy_bandwidth(device, threads=options.threads),
         matmul_rate(device, options.dtype, options.precision),
@@ -128,12 +129,12 @@ def _measure(
     options: ProblemOptions,
     missing: dict[str, str],
 ) -> Timed:
-    """Check, then time one network at one batch size."""
+    """Verify and then time one network at one batch size."""
     case = CASES[name]
     problem = case.problem(options.dtype, device)
     random = rng.generator(0, "bench")
     start = arrays.host(problem.initial())
-    # Away from the start, where biases are zero: a mistake there could not be seen.
+    # Perturb the initial model, whose zero biases would hide errors.
     start = start + random.normal(0.0, 0.01, start.shape).astype(start.dtype)
     x = device.put(start)
     out = np.empty_like(x)
@@ -164,18 +165,9 @@ def _measure(
 def torch_forms(
     case: Case, device: Host, options: ProblemOptions, missing: dict[str, str]
 ) -> "TorchForms | None":
-    """Return the network in torch; None, and the reason in `missing`, if there is none.
+    """Return the PyTorch implementation of a network, or None if it is unavailable.
 
-    Parameters
-    ----------
-    case : Case
-        The network.
-    device : Host
-        Where to compute.
-    options : ProblemOptions
-        What was asked.
-    missing : dict
-        What is missing -> why; filled.
+    In the latter case, the reason is stored in ``missing["PyTorch"]``.
     """
     if not options.torch:
         missing["PyTorch"] = "not asked for"
@@ -193,10 +185,10 @@ def torch_forms(
 
 
 def _try(theirs: "TorchForms", form: str, positions: NDArray[np.intp]) -> str:
-    """Compute a first gradient; return why that cannot be, or nothing."""
+    """Compute a first gradient; return the error message, or "" on success."""
     try:
         getattr(theirs, form)(positions)
-    except Exception as error:  # noqa: BLE001 - compilers fail in ways of their own
+    except Exception as error:  # noqa: BLE001 - compilers raise arbitrary exceptions
         text = " ".join(str(error).split())
         return f"{type(error).__name__}: {text[:120]}"
     return ""
@@ -207,7 +199,7 @@ def _distance(other: Array, ours: Array) -> float:
 
 
 def _check(name: str, form: str, apart: float, options: ProblemOptions) -> None:
-    """Refuse to compare the speed of two different things."""
+    """Raise if the gradients differ, since their times would not be comparable."""
     kind = options.precision if options.precision != "float32" else options.dtype
     if not apart <= APART[kind]:
         raise DsgdError(
@@ -220,16 +212,16 @@ def _check(name: str, form: str, apart: float, options: ProblemOptions) -> None:
 def interleaved(
     forms: dict[str, Form], batches: Sequence[NDArray[np.intp]], options: ProblemOptions
 ) -> dict[str, list[float]]:
-    """Time all forms in turns, in random order; return seconds of one gradient each.
+    """Time `forms` interleaved in random order; return their seconds per gradient.
 
     Parameters
     ----------
     forms : dict
-        Name -> what computes one gradient, complete on return.
+        Functions by name. Each computes one gradient and returns when it is complete.
     batches : sequence of array
-        What they compute it of, in turns.
+        Batches to cycle through.
     options : ProblemOptions
-        How often.
+        Numbers of timed iterations, warm-up iterations and threads.
     """
     calls = {}
     for name, form in forms.items():
@@ -242,7 +234,7 @@ def interleaved(
             name = names[k]
             if options.threads > 1:
                 time.sleep(SETTLED)
-            forms[name](batches[0])  # wakes its threads
+            forms[name](batches[0])  # wake up its thread pool
             took = _stretch(forms[name], batches, calls[name]) / calls[name]
             if number >= options.warm_up:
                 seconds[name].append(took)
@@ -250,7 +242,7 @@ def interleaved(
 
 
 def _stretch(form: Form, batches: Sequence[NDArray[np.intp]], calls: int) -> float:
-    """Return the seconds of so many gradients, one after the other."""
+    """Return the total time of `calls` consecutive gradients, in seconds."""
     started = monotonic()
     for call in range(calls):
         form(batches[call % len(batches)])
@@ -260,7 +252,7 @@ def _stretch(form: Form, batches: Sequence[NDArray[np.intp]], calls: int) -> flo
 def _facts(
     device: Host, floor: Floor, options: ProblemOptions, missing: dict[str, str]
 ) -> dict[str, str]:
-    """Return what stands above the table."""
+    """Return the header entries that are printed above the table."""
     kind = options.dtype
     if options.precision != "float32":
         kind += f", multiplied in {options.precision}"

@@ -1,4 +1,4 @@
-"""What ``dsgd-bench bench kernels`` times: operations beside their naive forms."""
+"""Operations timed by ``bench kernels``, each in a fused and a naive version."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -16,30 +16,30 @@ Form = Callable[[], None]
 WIDTH = 256
 CLASSES = 100
 ROW = 784
-"""Columns of the layers' arrays, of scores, and of the rows that are gathered."""
+"""Column counts of the activations, the logits and the gathered rows, respectively."""
 
 RULE = Rule(1e-3, 0.9, 1e-4, nesterov=True)
 LR, DECAY = RULE.lr, RULE.decay
 
 BATCH = 128
 LAYERS = ((784, 1024), (1024, 1024), (1024, 10))
-"""Samples, and inputs and outputs of layers, whose products are timed."""
+"""Batch size, and (inputs, outputs) of the layers whose matrix products are timed."""
 
 
 @dataclass(frozen=True)
 class Case:
-    """One operation in its two forms.
+    """One operation with its fused and naive implementations.
 
     Attributes
     ----------
     name : str
-        Of the operation.
+        Name of the operation.
     fused, naive : callable
-        Our form; the formula as NumPy or CuPy evaluate it, term by term.
+        The suite's implementation, and the plain NumPy or CuPy expression.
     nbytes : int
-        Bytes that must be moved: what is read and written, once each.
+        Minimum memory traffic: each input is read once and each output written once.
     operations : int
-        Floating-point operations, where they and not the bytes bound the time.
+        Floating-point operations if the operation is compute-bound, otherwise 0.
     """
 
     name: str
@@ -50,7 +50,7 @@ class Case:
 
 
 def vector_cases(device: Host, nbytes: int, dtype: str) -> Iterator[Case]:
-    """Yield the operations on models of `nbytes`, then those on layers of that size."""
+    """Yield the model operations, then the layer operations, on arrays of `nbytes`."""
     random = rng.generator(0, "bench")
     n = max(1, nbytes // np.dtype(dtype).itemsize)
     x, y, g, u, z = (device.put(random.random(n).astype(dtype)) for _ in range(5))
@@ -60,7 +60,7 @@ def vector_cases(device: Host, nbytes: int, dtype: str) -> Iterator[Case]:
 
 
 def copy_case(device: Host, nbytes: int, dtype: str) -> Case:
-    """Return the copy of a vector, whose bandwidth is what all are measured by."""
+    """Return a vector copy, the bandwidth reference for the other operations."""
     source = device.put(np.ones(max(1, nbytes // np.dtype(dtype).itemsize), dtype))
     out = device.put(np.zeros(source.size, dtype))
 
@@ -94,7 +94,7 @@ def _models(x: Array, y: Array, z: Array) -> Iterator[Case]:
 
 
 def _update(x: Array, g: Array, u: Array) -> None:
-    """Do what `updates.update` does, as its formula is written."""
+    """Compute `updates.update` naively, term by term."""
     d = g + DECAY * x
     u *= RULE.momentum
     u += d
@@ -138,7 +138,7 @@ def _learned(x: Array, before: Array, g: Array, u: Array) -> Iterator[Case]:
 
 
 def _matrix(x: Array, columns: int) -> Array:
-    """Return the beginning of `x` as a matrix of so many columns, or of one row."""
+    """View the start of `x` as a matrix with `columns` columns; one row if short."""
     columns = min(columns, x.size)
     rows = x.size // columns
     matrix: Array = x[: rows * columns].reshape(rows, columns)
@@ -196,9 +196,9 @@ def _cross_entropy(device: Host, scores: Array) -> Case:
 
 
 def product_cases(device: Host, dtype: str, side: int) -> Iterator[Case]:
-    """Yield products: a square one of `side`, then those of layers in both directions.
+    """Yield a square matrix product, then each layer's forward and backward products.
 
-    Their naive form is ``out[...] = a @ b``.
+    The square matrices have order `side`. The naive version is ``out[...] = a @ b``.
     """
     random = rng.generator(0, "bench")
 

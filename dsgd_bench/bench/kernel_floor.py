@@ -1,8 +1,8 @@
-"""Every operation of `dsgd_bench.arrays` against the floor of the hardware.
+"""``bench kernels``: the operations of `dsgd_bench.arrays` versus the roofline.
 
-The floor of what moves data is its bytes over the bandwidth of a copy of as many bytes
-as the model has, measured in turns with it; the floor of a product is its operations
-over the rate of a large square product.
+For a memory-bound operation, the lower bound is its bytes divided by the bandwidth of a
+model-sized copy, which is timed interleaved with it. For a matrix product, the lower
+bound is its flop count divided by the flop rate of a large square product.
 """
 
 import tracemalloc
@@ -37,31 +37,31 @@ from dsgd_bench.host import provenance
 from dsgd_bench.io import printing
 
 SHARE_AIM = 0.85
-"""Share of the copy's bandwidth that an update shall have on a GPU."""
+"""Target fraction of the copy bandwidth for a model update on a GPU."""
 
 SAMPLE_SECONDS = 2e-3
-"""A sample calls a form as often as fills this time: waiting for a GPU costs 10 us."""
+"""Duration of one timing sample, which amortizes the 10 us of a GPU synchronization."""
 
 SIDES = {"cpu": 1024, "cuda": 4096}
-"""Rows and columns of the square product."""
+"""Order of the matrices in the square product."""
 
 
 @dataclass(frozen=True)
 class KernelOptions(Options):
-    """What ``dsgd-bench bench kernels`` was asked.
+    """Options of ``dsgd-bench bench kernels``.
 
     Attributes
     ----------
     sizes : tuple of int
-        Bytes of the models.
+        Model sizes in bytes.
     device, precision : str
         See `dsgd_bench.arrays.device`.
     dtype : str
         ``"float32"`` or ``"float64"``.
     json : Path or None
-        File for all numbers, with provenance.
+        Output file for all samples, with provenance.
     ranks, iterations, warm_up, percentiles, full, words
-        As `flags.Options` has them.
+        See `flags.Options`.
     """
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)
@@ -75,7 +75,7 @@ class KernelOptions(Options):
 
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
-        """Read the words of a command line; wrong ones end the program, as usual."""
+        """Parse the command-line arguments, exiting if they are invalid."""
         parser = Parser("kernels", iterations=cls.iterations, warm_up=cls.warm_up)
         add = parser.add_argument
         parser.add_sizes(cls.sizes)
@@ -93,20 +93,21 @@ class KernelOptions(Options):
 
 @dataclass(frozen=True)
 class Found:
-    """What was measured of one case; seconds, one per iteration, bytes.
+    """Timings and memory use of one operation.
 
     Attributes
     ----------
     case : Case
-        What was timed.
+        The operation.
     size : str
-        Of the model, for people; empty for products.
+        Human-readable model size; empty for matrix products.
     fused, naive, floor : list of float
-        Seconds of both forms, and of what they are compared with.
+        Seconds per iteration of the two implementations and of the reference (a copy or
+        the square product).
     floor_amount : int
-        Bytes that the floor moves, or its operations.
+        Bytes moved by the reference, or its floating-point operations.
     memory, naive_memory : int
-        Bytes that one call of either form allocates.
+        Peak bytes allocated by one call of the fused and the naive implementation.
     """
 
     case: Case
@@ -120,12 +121,12 @@ class Found:
 
     @property
     def amount(self) -> int:
-        """Return the operations, or else the bytes, that bound the time."""
+        """Flop count if the operation is compute-bound, otherwise its bytes."""
         return self.case.operations or self.case.nbytes
 
     @property
     def share(self) -> float:
-        """Return how near to the floor the fused form is; 1 is at it."""
+        """Fraction of the roofline that the fused implementation achieves."""
         bound = median(self.floor) * self.amount / self.floor_amount
         return bound / median(self.fused)
 
@@ -160,7 +161,7 @@ def _about(device: Host) -> dict[str, str]:
 
 
 def measure(device: Host, options: KernelOptions) -> Iterable[Found]:
-    """Yield what is found of every case, one after the other."""
+    """Measure the operations one after another and yield their results."""
     for nbytes in options.sizes:
         floor = copy_case(device, nbytes, options.dtype)
         for case in vector_cases(device, nbytes, options.dtype):
@@ -175,7 +176,7 @@ def measure(device: Host, options: KernelOptions) -> Iterable[Found]:
 def _compare(
     device: Host, case: Case, floor: Case, size: str, options: KernelOptions
 ) -> Found:
-    """Time both forms of a case and its floor in turns, in random order."""
+    """Time both implementations and the reference, interleaved in random order."""
     forms = (case.fused, case.naive, floor.fused)
     calls = [_calls(device, form) for form in forms]
     memory = [temporaries(device, form) for form in forms[:2]]
@@ -198,7 +199,7 @@ def _compare(
 
 
 def _sample(device: Host, form: Form, calls: int) -> float:
-    """Return the seconds of one of so many calls in a row."""
+    """Return the mean time in seconds of `calls` consecutive calls."""
     device.finish()
     started = monotonic()
     for _ in range(calls):
@@ -208,14 +209,14 @@ def _sample(device: Host, form: Form, calls: int) -> float:
 
 
 def _calls(device: Host, form: Form) -> int:
-    """Return how many calls fill a sample; the first ones make what is made once."""
+    """Return the number of calls per sample, after a warm-up call for lazy setup."""
     _sample(device, form, 1)
     once = min(_sample(device, form, 1), _sample(device, form, 1))
     return max(1, round(SAMPLE_SECONDS / once))
 
 
 def temporaries(device: Host, form: Form) -> int:
-    """Return the bytes in use at once, on the device, for one call of `form`."""
+    """Return the peak bytes that one call of `form` allocates on the device."""
     if device.kind == "cuda":
         from dsgd_bench.arrays import cuda
 
@@ -273,7 +274,7 @@ def _row(one: Found, options: KernelOptions) -> Row:
 def _write(
     path: Path, found: Sequence[Found], about: dict[str, str], options: KernelOptions
 ) -> None:
-    """Write all numbers, not only their medians."""
+    """Write all samples, rather than only the medians, as JSON."""
     rows: list[dict[str, Any]] = [
         {
             "kernel": one.case.name,

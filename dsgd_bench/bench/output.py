@@ -1,4 +1,4 @@
-"""How a benchmark answers, in the manner of the OSU benchmarks."""
+"""OSU-style benchmark output: headers, tables, figures of merit and JSON."""
 
 import json
 import shlex
@@ -15,22 +15,22 @@ from dsgd_bench.host import provenance
 from dsgd_bench.io.files import write_text
 
 Row = dict[str, str]
-"""One line of a table: heading and cell of each column."""
+"""One table row: a mapping from column heading to cell text."""
 
 
 def header(fabric: Fabric, title: str, facts: dict[str, str]) -> list[str]:
-    """Return the lines that say what is measured, where and with what."""
+    """Return the header lines: title, ranks and hosts, and setup details."""
     hosts = ", ".join(dict.fromkeys(fabric.nodes()))
     return heading(title, {"Ranks": f"{fabric.size} on {hosts}", **facts})
 
 
 def heading(title: str, facts: dict[str, str]) -> list[str]:
-    """Return the same lines of a benchmark that starts ranks itself."""
+    """Return the header lines of a benchmark that launches its own ranks."""
     return [f"# dsgd-bench {title}", *(f"# {key}: {facts[key]}" for key in facts)]
 
 
 def table(rows: Sequence[Row]) -> list[str]:
-    """Return a heading that begins with ``#`` and one line per row, in columns."""
+    """Return a heading line that starts with ``#``, and one aligned line per row."""
     names = list(rows[0])
     lines = [["# " + names[0], *names[1:]], *([row[n] for n in names] for row in rows)]
     widths = [max(len(line[k]) for line in lines) for k in range(len(names))]
@@ -53,7 +53,7 @@ def spread(
 ) -> Row:
     """Return the columns that ``-z`` and ``-f`` add for one series of times.
 
-    In ms, or in the unit that a second has `per_second` of.
+    Times are multiplied by `per_second`, so the default unit is milliseconds.
     """
     times = per_second * np.asarray(seconds)
     row = {
@@ -68,30 +68,30 @@ def spread(
 
 
 def command(name: str, words: Sequence[str]) -> str:
-    """Return the line that repeats a benchmark."""
+    """Return the command line that reproduces a benchmark run."""
     return shlex.join(["dsgd-bench", "bench", name, *words])
 
 
 def write_json(
     path: Path, line: str, device: dict[str, str], rows: Sequence[dict[str, Any]]
 ) -> None:
-    """Write what was measured, and where it comes from.
+    """Write the measurements and their provenance to a JSON file.
 
     Parameters
     ----------
     path : Path
-        The file; its folder is made.
+        Output file. Its folder is created if necessary.
     line : str
-        From `command`.
+        The command line, from `command`.
     device : dict
-        What was measured on, and how.
+        Description of the hardware and the setup.
     rows : sequence of dict
-        One for each series of times, ready for JSON.
+        One JSON-serializable entry per series of times.
 
     Raises
     ------
     ConfigError
-        If it cannot be written.
+        If the file cannot be written.
     """
     content = {
         "command": line,

@@ -12,17 +12,17 @@ BYTE_UNITS: dict[str, float] = {
     for power, prefix in enumerate(["", "k", "m", "g", "t"])
     for suffix in ("", "b", "ib")
 }
-"""Unit in lower case -> bytes."""
+"""Bytes per unit, keyed by the lowercase unit."""
 
 RATE_UNITS: dict[str, float] = {
     f"{prefix}{suffix}": 1000**power
     for power, prefix in enumerate(["", "k", "m", "g", "t"])
     for suffix in ("", "bit", "bit/s", "bps", "b/s")
 }
-"""Unit in lower case -> bit/s."""
+"""Bit/s per unit, keyed by the lowercase unit."""
 
 PER_SECOND = {"": 1, "s": 1, "ms": 10**3, "us": 10**6, "\u03bcs": 10**6, "ns": 10**9}
-"""Unit of time -> how many of it make a second."""
+"""Units per second, keyed by the time unit."""
 
 MOST_BILLIONS = 2000
 """Up to this number, the suffix B of a model size may mean billions of parameters."""
@@ -43,7 +43,7 @@ def _error(text: str, problem: str) -> argparse.ArgumentTypeError:
 
 
 def parse_bytes(text: str) -> int:
-    """Return the bytes of "1000", "1e9", "256KiB" or "1.5G"; K is 1024.
+    """Parse "1000", "1e9", "256KiB" or "1.5G" into bytes; K is 1024.
 
     Raises
     ------
@@ -66,7 +66,7 @@ def reject_parameter_count(text: str) -> None:
     Raises
     ------
     argparse.ArgumentTypeError
-        If it looks like one.
+        If `text` looks like a parameter count.
     """
     number, unit = _split(text)
     if unit.lower() in ("b", "bn") and 0 < number <= MOST_BILLIONS:
@@ -79,7 +79,7 @@ def reject_parameter_count(text: str) -> None:
 
 
 def parse_bit_rate(text: str) -> float:
-    """Return the bit/s of "1e9", "100M" or "25Gbit/s", where K is 1000; else NaN.
+    """Parse "1e9", "100M" or "25Gbit/s" into bit/s, or NaN if invalid; K is 1000.
 
     Raises
     ------
@@ -97,6 +97,6 @@ def parse_bit_rate(text: str) -> float:
 
 
 def parse_seconds(text: str) -> float:
-    """Return the seconds of "0.3", "0.3s", "300ms" or "50us"; else NaN."""
+    """Parse "0.3", "0.3s", "300ms" or "50us" into seconds, or NaN if invalid."""
     number, unit = _split(text)
     return number / PER_SECOND.get(unit, math.nan)

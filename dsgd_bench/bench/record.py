@@ -1,4 +1,4 @@
-"""What recording the trace costs a step, and whether the spans add up to it."""
+"""``bench recording``: tracing overhead per step, and accuracy of the step timers."""
 
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
@@ -38,29 +38,29 @@ from dsgd_bench.trial.snapshots import Snapshots, capacity_for
 from dsgd_bench.trial.worker import Worker, drive
 
 SHARE_AIM = 0.01
-"""Share of a step that recording may cost, and by which spans may miss the step."""
+"""Target for both the tracing overhead and the timer error, as a fraction of a step."""
 
 DIMENSION = 1024
-"""Elements of the model: small, so that nothing but the recording takes time."""
+"""Model dimension, small enough that only the tracing adds measurable time."""
 
 CLOSINGS = 100
-"""Steps closed at a stretch where the cost of closing one is timed."""
+"""Number of `close_step` calls per timing sample, and the number of samples."""
 
 
 @dataclass(frozen=True)
 class RecordingOptions(Options):
-    """What ``dsgd-bench bench recording`` was asked.
+    """Options of ``dsgd-bench bench recording``.
 
     Attributes
     ----------
     steps : int
-        Steps per rank of a run.
+        Steps per rank in each run.
     seconds : float
-        Emulated compute of a step.
+        Emulated compute time per step.
     folder : Path or None
-        File system that is written to; None is the one of temporary files.
+        Folder in which shards are written; None selects the temporary folder.
     ranks, iterations, warm_up, percentiles, full, words
-        As `flags.Options` has them.
+        See `flags.Options`.
     """
 
     ranks: int = 1
@@ -72,7 +72,7 @@ class RecordingOptions(Options):
 
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
-        """Read the words of a command line; wrong ones end the program, as usual."""
+        """Parse the command-line arguments, exiting if they are invalid."""
         parser = Parser("recording", iterations=cls.iterations, warm_up=cls.warm_up)
         add = parser.add_argument
         parser.add_ranks(cls.ranks)
@@ -84,18 +84,18 @@ class RecordingOptions(Options):
 
 @dataclass
 class Found:
-    """What the runs of one rank have shown; seconds unless said.
+    """Measurements from the runs of one rank.
 
     Attributes
     ----------
     without, recorded : list of float
-        Median seconds per step, one per run.
+        Median seconds per step of each run, without and with tracing.
     gaps : list of float
-        Share of each recorded step by which its spans miss it; no unit.
+        Relative timer error of each traced step; see `span_gaps`.
     flushes : list of float
-        Seconds of each flush.
+        Duration of each flush, in seconds.
     driven : float
-        Seconds of all recorded runs.
+        Total duration of the traced runs, in seconds.
     """
 
     without: list[float] = field(default_factory=list)
@@ -107,14 +107,15 @@ class Found:
 
 @dataclass
 class Witness(Ledger):
-    """A ledger with stamps of its own before and after a step is closed.
+    """Ledger that takes independent timestamps before and after closing each step.
 
     Attributes
     ----------
     recorded : bool
-        Whether steps are noted; else they are only counted.
+        Whether steps are recorded, or only counted.
     stamps : list of (float, float)
-        Clock before and after closing each step; first, twice, when it was opened.
+        Times before and after closing each step. The first pair holds the opening time
+        twice.
     """
 
     recorded: bool = True
@@ -126,7 +127,7 @@ class Witness(Ledger):
         self.stamps.append((self.origin, self.origin))
 
     def close_step(self, *, loss: float, samples: int) -> float:
-        """Note or count one step that ends now; return the seconds since the start."""
+        """Record or count the step that ends now; return the elapsed seconds."""
         before = self.now()
         if self.recorded:
             super().close_step(loss=loss, samples=samples)
@@ -139,7 +140,7 @@ class Witness(Ledger):
 
 
 def recording(fabric: Fabric, options: RecordingOptions) -> None:
-    """Run with and without recording in turns; rank 0 prints. Collective."""
+    """Interleave runs with and without tracing; rank 0 prints. Collective."""
     trial = Trial(
         ranks=fabric.size,
         algorithm=AlgorithmSpec(adpsgd.name),
@@ -171,7 +172,7 @@ def recording(fabric: Fabric, options: RecordingOptions) -> None:
 
 @contextmanager
 def _folder(fabric: Fabric, options: RecordingOptions) -> Iterator[Path]:
-    """Make a folder for this rank's shards, and remove it afterwards."""
+    """Create a temporary folder for this rank's shards."""
     try:
         made = tempfile.TemporaryDirectory(dir=options.folder, prefix="dsgd-bench-")
     except OSError as error:
@@ -184,7 +185,7 @@ def _folder(fabric: Fabric, options: RecordingOptions) -> Iterator[Path]:
 
 
 def _run(fabric: Fabric, trial: Trial, folder: Path | None, found: Found) -> None:
-    """Drive one run, recorded in `folder` if there is one; add what it shows."""
+    """Do one run, traced to `folder` if given, and add its measurements to `found`."""
     ledger = fabric.ledger
     fabric.ledger = witness = Witness(fabric.now, recorded=folder is not None)
     problem = Message(dimension=DIMENSION)
@@ -215,7 +216,7 @@ def _run(fabric: Fabric, trial: Trial, folder: Path | None, found: Found) -> Non
 
 
 class _NoShard:
-    """A run without recording: nothing is written."""
+    """Null shard writer for runs without tracing."""
 
     def recording(self) -> nullcontext[None]:
         return nullcontext()
@@ -244,7 +245,7 @@ def _shard(
 
 
 def _check(shard: trace.Shard, stamps: NDArray[np.float64], found: Found) -> None:
-    """Compare the steps read back from a shard with the witness's stamps."""
+    """Compare the steps read back from a shard with the `Witness` timestamps."""
     if shard.steps != len(stamps) - 1:
         raise TraceError(
             f"{len(stamps) - 1} steps were made but {shard.steps} were recorded: "
@@ -260,15 +261,15 @@ def _check(shard: trace.Shard, stamps: NDArray[np.float64], found: Found) -> Non
 def span_gaps(
     columns: Mapping[str, NDArray[np.float64]], stamps: NDArray[np.float64]
 ) -> NDArray[np.float64]:
-    """Return by which share of each step its spans, with 'other', miss the step.
+    """Return the relative error of each step's timers, including 'other'.
 
     Parameters
     ----------
     columns : mapping
-        Seconds of each span and of the whole step, shape (steps,).
+        Seconds in each time category and in the whole step, each of shape (steps,).
     stamps : array of shape (steps + 1, 2)
-        Clock before and after closing each step: between them the step ended. So its
-        duration has bounds, however long the computer stopped in between.
+        Times before and after closing each step. The step ended between the two, which
+        bounds its true duration even if the process was descheduled in between.
     """
     duration = columns["duration"]
     spans = np.sum([columns[name] for name in SPANS], axis=0)
@@ -281,7 +282,7 @@ def span_gaps(
 
 
 def closing_cost(ledger: Ledger) -> float:
-    """Return the median seconds of closing a step; the ledger is opened anew for it."""
+    """Return the median seconds per `close_step` call. This reopens the ledger."""
     ledger.open()
     seconds = []
     for _ in range(CLOSINGS):
@@ -301,11 +302,11 @@ def report(
     Parameters
     ----------
     everybody : sequence of Found
-        By rank.
+        Measurements by rank.
     closing : float
-        Seconds of closing a step.
+        Seconds per `close_step` call.
     options : RecordingOptions
-        What was asked.
+        The benchmark's options.
     """
     without = [step for found in everybody for step in found.without]
     recorded = [step for found in everybody for step in found.recorded]

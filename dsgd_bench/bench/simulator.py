@@ -1,4 +1,4 @@
-"""How fast the simulator is: worker-steps and events per second, and memory."""
+"""``bench simulator``: simulator throughput in steps and events, and memory use."""
 
 import gc
 import platform
@@ -40,42 +40,42 @@ from dsgd_bench.trial.worker import Worker, drive
 NETWORK = "ethernet-10"
 
 SECONDS = 0.02
-"""Emulated compute of a step, in virtual time."""
+"""Emulated compute time per step, in virtual seconds."""
 
 EVENTS = 200
-"""Events per rank where ranks only sleep."""
+"""Events per rank in the run in which ranks only sleep."""
 
 ITEM = 4
-"""Bytes of an element of a model."""
+"""Bytes per model element."""
 
 SAMPLES = 16_384
-"""Of the quadratic; the ranks share them."""
+"""Number of samples of the quadratic problem, shared among the ranks."""
 
 DIGITS = ProblemSpec("softmax", batch=4, settings={"data": "digits"})
-"""What is computed where gradients are those of a real problem."""
+"""Problem for the run that computes gradients on real data."""
 
 TIMING = ProblemSpec("message", batch=1, settings={"dimension": 1, "samples": 2**20})
-"""Where only times are simulated: one number stands for the model on the wire."""
+"""Problem for timing-only runs: one number represents the model in transfers."""
 
 
 @dataclass(frozen=True)
 class SimulatorOptions(Options):
-    """What ``dsgd-bench bench simulator`` was asked.
+    """Options of ``dsgd-bench bench simulator``.
 
     Attributes
     ----------
     workers : tuple of int
-        Simulated ranks, one run each.
+        Numbers of simulated ranks, each measured separately.
     algorithm : str
-        What they run.
+        Name of the simulated algorithm.
     dimension : int
-        Elements of the model, in single precision.
+        Number of float32 elements per model.
     steps : int
         Steps per worker.
     digits : int
-        Simulated ranks of one more run, with softmax regression on handwritten digits.
+        Number of ranks in an additional run of softmax regression on the digits data.
     ranks, iterations, warm_up, percentiles, full, words
-        As `flags.Options` has them.
+        See `flags.Options`.
     """
 
     workers: tuple[int, ...] = (64, 1024, 10_000)
@@ -85,11 +85,11 @@ class SimulatorOptions(Options):
     digits: int = 256
     iterations: int = 3
     warm_up: int = 0
-    ranks: int = 1  # all of it happens in one process
+    ranks: int = 1  # the simulation runs in one process
 
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
-        """Read the words of a command line; wrong ones end the program, as usual."""
+        """Parse the command-line arguments, exiting if they are invalid."""
         parser = Parser("simulator", iterations=cls.iterations, warm_up=cls.warm_up)
         add = parser.add_argument
         add("-n", dest="workers", type=_counts, metavar="N,...", default=cls.workers)
@@ -114,7 +114,7 @@ def _counts(text: str) -> tuple[int, ...]:
 
 @dataclass
 class Found:
-    """What the runs with one number of workers have shown.
+    """Measurements for one number of workers.
 
     Attributes
     ----------
@@ -123,13 +123,13 @@ class Found:
     events : list of float
         Seconds per event of the same runs.
     timing : list of float
-        Seconds per worker-step of runs without models.
+        Seconds per worker-step of the timing-only runs.
     sleeps : list of float
-        Seconds per event of ranks that only sleep.
+        Seconds per event of the runs in which ranks only sleep.
     bare : list of float
-        Seconds per worker-step of `bare_simulation`, in turns with the runs.
+        Seconds per worker-step of `bare_simulation`, interleaved with the other runs.
     peak : int
-        Most bytes of memory that the process had so far.
+        Peak resident memory of the process so far, in bytes.
     """
 
     seconds: list[float] = field(default_factory=list)
@@ -141,7 +141,7 @@ class Found:
 
 
 def simulator(fabric: Fabric, options: SimulatorOptions) -> None:
-    """Simulate in this process, a model on every worker and then none; print."""
+    """Time simulations with full models and timing-only ones; print the results."""
     facts = {
         "Simulated": f"{options.algorithm}, quadratic, {options.dimension} parameters, "
         f"batch 1, {options.steps} steps of {1e3 * SECONDS:g} ms, on {NETWORK}",
@@ -186,7 +186,7 @@ def _measure(size: int, options: SimulatorOptions) -> Found:
 
 
 def _steps(world: World, options: SimulatorOptions, asked: ProblemSpec) -> float:
-    """Let all ranks step; return the seconds, those of making the ranks included."""
+    """Run the simulation; return its wall-clock seconds, including rank setup."""
     trial = Trial(
         ranks=world.size,
         algorithm=AlgorithmSpec(options.algorithm),
@@ -215,14 +215,14 @@ def _steps(world: World, options: SimulatorOptions, asked: ProblemSpec) -> float
             drive(steps, worker, budget, None, asked.batch)
             steps.close()
 
-    gc.collect()  # the ranks of the run before, as between the trials of a study
+    gc.collect()  # free the previous run's ranks, as a study does between trials
     started = perf_counter()
     world.run(work)
     return perf_counter() - started
 
 
 def _sleeps(world: World) -> float:
-    """Let all ranks sleep for random times; return the seconds."""
+    """Simulate ranks that sleep for random times; return the wall-clock seconds."""
     times = rng.generator(0, "sleeps").exponential(SECONDS, EVENTS).tolist()
 
     def work(fabric: Fabric) -> None:

@@ -1,4 +1,4 @@
-"""What starting and ending ranks costs: a trial that has nothing to do."""
+"""``bench startup``: launch and shutdown overhead, measured with a one-step trial."""
 
 import os
 import subprocess
@@ -22,35 +22,35 @@ from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Study,
 from dsgd_bench.study import launch, runner
 
 LIBRARIES = "from mpi4py import MPI; import numpy, h5py"
-"""What any program of this kind imports."""
+"""Baseline program: the imports that any comparable program needs."""
 
 PHASES = ("imports", "MPI_Init", "preflight", "trial", "merging", "ending")
-"""Of a trial, on rank 0: until it has imported what it needs; until it has met the
-others; whether computing ranks answer; warm-up, step and evaluation; one file of all
-shards; and until the launcher has ended."""
+"""Phases of a trial on rank 0: imports; MPI initialization; the test of asynchronous
+RMA progress; warm-up, step and evaluation; merging the shards into one trace; and
+shutdown until the launcher exits."""
 
 
 @dataclass(frozen=True)
 class StartupOptions(Options):
-    """What ``dsgd-bench bench startup`` was asked.
+    """Options of ``dsgd-bench bench startup``.
 
     Attributes
     ----------
     sizes : tuple of int
         Numbers of ranks.
     ranks, iterations, warm_up, percentiles, full, words
-        As `flags.Options` has them. The first trial of all measures whether computing
-        ranks answer, the others go by it.
+        See `flags.Options`. Only the very first trial tests asynchronous RMA progress;
+        later trials reuse its result.
     """
 
     sizes: tuple[int, ...] = (2, 16)
     iterations: int = 5
     warm_up: int = 1
-    ranks: int = 0  # it starts its own
+    ranks: int = 0  # this benchmark launches its own ranks
 
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
-        """Read the words of a command line; wrong ones end the program, as usual."""
+        """Parse the command-line arguments, exiting if they are invalid."""
         parser = Parser("startup", iterations=cls.iterations, warm_up=cls.warm_up)
         parser.add_argument(
             "-n",
@@ -69,14 +69,14 @@ def _sizes(text: str) -> tuple[int, ...]:
 
 @dataclass(frozen=True)
 class Found:
-    """What was measured with one number of ranks.
+    """Measurements for one number of ranks.
 
     Attributes
     ----------
     libraries : list of float
-        Seconds in which ranks started, imported the libraries and ended.
+        Seconds for the baseline ranks to launch, import the libraries and exit.
     phases : list of dict
-        Seconds of each of `PHASES`, by trial.
+        Seconds spent in each of `PHASES`, per trial.
     """
 
     libraries: list[float]
@@ -84,17 +84,17 @@ class Found:
 
     @property
     def trials(self) -> list[float]:
-        """Seconds of every trial."""
+        """Total duration of each trial, in seconds."""
         return [sum(phases.values()) for phases in self.phases]
 
     @property
     def ratio(self) -> float:
-        """How many times longer a trial takes than the libraries alone."""
+        """Ratio of the median trial time to the median baseline time."""
         return median(self.trials) / median(self.libraries)
 
 
 def startup(_: None, options: StartupOptions) -> None:
-    """Start ranks that import libraries, and trials of one step, in turn; print.
+    """Alternate import-only launches and one-step trials; print the results.
 
     Raises
     ------
@@ -122,14 +122,14 @@ def _measure(size: int, options: StartupOptions) -> Found:
 
 
 class _Timer:
-    """`runner.Display` that times the libraries before each trial, and the trial.
+    """`runner.Display` that times each trial, and the import-only baseline before it.
 
     Parameters
     ----------
     size : int
-        Ranks.
+        Number of ranks.
     folder : Path
-        Where trials leave when they have passed which phase.
+        Folder for the file in which trials record the end time of each phase.
     """
 
     def __init__(self, size: int, folder: Path) -> None:
@@ -143,7 +143,7 @@ class _Timer:
         self._began = 0.0
 
     def starting(self, _trial: Trial, _number: int, _of: int) -> None:
-        """Time the libraries, and then from here."""
+        """Time the import-only baseline, then start the trial's timer."""
         self._file.unlink(missing_ok=True)
         began = time()
         done = subprocess.run(
@@ -158,10 +158,10 @@ class _Timer:
         self._libraries.append(self._began - began)
 
     def evaluating(self, done: int, of: int) -> None:
-        """Nothing: it is part of the trial."""
+        """Do nothing, because evaluation counts as part of the trial phase."""
 
     def ended(self, _trial: Trial, outcome: str) -> None:
-        """Note what the trial took, phase by phase."""
+        """Record the duration of each phase of the trial."""
         if outcome != "finished":
             raise LaunchError(f"a trial of one step has failed: {outcome}")
         phases = milestones.read(self._file, self._began)
@@ -169,7 +169,7 @@ class _Timer:
         self._trials.append(phases)
 
     def found(self, warm_up: int) -> Found:
-        """Return what was measured after the first `warm_up` trials."""
+        """Return the measurements, excluding the first `warm_up` trials."""
         return Found(self._libraries[warm_up:], self._trials[warm_up:])
 
 

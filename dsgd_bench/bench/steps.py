@@ -1,4 +1,4 @@
-"""What the framework adds to a step: its own time beyond gradient and bare calls."""
+"""``bench steps``: framework overhead per step over a raw-MPI training loop."""
 
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 STRETCH = 200
-"""Steps that are driven at a stretch, framework and bare form taking turns."""
+"""Steps per timed run. Runs of the framework and of the baseline are interleaved."""
 
 BATCH = 32
 SOFTMAX = ProblemSpec("softmax", batch=BATCH)
@@ -41,25 +41,26 @@ LR = 0.1
 
 @dataclass(frozen=True)
 class StepOptions(Options):
-    """What ``dsgd-bench bench steps`` was asked; as `flags.Options` has it."""
+    """Options of ``dsgd-bench bench steps``; see `flags.Options`."""
 
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
-        """Read the words of a command line; wrong ones end the program, as usual."""
+        """Parse the command-line arguments, exiting if they are invalid."""
         parser = Parser("steps", iterations=cls.iterations, warm_up=cls.warm_up)
         return cls(**vars(parser.parse_args(words)), words=tuple(words))
 
 
 @dataclass(frozen=True)
 class StepTimes:
-    """Seconds per step of one algorithm: the median of each stretch, slower rank.
+    """Seconds per step of one algorithm: the median of each run, on the slower rank.
 
     Attributes
     ----------
     algorithm : str
-        Its name.
+        Name of the algorithm.
     framework, bare : list of float
-        As a trial runs it, and written by hand; equally many, taken in turns.
+        Times of the framework and of the raw-MPI baseline, from equally many
+        interleaved runs.
     """
 
     algorithm: str
@@ -68,17 +69,17 @@ class StepTimes:
 
     @property
     def beyond(self) -> list[float]:
-        """Seconds per step beyond the bare form, stretch by stretch."""
+        """Overhead over the baseline in seconds per step, for each run."""
         return [f - b for f, b in zip(self.framework, self.bare, strict=True)]
 
 
 def steps(fabric: "MpiFabric", options: StepOptions) -> None:
-    """Compare steps with their bare form on a small problem; rank 0 prints. Collective.
+    """Compare steps with raw MPI on a small problem; rank 0 prints. Collective.
 
     Raises
     ------
     ConfigError
-        Unless there are two ranks.
+        If there are not exactly two ranks.
     """
     from dsgd_bench.fabric.mpi.bare import BareMean, BarePair
     from dsgd_bench.fabric.mpi.node import on_nodes
@@ -115,13 +116,13 @@ def steps(fabric: "MpiFabric", options: StepOptions) -> None:
 
 
 Form = Callable[[], float]
-"""Takes `STRETCH` steps on this rank; returns the median of their seconds."""
+"""Function that takes `STRETCH` steps and returns the median step time in seconds."""
 
 
 def _in_turns(
     fabric: Fabric, name: str, forms: Sequence[Form], options: StepOptions
 ) -> StepTimes:
-    """Time stretches of both forms in an order drawn anew each time; collective."""
+    """Time runs of both variants interleaved in random order. Collective."""
     times: list[list[float]] = [[] for _ in forms]
     order = rng.generator(0, "order")  # the same on both ranks
     for _ in range(options.iterations + options.warm_up):
@@ -133,7 +134,7 @@ def _in_turns(
 
 
 class _Driven:
-    """Steps as `worker.drive` runs them: with budget, snapshots and records."""
+    """Training loop as `worker.drive` runs it, with a budget and step timers."""
 
     def __init__(self, fabric: Fabric, algorithm: Algorithm, problem: Problem) -> None:
         self._trial = Trial(
@@ -148,7 +149,7 @@ class _Driven:
         self._like = problem.initial()
 
     def stretch(self) -> float:
-        """Take `STRETCH` steps; return the median of their seconds."""
+        """Take `STRETCH` steps and return the median step time in seconds."""
         worker = self._worker
         with Board(worker.fabric) as board:
             budget = Budget(
@@ -163,14 +164,14 @@ class _Driven:
         return median([row[1] for row in worker.fabric.ledger.rows])
 
     def close(self) -> None:
-        """Give the algorithm's memory back; collective."""
+        """Free the algorithm's memory. Collective."""
         self._steps.close()
 
 
 def _bare_stretch(
     fabric: Fabric, problem: Problem, exchange: "BareMean | BarePair"
 ) -> float:
-    """Take `STRETCH` steps written by hand; return the median of their seconds."""
+    """Take `STRETCH` raw-MPI steps and return the median step time in seconds."""
     x = problem.initial()
     g = np.zeros_like(x)
     drawn = rng.generator(0, "bench", fabric.rank)

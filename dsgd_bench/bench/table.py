@@ -1,4 +1,4 @@
-"""The benchmarks by name: what `dsgd-bench bench NAME` runs on every rank."""
+"""Registry of the benchmarks that ``dsgd-bench bench NAME`` runs."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -20,18 +20,19 @@ from dsgd_bench.bench.transports import TransportOptions, transports
 
 @dataclass(frozen=True)
 class Benchmark:
-    """One benchmark: its options, and what every rank runs.
+    """One benchmark: its options class and the function that every rank runs.
 
     Attributes
     ----------
     options : type
-        Has ``from_argv(words)``; the result says on how many ``ranks``, and may say
-        with how many ``threads`` each. One on 0 ranks starts its own.
+        Class with a method ``from_argv(words)``, whose result gives the number of
+        ``ranks`` and optionally the ``threads`` per rank. If ``ranks`` is 0, the
+        benchmark launches its own ranks.
     rank : callable
-        ``rank(fabric, options)``, collective; rank 0 prints. On 0 ranks ``rank(None,
-        options)``, in the process of the command.
+        Collective function ``rank(fabric, options)``; rank 0 prints. If ``ranks`` is 0,
+        it is called as ``rank(None, options)`` in the command's own process.
     summary : str
-        What it is for, in one line.
+        One-line description.
     """
 
     options: type[Any]
@@ -74,4 +75,4 @@ BENCHMARKS = {
         TransportOptions, transports, "models from GPU to GPU, every way that works"
     ),
 }
-"""Every benchmark by its name."""
+"""Benchmarks by name."""

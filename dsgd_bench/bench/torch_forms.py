@@ -1,8 +1,8 @@
-"""The networks of ``bench problems`` in PyTorch, as one would write them there.
+"""Idiomatic PyTorch implementations of the networks of ``bench problems``.
 
-Parameters are ordinary ones, gradients are left for torch to allocate, as is usual
-there, and data lie where the module is. A form gathers a batch by its positions, runs
-forward and backward, and reads the loss: what our problems do for a gradient.
+They use ordinary parameters, let PyTorch allocate the gradients, and keep the data on
+the module's device. Each call does the same work as a built-in problem's gradient: it
+gathers a batch by index, runs the forward and backward passes, and reads the loss.
 """
 
 from collections.abc import Callable, Iterator
@@ -21,22 +21,22 @@ from dsgd_bench.problems.torch_memory import allow_tf32
 from dsgd_bench.problems.torch_models import MODELS
 
 Form = Callable[[NDArray[np.intp]], float]
-"""Computes the gradient of a batch, given by its positions; returns the loss."""
+"""Function that computes the gradient for a batch of indices and returns the loss."""
 
 
 class TorchForms:
-    """One network in torch, eager and compiled.
+    """One network in PyTorch, in eager and compiled mode.
 
     Parameters
     ----------
     case : Case
         The network.
     data : Data
-        Its samples, on the host.
+        The samples, in host memory.
     device : Host
-        Where to compute.
+        Device to compute on.
     precision : str
-        How a GPU multiplies float32: ``"float32"``, ``"tf32"`` or ``"bfloat16"``.
+        Precision of float32 GPU products: ``"float32"``, ``"tf32"`` or ``"bfloat16"``.
     """
 
     def __init__(self, case: Case, data: Data, device: Host, precision: str) -> None:
@@ -45,7 +45,7 @@ class TorchForms:
             device.kind, number if device.kind == "cuda" else None
         )
         self._precision = precision
-        torch.backends.cudnn.benchmark = True  # what is fastest here
+        torch.backends.cudnn.benchmark = True  # let cuDNN pick its fastest algorithms
         allow_tf32(precision == "tf32")
         module = MODELS[case.kind](case.shape, CLASSES, **case.options)
         inputs = torch.from_numpy(data.inputs).view(-1, *case.shape)
@@ -55,14 +55,14 @@ class TorchForms:
         self._compiled: Callable[..., torch.Tensor] | None = None
 
     def take(self, x: Array) -> None:
-        """Let the module have the model `x` of our problem, on the host."""
+        """Load the built-in problem's flat host vector `x` into the module."""
         with torch.no_grad():
             for parameter, part in self._parts(x):
                 ours = torch.from_numpy(np.ascontiguousarray(part))
                 parameter.copy_(ours)
 
     def gradient(self, like: Array) -> Array:
-        """Return the last gradient as our problem has it, on the host."""
+        """Return the last gradient as a flat host vector in the built-in layout."""
         g: Array = np.empty_like(like)
         for parameter, part in self._parts(g):
             part[...] = parameter.grad.cpu().numpy()
@@ -71,7 +71,8 @@ class TorchForms:
     def _parts(self, x: Array) -> Iterator[tuple[torch.nn.Parameter, Array]]:
         """Yield each parameter with its part of `x`, a view in the parameter's shape.
 
-        Our matrices are (in, out), our convolutions (out, rows, columns, in).
+        The built-in layout is (in, out) for matrices and (out, rows, columns, in) for
+        convolutions.
         """
         start = 0
         for parameter in self._module.parameters():
@@ -87,11 +88,11 @@ class TorchForms:
             start = end
 
     def eager(self, positions: NDArray[np.intp]) -> float:
-        """Compute a gradient operation by operation."""
+        """Compute a gradient in eager mode."""
         return self._pass(self._loss, positions)
 
     def compiled(self, positions: NDArray[np.intp]) -> float:
-        """Compute a gradient by what `torch.compile` makes, the first time, of it."""
+        """Compute a gradient with `torch.compile`, compiling on the first call."""
         if self._compiled is None:
             self._compiled = torch.compile(self._loss)
         return self._pass(self._compiled, positions)
@@ -117,10 +118,10 @@ class TorchForms:
 
 
 def has_cuda() -> bool:
-    """Tell whether torch can use a GPU."""
+    """Return whether PyTorch can use a GPU."""
     return bool(torch.cuda.is_available())
 
 
 def described() -> str:
-    """Return version and threads of torch."""
+    """Return PyTorch's version and thread count as text."""
     return f"{torch.__version__}, {torch.get_num_threads()} threads"

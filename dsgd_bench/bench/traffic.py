@@ -1,4 +1,4 @@
-"""What links, and the MPI library, make of bare traffic: time over the line time."""
+"""``bench links``: raw-MPI traffic patterns versus the links' serialization time."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -19,24 +19,25 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 IN_TURN = 1.7
-"""Times that of one message from which on two that meet have gone in turn."""
+"""Ratio of two-way to one-way message time above which the two directions are
+considered to be serialized."""
 
 Times = Mapping[str, Sequence[float]]
-"""Seconds of every form of traffic."""
+"""Times in seconds, by traffic pattern."""
 
 
 @dataclass(frozen=True)
 class LinkOptions(Options):
-    """What ``dsgd-bench bench links`` was asked.
+    """Options of ``dsgd-bench bench links``.
 
     Attributes
     ----------
     sizes : tuple of int
-        Bytes of a model.
+        Model sizes in bytes.
     machine : Path or None
-        Machine file: how ranks start, and what the links can carry.
+        Machine file, which defines how ranks are launched and the link bandwidths.
     ranks, iterations, warm_up, percentiles, full, words
-        As `flags.Options` has them.
+        See `flags.Options`.
     """
 
     ranks: int = 4
@@ -47,7 +48,7 @@ class LinkOptions(Options):
 
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
-        """Read the words of a command line; wrong ones end the program, as usual."""
+        """Parse the command-line arguments, exiting if they are invalid."""
         parser = Parser("links", iterations=cls.iterations, warm_up=cls.warm_up)
         parser.add_sizes(cls.sizes)
         parser.add_ranks(cls.ranks)
@@ -58,12 +59,12 @@ class LinkOptions(Options):
 
 
 def links(fabric: "MpiFabric", options: LinkOptions) -> None:
-    """Time every form of traffic on the links between these ranks; rank 0 prints.
+    """Time each traffic pattern on the links between the ranks; rank 0 prints.
 
     Raises
     ------
     ConfigError
-        If there is one rank only.
+        If there is only one rank.
     """
     from dsgd_bench.fabric.mpi.bare_traffic import measure
 
@@ -111,13 +112,13 @@ def report(
     Parameters
     ----------
     found : mapping of int to mapping
-        Seconds of every form, by bytes of a model.
+        Times of each traffic pattern in seconds, by model size in bytes.
     hosts : sequence of str
-        Of every rank.
+        Host name of each rank.
     spec : LinksSpec
-        What the machine file says of the links.
+        Link settings from the machine file.
     options : LinkOptions
-        What was asked.
+        The benchmark's options.
     """
     rows: list[Row] = []
     figures: list[str] = []
@@ -126,7 +127,7 @@ def report(
         for name, form in FORMS.items():
             seconds = times[name]
             least = float(line.busy(form.models(len(hosts)) * nbytes).max())
-            over = median(seconds) / least if least else None  # all on one host
+            over = median(seconds) / least if least else None  # None on a single host
             rows.append(
                 {
                     "Traffic": name,
@@ -149,14 +150,14 @@ def report(
 
 
 def _line(hosts: Sequence[str], spec: LinksSpec, nbytes: int, message: float) -> Links:
-    """Return the links; without a known rate, one per rank that carries a message."""
+    """Return the specified links, or else one per rank at the measured bandwidth."""
     if spec.rate:
         return Links(tuple(hosts), spec.rate, spec.hosts)
     return Links(tuple(map(str, range(len(hosts)))), BITS * nbytes / message, {})
 
 
 def _advice(found: Mapping[int, Times]) -> list[str]:
-    """Say so where messages both ways go one after the other."""
+    """Return a hint if messages in opposite directions are serialized."""
     in_turn = [
         short(nbytes)
         for nbytes, times in found.items()

@@ -1,4 +1,4 @@
-"""How long models on GPUs take to reach another rank, every way that works."""
+"""``bench transports``: GPU-to-GPU transfers by staging, GPU-aware MPI and CUDA IPC."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
@@ -36,18 +36,18 @@ WAYS = ("staged", "gpu-aware", "ipc")
 
 @dataclass(frozen=True)
 class TransportOptions(Options):
-    """What ``dsgd-bench bench transports`` was asked.
+    """Options of ``dsgd-bench bench transports``.
 
     Attributes
     ----------
     sizes : tuple of int
-        Bytes of the models.
+        Model sizes in bytes.
     device : str
-        ``"cuda"``, or ``"cpu"`` for the host alone.
+        ``"cuda"``, or ``"cpu"`` to measure host memory only.
     json : Path or None
-        Where to write all numbers.
+        Output file for all samples.
     ranks, iterations, warm_up, percentiles, full, words
-        As `flags.Options` has them.
+        See `flags.Options`.
     """
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)
@@ -56,7 +56,7 @@ class TransportOptions(Options):
 
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
-        """Read the words of a command line; wrong ones end the program, as usual."""
+        """Parse the command-line arguments, exiting if they are invalid."""
         parser = Parser("transports", iterations=cls.iterations, warm_up=cls.warm_up)
         parser.add_sizes(cls.sizes)
         parser.add_argument(
@@ -71,7 +71,7 @@ class TransportOptions(Options):
 
 @dataclass(frozen=True)
 class Found:
-    """Seconds of one operation, one size and one way; one per iteration."""
+    """Seconds per iteration for one operation, size and transport."""
 
     operation: str
     nbytes: int
@@ -80,12 +80,12 @@ class Found:
 
 
 def transports(fabric: "MpiFabric", options: TransportOptions) -> None:
-    """Time averaging, exchanging and summing models every way; rank 0 prints.
+    """Time averaging, exchange and all-reduce on each transport; rank 0 prints.
 
     Raises
     ------
     ConfigError
-        Unless there are two ranks, and a GPU if models shall lie on one.
+        If there are not exactly two ranks, or a requested GPU is unavailable.
     """
     if fabric.size != 2:
         raise ConfigError(
@@ -118,7 +118,7 @@ def transports(fabric: "MpiFabric", options: TransportOptions) -> None:
 
 
 def _on_gpus(fabric: "MpiFabric", facts: dict[str, str]) -> dict[str, Any]:
-    """Return a fabric for every way that works; the others' reasons go into `facts`."""
+    """Return a fabric per working transport; record why the others fail in `facts`."""
     gpu = arrays.device("cuda", fabric.rank)
     gpu.divide(fabric.gather(gpu.place).count(gpu.place), 1.0)
     from dsgd_bench.fabric.gpu.fabric import on_gpus
@@ -140,7 +140,7 @@ def _on_gpus(fabric: "MpiFabric", facts: dict[str, str]) -> dict[str, Any]:
 def _measure(
     fabric: Any, nbytes: int, way: str, options: TransportOptions
 ) -> list[Found]:
-    """Time the operations that this way is for; collective."""
+    """Time the operations that apply to the transport `way`. Collective."""
     values = rng.generator(0, "bench", fabric.rank).random(nbytes // 4, np.float32)
     x = getattr(fabric, "gpu", arrays.HOST).put(values)
     arrays.finish(x)
@@ -152,7 +152,7 @@ def _measure(
 
 
 def _operations(fabric: Any, x: Array, way: str) -> Any:
-    """Yield name, call and kind of timing of each operation; one lives at a time."""
+    """Yield each operation's name, function and timer, allocating one at a time."""
     if way != "gpu-aware":
         with Replicas(fabric, x, lambda _x, _g: None) as replicas:
             yield "average", partial(replicas.average_with, 1 - fabric.rank), alone

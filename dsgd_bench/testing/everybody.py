@@ -90,7 +90,7 @@ def final_model(case: Case) -> None:
     if "lossy" in case.algorithm.traits or not case.algorithm.traits:
         _check_lossy_final_model(case, walks, moved)
         return
-    # messages may be in flight: require at least one step, and at most three times all
+    # messages may be in flight, so accept from one step to three times the distance
     wrong = (moved < 0.09) | (moved > 0.3 * steps)
     if wrong.any():
         came = f"{moved[wrong][0]:.6g}"
