@@ -1,1 +1,1 @@
-"""From traces to numbers: rows, groups, intervals, comparisons; no MPI, no HDF5."""
+"""Trace analysis: run metrics, confidence intervals and comparisons; no MPI or HDF5."""

@@ -1,7 +1,7 @@
-"""The facts of a trial's algorithm as analysis sees them, without running a plug-in.
+"""Declared properties (facts) of a trial's algorithm, without executing plug-ins.
 
-Analysis must get them here and not from `ALGORITHMS`, which loads plug-ins, and whose
-entries build the graphs that a trial names.
+Analysis code must use this module instead of `ALGORITHMS`, which loads plug-ins and
+whose entries build the graphs that a trial names.
 """
 
 from collections.abc import Mapping
@@ -55,8 +55,8 @@ class StoredAlgorithm(Algorithm):
 def algorithm_facts(trial: Trial) -> Algorithm | None:
     """Return the facts of a trial's algorithm.
 
-    None for an algorithm that this version lacks, and for a plug-in whose trial has no
-    stored facts.
+    Return None if this version does not have the algorithm, or if it is a plug-in and
+    the trial has no stored facts.
 
     Raises
     ------
@@ -95,7 +95,7 @@ def _from_stored(name: str, stored: AlgorithmFacts) -> StoredAlgorithm:
             traits=frozenset(stored.traits),
             claims=frozenset(stored.claims),
             staleness_limits=_range(stored.staleness_limits),
-            # declared, but its value is `Trace.bounds`
+            # Placeholder: the values of the bound are stored in `Trace.bounds`.
             bound=(lambda _: None) if stored.has_bound else None,
             **values,
         )

@@ -1,4 +1,4 @@
-"""When each worker of a run was blocked: doing nothing for its own model."""
+"""Blocked time (waiting and transfer) of each worker over the course of a run."""
 
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -9,22 +9,23 @@ if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
 
 BLOCKED = ("waiting", "transfer")
-"""Spans in which the training thread does nothing for its own model."""
+"""Time categories in which the training thread does no work on its own model."""
 
 SLICES = 100
-"""Slices of equal length that a run is divided into."""
+"""Number of equal time slices into which a run is divided."""
 
 
 @dataclass(frozen=True, eq=False)
 class BlockedMap:
-    """How much of their time workers were blocked, slice by slice of the run.
+    """Fraction of time that each worker was blocked, per time slice of a run.
 
     Attributes
     ----------
     until : float
-        When the last worker ended its last step, seconds after the start.
+        End of the last step of any worker, in seconds from the start.
     shares : array, shape (workers, SLICES)
-        From 0 to 1; NaN after a worker's last step. Empty for a run without steps.
+        Fractions in [0, 1]; NaN after a worker's last step. Empty if the run has no
+        steps.
     """
 
     until: float = 0.0
@@ -32,9 +33,10 @@ class BlockedMap:
 
     @classmethod
     def of(cls, trace: "Trace") -> "BlockedMap":
-        """Return the map of a run.
+        """Compute the map from a trace.
 
-        When in a step a worker was blocked is not recorded: it is spread evenly.
+        Traces record only the total blocked time of a step, so it is spread evenly
+        over the step.
         """
         works = trace["serves"] == 0.0
         starts = trace["start"][works]
@@ -52,7 +54,7 @@ class BlockedMap:
 def _shares(
     edges: np.ndarray, starts: np.ndarray, ends: np.ndarray, spent: np.ndarray
 ) -> np.ndarray:
-    """Return the shares of one worker: how much its blocked time grows in a slice."""
+    """Return one worker's blocked fraction per slice, from its cumulative time."""
     taken = np.isfinite(ends + spent)
     if not taken.any():
         return np.full(len(edges) - 1, np.nan)

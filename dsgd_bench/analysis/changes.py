@@ -1,7 +1,7 @@
-"""What became faster or slower between two times at which the same points were run.
+"""Regression detection between two sets of runs of the same configurations.
 
-Both have run the same repeats with the same seeds, so times are compared pair by pair,
-and all points are judged together: see `pairs`.
+Both sets use the same repeats and seeds, so times are compared in pairs. All
+configurations are tested as one family of comparisons; see `pairs`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -19,29 +19,29 @@ from dsgd_bench.analysis.summary import (
 )
 
 Point = tuple[str, str, str]
-"""What makes runs comparable: the trial but for repeat and seed, the fabric, and the
-rates of the links."""
+"""Key of comparable runs: the trial without repeat and seed, the fabric, and the link
+bandwidths."""
 
 
 @dataclass(frozen=True)
 class Change:
-    """One point, before and after.
+    """Comparison of the earlier and later runs of one configuration.
 
     Attributes
     ----------
     before, after : Group
-        Its runs.
+        The earlier and the later runs.
     to_target : bool
-        Whether times are those to the target; else they are those per epoch.
+        True if times to target are compared, False if times per epoch are.
     found : Paired or None
-        Times after over times before; None where no two runs can be compared.
+        Ratio of later to earlier times; None if no pair of runs is comparable.
     told : Told
-        Whether the repeats tell a difference, judged together with all other points.
+        Result of the significance test, corrected for the number of configurations.
     more : int or None
-        About how many more repeats would; None where none is needed, or where no number
-        will do.
+        Estimated number of additional repeats needed for significance; None if the
+        result is already significant or no number of repeats would suffice.
     beyond : bool
-        Whether the point is surely slower by more than is allowed.
+        Whether the configuration is significantly slower by more than the tolerance.
     """
 
     before: Group
@@ -54,7 +54,7 @@ class Change:
 
 
 def points(rows: Iterable[Row]) -> dict[Point, Group]:
-    """Return the runs by point; of a trial that was run several times the last run."""
+    """Group runs by configuration, keeping only the latest run of each trial."""
     found: dict[Point, dict[tuple[int, int], Row]] = {}
     for row in sorted(rows, key=began):
         found.setdefault(point(row), {})[row.trial.repeat, row.trial.seed] = row
@@ -65,26 +65,26 @@ def points(rows: Iterable[Row]) -> dict[Point, Group]:
 
 
 def point(row: Row) -> Point:
-    """Return the point that a run is of, whatever its study is called."""
+    """Return the configuration key of a run, which ignores the study name."""
     return row.trial.point, row.fabric, str(row.trial.factors.get("links", ""))
 
 
 def began(row: Row) -> str:
-    """Return when a run began, by its provenance: "2026-12-01T03:00:00Z", or ``""``."""
+    """Return a run's start time, such as "2026-12-01T03:00:00Z"; empty if unknown."""
     return str(fact(row.provenance, "time_utc") or "")
 
 
 def between(
     before: Iterable[Row], after: Iterable[Row], allowed: float = 0.0
 ) -> list[Change]:
-    """Compare every point that has runs before and after, see `judged`.
+    """Compare every configuration that occurs in both sets of runs; see `judged`.
 
     Parameters
     ----------
     before, after : iterable of Row
         Runs that did not fail.
     allowed : float
-        By which share a point may be slower: 0.05 is 5 %.
+        Tolerated slowdown as a fraction: 0.05 is 5 %.
     """
     earlier, later = points(before), points(after)
     common = [(earlier[name], later[name]) for name in later if name in earlier]
@@ -92,7 +92,7 @@ def between(
 
 
 def judged(pairs: Sequence[tuple[Group, Group]], allowed: float = 0.0) -> list[Change]:
-    """Compare groups of runs with those of the same point before, all together."""
+    """Compare (before, after) pairs of groups as one family of significance tests."""
     times = [_times(*groups) for groups in pairs]
     found = [paired(each) for each in times]
     less = 1.0 / (1.0 + allowed)
@@ -111,7 +111,7 @@ def _scaled(time: Time, factor: float) -> Time:
 
 
 def _told(changes: Sequence[Change], shorter: Sequence[Paired | None]) -> list[Change]:
-    """Add what the repeats tell, by all that is known at all."""
+    """Add the test results to the changes that have a paired comparison."""
     places = [place for place, change in enumerate(changes) if change.found]
     found = [one for change in changes if (one := change.found)]
     told = tell(found)
@@ -133,11 +133,11 @@ def _control_missed(change: Change) -> bool:
 
 
 def _to_target(before: Group, after: Group) -> bool:
-    """Say whether there are times to a target: one run that took any is enough."""
+    """Return whether any of the runs has a time to target."""
     return any(map(seconds_to_target, (*before.rows, *after.rows)))
 
 
 def _times(before: Group, after: Group) -> list[tuple[Time, Time]]:
-    """Return the times after and before of every repeat that both have."""
+    """Return the (after, before) times of every repeat that both groups have."""
     time = seconds_until_target if _to_target(before, after) else seconds_per_epoch
     return by_repeat(after.rows, before.rows, time)

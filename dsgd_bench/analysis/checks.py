@@ -1,27 +1,27 @@
-"""One check of a finished trial and what it found; all checks of one trial."""
+"""Result records and comparison helpers for the validity checks of a trial."""
 
 from dataclasses import dataclass
 from math import isclose
 
 ROUNDING = 1e-11
-"""What sums of the same numbers in another order may differ by, over the sum: bytes are
-no whole numbers where a small model stands for a large one."""
+"""Relative tolerance for sums that differ only in summation order. Byte counts need it
+because they are not integers when a small model is scaled to represent a large one."""
 
 
 @dataclass(frozen=True)
 class Check:
-    """One thing that a valid trial has.
+    """Result of one validity check.
 
     Attributes
     ----------
     name : str
-        What is checked.
+        Name of the checked property.
     passed : bool
-        Whether it is so.
+        Whether the property holds.
     found, expected : str
-        What the trace says, and what it should say, with units.
+        The value in the trace, with its unit, and the expected value.
     why : str
-        Why this must hold for this trial.
+        Reason why the property must hold for this trial.
     """
 
     name: str
@@ -38,9 +38,9 @@ class Verification:
     Attributes
     ----------
     trial_id, label : str
-        Which trial.
+        Id and description of the trial.
     checks : tuple of Check
-        Those that apply.
+        Results of the checks that apply to the trial.
     """
 
     trial_id: str
@@ -49,24 +49,24 @@ class Verification:
 
     @property
     def failed(self) -> tuple[Check, ...]:
-        """The checks that do not hold."""
+        """The checks that failed."""
         return tuple(check for check in self.checks if not check.passed)
 
 
 def equal(name: str, found: float, expected: float, unit: str, why: str) -> Check:
-    """Return the check that a number is as expected, but for the rounding of sums."""
+    """Check that a number equals the expected value, up to summation rounding."""
     told = f"{found:.12g} {unit}"
     same = isclose(found, expected, rel_tol=ROUNDING)
     return Check(name, same, told, f"{expected:.12g}", why)
 
 
 def at_most(name: str, found: float, high: float, unit: str, why: str) -> Check:
-    """Return the check that a number is not above a limit."""
+    """Check that a number does not exceed an upper limit."""
     return Check(
         name, bool(found <= high), f"{found:.4g} {unit}", f"<= {high:.4g}", why
     )
 
 
 def at_least(name: str, found: float, low: float, unit: str, why: str) -> Check:
-    """Return the check that a number is not below a limit."""
+    """Check that a number is not below a lower limit."""
     return Check(name, bool(found >= low), f"{found:.4g} {unit}", f">= {low:.4g}", why)

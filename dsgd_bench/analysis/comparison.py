@@ -1,8 +1,9 @@
-"""The lines of one study's table: every point beside its reference and its baseline.
+"""Comparison of each configuration of a study with its reference and its baseline.
 
-The *reference* of a point is AllReduce-SGD, which says so of itself, under the same
-slowdown and otherwise equal settings; only the optimizer may differ, if there is but
-one such point. The *baseline* is the same algorithm without slowdown.
+The *reference* of a configuration is AllReduce-SGD (the algorithm whose facts set
+`reference`) with the same slowdown and otherwise equal settings. Its optimizer may
+differ if there is exactly one such candidate. The *baseline* is the same algorithm
+without slowdown.
 """
 
 from collections.abc import Sequence
@@ -20,7 +21,7 @@ from dsgd_bench.analysis.summary import (
 )
 
 REFERENCE = next(name for name, each in ALGORITHMS.items() if each.reference)
-"""What the reference is called where no line is at hand."""
+"""Name of the reference algorithm, for use where no `Line` is available."""
 
 IN_LABEL = ("optimizer.", "algorithm.")
 """Prefixes of the settings that are shown with the algorithm, not with the case."""
@@ -28,35 +29,35 @@ IN_LABEL = ("optimizer.", "algorithm.")
 
 @dataclass(frozen=True)
 class Line:
-    """One line of the table.
+    """Summary of one configuration: one line of the results table.
 
     Attributes
     ----------
     group : Group
-        The runs of the point.
+        The runs of the configuration.
     case : str
-        What else the study varies ("8 ranks, alpha=0.1"); empty if nothing.
+        Other settings that the study varies ("8 ranks, alpha 0.1"); empty if none.
     algorithm : str
-        Kind and settings: "adpsgd, ring", with optimizer settings where they vary.
+        Kind and settings ("adpsgd, ring"), including optimizer settings that vary.
     is_reference : bool
         Whether other lines are compared with this one.
     reference : Group or None
-        What this line is compared with.
+        The runs of the reference algorithm.
     baseline : Group or None
-        The same algorithm without slowdown.
+        The runs of the same algorithm without slowdown.
     against_baseline : Estimate or None
-        Time per epoch over the baseline's.
+        Time per epoch relative to the baseline.
     predicted, paper : float or None
-        What the model and the AD-PSGD paper say for `against_baseline`.
+        Values of `against_baseline` from the straggler model and the AD-PSGD paper.
     against_reference : Estimate or None
-        Own times over the reference's, repeat by repeat, below 1 is faster: to the
-        target where the study has one, else per epoch.
+        Paired ratio of this line's time to the reference's; below 1 is faster. It uses
+        time to target if the study has a target, and time per epoch otherwise.
     told : Told or None
-        Whether the repeats tell which of the two is faster, judged together with all
-        lines that have the same reference.
+        Result of the significance test against the reference, corrected for all lines
+        that share the reference.
     more : int or None
-        About how many more repeats would tell; None where none is needed, or where no
-        number will do, and for the control.
+        Estimated number of additional repeats needed for significance. None if the
+        result is already significant, if no number would suffice, and for the control.
     below_resolution : bool
         Whether the difference from the reference is smaller than the resolution of the
         times, so that more repeats would not help.
@@ -90,14 +91,14 @@ class Line:
 
     @property
     def more_accurate(self) -> Estimate | None:
-        """By how much the accuracy is above the reference's, repeat by repeat."""
+        """Paired difference in accuracy from the reference; positive is better."""
         if self.reference is None or self.is_reference:
             return None
         return self.group.above(self.reference, lambda row: row.quality.accuracy)
 
 
 def compare(groups: Sequence[Group]) -> list[Line]:
-    """Return the lines of one study: by case, slowdown, then algorithm."""
+    """Return the table lines of a study, sorted by case, slowdown and algorithm."""
     factors = [group.first.trial.factors for group in groups]
     varying = labels.differing(factors)
     if "algorithm.inputs" in labels.differing(factors, but=()):
@@ -132,7 +133,7 @@ def is_synchronous(kind: str) -> bool | None:
 
 
 def keeps_step(kind: str) -> bool | None:
-    """Return whether one slow worker slows all in the end; None if unknown."""
+    """Return whether a straggler eventually slows all workers; None if unknown."""
     algorithm = ALGORITHMS.get(kind)
     return None if algorithm is None else algorithm.keeps_step
 
@@ -165,9 +166,10 @@ def _line(group: Group, groups: Sequence[Group], varying: Sequence[str]) -> Line
 
 
 def _reference(group: Group, groups: Sequence[Group]) -> Group | None:
-    """Return the reference with the same optimizer, else the only one with another.
+    """Return the reference with the same optimizer, or else the only other candidate.
 
-    An algorithm has an optimizer of its own where it refuses that of the others.
+    The fallback is for algorithms that reject the optimizer of the other algorithms
+    and therefore run with a different one.
     """
     references = [each for each in groups if each.first.trial.is_reference]
     if equal := _find(group, references, ignore=("algorithm.",)):
@@ -185,7 +187,7 @@ def _find(
     ignore: tuple[str, ...],
     factor: float | None = None,
 ) -> Group | None:
-    """Return the group that differs in nothing but the `ignore`d settings."""
+    """Return a group that differs only in settings with a prefix in `ignore`."""
     wanted = _rest(group, ignore)
     for other in groups:
         if factor not in (None, other.first.trial.slow_factor):
@@ -202,7 +204,7 @@ def _rest(group: Group, ignore: tuple[str, ...]) -> dict[str, Any]:
 
 
 def _against_reference(line: Line) -> Paired | None:
-    """Compare a line with its reference, repeat by repeat."""
+    """Compare a line with its reference, pairing the runs by repeat."""
     group, reference = line.group, line.reference
     if reference is None or line.is_reference or line.reference_failed:
         return None
@@ -212,7 +214,7 @@ def _against_reference(line: Line) -> Paired | None:
 
 
 def _judged(lines: Sequence[Line]) -> list[Line]:
-    """Add what the repeats tell, together for all lines with the same reference."""
+    """Add significance tests; lines with the same reference form one test family."""
     found = list(lines)
     blocks: dict[int, dict[int, Paired]] = {}
     for place, line in enumerate(lines):
@@ -246,7 +248,7 @@ def _predicted(group: Group) -> float | None:
 
 
 def _kinds(groups: Sequence[Group]) -> list[str]:
-    """Return the kinds of algorithm, the reference first, then by table."""
+    """Return the algorithm kinds: the reference first, then in registry order."""
     found = {group.first.trial.algorithm for group in groups}
     table = [kind for kind in ALGORITHMS if kind in found]
     rest = sorted(found.difference(table))

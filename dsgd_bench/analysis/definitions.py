@@ -1,8 +1,9 @@
-"""The two definitions of time to target, and how their runs are kept apart.
+"""The legacy and causal definitions of time to target, and separation of their runs.
 
-Traces of formats 1 to 8 have the *legacy* definition: the first evaluation point at the
-target, of an average that is free and may contain later models. It favors algorithms
-whose workers drift apart, so its times are not comparable with *causal* ones.
+Trace formats 1 to 8 use the *legacy* definition: the time of the first evaluation point
+at which the average model meets the target. Forming that average is not timed, and it
+may include later models. This favors algorithms whose workers drift apart, so legacy
+times are not comparable with *causal* ones.
 """
 
 from collections.abc import Iterable, Sequence
@@ -16,7 +17,7 @@ FACTOR = "measure.definition"
 """The pseudo-setting of legacy runs in a study that also has causal ones."""
 
 MARK = "(legacy)"
-"""Follows a time to target of the legacy definition in tables."""
+"""Suffix of legacy times to target in tables."""
 
 
 def definition(row: Row) -> str | None:
@@ -39,16 +40,16 @@ def is_mixed(rows: Iterable[Row]) -> bool:
 
 
 def marked(text: str, rows: Iterable[Row]) -> str:
-    """Return the text of a time to target, with `MARK` if it is of legacy runs."""
+    """Append `MARK` to a formatted time to target if any of the runs is legacy."""
     return f"{text} {MARK}" if has_legacy(rows) else text
 
 
 def separated(rows: Sequence[Row]) -> list[Row]:
-    """Return the runs of a study, the legacy ones with `FACTOR` if they are mixed.
+    """Return a study's runs, adding `FACTOR` to legacy runs if both kinds occur.
 
-    Runs are pooled, compared and ranked only where their settings are equal, so the
-    pseudo-setting makes the legacy runs a case of their own everywhere. A failed run
-    counts as legacy if all finished runs of its configuration are.
+    Runs are pooled, compared and ranked only if their settings are equal, so the
+    pseudo-setting makes the legacy runs a separate case everywhere. A failed run
+    counts as legacy if all finished runs of its configuration are legacy.
     """
     if not is_mixed(rows):
         return list(rows)

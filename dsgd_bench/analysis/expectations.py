@@ -1,8 +1,8 @@
-"""What the papers expect of a study, as a list that is checked line by line.
+"""Expected results from the literature, checked against a study's results table.
 
-Every expectation is a sentence, its source, and a function from the table's lines to
-findings. Symbols: n workers, m of them s times slower; t_c seconds for a gradient, t_m
-for an exchange; b bytes of one model.
+An expectation consists of a statement, its source, and a function that maps the table
+lines to findings. Notation: n workers, m of which are s times slower; t_c seconds per
+gradient and t_m seconds per exchange; b bytes per model.
 """
 
 from collections.abc import Sequence
@@ -174,14 +174,14 @@ EXPECTATIONS = (
         expected_times.slow_network,
     ),
 )
-"""All there are, in the order of the report."""
+"""All expectations, in report order."""
 
 
 def judge(lines: Sequence[Line]) -> list[Answer]:
-    """Return what became of every expectation that concerns the study.
+    """Check every expectation that applies to the study.
 
-    Without a slowdown most cannot be judged: those that then concern no line at all are
-    left out.
+    Expectations that yield no finding are omitted, which is the case for most of them
+    if the study has no slowdown.
     """
     found = [
         Answer(expectation, tuple(expectation.check(lines)))

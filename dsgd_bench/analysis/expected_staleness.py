@@ -1,6 +1,6 @@
-"""What the papers expect of staleness, replicas and push-sum weights.
+"""Checks of the expected staleness, consensus distance and push-sum weights.
 
-Symbols: n workers, m of them s times slower.
+Notation: n workers, m of which are s times slower.
 """
 
 from collections.abc import Iterator, Sequence
@@ -23,25 +23,26 @@ from dsgd_bench.analysis.findings import (
 from dsgd_bench.analysis.rows import Row
 
 ROUNDING = 1e-4
-"""Distance of replicas, relative to the largest on the way, that is called none."""
+"""Consensus distance that counts as zero. For replicas that are only eventually
+identical, it is relative to the largest distance during the run."""
 IN_STEP = "simulated workers that are equally fast keep step: set compute.variation"
 WEIGHTS = 1e-5
-"""What 32-bit push-sum weights may lack of their sum, relative to n."""
+"""Tolerated deviation of the sum of 32-bit push-sum weights from n, relative to n."""
 
 
 def bounded(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare staleness with the bound that the rule enforces."""
+    """Compare the maximum staleness with the bound that the algorithm enforces."""
     for line in lines:
         algorithm, row = entry(line), line.group.first
         if algorithm is None or (
             algorithm.staleness == "steps" and row.trial.workers < 2
         ):
-            continue  # who sends no message mixes no old one
+            continue  # a single worker receives no messages, so none is stale
         setup = algorithm.setup(row.trial.settings, row.trial.ranks)
         least, most = algorithm.stale(setup)
         if most == inf:
             continue
-        # after the warm-up, one step with no message, then always what the rule says
+        # The lower bound applies only after the warm-up and one step with no message.
         warm_up = amount(algorithm.warm_up, setup)
         begun = warm_up + 1 < min(row.times.steps_per_rank, default=0)
         low = least if least and begun and row.trial.workers > 1 else None
@@ -54,18 +55,18 @@ def bounded(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def _in_step(row: Row) -> bool:
-    """Say whether simulated workers take equally long, and so act at once."""
+    """Return whether the workers are simulated without compute-time variation."""
     exact = row.trial.factors.get("compute.variation", 0.0) == 0.0
     return row.fabric == "virtual" and exact
 
 
 def typical(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare the mean staleness with that of lock step."""
+    """Compare the mean staleness with its value at equal worker speeds."""
     for line in lines:
         if _counts_all(line):
             row = line.group.first
             low, high = _ordinary(line)
-            # one short run: the first rounds, and gradients that nothing delays yet
+            # Short runs fall below it: their first gradients are hardly delayed.
             low = low * (1 - TOLERANCE) if row.trial.workers > 1 else 0.0
             average = line.group.median(lambda row: row.staleness.mean)
             found = judged(line, average, low=low, high=high * (1 + TOLERANCE))
@@ -74,7 +75,7 @@ def typical(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def slow_is_stale(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare a slow worker's staleness with the others' work meanwhile."""
+    """Compare a straggler's staleness with the others' gradients during its step."""
     for line, baseline, factor in slowed(lines):
         if _counts_all(line):
             row = line.group.first
@@ -93,7 +94,7 @@ def slow_is_stale(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def others_are_not(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare the staleness of all others with that of lock step."""
+    """Check that a straggler does not increase the staleness of the other workers."""
     for line, _, _ in slowed(lines):
         if _counts_all(line):
             _, others = split(line, lambda row: row.staleness.per_rank)
@@ -102,7 +103,7 @@ def others_are_not(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def older_models(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare the age of mixed models with that without slowdown."""
+    """Check that mixed models are at least as stale as they are without slowdown."""
     for line, baseline, _ in slowed(lines):
         algorithm = entry(line)
         if (
@@ -117,7 +118,7 @@ def older_models(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def same_model(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Look how far replicas are apart that should be equal."""
+    """Check the consensus distance of algorithms whose replicas should be equal."""
     for line in lines:
         algorithm, group = entry(line), line.group
         if algorithm and "identical" in algorithm.traits:
@@ -131,7 +132,7 @@ def same_model(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def positive_weights(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Look at the weights of push-sum and their sum."""
+    """Check that push-sum weights are positive and sum to n."""
     for line in lines:
         algorithm, row = entry(line), line.group.first
         if not algorithm or "push-sum" not in algorithm.traits:
@@ -149,7 +150,7 @@ def positive_weights(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def _counts_all(line: Line) -> bool:
-    """Whether staleness counts the gradients, or versions, of all, with no limit."""
+    """Return whether staleness is unbounded and counts the updates of all workers."""
     algorithm, trial = entry(line), line.group.first.trial
     families = ("gradients", "versions", "sets")
     return (
@@ -161,7 +162,10 @@ def _counts_all(line: Line) -> bool:
 
 
 def _ordinary(line: Line) -> tuple[float, float]:
-    """Return n - 1, and what is added where K gradients are sent in one sum."""
+    """Return the range of mean staleness, n - 1 to (n - 1)(K + 1)/2.
+
+    K is the number of gradients that are summed into one message.
+    """
     algorithm, row = entry(line), line.group.first
     others = row.trial.workers - 1.0
     if algorithm is None:

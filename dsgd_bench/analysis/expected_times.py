@@ -1,7 +1,7 @@
-"""What the papers expect of times: the price of a slow worker, and who waits.
+"""Checks of the expected timing: the cost of stragglers, overlap and waiting time.
 
-Symbols: n workers, m of them s times slower; t_c seconds for a gradient, t_m for an
-exchange.
+Notation: n workers, m of which are s times slower; t_c seconds per gradient and t_m
+seconds per exchange.
 """
 
 from collections.abc import Iterator, Sequence
@@ -26,29 +26,29 @@ from dsgd_bench.analysis.findings import (
 from dsgd_bench.analysis.summary import Group
 
 IDLE = 0.05
-"""Share of time up to which a worker is said not to wait."""
+"""Largest fraction of time spent waiting that still counts as not waiting."""
 OVERLAP = 0.1
-"""What an exchange beside the gradient may cost more than one after it, by chance."""
+"""Relative noise tolerance when overlapped and sequential exchanges are compared."""
 CLEAR = 4.0
-"""Slowdown from which on no difference in quality should make up for waiting."""
+"""Slowdown factor from which better convergence should not make up for waiting."""
 
 LOCKS = "with one thread an averaging waits for those that hold a replica of the two"
-"""What those wait for that wait for nobody, but exchange on the training thread."""
+"""Explanation of waiting in asynchronous algorithms that have no helper thread."""
 
 
 def all_wait(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare the price of a slow worker with its own step, where all keep step."""
+    """Check that a straggler sets the pace of algorithms that keep workers in step."""
     for line, baseline, factor in slowed(lines):
         if line.group.first.trial.keeps_step and line.against_baseline:
             computing = baseline.shares.get("compute", 1.0)
-            # t_m adds to s t_c, or hides behind it, in units of t_c + t_m
+            # t_m adds to s t_c or overlaps with it; the unit is t_c + t_m.
             low = factor * computing * (1 - TOLERANCE)
             high = (1 + (factor - 1) * computing) * (1 + TOLERANCE)
             yield judged(line, line.against_baseline, low=low, high=high)
 
 
 def rates_add_up(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare the price of a slow worker with its lost share, where none waits."""
+    """Check that an asynchronous algorithm loses only the straggler's throughput."""
     for line, baseline, factor in slowed(lines):
         row = line.group.first
         if _keeps_own_pace(line) and line.against_baseline:
@@ -67,7 +67,7 @@ def rates_add_up(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def share_of_work(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare how many steps the others take while a slow one takes one."""
+    """Check the number of steps that the other workers take per straggler step."""
     for line, baseline, factor in slowed(lines):
         if _keeps_own_pace(line):
             slow, others = split(line, lambda row: row.times.steps_per_rank)
@@ -80,7 +80,7 @@ def share_of_work(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def overlaps(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare an epoch with that of the form that exchanges after each gradient."""
+    """Compare the time per epoch of overlapped and non-overlapped variants."""
     for line in lines:
         algorithm, row = entry(line), line.group.first
         form = algorithm.overlapped_form_of if algorithm else ""
@@ -119,7 +119,7 @@ def first_to_target(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def jitter(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare the price of random delays with AllReduce-SGD's."""
+    """Compare the slowdown due to random delays with AllReduce-SGD's."""
     shown = [line for line in lines if _claims(line, "absorbs-delays")]
     random = [line for line in shown if line.group.first.trial.random_slowdown]
     for line in random:
@@ -144,7 +144,7 @@ def jitter(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def slow_network(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Say what is not compared, where a paper speaks of slow networks."""
+    """Report that the papers' claims about slow networks are not checked."""
     if any(_claims(line, "slow-network") for line in lines):
         slow = any("links" in line.group.first.trial.slowdown for line in lines)
         never = "the study slows workers, never links"
@@ -152,7 +152,7 @@ def slow_network(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def nobody_waits(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Look at the share of waiting where nobody should."""
+    """Check the waiting time of algorithms in which no worker waits for another."""
     for line in lines:
         algorithm = entry(line)
         if algorithm and algorithm.waits_for == "none":
@@ -166,7 +166,7 @@ def nobody_waits(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def only_the_server(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Look who is waited for where only the server answers."""
+    """Check that the workers of an asynchronous server wait only for the server."""
     for line, baseline, _ in slowed(lines):
         algorithm, row = entry(line), line.group.first
         if algorithm and algorithm.waits_for == "servers" and not _restarts(line):
@@ -179,7 +179,7 @@ def only_the_server(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def for_the_slow_one(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Look who waits, and for whom, where all keep step."""
+    """Check that workers that keep in step wait for the straggler."""
     for line, _, _ in slowed(lines):
         algorithm, row = entry(line), line.group.first
         if not algorithm or not algorithm.keeps_step:
@@ -203,17 +203,17 @@ def _restarts(line: Line) -> bool:
 
 
 def _keeps_own_pace(line: Line) -> bool:
-    """Return whether each worker completes gradients at a rate of its own."""
+    """Return whether each worker computes gradients independently of the others."""
     return line.group.first.trial.keeps_step is False and not _restarts(line)
 
 
 def _claims(line: Line, claim: str) -> bool:
-    """Return whether a paper says this of the line's algorithm."""
+    """Return whether a paper makes this claim about the line's algorithm."""
     algorithm = entry(line)
     return algorithm is not None and claim in algorithm.claims
 
 
 def _waiting(group: Group) -> float | None:
-    """Return the share of time that workers waited, in percent."""
+    """Return the percentage of time that the workers spent waiting."""
     share = group.shares.get("waiting")
     return None if share is None else 100 * share

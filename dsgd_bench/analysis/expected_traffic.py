@@ -1,4 +1,4 @@
-"""How many models are sent per gradient: what the cost of every algorithm says."""
+"""Checks of measured traffic against each algorithm's declared communication cost."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -10,7 +10,7 @@ from dsgd_bench.analysis.findings import Finding, entry, judged, unknown
 from dsgd_bench.analysis.rows import Measure, Row
 
 EXACT = 0.01
-"""Tolerance of a number of models: push-sum weights and headers travel along."""
+"""Relative tolerance of the traffic, which includes push-sum weights and headers."""
 
 NO_SIZE = "the trace does not say how large a model is: run again"
 
@@ -23,25 +23,25 @@ LARGE_WEIGHT = (
 def models(
     algorithm: Algorithm, row: Row, exchanges: float | None
 ) -> tuple[float, float]:
-    """Return the fewest and the most models that a worker sends per gradient.
+    """Return the minimum and maximum number of models a worker sends per gradient.
 
     Parameters
     ----------
     algorithm : Algorithm
-        What it says that it sends.
+        The algorithm, which declares its communication cost.
     row : Row
-        Settings and number of workers.
+        A run, which supplies the settings and the number of ranks.
     exchanges : float or None
-        Pairwise exchanges per gradient as measured, where their number is a result.
+        Measured pairwise exchanges per gradient, used if the cost has no upper limit.
     """
     least, most = algorithm.models(algorithm.setup(row.trial.settings, row.trial.ranks))
-    if most == inf:  # as many as there are exchanges
+    if most == inf:  # one model per exchange
         return exchanges or 0.0, exchanges or 0.0
     return least, most
 
 
 def per_gradient(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare what workers send with the cost of their algorithm."""
+    """Compare the workers' traffic per gradient with the declared cost."""
     for line in lines:
         algorithm, row = entry(line), line.group.first
         if algorithm is None or algorithm.models_sent is None or row.trial.workers < 2:
@@ -59,7 +59,7 @@ def per_gradient(lines: Sequence[Line]) -> Iterator[Finding]:
         if other := algorithm.other_traffic:
             low, high, why = other.models, other.models, other.why
         slack = _slack(high, row)
-        # not in `sent`: an exchange that overlaps the last step ends after it
+        # `sent` excludes exchanges that overlap the last step and end after it.
         late = line.group.median(lambda row: row.traffic.drained) or 0.0
         yield judged(
             line,
@@ -77,7 +77,7 @@ SERVER_WAYS: Mapping[str, Measure] = {
 
 
 def servers(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare what all servers send and receive with what the workers do."""
+    """Compare the total traffic of the servers with the workers' declared cost."""
     for line in lines:
         algorithm, row = entry(line), line.group.first
         if algorithm is None or not row.trial.servers:
@@ -106,6 +106,6 @@ def servers(lines: Sequence[Line]) -> Iterator[Finding]:
 
 
 def _slack(expected: float, row: Row) -> float:
-    """Return what one round of messages, unsent or unrecorded at the end, makes."""
+    """Return the tolerance, in models per gradient, for an unrecorded last round."""
     gradients = sum(row.times.steps_per_rank)
     return ceil(expected) * row.trial.workers / gradients if gradients else 0.0

@@ -1,4 +1,4 @@
-"""What an expectation finds: a measured number, the expected range, and a verdict."""
+"""Records and helpers for expectations: measured value, expected range and verdict."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -14,25 +14,26 @@ FEW = "cannot be told with so few runs"
 """The verdicts."""
 TIMES = "\N{MULTIPLICATION SIGN}"
 TOLERANCE = 0.25
-"""Of times and of staleness: what shared cores, short runs and uneven steps may do."""
+"""Relative tolerance of times and staleness, which allows for shared cores, short runs
+and variable step times."""
 
 
 @dataclass(frozen=True)
 class Finding:
-    """One expectation on one line of the table.
+    """Result of checking one expectation on one line of the table.
 
     Attributes
     ----------
     subject : str
-        Which line; "" where the finding is about the study.
+        Name of the line; empty if the finding concerns the whole study.
     measured : float or None
-        In the unit of the expectation.
+        Measured value, in the unit of the expectation.
     low, high : float or None
-        The expected range, its tolerance included; None where it is open.
+        Expected range, including the tolerance; None for an unbounded side.
     verdict : str
         `HOLDS`, `FAILS`, `FEW` or `OPEN`.
     why : str
-        What explains the verdict; empty where the numbers do.
+        Explanation of the verdict; empty if the numbers need none.
     """
 
     subject: str
@@ -45,19 +46,19 @@ class Finding:
 
 @dataclass(frozen=True)
 class Expectation:
-    """What a paper, or the rule of an algorithm, says must come out.
+    """A result predicted by a paper or implied by an algorithm's update rule.
 
     Attributes
     ----------
     name, sentence : str
-        A word to find it by, and what must hold, tolerance included.
+        Short identifier, and the statement that must hold, including its tolerance.
     source : str
-        Where that stands, or what it follows from.
+        Citation, or the rule from which the statement follows.
     unit : str
-        Of the measured number and the range.
+        Unit of the measured value and the expected range.
     check : callable
-        Lines of one study to the findings; none where no algorithm of the study is
-        concerned.
+        Maps the lines of a study to findings. It yields none if the expectation
+        applies to no algorithm of the study.
     """
 
     name: str
@@ -69,18 +70,18 @@ class Expectation:
 
 @dataclass(frozen=True)
 class Answer:
-    """What became of one expectation in one study."""
+    """All findings of one expectation in one study."""
 
     expectation: Expectation
     findings: tuple[Finding, ...]
 
     def having(self, verdict: str) -> list[Finding]:
-        """Return the findings with that verdict."""
+        """Return the findings with the given verdict."""
         return [finding for finding in self.findings if finding.verdict == verdict]
 
     @property
     def verdict(self) -> str:
-        """The gravest of all: one that does not hold outweighs any that hold."""
+        """The most severe verdict: one failure outweighs any number of passes."""
         found = {finding.verdict for finding in self.findings}
         return next(each for each in (FAILS, FEW, HOLDS, OPEN) if each in found)
 
@@ -93,10 +94,10 @@ def judged(
     high: float | None = None,
     why: str = "",
 ) -> Finding:
-    """Return whether `measured` lies in [low, high]; cannot be judged if unknown.
+    """Check that `measured` is in [low, high]; the verdict is `OPEN` if it is None.
 
-    What is estimated from several runs is outside only where all of its interval is.
-    `why` explains a number outside of the range; by default the line's circumstances.
+    An `Estimate` fails only if its entire confidence interval is outside the range.
+    `why` explains a value outside the range and defaults to `circumstances(line)`.
     """
     if measured is None:
         return unknown(line, "no run has it")
@@ -112,22 +113,22 @@ def judged(
 
 
 def _inside(least: float, most: float, low: float | None, high: float | None) -> bool:
-    """Tell whether any number from `least` to `most` lies in [low, high]."""
+    """Return whether the intervals [least, most] and [low, high] overlap."""
     return (low is None or most >= low) and (high is None or least <= high)
 
 
 def unknown(line: Line | None, why: str) -> Finding:
-    """Return a finding that cannot be judged, and why."""
+    """Return an undecidable finding with the given reason."""
     return Finding(name(line) if line else "", None, None, None, OPEN, why)
 
 
 def failed(finding: Finding, why: str) -> Finding:
-    """Return the finding as one that does not hold for another reason."""
+    """Return a copy of the finding, marked as failed for the given reason."""
     return replace(finding, verdict=FAILS, why=why)
 
 
 def name(line: Line) -> str:
-    """Return how the table names the line."""
+    """Return the label of a line: its case, algorithm and slowdown."""
     slowdown = line.group.first.trial.slowdown
     words = [line.case, line.algorithm, slowdown if slowdown != "none" else ""]
     return ", ".join(word for word in words if word)
@@ -139,7 +140,7 @@ def entry(line: Line) -> Algorithm | None:
 
 
 def slowed(lines: Sequence[Line]) -> Iterator[tuple[Line, Group, float]]:
-    """Yield lines of some, not all, workers slowed: line, baseline, factor."""
+    """Yield (line, baseline, factor) for lines in which only some workers are slow."""
     for line in lines:
         row = line.group.first
         some = 0 < row.trial.slow_ranks < row.trial.workers
@@ -153,28 +154,28 @@ def slowed(lines: Sequence[Line]) -> Iterator[tuple[Line, Group, float]]:
 
 
 def slower(baseline: Group, factor: float) -> tuple[float, float]:
-    """Return the least and the most a slow worker's step takes, over an ordinary one.
+    """Return the range of a straggler's step time relative to a normal step.
 
-    All of an ordinary step but computing the gradient takes equally long for both, or
-    hides behind the gradient: from ``1 + (s - 1) c`` to s, with c the share of
-    computing without slowdown.
+    Only the gradient computation is slowed. The rest of a step either takes the same
+    time or overlaps with the gradient, so the range is ``1 + (s - 1) c`` to s, where c
+    is the fraction of time spent computing without slowdown.
     """
     computing = baseline.shares.get("compute", 1.0)
     return 1.0 + (factor - 1.0) * computing, factor
 
 
 PerRank = Callable[[Row], Sequence[float]]
-"""What a row tells of every worker: ``lambda row: row.staleness.per_rank``."""
+"""Accessor for a per-worker metric: ``lambda row: row.staleness.per_rank``."""
 
 
 def per_rank(group: Group, of: PerRank) -> list[float]:
-    """Return the medians, worker by worker, of what rows tell of every worker."""
+    """Return each worker's median of a per-worker metric over the runs."""
     runs = [values for row in group.rows if (values := of(row))]
     return [median(each) for each in zip(*runs, strict=True)] if runs else []
 
 
 def split(line: Line, of: PerRank) -> tuple[list[float], list[float]]:
-    """Return what is told of each slow worker and of each other one."""
+    """Return a per-worker metric for the stragglers and for the other workers."""
     values = per_rank(line.group, of)
     slow = set(line.group.first.trial.slow)
     return (
@@ -184,12 +185,12 @@ def split(line: Line, of: PerRank) -> tuple[list[float], list[float]]:
 
 
 def mean(values: Sequence[float]) -> float | None:
-    """Return the mean, or None of nothing."""
+    """Return the mean, or None for an empty sequence."""
     return sum(values) / len(values) if values else None
 
 
 def circumstances(line: Line) -> str:
-    """Return where the line's time went, beside its baseline's, in words."""
+    """Describe the time breakdown of a line and its baseline, and the step counts."""
     words = [f"{_shares(line.group)} of the time"]
     if line.baseline and line.baseline is not line.group:
         words.append(f"without slowdown {_shares(line.baseline)}")
@@ -212,5 +213,5 @@ def _shares(group: Group) -> str:
 
 
 def percent(share: float) -> str:
-    """Return a share in words: "25 %", never broken in two."""
+    """Format a fraction as a percentage with a no-break space: "25 %"."""
     return f"{100 * share:.0f}\N{NO-BREAK SPACE}%"

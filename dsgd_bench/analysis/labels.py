@@ -1,4 +1,4 @@
-"""A trial's choices in a few words, for tables and figures."""
+"""Short labels of a trial's settings, for tables and figures."""
 
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -17,29 +17,30 @@ if TYPE_CHECKING:
     from dsgd_bench.spec.trial import MeasureSpec, SlowdownSpec, Trial
 
 LONGEST = 40
-"""Characters of lines that a table shows."""
+"""Longest text, in characters, that a table shows for a list of strings."""
 
 NETWORK = "network.name"
-"""The factor that tells simulated networks apart."""
+"""The setting that identifies a simulated network."""
 
 
 def slowdown(trial: "Trial") -> str:
-    """Return the slowdown in words; "none" where none of its ranks is there."""
+    """Return the label of the slowdown; "none" if no worker or link is slowed."""
     if not slowed_workers(trial, trial.ranks):
         return trial.slowdown.links.label or "none"
     return naming.slowdown(trial)
 
 
 def slow_factor(spec: "SlowdownSpec") -> float | None:
-    """Return how many times slower a rank computes: 1 without slowdown.
+    """Return the factor by which a straggler is slower; 1 without slowdown.
 
-    None where it is random, and where links are slow: no factor says that.
+    Return None if no single factor describes the slowdown, as with random delays or
+    slow links.
     """
     return None if spec.links.label else kind_of(spec).constant
 
 
 def target(measure: "MeasureSpec") -> str | None:
-    """Return the target in words, or None."""
+    """Return the label of the target, or None if there is no target."""
     words = []
     if measure.target_loss is not None:
         words.append(f"loss ≤ {exact(measure.target_loss)}")
@@ -49,9 +50,10 @@ def target(measure: "MeasureSpec") -> str | None:
 
 
 def factors(trial: "Trial") -> dict[str, Any]:
-    """Return every setting but seed and repeat: ``{"problem.batch": 32, ...}``.
+    """Return every setting except seed and repeat: ``{"problem.batch": 32, ...}``.
 
-    Values, and no text: two trials are of one point if these are equal.
+    The values are not formatted. Two trials have the same configuration if these
+    mappings are equal.
     """
     return {
         name: _hashable(value)
@@ -64,17 +66,18 @@ def differing(
     factors: Sequence[Mapping[str, Any]],
     but: tuple[str, ...] = ("algorithm.", "slowdown."),
 ) -> list[str]:
-    """Return the settings that are not all the same.
+    """Return the names of the settings that vary between trials.
 
-    Networks that are told apart by names and ranks need no numbers besides. A control's
-    own optimizer settings do not count, so adding one renames no other algorithm.
+    Network parameters are omitted if the network name and the number of ranks determine
+    them. Optimizer settings that differ only for the control are omitted too, so adding
+    a control does not change the labels of other algorithms.
 
     Parameters
     ----------
     factors : sequence of mappings
-        What `factors` returns, of many trials.
+        The result of `factors` for each trial.
     but : tuple of str
-        Begins the names of those that are left out: by default what has a label.
+        Prefixes of settings to exclude; by default, those that have their own label.
     """
     return [
         key
@@ -110,9 +113,9 @@ def _follows_from_settings(key: str, factors: Sequence[Mapping[str, Any]]) -> bo
 
 
 def _follows(key: str, factors: Sequence[Mapping[str, Any]]) -> bool:
-    """Say whether a number of the networks follows from their names, and the ranks.
+    """Return whether the network name and rank count determine a network parameter.
 
-    A machine's profile has an all-reduce of its own for every number of ranks.
+    A machine profile has separate all-reduce parameters for each number of ranks.
     """
     names = [(each.get(NETWORK), each.get("ranks")) for each in factors]
     values = {(*name, each.get(key)) for name, each in zip(names, factors, strict=True)}
@@ -120,9 +123,9 @@ def _follows(key: str, factors: Sequence[Mapping[str, Any]]) -> bool:
 
 
 def chosen(settings: Mapping[str, Any], names: list[str]) -> str:
-    """Return some settings in words: "8 ranks, alpha 0.1"; those not set are left out.
+    """Format the named settings, omitting unset ones: "8 ranks, alpha 0.1".
 
-    Names lose their section; kinds and networks speak for themselves.
+    Section prefixes are dropped. Kinds and network names are shown without their key.
     """
     words = []
     for name in names:
@@ -139,7 +142,7 @@ def chosen(settings: Mapping[str, Any], names: list[str]) -> str:
 
 
 def text(value: Any) -> str:
-    """Return one setting's value as short text, another one for every other value."""
+    """Format the value of a setting as short text that is unique to the value."""
     if isinstance(value, float):
         return exact(value)
     if isinstance(value, list | tuple):
@@ -148,7 +151,7 @@ def text(value: Any) -> str:
 
 
 def brief(value: Any) -> str:
-    """Return `text`, but of a file's lines that no table has room for only a hash."""
+    """Format like `text`, but shorten a long list of strings to a count and a hash."""
     found = text(value)
     if len(found) <= LONGEST or not isinstance(value, list | tuple):
         return found

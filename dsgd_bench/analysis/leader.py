@@ -53,7 +53,7 @@ class Leader:
         The lead over the second line, None if there is none. It is significant only if
         `tied` is empty, that is, if `best` is a significant winner.
     reference : Lead or None
-        The lead over AllReduce-SGD; None if that is absent or is `best` itself.
+        The lead over AllReduce-SGD; None if it is absent or is `best` itself.
     tied : tuple of Line
         The lines that `best` is not shown to beat, fastest first; never the control.
     """

@@ -1,4 +1,4 @@
-"""Link rates of a run; defined in `dsgd_bench.host.links`."""
+"""Link bandwidths of a run; defined in `dsgd_bench.host.links`."""
 
 from dsgd_bench.host.links import (
     BITS,

@@ -1,7 +1,8 @@
-"""What a report reads of the provenance of a run, which any version may have written.
+"""Type-checked view of the provenance fields that reports use.
 
-A provenance is JSON that is shown as it is; what is reckoned with must be of a kind, or
-one odd trace would end the report of all others.
+Provenance is free-form JSON that any version may have written, and it is displayed
+unchanged. Fields used in calculations are validated here, so that one malformed trace
+cannot abort the report for all the others.
 """
 
 from collections.abc import Mapping
@@ -14,38 +15,38 @@ from dsgd_bench.host.placement import Arranged
 
 
 class Gpu(msgspec.Struct, frozen=True):
-    """The GPU of one rank: how many ranks compute on it, and whether at once."""
+    """GPU sharing of one rank: the number of ranks on its GPU, and CUDA MPS use."""
 
     ranks: int
     mps: bool
 
 
 class BareTraffic(msgspec.Struct, frozen=True):
-    """What the bare form of a run's traffic took before it, seconds, by sample."""
+    """Timing samples, in seconds, of the raw-MPI baseline measured before a run."""
 
     form: str
     seconds: list[float]
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """Where a run ran, as far as its trace tells.
+    """The execution environment of a run, as recorded in its trace.
 
     Attributes
     ----------
     oversubscribed : bool
         Whether ranks share cores.
     cores, cores_allowed : int, float or None
-        That the ranks of a node have together, by its quotas; that rank 0 may use.
+        Cores available to all ranks of a node under their quotas, and to rank 0.
     cpu_quota : int, float or None
-        Cores that a control group allows rank 0; None without a limit.
+        The cgroup CPU quota of rank 0, in cores; None if there is no limit.
     placement : list of Arranged
-        Where every rank runs, by rank; empty in simulations.
+        Placement of each rank; empty for simulations.
     gpus : list of Gpu
-        Of every rank, by rank; empty for models on hosts.
+        GPU of each rank; empty if the models are in host memory.
     bare_traffic : BareTraffic or None
-        What the bare form of its traffic took on the same links.
+        Times of the run's communication pattern with raw MPI calls on the same links.
     known_bugs : list of str
-        A sentence for each that the MPI library could have met.
+        Descriptions of known bugs of the MPI library that could affect the run.
     """
 
     oversubscribed: bool = False
@@ -59,12 +60,12 @@ class Origin(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, provenance: Mapping[str, Any]) -> "Origin":
-        """Return what a provenance tells, wherever it is nested.
+        """Extract the fields from a provenance record, at any nesting depth.
 
         Raises
         ------
         msgspec.ValidationError
-            If a value is of another kind.
+            If a value has the wrong type.
         """
         found = {name: fact(provenance, name) for name in cls.__struct_fields__}
         known = {name: value for name, value in found.items() if value is not None}

@@ -1,16 +1,15 @@
-"""Whether one algorithm is faster than another, from runs that share their seeds.
+"""Paired comparison of run times with the Wilcoxon signed-rank test.
 
-Repeats share data, first model, gradient times and slowdowns with the same repeats of
-the other algorithms. What these do to a time is done to both, and cancels in the ratio
-of the two times. So ratios are taken pair by pair, and judged by Wilcoxon's signed
-ranks: exact for any distribution of the logarithm of the ratio that is symmetric, as it
-is wherever the two algorithms are equally fast. Significance follows the alpha-spending
-schedule of `sequential`, and only the part of a difference that exceeds the resolution
-of the times counts towards it.
+Runs of different algorithms with the same repeat share their data, initial model,
+gradient times and slowdowns. These effects cancel in the ratio of the two times, so
+ratios are formed per pair. The test is exact for any symmetric distribution of the log
+ratio, and that distribution is symmetric if the two algorithms are equally fast.
+Significance follows the alpha-spending schedule of `sequential`, and only the part of a
+difference that exceeds the resolution of the times counts towards it.
 
 Sources: M. Hollander, D. A. Wolfe, E. Chicken, *Nonparametric Statistical Methods*,
-2014, chapter 3 (the test, its estimate and interval, by averages of all pairs of
-values); S. Holm, "A simple sequentially rejective multiple test procedure", 1979.
+2014, chapter 3 (the test, and the Hodges-Lehmann estimate and interval from Walsh
+averages); S. Holm, "A simple sequentially rejective multiple test procedure", 1979.
 """
 
 from collections.abc import Sequence
@@ -35,24 +34,24 @@ from dsgd_bench.analysis.statistics import CONFIDENCE, Estimate
 Floats = NDArray[np.float64]
 
 POWER = 0.8
-"""Probability with which the repeats that are asked for tell a difference."""
+"""Statistical power for which additional repeats are planned."""
 
 EFFICIENCY = 0.955
-"""Of signed ranks where logarithms are normal: how few runs a t-test would need."""
+"""Efficiency of the signed-rank test relative to the t-test, for normal log ratios."""
 
 
 MOST = max(LOOK_SHARES)
-"""Pairs of which it is said that so many would tell; more are never run."""
+"""Largest number of pairs that is ever recommended or run."""
 
 STEEPEST = 700.0
-"""Logarithm of the largest ratio that a float can hold; damaged traces have larger."""
+"""Largest log ratio whose exponential safely fits a float; damaged traces exceed it."""
 
 NEVER = 1e6
-"""Stands for an infinite log ratio. Its mean with any finite one is beyond `STEEPEST`,
+"""Sentinel for an infinite log ratio. Its mean with any finite one exceeds `STEEPEST`,
 and its mean with its negative is 0 instead of NaN."""
 
 DIGITS = 9
-"""To which times are compared: in virtual time equal ones differ by rounding."""
+"""Decimal places used to compare times; equal simulated times differ by rounding."""
 
 
 class Time(NamedTuple):
@@ -61,10 +60,10 @@ class Time(NamedTuple):
     Attributes
     ----------
     seconds : float
-        When the run was done, or a lower bound on that time; infinity for a run that
-        would never be done, such as one that diverged.
+        Time at which the run finished, or a lower bound on it; infinity for a run that
+        would never finish, such as one that diverged.
     done : bool
-        False if the run ended before it was done (a censored time).
+        False if the time is censored: the run ended before reaching its target.
     resolution : float
         Width in seconds of the interval that contains the true time.
     """
@@ -75,7 +74,7 @@ class Time(NamedTuple):
 
 
 class Told(Enum):
-    """What the runs tell of two algorithms."""
+    """Result of a significance test between two algorithms."""
 
     FASTER = "faster"
     SLOWER = "slower"
@@ -84,23 +83,23 @@ class Told(Enum):
 
 @dataclass(frozen=True)
 class Paired:
-    """How many times as long one algorithm takes as another, over pairs of runs.
+    """Ratio of the times of two algorithms, estimated from paired runs.
 
     Attributes
     ----------
     ratio : Estimate
         Hodges-Lehmann estimate of the ratio of the times, below 1 where the first
-        algorithm is faster. Runs that were not done count as infinite, so the value and
-        its bounds can be 0 or infinity.
+        algorithm is faster. Censored times count as infinite, so the value and its
+        bounds can be 0 or infinity.
     chance : float
         Two-sided p-value of a single look at all pairs, ignoring the resolution.
     deviation : float
-        Standard deviation of the ratios' logarithms; 0 from one pair.
+        Standard deviation of the log ratios; 0 for a single pair.
     p_value : float or None
         Two-sided sequential p-value, which decides significance; None means `chance`.
     shift : float or None
-        Size of the log ratio that is left after allowing for the resolution and for
-        censored times; None means all of it.
+        Magnitude of the log ratio that remains after allowing for the resolution and
+        for censored times; None means the full magnitude.
     unanimous : bool
         Whether every pair shows the difference, by more than its resolution.
     below_resolution : bool
@@ -117,16 +116,16 @@ class Paired:
 
     @property
     def sequential_p(self) -> float:
-        """The p-value that is valid however often the results were looked at."""
+        """The p-value that remains valid under repeated looks at the results."""
         return self.chance if self.p_value is None else self.p_value
 
 
 def paired(pairs: Sequence[tuple[Time, Time]]) -> Paired | None:
-    """Compare the times of runs with those of others that shared their seeds.
+    """Compare the times of pairs of runs that share their seeds.
 
-    A pair is left out if neither run was done or one took no time. A run that was not
-    done counts as infinite in the estimate. The interval and the p-values hold for any
-    time after its end.
+    A pair is dropped if both times are censored or one is zero. A censored time counts
+    as infinite in the estimate. The interval and the p-values are valid for any true
+    time after the end of the censored run.
 
     Parameters
     ----------
@@ -152,7 +151,7 @@ def paired(pairs: Sequence[tuple[Time, Time]]) -> Paired | None:
         # Walsh averages break down at 29 % of misses, the median only at 50 %.
         typical = counted
     ratio = _ratio(least, typical, most, count)
-    # where the ranks of the values below zero add up to little, they are by chance
+    # The signed-rank statistic is the number of Walsh averages on the minority side.
     against = min(int((most >= 0.0).sum()), int((least <= 0.0).sum()))
     chance = min(2 * _chance(count, against), 1.0)
     if ratio.value < 1.0:
@@ -198,7 +197,7 @@ def _margin(slow: Time, fast: Time) -> float:
 
 
 def _capped(logs: Floats) -> Floats:
-    """Replace infinite log ratios by the largest finite size, for planning repeats."""
+    """Clip infinite log ratios to the largest finite one, for planning repeats."""
     sizes = np.abs(logs)
     largest = float(sizes[sizes <= STEEPEST].max(initial=log(2.0)))
     return logs.clip(-largest, largest)
@@ -236,7 +235,7 @@ def _sequential_p(margins: Floats) -> float:
 
 
 def difference(pairs: Sequence[tuple[float, float]]) -> Estimate | None:
-    """Return by how much the one value of a pair is typically above the other."""
+    """Return the Hodges-Lehmann estimate of the difference within pairs."""
     if not pairs:
         return None
     (apart,) = _averages(np.array([one - other for one, other in pairs]))
@@ -250,9 +249,9 @@ def _bounded(
     most: NDArray[np.float64],
     count: int,
 ) -> tuple[float, float, float, float | None]:
-    """Return the middle of averages, the bounds of its interval, and their level.
+    """Return the median of the Walsh averages, its interval, and the confidence level.
 
-    From too few values the bounds are the extremes, and there is no level.
+    With too few values, the bounds are the extremes and the level is None.
     """
     outside = _outside(count, 1.0 - CONFIDENCE)
     low, high = float(least[max(outside - 1, 0)]), float(most[-max(outside, 1)])
@@ -260,10 +259,10 @@ def _bounded(
 
 
 def tell(comparisons: Sequence[Paired]) -> list[Told]:
-    """Say of several comparisons which of them tell a difference.
+    """Test each comparison for significance, with Holm's correction.
 
-    By Holm's procedure: the probability that any of them tells one where there is none
-    is at most 5 %, however many there are and however often this is asked.
+    The family-wise error rate is at most 5 %, regardless of the number of comparisons
+    and of how often the test is repeated as runs are added.
     """
     found = [Told.OPEN] * len(comparisons)
     order = sorted(range(len(comparisons)), key=lambda i: comparisons[i].sequential_p)
@@ -276,14 +275,14 @@ def tell(comparisons: Sequence[Paired]) -> list[Told]:
 
 
 def wanted(one: Paired, comparisons: int = 1) -> int | None:
-    """Return about how many pairs would tell a difference as large as it looks now.
+    """Estimate the number of pairs needed to detect the currently observed difference.
 
     Parameters
     ----------
     one : Paired
-        What was found so far.
+        The comparison so far.
     comparisons : int
-        How many are judged together.
+        Number of comparisons in the test family.
 
     Returns
     -------
@@ -310,20 +309,20 @@ def wanted(one: Paired, comparisons: int = 1) -> int | None:
 
 
 def fewest(comparisons: int = 1) -> int:
-    """Return how many pairs it takes to tell any difference, however large it is.
+    """Return the minimum number of pairs at which any difference can be significant.
 
     Parameters
     ----------
     comparisons : int
-        How many are judged together.
+        Number of comparisons in the test family.
     """
     return unanimous_pairs(comparisons)
 
 
 def _averages(*rows: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Return the means of all pairs of values of a row, each with itself as well.
+    """Return the Walsh averages of each row: ``(x[i] + x[j]) / 2`` for all i <= j.
 
-    The shape is (rows, pairs), and every row ascends.
+    The result has shape (rows, pairs), and each row is sorted in ascending order.
     """
     values = np.stack(rows)
     one, other = _all_pairs(values.shape[1])
@@ -338,7 +337,7 @@ def _all_pairs(count: int) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
 
 @cache
 def _rank_sums(count: int) -> NDArray[np.float64]:
-    """Return the probability that signed ranks add up to at most 0, 1, 2, ...
+    """Return the null CDF of the signed-rank statistic at 0, 1, 2, ...
 
     Each of the ranks 1 to `count` is in the sum with probability 1/2.
     """
@@ -352,13 +351,13 @@ def _rank_sums(count: int) -> NDArray[np.float64]:
 
 
 def _chance(count: int, total: int) -> float:
-    """Return the probability that signed ranks add up to at most `total`."""
+    """Return the null probability that the signed-rank statistic is at most `total`."""
     return float(_rank_sums(count)[total])
 
 
 def _outside(count: int, level: float) -> int:
-    """Return how many of the averages may lie beyond each bound of an interval.
+    """Return the rank, from either end, of the Walsh averages that bound the interval.
 
-    Counted from 1: 0 where there are too few values for any interval.
+    Ranks start at 1. The result is 0 if there are too few values for an interval.
     """
     return int(np.searchsorted(_rank_sums(count), level / 2.0, side="right"))

@@ -1,7 +1,7 @@
-"""What one trace says, as plain numbers: times, spans, traffic, staleness, quality.
+"""Metrics extracted from one trace: timing, traffic, staleness and model quality.
 
-Only workers take gradients, so only they are counted; what servers send and receive is
-told apart.
+The metrics cover only the workers, because only they compute gradients. The traffic of
+parameter servers is reported separately.
 """
 
 import re
@@ -28,21 +28,21 @@ if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
 
 UNCOUNTED = 2.0**53
-"""What no count reaches: from there on, a float cannot be counted up by one."""
+"""Upper limit of all counts: above it, a float64 cannot represent every integer."""
 
 ASYNCHRONOUS = re.compile(r"""["']asynchronous["']""")
 """The trait as a string literal in the source of a plug-in."""
 
 
 def _workers(trace: "Trace") -> np.ndarray:
-    """Return which ranks compute gradients, shape (ranks,)."""
+    """Return a mask of the ranks that compute gradients, shape (ranks,)."""
     return np.asarray(trace["serves"] == 0.0)
 
 
 def time_per_epoch(trace: "Trace") -> float | None:
-    """Return the samples of an epoch over the summed rates of the workers, seconds.
+    """Return the seconds per epoch: epoch size divided by total worker throughput.
 
-    None for a crashed run, and where no worker took a step.
+    Return None if the run crashed or no worker took a step.
     """
     if trace.status == "crashed":
         return None
@@ -51,7 +51,7 @@ def time_per_epoch(trace: "Trace") -> float | None:
     ran = np.isfinite(elapsed) & (elapsed > 0.0)
     samples, elapsed = samples[ran], elapsed[ran]
     if elapsed.size and _ended_together(trace):
-        # A worker that is some steps ahead at the end was not faster for that.
+        # All took the same steps, so a worker that finished early was not faster.
         elapsed = np.full_like(elapsed, elapsed.max())
     rate = float(np.sum(samples / elapsed))
     return trace.epoch_samples / rate if rate > 0.0 else None
@@ -60,9 +60,9 @@ def time_per_epoch(trace: "Trace") -> float | None:
 def _ended_together(trace: "Trace") -> bool:
     """Return whether the algorithm makes all workers end after the same step.
 
-    Plug-ins are not executed, and releases stored no facts about them. Such a run ended
-    together if all workers took equally many steps. That can also happen by chance, so
-    the stored source must not name the trait ``asynchronous`` either.
+    Plug-ins are not executed, and traces from older releases have no stored facts for
+    them. Such a run qualifies if all workers took the same number of steps. Since that
+    can happen by chance, the stored source must also lack the trait ``asynchronous``.
     """
     if known := algorithm_facts(trace.trial):
         return known.end_together
@@ -72,7 +72,7 @@ def _ended_together(trace: "Trace") -> bool:
 
 
 def at_target(trace: "Trace") -> np.ndarray:
-    """Return which evaluation points are at the target, shape (points,)."""
+    """Return a mask of the evaluation points that meet the target, shape (points,)."""
     losses, accuracies = trace["loss_of_mean"], trace["accuracy_of_mean"]
     return trace.trial.measure.met(losses, accuracies)
 
@@ -111,7 +111,7 @@ def _legacy_target(trace: "Trace") -> Target:
 
 
 def times(trace: "Trace") -> Times:
-    """Return time per epoch and step, seconds in each span, and who waits for whom."""
+    """Return the time per epoch and per step, the time breakdown, and waiting times."""
     works = _workers(trace)
     done = np.nan_to_num(trace["steps_done"][works])
     per_rank = {span: np.nansum(trace[span][works], axis=1) for span in SPANS}
@@ -137,7 +137,7 @@ def times(trace: "Trace") -> Times:
 
 
 def power(trace: "Trace") -> float | None:
-    """Return the watts of all hosts, each counted once; None if one does not tell."""
+    """Return the mean power of all hosts in watts; None if any host lacks a reading."""
     firsts = trace["node_rank"] == 0.0
     used, end = (
         float(trace["energy"][firsts].sum()),
@@ -172,7 +172,7 @@ def traffic(trace: "Trace") -> Traffic:
 
 
 def staleness(trace: "Trace") -> Staleness:
-    """Return how stale gradients and mixed models were."""
+    """Return the staleness statistics of gradients and mixed models."""
     works = _workers(trace)
     stale = trace["staleness"][works]
     known = np.isfinite(stale)
@@ -199,7 +199,7 @@ def staleness(trace: "Trace") -> Staleness:
 
 
 def weights(trace: "Trace") -> Weights:
-    """Return the extent of the push-sum weights, and how well they add up to n."""
+    """Return the range of the push-sum weights and the error of their sum."""
     found = trace["weight"][_workers(trace)]
     together = found[:, np.isfinite(found).all(axis=0)]
     if not together.size:
@@ -214,12 +214,12 @@ def weights(trace: "Trace") -> Weights:
 
 
 def quality(trace: "Trace") -> Quality:
-    """Return what the evaluation says: the last values and the curve."""
+    """Return the final evaluation results and the loss curve."""
     times, losses = trace["moment_time"], trace["loss_of_mean"]
     curve = zip(times.tolist(), losses.tolist(), strict=True)
     average, own = _excess(trace)
     return Quality(
-        # A diverged run has no final loss, however fine an earlier one was.
+        # A diverged run has no final loss, even if earlier losses were finite.
         loss=None if trace.status == "diverged" else _last(losses),
         loss_error=_last(trace["loss_error"]),
         accuracy=_last(trace["accuracy_of_mean"]),
@@ -232,16 +232,16 @@ def quality(trace: "Trace") -> Quality:
 
 
 def _counted(values: np.ndarray) -> tuple[tuple[int, int], ...]:
-    """Return every value that occurs, ascending, and how often."""
+    """Return (value, count) for each distinct value, in ascending order."""
     found, counts = np.unique(values.astype(np.int64), return_counts=True)
     return tuple(zip(found.tolist(), counts.tolist(), strict=True))
 
 
 def _excess(trace: "Trace") -> tuple[float | None, float | None]:
-    """Return how far losses were above the lowest one: of the average, of own models.
+    """Return the mean excess loss of the average model and of the local models.
 
-    The average over the run is over gradients: straight lines between the
-    evaluation points.
+    The excess loss is the loss minus the optimum. It is averaged over the samples
+    processed, with linear interpolation between evaluation points.
     """
     done, lowest = trace["moment_samples"], trace.optimum
     if lowest is None or len(done) < 2 or done[-1] <= done[0]:
@@ -257,7 +257,7 @@ def _excess(trace: "Trace") -> tuple[float | None, float | None]:
     average = above(trace["loss_of_mean"], done)
     if not len(own):
         return average, None
-    # the search for the target evaluates some points without the workers' own models
+    # The target search evaluates some points without the workers' local models.
     known = ~np.isnan(own).all(axis=0) | ~np.isfinite(trace["loss_of_mean"])
     return average, above(own[:, known].mean(axis=0), done[known])
 
@@ -267,7 +267,7 @@ def _finite(values: np.ndarray) -> np.ndarray:
 
 
 def _extent(values: np.ndarray) -> tuple[float | None, float | None]:
-    """Return mean and maximum of the finite values, or None twice."""
+    """Return the mean and maximum of the finite values, or (None, None)."""
     finite = _finite(values)
     return (float(finite.mean()), float(finite.max())) if finite.size else (None, None)
 

@@ -1,4 +1,4 @@
-"""Recorded speeds of ranks and rates of ports that do not cover a trial."""
+"""Detection of recorded rank speeds and NIC bandwidths that do not span a trial."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -11,18 +11,18 @@ from dsgd_bench.spec.trial import SlowdownSpec
 
 @dataclass(frozen=True, order=True)
 class Recording:
-    """Lines of a file, each of which holds until the next one.
+    """Time range of a recorded series in which each entry applies until the next one.
 
     Attributes
     ----------
     key : str
-        The setting that has them.
+        Name of the setting that holds the series.
     last : float
-        Seconds at which the last line begins; 0 where nothing changes after the start.
+        Start of the last entry, in seconds; 0 if nothing changes after the start.
     afterwards : str
-        What holds from then on, in words.
+        Description of the behavior after the last entry.
     first : float
-        Seconds at which the first line with an effect begins.
+        Start of the first entry that has an effect, in seconds.
     """
 
     key: str
@@ -32,10 +32,10 @@ class Recording:
 
 
 def ending_before(seconds: float, factors: Mapping[str, Any]) -> list[Recording]:
-    """Return the recordings of a trial whose last line begins before `seconds`.
+    """Return the recordings of a trial whose last entry starts before `seconds`.
 
-    `factors` are its settings, as `labels.factors` returns them. Lines that all begin
-    at 0 are steady values, and have no end.
+    `factors` holds the trial's settings, as returned by `labels.factors`. A recording
+    whose entries all start at 0 describes constant values and is never returned.
     """
     return [each for each in _recordings(factors) if 0 < each.last < seconds]
 
@@ -43,7 +43,7 @@ def ending_before(seconds: float, factors: Mapping[str, Any]) -> list[Recording]
 def starting_after(seconds: float, factors: Mapping[str, Any]) -> list[Recording]:
     """Return the recordings of a trial that have no effect in its first `seconds`.
 
-    Their times are probably times of day, or in another unit.
+    Their timestamps are probably wall-clock times, or are not in seconds.
     """
     return [each for each in _recordings(factors) if 0 < seconds < each.first]
 

@@ -1,8 +1,8 @@
-"""What is known of one run, as records: asked, measured, and how it ended.
+"""Records that describe one run: its settings, its metrics and its final status.
 
-Every part is made by the module that measures it (`readings`, `speed`, `summary`), and
-read by attribute, so the type checker finds a name that nobody has. What users see in
-CSV, JSON and FOM lines are other, flat names: `report.measures` has them.
+The modules `readings`, `speed` and `summary` fill in the records. Values are read as
+attributes, so the type checker catches misspelled names. The flat names used in CSV,
+JSON and FOM output are different and are defined in `report.measures`.
 """
 
 from collections.abc import Callable, Mapping
@@ -16,35 +16,35 @@ from dsgd_bench.analysis.blocked import BlockedMap
 from dsgd_bench.analysis.origin import Origin
 
 SPANS = ("compute", "injected", "waiting", "transfer", "update", "snapshot", "other")
-"""Where a step's time can go; the spans of a step add up to its duration."""
+"""Time categories (spans) of a step; they sum to the step's duration."""
 
 
 @dataclass(frozen=True)
 class Asked:
-    """What a trial asks for, in the words of the report.
+    """The settings of a trial, with the labels that reports use.
 
     Attributes
     ----------
     study, id, point : str
-        Name of the study; id of the trial; that of its first repeat with seed 0, which
-        all repeats have in common.
+        Study name, trial id and configuration id. The configuration id is the id of
+        the trial with repeat 0 and seed 0, so all repeats share it.
     factors : dict
-        The value of every setting but repeat and seed, ``{"problem.batch": 32, ...}``:
-        equal for the runs of one group.
+        Every setting except repeat and seed, ``{"problem.batch": 32, ...}``; equal for
+        all runs of a group.
     algorithm, label, slowdown : str
-        Kind of the algorithm; kind and settings, and the slowdown, in words.
+        Algorithm kind, label of the algorithm with its settings, and slowdown label.
     settings : dict
-        Settings of the algorithm that the study gave.
+        Algorithm settings specified by the study.
     slow : tuple of int
-        The workers that are slowed.
+        Ranks of the slowed workers.
     slow_factor : float or None
-        How many times; 1 without slowdown, None where it is not one constant number.
+        Slowdown factor; 1 without slowdown, None if it is not a single constant.
     ranks, servers : int
-        All ranks, and how many of them, the last ones, are parameter servers.
+        Total number of ranks, and number of parameter servers (the highest ranks).
     repeat, seed : int
-        Which of the runs of its group.
+        Repeat index and seed, which identify the run within its group.
     target : str or None
-        The target in words, such as "loss <= 0.3"; None where the trial has none.
+        Label of the target, such as "loss <= 0.3"; None if the trial has no target.
     facts : Algorithm or None
         The facts of the algorithm; None if they are unknown.
     random_slowdown : bool
@@ -81,37 +81,38 @@ class Asked:
 
     @property
     def slow_ranks(self) -> int:
-        """How many workers are slowed."""
+        """Number of slowed workers."""
         return len(self.slow)
 
     @property
     def workers(self) -> int:
-        """Ranks that compute gradients: all but the servers."""
+        """Number of ranks that compute gradients, that is, all except the servers."""
         return self.ranks - self.servers
 
 
 @dataclass(frozen=True)
 class Target:
-    """When a run met its target; None where it did not. See `trace.time_to_target`.
+    """Time to target of a run, with None for a miss; see `trace.time_to_target`.
 
     Attributes
     ----------
     seconds : float or None
         Time to target, from the common start.
     epochs : float or None
-        Samples of all workers until then, over those of an epoch.
+        Samples processed by all workers until then, in epochs.
     gap : float or None
         Resolution of `seconds`: the width of the interval that contains the crossing.
     rule : str or None
-        Who held the model: a `trace.time_to_target.Rule`; None under `legacy`.
+        The `trace.time_to_target.Rule` that selected the model; None if `legacy`.
     free_average : float or None
-        Seconds until the average model met the target, without forming it.
+        Seconds until the average model met the target, excluding the time to form it.
     all_reduce : float or None
-        Seconds of a final all-reduce, charged or not; None where it was not measured.
+        Duration of a final all-reduce in seconds, whether or not `seconds` includes it;
+        None if it was not measured.
     legacy : bool
-        Whether the run has a target and is of a trace format before 9, in which
-        `seconds` is the first evaluation point at the target. That definition uses
-        later models and a free average, and is not comparable with the current one.
+        Whether the run has a target and a trace format before 9, in which `seconds` is
+        the first evaluation point that meets the target. That definition uses later
+        models and an untimed average, and is not comparable with the current one.
     """
 
     seconds: float | None = None
@@ -125,27 +126,28 @@ class Target:
 
 @dataclass(frozen=True)
 class Times:
-    """Where the time of the workers went.
+    """Timing metrics of the workers.
 
     Attributes
     ----------
     per_epoch : float or None
-        Training samples per epoch over the summed sample rates of the workers, seconds.
+        Seconds per epoch: epoch size divided by the total throughput of the workers.
     per_step : float or None
-        n over the gradients per second of all n workers, seconds; the first steps, in
-        which nothing is awaited, left out.
+        Seconds per step: n divided by the total gradients per second of the n workers.
+        The first steps, which may not have to wait, are excluded.
     seconds : dict
         Seconds in each of `SPANS`, summed over workers and steps.
     overlapped, blocked : float or None
-        Seconds per worker: communication beside the gradient; waiting and transfer.
+        Mean seconds per worker of communication that overlaps the gradient computation,
+        and of waiting plus transfer.
     blocked_map : BlockedMap
-        When that was, worker by worker.
+        Blocked time by worker and time slice.
     steps_per_rank : tuple of int
-        Of the workers: one gradient each.
+        Number of steps of each worker; a step computes one gradient.
     waiting_per_rank : tuple of float
-        Each worker's share of time that it waited.
+        Fraction of time that each worker spent waiting.
     power : float or None
-        Watts that all hosts used on average, where they count their energy.
+        Mean total power of the hosts in watts, if they have energy counters.
     worst_rank, waited_for : int or None
         The worker with the most compute and injected time per step, and the rank that
         workers most often waited for.
@@ -165,33 +167,33 @@ class Times:
 
     @property
     def shares(self) -> dict[str, float]:
-        """Return the share of each span in the workers' time; empty without steps."""
+        """Return each span's fraction of the workers' time; empty without steps."""
         return shares(self.seconds)
 
     @property
     def gradients(self) -> int:
-        """Gradients of all workers together."""
+        """Total number of gradients of all workers."""
         return sum(self.steps_per_rank)
 
 
 @dataclass(frozen=True)
 class Traffic:
-    """What was sent, per gradient of a worker; None without gradients.
+    """Communication volume per gradient; values are None if there are no gradients.
 
     Attributes
     ----------
     model_bytes : int
         Size of one model; 0 if unknown.
     bytes_out, messages : float or None
-        Handed over to be sent by the workers.
+        Bytes and messages that the workers submitted for sending.
     drained : float or None
-        Bytes that they sent after their last step.
+        Bytes that the workers sent after their last step.
     server_out, server_in : float or None
         Bytes sent and received by all servers together; None without servers.
     exchanges : float or None
         Pairwise exchanges started.
     counted : float or None
-        Payload that the links' devices counted, over what the account of bytes says.
+        Ratio of the payload counted by the NICs to the bytes recorded by the fabric.
     """
 
     model_bytes: int = 0
@@ -206,22 +208,23 @@ class Traffic:
 
 @dataclass(frozen=True)
 class Staleness:
-    """How old gradients and mixed models were.
+    """Staleness statistics of gradients and mixed models.
 
     Attributes
     ----------
     kind : str
-        What staleness means for this algorithm: a key of `algorithms.facts.STALENESS`.
+        The algorithm's definition of staleness: a key of `algorithms.facts.STALENESS`.
     mean, largest : float or None
-        Of the gradients of all workers.
+        Mean and maximum over the gradients of all workers.
     per_rank : tuple of float
-        The mean of each worker's own gradients; empty where there is none.
+        Mean over each worker's gradients; empty if no staleness was recorded.
     counts : tuple of (int, int)
-        Every staleness that occurred, ascending, and how many gradients had it.
+        Histogram of (staleness, number of gradients), in ascending order.
     loose_mean, loose_largest : float or None
         The loose set-staleness, S_avg and S_max (`analysis.staleness.loose`).
     age_mean, age_largest : float or None
-        Own step minus that of the oldest model averaged in, over the steps that mix.
+        Mean and maximum, over the steps that mix models, of the worker's step number
+        minus the step number of the oldest model mixed in.
     """
 
     kind: str = "none"
@@ -237,15 +240,15 @@ class Staleness:
 
 @dataclass(frozen=True)
 class Weights:
-    """Push-sum weights after a step; None for algorithms without.
+    """Push-sum weights after each step; values are None for other algorithms.
 
     Attributes
     ----------
     least, most : float or None
-        Of all workers and steps.
+        Minimum and maximum over all workers and steps.
     departure : float or None
-        The largest departure of their sum over the workers from n, as a part of n,
-        where all take their steps together.
+        Largest relative deviation of the sum of the workers' weights from n; only for
+        synchronous algorithms.
     """
 
     least: float | None = None
@@ -255,21 +258,21 @@ class Weights:
 
 @dataclass(frozen=True)
 class Quality:
-    """How good the models were at the evaluation points.
+    """Model quality at the evaluation points.
 
     Attributes
     ----------
     loss, accuracy, distance : float or None
-        Of the average model, and the consensus distance, at the last point.
+        Final loss and accuracy of the average model, and final consensus distance.
     loss_error : float or None
-        Standard error of that loss, 0 where it is of all training samples.
+        Standard error of `loss`; 0 if it was evaluated on the full training set.
     widest : float or None
-        The largest consensus distance at any point.
+        Largest consensus distance at any evaluation point.
     excess, own_excess : float or None
-        Loss above the lowest one, of the average model and of the workers' own on
-        average; the mean over the run. None where the lowest loss is unknown.
+        Loss minus the optimum, averaged over the run, for the average model and for
+        the workers' local models (mean over workers). None if the optimum is unknown.
     curve : tuple of (float, float)
-        (seconds, loss of the average model) at the points.
+        (seconds, loss of the average model) at each evaluation point.
     """
 
     loss: float | None = None
@@ -284,16 +287,16 @@ class Quality:
 
 @dataclass(frozen=True)
 class Limits:
-    """What the machine allows, as far as its machine file tells.
+    """Lower bounds on the time per step, derived from the machine file.
 
     Attributes
     ----------
     bound : Bound or None
-        The least time per step on links of the rates that the machine file names.
+        Lower bound at the nominal link bandwidths of the machine file.
     reached : Bound or None
-        The same on links that are as slow as the bare form of the traffic was on them.
+        Lower bound at the bandwidth that the raw-MPI baseline achieved.
     links : str
-        Those rates, in words; empty where unknown.
+        Label of the nominal bandwidths; empty if unknown.
     """
 
     bound: Bound | None = None
@@ -303,26 +306,26 @@ class Limits:
 
 @dataclass(frozen=True)
 class Row:
-    """Everything the report needs of one run; None where the run did not tell.
+    """All metrics of one run that reports need; unavailable values are None.
 
     Attributes
     ----------
     trial : Asked
-        What was asked.
+        Settings of the trial.
     status, reason : str
-        How the run ended; "crashed" also where no trace was left.
+        How the run ended. A run that left no trace counts as "crashed".
     fabric : str
         ``"mpi"`` or ``"virtual"``.
     interruptions : int
-        How often the run was stopped and went on.
+        Number of times the run was stopped and resumed.
     provenance, progress : dict
         As stored in the trace.
     origin : Origin
-        What is reckoned with of the provenance.
+        The type-checked provenance fields that are used in calculations.
     machine : dict
-        The keys of its machine file with their values as text; empty where unknown.
+        Keys of the machine file with their values as text; empty if unknown.
     target, times, traffic, staleness, weights, quality, limits
-        What was measured.
+        The measured metrics.
     """
 
     trial: Asked
@@ -349,19 +352,19 @@ class Row:
 
     @property
     def energy(self) -> float | None:
-        """Joules of all hosts to the target, or of an epoch where there is none."""
+        """Energy of all hosts in joules, to the target or, without one, per epoch."""
         seconds = self.target.seconds if self.trial.target else self.times.per_epoch
         power = self.times.power
         return None if seconds is None or power is None else power * seconds
 
     @property
     def over_bound(self) -> float | None:
-        """Time per step over its bound."""
+        """Ratio of the time per step to its lower bound."""
         return self._over(self.limits.bound)
 
     @property
     def over_bare(self) -> float | None:
-        """Time per step over its bound at the rate that the bare traffic reached."""
+        """Ratio of the time per step to its lower bound at the raw-MPI bandwidth."""
         return self._over(self.limits.reached)
 
     def _over(self, bound: Bound | None) -> float | None:
@@ -371,26 +374,26 @@ class Row:
 
 
 Measure = Callable[[Row], float | None]
-"""A number of a run: ``lambda row: row.staleness.mean``."""
+"""Accessor for a scalar metric of a run: ``lambda row: row.staleness.mean``."""
 
 
 def seconds_to_target(row: Row) -> float | None:
-    """Return the seconds to the target."""
+    """Return the time to target in seconds."""
     return row.target.seconds
 
 
 def per_epoch(row: Row) -> float | None:
-    """Return the seconds of an epoch."""
+    """Return the time per epoch in seconds."""
     return row.times.per_epoch
 
 
 def per_step(row: Row) -> float | None:
-    """Return the seconds of a step of all workers."""
+    """Return the time per step in seconds."""
     return row.times.per_step
 
 
 def shares(seconds: Mapping[str, float]) -> dict[str, float]:
-    """Return each span's part of the sum; empty where the sum is zero, or no number."""
+    """Return each span's fraction of the total; empty if that is 0 or not finite."""
     total = sum(seconds.values())
     if not 0.0 < total < inf:
         return {}

@@ -1,9 +1,9 @@
-"""Do more workers need fewer steps? Excess loss against the gradients of all workers.
+"""Linear speedup analysis: excess loss versus the total number of gradients.
 
-With a learning rate of c sqrt(n / K) for n workers and K steps each, theory has the
-excess loss, on average over the run, fall as 1 / sqrt(n K) once K is large enough: who
-took the n K gradients makes no difference, which is linear speedup (X. Lian et al.,
-NeurIPS 2017, arXiv:1705.09056, for the squared length of gradients).
+With a learning rate of c sqrt(n / K) for n workers and K steps each, theory predicts
+that the excess loss, averaged over the run, falls as 1 / sqrt(n K) for large K. It then
+depends only on the total number of gradients n K, which is called linear speedup
+(X. Lian et al., NeurIPS 2017, arXiv:1705.09056, for the squared gradient norm).
 """
 
 from collections.abc import Sequence
@@ -17,10 +17,10 @@ from dsgd_bench.analysis.rows import Measure, Row
 from dsgd_bench.analysis.statistics import Estimate, estimate
 
 CONDITIONS = ("ranks", "budget.", "optimizer.lr")
-"""Beginnings of the settings that may differ along a curve and between curves."""
+"""Prefixes of the settings that may differ along a curve and between curves."""
 
 OCTAVE = 2
-"""Least ratio of most to fewest gradients of a curve: less tells no slope."""
+"""Minimum ratio of a curve's largest to smallest gradient count for fitting a slope."""
 
 
 def of_average(row: Row) -> float | None:
@@ -29,22 +29,22 @@ def of_average(row: Row) -> float | None:
 
 
 def of_own(row: Row) -> float | None:
-    """Return the excess loss of the workers' own models, on average."""
+    """Return the mean excess loss of the workers' local models."""
     return row.quality.own_excess
 
 
 @dataclass(frozen=True)
 class Curve:
-    """The runs of one algorithm on one number of workers, fewest gradients first.
+    """The runs of one algorithm and worker count, sorted by number of gradients.
 
     Attributes
     ----------
     algorithm : str
-        Kind and settings, and whatever else the study varies.
+        Label of the algorithm and of any other settings that the study varies.
     workers : int
-        Ranks that compute gradients.
+        Number of ranks that compute gradients.
     rows : tuple of Row
-        All with an `excess` above 0.
+        The runs, all of which have a positive `excess`.
     """
 
     algorithm: str
@@ -53,7 +53,7 @@ class Curve:
 
     @property
     def gradients(self) -> tuple[int, ...]:
-        """Gradients of all workers together, one number per run."""
+        """Total number of gradients of each run."""
         return tuple(row.times.gradients for row in self.rows)
 
     def excess(self, of: Measure) -> tuple[float, ...]:
@@ -61,23 +61,24 @@ class Curve:
         return tuple(of(row) or 0.0 for row in self.rows)
 
     def slope(self, of: Measure) -> float:
-        """Return the exponent of a power law through `of_average` or `of_own`.
+        """Return the exponent of a power law fitted to `of_average` or `of_own`.
 
-        By least squares, both axes logarithmic.
+        The fit uses least squares on log-log axes.
         """
         found = np.polyfit(np.log(self.gradients), np.log(self.excess(of)), 1)
         return float(found[0])
 
     def steps_to(self, excess: float) -> float | None:
-        """Return the steps per worker with which the average model has this excess.
+        """Return the steps per worker that the average model needs for an excess loss.
 
-        Between two runs by a power law; None where runs ended above it, or all below.
+        Values between runs are interpolated on log-log axes. Return None if `excess` is
+        outside the range of the runs.
         """
         found = self._at(excess, self.gradients)
         return None if found is None else found / self.workers
 
     def seconds_to(self, excess: float) -> float | None:
-        """Return the time that such a run takes, by the same rule."""
+        """Return the run time needed for an excess loss, interpolated as `steps_to`."""
         return self._at(excess, [row.quality.curve[-1][0] for row in self.rows])
 
     def _at(self, excess: float, values: Sequence[float]) -> float | None:
@@ -89,10 +90,10 @@ class Curve:
 
 
 def curves(rows: Sequence[Row]) -> list[Curve]:
-    """Return the curves of a study, by algorithm in order of appearance, then workers.
+    """Return a study's curves, by algorithm in order of appearance, then by workers.
 
-    Empty where it does not vary both the workers and the gradients, or where the lowest
-    loss is unknown.
+    The list is empty unless the study varies both the number of workers and the number
+    of gradients, and the optimal loss is known.
     """
     known = [
         row
@@ -123,21 +124,24 @@ def curves(rows: Sequence[Row]) -> list[Curve]:
 
 
 def reference(among: Sequence[Curve]) -> Curve:
-    """Return the curve that others are compared with: the first of fewest workers."""
+    """Return the reference curve: the first one with the fewest workers."""
     return min(among, key=lambda each: each.workers)
 
 
 def target(among: Sequence[Curve]) -> float:
-    """Return the excess at which speedup is read: halfway down the reference's."""
+    """Return the excess loss at which speedup is measured.
+
+    It is the geometric midpoint of the reference curve's range.
+    """
     excess = reference(among).excess(of_average)
     return exp((log(max(excess)) + log(min(excess))) / 2)
 
 
 def speedup(curve: Curve, among: Sequence[Curve], what: str) -> float | None:
-    """Return how many times fewer ``steps`` per worker, or less ``seconds``, it needs.
+    """Return the speedup over the reference, in ``steps`` per worker or ``seconds``.
 
-    Than the reference, for the average model at the same excess; None where a curve
-    does not pass through it.
+    The curves are compared at the same excess loss of the average model. Return None
+    if either curve does not pass through that loss.
     """
     excess, base = target(among), reference(among)
     if what == "steps":
@@ -148,7 +152,7 @@ def speedup(curve: Curve, among: Sequence[Curve], what: str) -> float | None:
 
 
 def slopes(same: Sequence[Curve], of: Measure) -> Estimate | None:
-    """Return the median of the slopes of some curves, with its interval."""
+    """Return the median slope of the curves, with its confidence interval."""
     return estimate([curve.slope(of) for curve in same])
 
 

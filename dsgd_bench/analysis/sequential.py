@@ -3,8 +3,8 @@
 Every comparison is tested on its first n pairs for each n of a fixed schedule, at a
 fixed share of the significance level. The shares add up to 1, so by the union bound the
 probability of ever rejecting a true null hypothesis is at most that level. The schedule
-does not depend on when results are read or how the repeats came about, so a report
-needs no record of earlier looks.
+does not depend on when results are read or on how the repeats were added, so a report
+needs no record of earlier looks (interim analyses).
 """
 
 from math import ceil, log2

@@ -1,9 +1,10 @@
-"""How busy parameter servers are, and how many workers they can feed.
+"""Load and saturation point of parameter servers.
 
-While a server has time to spare, every worker adds its own rate. A server that never
-waits has none left: from that number of workers on, the *knee*, the rate stays where it
-is and the workers queue (the bounds of a closed queue: J.-Y. Le Boudec, *Performance
-Evaluation of Computer and Communication Systems*, 2010, chapter 8).
+While a server has idle time, each additional worker increases the throughput by its own
+gradient rate. The *knee* is the number of workers at which the server is never idle.
+Beyond it, the throughput is constant and the workers queue (bounds for closed queueing
+networks: J.-Y. Le Boudec, *Performance Evaluation of Computer and Communication
+Systems*, 2010, chapter 8).
 """
 
 from collections.abc import Sequence
@@ -19,27 +20,28 @@ if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
 
 SPARE = 0.1
-"""Share of waiting below which the servers count as saturated."""
+"""Idle fraction below which the servers count as saturated."""
 
 
 @dataclass(frozen=True)
 class Load:
-    """What one trial asked of its servers, or the medians of a point's repeats.
+    """Server load of one trial, or its median over the repeats of a configuration.
 
     Attributes
     ----------
     algorithm : str
-        Kind and settings, the number of servers aside.
+        Label of the algorithm, without the number of servers.
     workers, servers : int
-        Ranks that compute gradients, and ranks that serve.
+        Number of workers and of parameter servers.
     rate : float
-        Gradients per second of all workers together.
+        Total throughput of the workers, in gradients per second.
     unhindered : float
-        The same if computing (injected slowdowns included) were all there is.
+        Throughput if only computation (including injected slowdowns) took time.
     waiting, transfer, update, other : float
-        Shares of the servers' time: for messages, on transfers, on the model, the rest.
+        Fractions of the servers' time spent waiting for messages, transferring data,
+        updating the model, and on everything else.
     bytes_in, bytes_out : float
-        Bytes per second of one server, mean over the servers.
+        Bytes per second per server, averaged over the servers.
     """
 
     algorithm: str
@@ -56,7 +58,7 @@ class Load:
 
     @property
     def saturated(self) -> bool:
-        """Whether the servers have less than `SPARE` of their time to spare."""
+        """Whether the servers are idle for less than `SPARE` of their time."""
         return self.waiting < SPARE
 
 
@@ -74,13 +76,7 @@ NUMBERS = (
 
 
 def load(trace: "Trace") -> Load | None:
-    """Return what a trial asked of its servers; None if it has none, or took no steps.
-
-    Parameters
-    ----------
-    trace : Trace
-        A merged trace.
-    """
+    """Return the server load of a trial; None if it has no servers or took no steps."""
     serves = trace["serves"] > 0
     works = ~serves & (trace["steps_done"] > 0)
     if not serves.any() or not works.any() or not trace["steps_done"][serves].all():
@@ -131,15 +127,16 @@ def points(loads: Sequence[Load]) -> list[Load]:
 
 
 def knee(line: Sequence[Load]) -> float | None:
-    """Return the number of workers at which the servers are busy all the time.
+    """Return the number of workers at which the servers saturate.
 
-    It is the number that would deliver the highest rate reached if nothing but
-    computing took time; None where no point is saturated: it lies beyond.
+    This is the number of workers that would deliver the highest observed throughput if
+    only computation took time. Return None if no configuration is saturated, in which
+    case the knee is beyond the measured range.
 
     Parameters
     ----------
     line : sequence of Load
-        Points that differ in the number of workers.
+        Configurations that differ in the number of workers.
     """
     if not any(point.saturated for point in line):
         return None

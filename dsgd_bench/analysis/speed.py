@@ -1,7 +1,7 @@
-"""How long a step takes, beside its bound; and what links counted, beside our account.
+"""Time per step, its lower bound, and a cross-check of traffic against NIC counters.
 
-Times per step are means over a whole run, not medians of steps: steps differ where an
-exchange is due in some of them only.
+The time per step is a mean over the whole run rather than a median of the steps,
+because some algorithms communicate in only some of their steps.
 """
 
 from typing import TYPE_CHECKING
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
 
 FILLING = 1
-"""Steps at the start that may wait for nothing, besides those of a warm-up setting."""
+"""Initial steps that are skipped, in addition to warm-up, because they may not wait."""
 
 FEWEST = 3
-"""Steps after these that a time per step takes."""
+"""Minimum number of remaining steps needed to compute a time per step."""
 
 
 def limits(trace: "Trace") -> Limits:
-    """Return what the machine allows: its links and the bound that they set."""
+    """Return the link bandwidths of a run and the lower bounds that they imply."""
     links = Links.of(trace.provenance)
     if links is None:
         return Limits()
@@ -44,12 +44,9 @@ def limits(trace: "Trace") -> Limits:
 
 
 def time_per_step(trace: "Trace") -> float | None:
-    """Return n over the gradients per second of all n workers; None for too few steps.
+    """Return n divided by the total gradients per second of the n workers.
 
-    Parameters
-    ----------
-    trace : Trace
-        A merged trace.
+    Return None if the run crashed or a worker took too few steps.
     """
     works = trace["serves"] == 0.0
     starts = trace["start"][works]
@@ -65,7 +62,7 @@ def time_per_step(trace: "Trace") -> float | None:
 
 
 def _warm_up(trial: "Trial") -> int:
-    """Return the steps at the start that are those of another algorithm."""
+    """Return the number of warm-up steps, which use a different update rule."""
     known = algorithm_facts(trial)
     if known is None:
         return 0
@@ -75,17 +72,12 @@ def _warm_up(trial: "Trial") -> int:
 
 
 def counted_bytes(trace: "Trace") -> float | None:
-    """Return the payload that crossed the links over what the algorithm says it sent.
+    """Return the ratio of the payload counted by the NICs to the recorded traffic.
 
-    1 if both agree. The devices' counters include acknowledgments, and the headers of
-    every frame, which are taken off. None without counters, or where ranks share a
-    host: what they send each other passes no device. Also None where the algorithm's
-    facts do not determine its traffic on the links.
-
-    Parameters
-    ----------
-    trace : Trace
-        A merged trace.
+    The ratio is 1 if both agree. The NIC counters include acknowledgments and frame
+    headers, which are subtracted. Return None if there are no counters, if ranks share
+    a host (their traffic bypasses the NIC), or if the algorithm's facts do not
+    determine its traffic on the links.
     """
     counted = np.asarray(trace["link_bytes_out"], np.float64)
     trial, n = trace.trial, trace.trial.ranks
@@ -105,7 +97,7 @@ def counted_bytes(trace: "Trace") -> float | None:
 
 
 def _declares_traffic(algorithm: Algorithm) -> bool:
-    """Return whether the facts tell how bytes that are sent become link traffic."""
+    """Return whether the facts determine the link traffic from the bytes sent."""
     if own_code.is_pinned(algorithm.name):
         return bool(algorithm.traffic or algorithm.one_sided or algorithm.all_reduced)
     return not isinstance(algorithm, StoredAlgorithm) or algorithm.complete

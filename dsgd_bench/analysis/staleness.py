@@ -1,4 +1,4 @@
-"""How far replicas lag behind one another, from who had which gradients when."""
+"""Loose set-staleness, computed from the creation and delivery times of gradients."""
 
 import numpy as np
 from numpy.typing import NDArray
@@ -10,27 +10,28 @@ Table = NDArray[np.float64]
 def loose(created: Table, seen: Table, delivered: Table) -> NDArray[np.float64]:
     """Return the loose set-staleness at every gradient, in the order of creation.
 
-    Just before a gradient is created, every older one counts that any worker lacks:
-    the sum over the workers of gradients created minus gradients delivered (DASGD,
-    arXiv:2309.03754; its mean and maximum are the loose S_avg and S_max). A worker sees
-    once per step what it has delivered, so this is an upper bound, by up to the
-    gradients of one step of each worker. What has reached a replica counts as there,
-    also while its worker still computes at an older model: S_t, which counts what that
-    model lacked, can be larger.
+    The value counts the earlier gradients that at least one worker is missing just
+    before a gradient is created. It is the sum over the workers of gradients created
+    minus gradients delivered (DASGD, arXiv:2309.03754; its mean and maximum are the
+    loose S_avg and S_max). A worker samples its delivery count only once per step, so
+    the result is an upper bound that can be too high by one step's gradients per
+    worker. A gradient counts as delivered once it reaches a replica, even if that
+    worker is still computing on an older model. S_t, which counts the gradients missing
+    from that older model, can therefore be larger.
 
     Parameters
     ----------
     created : array of shape (workers, steps)
-        When the step's gradient was applied by its creator, seconds.
+        Time in seconds at which each worker applied its own gradient.
     seen : array of shape (workers, steps)
-        When the worker looked how many of its own gradients had been delivered.
+        Time at which the worker sampled its delivery count.
     delivered : array of shape (workers, steps)
-        Own gradients that every worker had then.
+        Number of the worker's gradients that had reached all workers by then.
 
     Returns
     -------
     array of shape (gradients,)
-        Empty where the trace does not tell; zeros for a single worker.
+        Empty if the trace has no delivery counts; zeros for a single worker.
     """
     known = np.isfinite(created)
     times = np.sort(created[known])
@@ -44,6 +45,6 @@ def loose(created: Table, seen: Table, delivered: Table) -> NDArray[np.float64]:
         counts = np.concatenate([[0.0], count[told]])
         have = counts[np.searchsorted(when[told], times, side="right")]
         made = np.searchsorted(own[np.isfinite(own)], times, side="left")
-        # a step's count may be from just after its last gradient: none is negative
+        # Clamp at 0: the count may have been sampled just after the step's gradient.
         lacking += np.maximum(made - have, 0.0)
     return lacking

@@ -1,4 +1,6 @@
-"""Medians with honest intervals: no normality assumed, no interval from too few runs.
+"""Medians and ratios of medians with nonparametric confidence intervals.
+
+Normality is not assumed, and no interval is reported for fewer than `MIN_RUNS` runs.
 
 Sources: T. Hoefler, R. Belli, "Scientific benchmarking of parallel computing systems",
 SC 2015, rules 4 to 8; J.-Y. Le Boudec, *Performance Evaluation of Computer and
@@ -13,23 +15,24 @@ import numpy as np
 
 CONFIDENCE = 0.95
 MIN_RUNS = 6
-"""Fewest values whose smallest and largest enclose the median with 95 % confidence."""
+"""Smallest sample whose minimum and maximum enclose the median at 95 % confidence."""
 RESAMPLES = 10_000
 BOOTSTRAP_SEED = 20_151_115
 
 
 @dataclass(frozen=True)
 class Estimate:
-    """A median (or a ratio of medians) and how far it can be trusted.
+    """A median, or a ratio of medians, with its confidence interval.
 
     Attributes
     ----------
     value : float
         The median.
     low, high : float
-        Bounds of the confidence interval; of the range seen where `confidence` is None.
+        Bounds of the confidence interval, or the observed range if `confidence` is
+        None.
     count : int
-        Values it stands on (for a ratio: the smaller of the two counts).
+        Sample size (for a ratio, the smaller of the two sizes).
     confidence : float or None
         Level of the interval, 0.95; None where there are too few values for one.
     bound : float or None
@@ -51,11 +54,11 @@ def median(values: Sequence[float]) -> float:
     Raises
     ------
     ValueError
-        Without any value.
+        If `values` is empty.
     """
     if inf not in values:
         return quantile(values, 0.5)
-    with np.errstate(invalid="ignore"):  # interpolation beside infinity would give NaN
+    with np.errstate(invalid="ignore"):  # interpolation next to infinity would give NaN
         return float(np.median(values))
 
 
@@ -65,22 +68,22 @@ def quantile(values: Sequence[float], fraction: float) -> float:
     Raises
     ------
     ValueError
-        Without any value.
+        If `values` is empty.
     """
     if not len(values):
         raise ValueError("a quantile needs at least one value; none was given")
-    with np.errstate(invalid="ignore"):  # between two infinities there is no number
+    with np.errstate(invalid="ignore"):  # interpolating two infinities gives NaN
         return float(np.quantile(np.asarray(values, dtype=np.float64), fraction))
 
 
 def median_ranks(
     count: int, *, confidence: float = CONFIDENCE
 ) -> tuple[int, int] | None:
-    """Return the ranks (from 1) of the sorted values that enclose the median.
+    """Return the 1-based ranks of the order statistics that enclose the median.
 
-    The widest j with 1 - 2 sum_{i<j} C(n, i) / 2^n >= confidence gives the ranks
-    (j, n + 1 - j), exact for any continuous distribution; None where even j = 1 is not
-    enough, at 95 % below 6 values.
+    The largest j with 1 - 2 sum_{i<j} C(n, i) / 2^n >= confidence gives the ranks
+    (j, n + 1 - j), which is exact for any continuous distribution. Return None if even
+    j = 1 does not reach the confidence level; at 95 %, that means fewer than 6 values.
     """
     outside, found = 0, 0
     for j in range(1, count // 2 + 1):
@@ -105,7 +108,7 @@ def median_interval(
 def estimate(values: Sequence[float]) -> Estimate | None:
     """Return the median with its interval, or with the range below `MIN_RUNS` values.
 
-    None where there is no value at all.
+    Return None if `values` is empty.
     """
     if not len(values):
         return None
@@ -145,16 +148,16 @@ def ratio_of_medians(
 ) -> Estimate | None:
     """Return median(numerator) / median(denominator) with a percentile bootstrap.
 
-    Runs are resampled within each side on their own. Below `MIN_RUNS` runs on either
-    side there is no interval: the bounds are then the extreme ratios of single runs.
-    None where a side is empty or the denominator's median is zero.
+    The two samples are resampled independently. If either has fewer than `MIN_RUNS`
+    runs, the bounds are the extreme ratios of single runs instead of an interval.
+    Return None if a sample is empty or the denominator has a non-positive value.
 
     Parameters
     ----------
     numerator, denominator : sequence of float
-        One value per run, of the same unit.
+        One value per run, all in the same unit.
     resamples : int
-        Bootstrap samples.
+        Number of bootstrap samples.
     seed : int
         Seed of the resampling: the same runs always give the same interval.
     """

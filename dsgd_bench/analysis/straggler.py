@@ -1,7 +1,7 @@
-"""How much one slow rank costs: measured, by a model, and in the AD-PSGD paper.
+"""Slowdown caused by a straggler: measured, predicted, and from the AD-PSGD paper.
 
-Everything here is a *ratio*: time per epoch over the algorithm's own time per epoch
-without slowdown, so that machines of different speed can stand beside each other.
+Slowdowns are *ratios* of the time per epoch to the same algorithm's time per epoch
+without a straggler, which makes machines of different speeds comparable.
 """
 
 from dataclasses import dataclass
@@ -18,18 +18,18 @@ PAPER_SETTING = "ResNet-20 on CIFAR-10, 16 workers, one of them slowed"
 
 @dataclass(frozen=True)
 class PaperPoint:
-    """One figure of the paper's slow-worker table.
+    """One entry of the paper's straggler table.
 
     Attributes
     ----------
     algorithm : str
-        Our name for the paper's algorithm.
+        Name of the paper's algorithm in this project.
     factor : float
-        How many times slower the one slow worker was; 1 without slowdown.
+        Slowdown factor of the single straggler; 1 without slowdown.
     seconds : float
-        Time per epoch, in the paper's seconds on the paper's machine.
+        Time per epoch on the paper's machine.
     ratio : float
-        The same over the algorithm's own time without slowdown.
+        `seconds` divided by the algorithm's time per epoch without slowdown.
     """
 
     algorithm: str
@@ -42,15 +42,15 @@ PAPER_RANKS, PAPER_SLOW = 16, 1
 
 
 def paper_points(algorithm: str) -> list[PaperPoint]:
-    """Return the paper's figures for an algorithm or its relatives; empty if none.
+    """Return the published values for an algorithm or its variants; empty if none.
 
-    All forms of AD-PSGD are set beside the paper's one.
+    All variants of AD-PSGD are compared with the single variant in the paper.
     """
     return published_points(ALGORITHMS.get(algorithm))
 
 
 def published_points(known: Facts | None) -> list[PaperPoint]:
-    """Return the paper's figures that an algorithm's facts name; empty if none."""
+    """Return the published values listed in an algorithm's facts; empty if none."""
     if known is None or known.paper_times is None:
         return []
     table = known.paper_times
@@ -61,7 +61,7 @@ def published_points(known: Facts | None) -> list[PaperPoint]:
 
 
 def paper_ratio(group: Group) -> float | None:
-    """Return the paper's ratio for the same slowdown; None at any other setting."""
+    """Return the paper's ratio if the group matches its setup; otherwise None."""
     row = group.first
     if row.trial.workers != PAPER_RANKS or row.trial.slow_ranks > PAPER_SLOW:
         return None
@@ -72,11 +72,12 @@ def paper_ratio(group: Group) -> float | None:
 
 
 def predicted(workers: int, slow: int, factor: float, *, synchronous: bool) -> float:
-    """Return the modeled time per epoch over the time without slowdown.
+    """Return the predicted time per epoch relative to a run without slowdown.
 
-    Asynchronous, n workers of which m are s times slower: each works at its own rate
-    and the rates add up, ``1 / ((n - m)/n + m/(n s))``. Synchronous: every step waits
-    for the slowest, ``s``. Communication is free in both.
+    Of n workers, m are s times slower. In an asynchronous algorithm the workers'
+    throughputs add up, which gives ``1 / ((n - m)/n + m/(n s))``. In a synchronous one
+    every step waits for the slowest worker, which gives ``s``. Both formulas ignore
+    communication.
 
     Parameters
     ----------
@@ -85,7 +86,7 @@ def predicted(workers: int, slow: int, factor: float, *, synchronous: bool) -> f
     factor : float
         s, at least 1.
     synchronous : bool
-        Whether a step waits for all workers, at once or in the end.
+        Whether a step waits for all workers, immediately or eventually.
     """
     if synchronous:
         return factor if slow else 1.0
@@ -93,7 +94,7 @@ def predicted(workers: int, slow: int, factor: float, *, synchronous: bool) -> f
 
 
 def measured(group: Group, baseline: Group) -> Estimate | None:
-    """Return time per epoch over the baseline's, repeat by repeat; None without any."""
+    """Return the paired ratio of time per epoch to the baseline's; None if no data."""
     if group is baseline:
         count = len(group.values(per_epoch))
         return Estimate(1.0, 1.0, 1.0, count, None) if count else None

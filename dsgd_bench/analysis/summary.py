@@ -1,7 +1,7 @@
-"""From a trace to one row of numbers, and from the rows of a point to one group.
+"""Aggregation of traces into per-run rows and of rows into per-configuration groups.
 
-A *row* is one run. A *group* is one point of the study: all runs that differ in nothing
-but repeat and seed. Runs that failed stay in their group and are counted.
+A *row* summarizes one run. A *group* holds the runs of one configuration, which differ
+only in repeat and seed. Failed runs remain in their group and are counted.
 """
 
 from collections import Counter
@@ -40,34 +40,34 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Group:
-    """The runs of one point, combined: counts, medians and intervals.
+    """The runs of one configuration, with their counts, medians and intervals.
 
     Attributes
     ----------
     rows : tuple of Row
-        All runs, failed ones included, by repeat.
+        All runs, including failed ones, sorted by repeat.
     """
 
     rows: tuple[Row, ...]
 
     @property
     def first(self) -> Row:
-        """The run whose labels speak for all."""
+        """The first run, whose settings and labels represent the group."""
         return self.rows[0]
 
     @property
     def reached(self) -> int:
-        """How many runs met the target."""
+        """Number of runs that met the target."""
         return sum(row.reached for row in self.rows)
 
     @property
     def statuses(self) -> Counter[str]:
-        """How many runs ended in which way."""
+        """Number of runs with each status."""
         return Counter(row.status for row in self.rows)
 
     @property
     def times(self) -> tuple[float, ...]:
-        """Seconds to the target of the runs that met it."""
+        """Times to target, in seconds, of the runs that met the target."""
         return self.values(seconds_to_target)
 
     @property
@@ -79,60 +79,60 @@ class Group:
 
     @property
     def time_per_epoch(self) -> Estimate | None:
-        """The median over all runs that took steps, seconds."""
+        """The median in seconds over all runs that took steps."""
         return estimate(self.values(per_epoch))
 
     @property
     def shares(self) -> dict[str, float]:
-        """The share of each span in the workers' time of all runs together."""
+        """Each span's fraction of the workers' time, pooled over all runs."""
         total: Counter[str] = Counter()
         for row in self.rows:
             total.update(dict(row.times.seconds))
         return shares(total)
 
     def values(self, of: Measure) -> tuple[float, ...]:
-        """Return the known values of one number, one per run that has it."""
+        """Return the values of a metric for the runs that have it."""
         found = (of(row) for row in self.rows)
         return tuple(float(value) for value in found if value is not None)
 
     def against(self, other: "Group", time: "Timed") -> Paired | None:
-        """Compare the times of these runs with those of others of the same seeds."""
+        """Compare times with another group, pairing the runs by repeat and seed."""
         return paired(by_repeat(self.rows, other.rows, time))
 
     def above(self, other: "Group", of: Measure) -> Estimate | None:
-        """Return by how much a number of these runs is above that of the others."""
+        """Return the paired difference of a metric: this group minus `other`."""
         return difference(by_repeat(self.rows, other.rows, of))
 
     def median(self, of: Measure) -> float | None:
-        """Return the median of one number over the runs that have it."""
+        """Return the median of a metric over the runs that have it."""
         values = self.values(of)
         return median(values) if values else None
 
     def median_to_target(self, of: Measure) -> float | None:
         """Return the median of a cost to the target, with misses as infinite.
 
-        None if no run has the cost, such as epochs or energy.
+        The cost can be epochs or energy, for example. Return None if no run has it.
         """
         values = self.values(of)
         misses = sum(missed(row) and of(row) is None for row in self.rows)
         return median([*values, *[inf] * misses]) if values else None
 
     def maximum(self, of: Measure) -> float | None:
-        """Return the largest value of one number over the runs that have it."""
+        """Return the maximum of a metric over the runs that have it."""
         return max(self.values(of), default=None)
 
 
 def by_repeat(
     rows: Iterable[Row], others: Iterable[Row], of: Callable[[Row], T | None]
 ) -> list[tuple[T, T]]:
-    """Return what runs have beside what others with the same repeat and seed have.
+    """Pair the values of runs that have the same repeat and seed.
 
     Parameters
     ----------
     rows, others : iterable of Row
-        At most one run of each repeat and seed.
+        The two sets of runs, each with at most one run per repeat and seed.
     of : callable
-        What is taken of a run; pairs of which one has nothing are left out.
+        Extracts the value from a run. Pairs that contain None are dropped.
     """
     theirs = {(row.trial.repeat, row.trial.seed): of(row) for row in others}
     found = [(of(row), theirs.get((row.trial.repeat, row.trial.seed))) for row in rows]
@@ -142,11 +142,11 @@ def by_repeat(
 
 
 Timed = Callable[[Row], Time | None]
-"""When a run was done, or until when it was not; None where it does not tell."""
+"""Accessor for a run's possibly censored time; it returns None if there is none."""
 
 
 def seconds_per_epoch(row: Row) -> Time | None:
-    """Return the seconds of an epoch, to compare them with another run's."""
+    """Return the time per epoch as a `Time`, for paired comparisons."""
     return Time(row.times.per_epoch) if row.times.per_epoch else None
 
 
@@ -171,8 +171,8 @@ def seconds_until_target(row: Row) -> Time | None:
 
 
 def summarize(trace: "Trace") -> Row:
-    """Return the row of one trace, whatever it holds."""
-    with np.errstate(all="ignore"):  # a damaged one has infinities
+    """Summarize a trace as a `Row`, even if it contains invalid values."""
+    with np.errstate(all="ignore"):  # damaged traces contain infinities
         limits = speed.limits(trace)
         servers = int(np.count_nonzero(trace["serves"] == 1.0))
         return Row(
@@ -197,21 +197,21 @@ def summarize(trace: "Trace") -> Row:
 def labeled(
     trial: "Trial", *, study: str, status: str, reason: str, fabric: str = ""
 ) -> Row:
-    """Return the row of a run that left no trace, only how it ended."""
+    """Return a row with only the settings and status, for a run without a trace."""
     return Row(asked(trial, study), status, reason, fabric)
 
 
 def asked(trial: "Trial", study: str, links: str = "", *, servers: int = 0) -> Asked:
-    """Return what a trial asks for, in words.
+    """Return the settings and labels of a trial.
 
     Parameters
     ----------
     trial : Trial
-        Of any version: its algorithm may be unknown.
+        A trial from any version; its algorithm may be unknown.
     study : str
         Name of its study.
     links : str
-        Rates of the links that it ran on: other links are another point.
+        Label of the link bandwidths, which are part of the configuration.
     servers : int
         Number of parameter servers, used if the algorithm's facts are unknown.
     """
@@ -244,7 +244,7 @@ def asked(trial: "Trial", study: str, links: str = "", *, servers: int = 0) -> A
 
 
 def combine(rows: Iterable[Row]) -> list[Group]:
-    """Return one group per study and point, rows by repeat, in order of appearance."""
+    """Group rows by study, fabric and configuration, in order of first appearance."""
     found: dict[object, list[Row]] = {}
     for row in rows:
         point = tuple(sorted(row.trial.factors.items()))

@@ -1,8 +1,8 @@
-"""Simulated runs beside the measured ones they foretell, and how far off they are.
+"""Validation of the simulator against measured runs.
 
-A *pair* is one point of a study, once measured and once simulated. All settings are
-equal but the network, which only a simulated trial names, and, where gradient times are
-resampled from a real run, how long computing takes.
+A *pair* is one configuration of a study that was both measured and simulated. All
+settings are equal except the network, which only simulated trials specify, and the
+compute settings if the gradient times are resampled from a real run.
 """
 
 from collections import Counter
@@ -22,12 +22,12 @@ RESAMPLED = "resampled"
 
 @dataclass(frozen=True)
 class Pair:
-    """One point, measured and simulated.
+    """One configuration, both measured and simulated.
 
     Attributes
     ----------
     measured, simulated : Line
-        The same point in either table.
+        The configuration's line in each of the two tables.
     """
 
     measured: Line
@@ -35,12 +35,12 @@ class Pair:
 
     @property
     def case(self) -> str:
-        """What else the study varies; with the network, where that varies."""
+        """Label of the other settings that vary, which may include the network."""
         return self.simulated.case
 
     @property
     def error(self) -> float | None:
-        """Simulated over measured time per epoch, of medians, less 1."""
+        """Relative error of the median time per epoch: simulated / measured - 1."""
         epochs = (
             x.group.values(lambda row: row.times.per_epoch)
             for x in (self.simulated, self.measured)
@@ -50,10 +50,10 @@ class Pair:
 
     @property
     def distance(self) -> float | None:
-        """Kolmogorov-Smirnov distance of staleness, 0 to 1; None where there is none.
+        """Kolmogorov-Smirnov distance of the staleness; None without staleness.
 
-        The largest difference between the shares of gradients that are at most so
-        stale, all runs of a side together.
+        This is the largest difference, in [0, 1], between the two empirical CDFs, each
+        pooled over all runs.
         """
         values, one, other = shares(self.measured.group, self.simulated.group)
         return float(np.abs(one - other).max()) if values.size else None
@@ -61,16 +61,16 @@ class Pair:
 
 @dataclass(frozen=True)
 class Errors:
-    """How far the times per epoch of some pairs are off.
+    """Summary of the relative errors in time per epoch over several pairs.
 
     Attributes
     ----------
     median, worst : float
-        Of the errors' sizes.
+        Median and maximum of the absolute values of the errors.
     pair : Pair
-        Whose is the worst.
+        The pair with the largest error.
     count : int
-        Pairs that have one.
+        Number of pairs that have an error value.
     """
 
     median: float
@@ -80,12 +80,13 @@ class Errors:
 
 
 def pairs(lines: Iterable[tuple[Path, Line]]) -> list[Pair]:
-    """Return what was both measured and simulated, in the order of the simulated.
+    """Match simulated configurations with measured ones, in simulated order.
 
     Parameters
     ----------
     lines : iterable of (Path, Line)
-        Points, and the folders of their studies: only those of one are compared.
+        Study folder and line of each configuration. Only lines from the same folder
+        are matched.
     """
     known: dict[object, list[Line]] = {}
     simulated: list[tuple[Path, Line]] = []
@@ -107,13 +108,13 @@ def pairs(lines: Iterable[tuple[Path, Line]]) -> list[Pair]:
                 for each in measured
                 if definitions.has_legacy(each.group.rows) == legacy
             ]
-        if len(measured) == 1:  # else nobody knows which of them is foretold
+        if len(measured) == 1:  # otherwise the match is missing or ambiguous
             found.append(Pair(measured[0], line))
     return found
 
 
 def errors(found: Sequence[Pair]) -> Errors | None:
-    """Return how far some pairs are off; None where none has times per epoch."""
+    """Summarize the errors of the pairs; None if no pair has times per epoch."""
     sizes = [(abs(pair.error), pair) for pair in found if pair.error is not None]
     if not sizes:
         return None
@@ -122,14 +123,14 @@ def errors(found: Sequence[Pair]) -> Errors | None:
 
 
 def shares(one: Group, other: Group) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return the shares of gradients that are at most so stale, of two groups.
+    """Return the empirical staleness CDFs of two groups.
 
     Returns
     -------
     values : array, shape (v,)
-        Every staleness that occurs in either, ascending; empty if one has none.
+        Sorted staleness values that occur in either group; empty if a group has none.
     one, other : array, shape (v,)
-        The shares of either, ascending to 1.
+        The CDF of each group at `values`.
     """
     counts = [_counts(group) for group in (one, other)]
     if not all(counts):
@@ -147,12 +148,9 @@ def _counts(group: Group) -> Counter[int]:
 
 
 def _point(line: Line, *, computing: bool) -> tuple[object, ...]:
-    """Return the settings of a point that its other side shares.
+    """Return the settings on which a measured and a simulated line must agree.
 
-    Parameters
-    ----------
-    computing : bool
-        Whether the other side may differ in how long computing takes, too.
+    If `computing` is true, the compute settings may differ as well as the network.
     """
     free = ("network", "links", "compute") if computing else ("network", "links")
     factors = line.group.first.trial.factors.items()

@@ -1,9 +1,9 @@
-"""What the variables of a trace can be at all.
+"""Range and consistency checks for the variables of a trace.
 
-There are numbers where there must be some, no counts below zero, no times that run
-backwards, nothing after the last step, and no staleness without a gradient. Shapes are
-seen to when a trace is opened (`trace.shapes`), sums and limits that depend on the
-algorithm by `analysis.verify`.
+Required values must be present, counts must not be negative, and times must not
+decrease. No value may follow a rank's last step, and staleness requires a gradient.
+`trace.shapes` checks the shapes when a trace is opened, and `analysis.verify` checks
+the sums and limits that depend on the algorithm.
 """
 
 from collections.abc import Iterator
@@ -22,29 +22,29 @@ if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
 
 RESOLUTION = 1e-6
-"""Seconds by which sums of clock readings may be off: a reading of a clock that has run
-for months is rounded to 2 ns, and a step adds up at most some hundred differences."""
+"""Tolerance in seconds for sums of clock readings. After months of uptime a reading is
+rounded to 2 ns, and a step sums at most a few hundred differences."""
 
 Array = NDArray[np.float64]
 
 
 @dataclass(frozen=True)
 class Rule:
-    """What a variable can be.
+    """Constraints on the values of a variable.
 
     Attributes
     ----------
     low, high : float
-        Bounds, included.
+        Inclusive bounds.
     whole : bool
-        Whether only whole numbers occur.
+        Whether the values must be integers.
     needed : bool
-        Whether there is a number everywhere, for variables of steps in every step that
-        was taken; else there may be none (NaN).
+        Whether NaN is forbidden. For per-step variables, this applies only to the
+        steps that were taken.
     infinite : bool
-        Whether it may be infinite, as everything that a diverged model is judged by.
+        Whether infinite values are allowed, as in the metrics of a diverged model.
     rising : bool
-        Whether it never falls, from one moment to the next.
+        Whether the values must be non-decreasing across evaluation points.
     """
 
     low: float = 0.0
@@ -64,7 +64,7 @@ class Rule:
         return " ".join(words) + (", none below the one before" if self.rising else "")
 
     def breaks(self, values: Array) -> NDArray[np.bool_]:
-        """Return which values cannot be, those that are missing aside."""
+        """Return a mask of the values that violate the rule, ignoring missing ones."""
         wrong = (values < self.low) | (values > self.high)
         if not self.infinite:
             wrong |= np.isinf(values)
@@ -78,7 +78,7 @@ class Rule:
 
 
 LONGEST = 1e10
-"""Seconds that nothing takes: three centuries."""
+"""Upper limit of any time, in seconds (about three centuries)."""
 
 TIME = Rule(low=-RESOLUTION, high=LONGEST)
 COUNT = Rule(high=UNCOUNTED, whole=True)
@@ -137,16 +137,16 @@ RULES: dict[str, Rule] = {
     "final_all_reduce": Rule(high=LONGEST, needed=False),
     **dict.fromkeys(("pair_rank", "pair_partner", "exchanges"), COUNT),
 }
-"""What every variable can be."""
+"""The constraints of each trace variable."""
 
 
 def impossible(trace: "Trace") -> Iterator[tuple[str, str, str]]:
-    """Yield every variable that is what it cannot be: name, what it is, what it can be.
+    """Yield (name, actual, expected) for every variable with an invalid value.
 
     Parameters
     ----------
     trace : Trace
-        A merged trace of a finished trial; its variables fit each other in shape.
+        The merged trace of a finished trial, with consistent variable shapes.
     """
     try:
         done = trace["steps_done"]
@@ -168,7 +168,7 @@ def impossible(trace: "Trace") -> Iterator[tuple[str, str, str]]:
 
 
 def _broken(values: Array, rule: Rule, taken: NDArray[np.bool_] | None) -> str:
-    """Say where a variable first breaks its rule, and how; nothing if it does not."""
+    """Describe the first violation of a rule; return "" if there is none."""
     wrong, missing = rule.breaks(values), np.isnan(values)
     if rule.needed:
         wrong |= missing if taken is None else missing & taken
@@ -182,16 +182,16 @@ def _broken(values: Array, rule: Rule, taken: NDArray[np.bool_] | None) -> str:
 
 
 Unfit = tuple[str, NDArray[np.bool_], str]
-"""A variable, where it does not fit the others, what it should be."""
+"""Variable name, mask of its inconsistent entries, and the expected condition."""
 
 
 def _unfit(trace: "Trace", taken: NDArray[np.bool_]) -> Iterator[tuple[str, str, str]]:
-    """Yield every variable that other ones deny."""
+    """Yield every variable that is inconsistent with other variables."""
     for rule in (_of_steps, _of_ranks):
         try:
             found = list(rule(trace, taken))
         except TraceError:
-            continue  # one is missing, which was said above
+            continue  # `impossible` has already reported the missing variable
         for name, wrong, expected in found:
             if wrong.any():
                 at = np.unravel_index(int(wrong.argmax()), wrong.shape)

@@ -1,9 +1,9 @@
-"""Whether a finished trial is valid: what theory guarantees, checked on its trace.
+"""Verification of a finished trial against invariants that its trace must satisfy.
 
-Only what cannot fail by chance or by load is checked, from the trace alone, so a check
-that fails means that the program, the MPI library or the file is wrong. Tolerances are
-those of rounding and of clocks. (What papers *expect* is another matter:
-`analysis.expectations`.)
+The checks use only the trace and cannot fail because of randomness or machine load. A
+failure therefore indicates a bug in this program or the MPI library, or a damaged file.
+Tolerances cover only rounding and clock error. For the results that papers *predict*,
+see `analysis.expectations`.
 """
 
 from collections.abc import Callable, Iterator
@@ -37,17 +37,14 @@ if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
 
 LUCK = 8.0
-"""lambda of N. J. Higham and T. Mary (SIAM J. Sci. Comput. 41, 2019): k roundings add
-up to at most lambda sqrt(k) units, except with probability 2 exp(-lambda^2/2)."""
+"""lambda of N. J. Higham and T. Mary (SIAM J. Sci. Comput. 41, 2019): k rounding errors
+sum to at most lambda sqrt(k) unit roundoffs with probability 1 - 2 exp(-lambda^2/2)."""
 
 
 def verify(trace: "Trace") -> Verification:
-    """Check one finished trial; a diverged one has models that cannot be compared.
+    """Verify the merged trace of a finished trial.
 
-    Parameters
-    ----------
-    trace : Trace
-        A merged trace.
+    Checks that compare models are skipped if the trial diverged.
     """
     trial = trace.trial
     words = [
@@ -57,19 +54,19 @@ def verify(trace: "Trace") -> Verification:
     label = f"{', '.join(words)}, seed {trial.seed}"
     subject = _Subject(trace, algorithm_facts(trial))
     checks: list[Check] = []
-    with np.errstate(all="ignore"):  # of what is not even possible, see below
+    with np.errstate(all="ignore"):  # invalid values are reported by `_variables`
         for find in CHECKS:
             try:
                 checks += find(subject)
             except Exception:
-                # a variable that cannot be what it is has been named: that explains it
+                # Invalid data that an earlier check reported explains the exception.
                 if all(check.passed for check in checks):
                     raise
     return Verification(trial_id(trial), label, tuple(checks))
 
 
 class _Subject:
-    """A trace, with what several checks want to know of it."""
+    """A trace, with derived values that several checks share."""
 
     def __init__(self, trace: "Trace", algorithm: Algorithm | None) -> None:
         self.trace, self.trial = trace, trace.trial
@@ -87,7 +84,7 @@ class _Subject:
         return self.trace.status != "diverged" and bool(np.isfinite(losses).all())
 
     def carried(self, way: str, *, works: bool | None = None) -> float:
-        """Return the bytes of all ranks, or of one kind, with those after the end."""
+        """Return the bytes of all ranks, workers or servers, including the drain."""
         every = np.ones_like(self.works)
         ranks = every if works is None else self.works == works
         names = (f"bytes_{way}", f"drain_bytes_{way}")
@@ -163,7 +160,7 @@ def _lock_step(s: _Subject) -> Iterator[Check]:
 
 
 def _budget(s: _Subject) -> Iterator[Check]:
-    """Compare with the limits of `budget.Budget`, as far as they are exact."""
+    """Check the run against those limits of `budget.Budget` that are exact."""
     budget, batch = s.trial.budget, s.trial.problem.batch
     done, n = float(s.steps.sum()), s.workers
     limits = [budget.steps * n] if budget.steps else []
@@ -174,7 +171,7 @@ def _budget(s: _Subject) -> Iterator[Check]:
         limit = min(limits)
         over = n - 1
         if not (s.has_facts and s.algorithm.end_together):
-            # a worker learns of the other gradients with its next report
+            # A worker sees the global gradient count only when it next reports.
             over = 2 * n * ceil(max(1.0, COUNT_SHARE * limit / n))
         yield at_most(
             "within the budget",
@@ -207,8 +204,8 @@ def _budget(s: _Subject) -> Iterator[Check]:
 def _clock_readings(s: _Subject) -> tuple[Floats, Floats]:
     """Return each worker's own clock at the start of its last step, and at its end.
 
-    After a stop, every clock resumes at the time when the last rank had stopped. The
-    sum of a worker's step durations lacks the time that it waited for that rank.
+    After a stop, every clock resumes from the time at which the last rank stopped. The
+    sum of a worker's step durations excludes the time spent waiting for that rank.
     """
     starts, durations = s.trace["start"][s.works], s.trace["duration"][s.works]
     resumed = [float(stop.get("seconds", 0.0)) for stop in s.trace.interruptions]
@@ -227,16 +224,16 @@ def _clock_readings(s: _Subject) -> tuple[Floats, Floats]:
 
 
 def _replicas(s: _Subject) -> Iterator[Check]:
-    """Compare replicas with their mean.
+    """Check the consensus distance of replicas that should be identical.
 
-    The mean of n equal numbers has n roundings. Where the same sums arrive in another
-    order everywhere, each gradient is one rounding at each replica.
+    The mean of n equal numbers incurs n rounding errors. If replicas add the same
+    gradients in different orders, each gradient adds one rounding error per replica.
     """
     apart, norm = s.trace["consensus_distance"], s.trace["norm_of_mean"]
     if not s.sound or np.isnan(norm).all():  # trace formats 1 and 2 have no norms
         return
     if "identical" in s.algorithm.traits:
-        # squares of differences are rounded too, so a little more than n
+        # The limit exceeds n roundoffs because the squared differences are rounded too.
         far = apart / np.maximum(norm, np.finfo(float).tiny)
         yield at_most(
             "identical replicas",
@@ -271,7 +268,7 @@ def _weights(s: _Subject) -> Iterator[Check]:
     if s.algorithm.synchronous:
         steps = np.flatnonzero(np.isfinite(weights).all(axis=0))
         off = np.abs(weights[:, steps].sum(axis=0) / s.workers - 1.0)
-        # per step a weight is split into, and put together from, at most n parts
+        # Each step splits a weight into at most n parts and sums at most n parts.
         allowed = 2.0 * (s.workers + 1) * s.unit * (steps + 1.0)
         worst = int((off / allowed).argmax())
         yield at_most(
@@ -284,10 +281,10 @@ def _weights(s: _Subject) -> Iterator[Check]:
 
 
 def _bytes(s: _Subject) -> Iterator[Check]:
-    """Compare the two sides' accounts, what was still under way at the end included.
+    """Compare bytes sent with bytes received, including those in flight at the end.
 
     A plug-in may drop messages or transfer one-sidedly without declaring it, so only
-    what follows from its declared facts is checked.
+    invariants that follow from its declared facts are checked.
     """
     out, into = s.carried("out"), s.carried("in")
     builtin = not own_code.is_pinned(s.trial.algorithm.kind)
@@ -312,7 +309,7 @@ def _bytes(s: _Subject) -> Iterator[Check]:
 
 
 def _clocks(s: _Subject) -> Iterator[Check]:
-    # Traces from before hosts were told apart by their kernel know names only.
+    # Older traces identify hosts only by name, not by their running kernel.
     clocks = labels.fact(s.trace.provenance, "clocks")
     clocks = clocks or labels.fact(s.trace.provenance, "hosts")
     error = s.trace["clock_error"]
@@ -359,7 +356,7 @@ def _causality(s: _Subject) -> Iterator[Check]:
     """Check that evaluated models existed at their times, which are on the grid."""
     trace, stored = s.trace, s.trace.time_to_target
     times = trace["moment_time"]
-    if stored is None or not times.size:  # formats 1 to 8 did not promise this
+    if stored is None or not times.size:  # formats 1 to 8 do not guarantee this
         return
     yield at_most(
         "causal snapshots",
@@ -429,4 +426,4 @@ CHECKS: tuple[Callable[[_Subject], Iterator[Check]], ...] = (
     _causality,
     _staleness,
 )
-"""All there are; each yields those that apply to a trial."""
+"""All check functions; each yields the results that apply to a trial."""

@@ -1,7 +1,8 @@
-"""Which algorithm is first, how surely, and under which conditions.
+"""Ranking of algorithms, and maps of the fastest algorithm over two settings.
 
-A study that varies two numbers of its machine or its job, and besides only algorithms,
-has a *map of winners*: the first algorithm for every pair of values.
+A *winner map* shows the fastest algorithm for each pair of values. It exists for
+studies that vary exactly two numeric machine or workload settings, apart from the
+algorithm and its optimizer.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,10 +16,10 @@ from dsgd_bench.analysis.pairs import DIGITS
 from dsgd_bench.analysis.rows import Row, per_epoch
 
 CHOICES = ("algorithm.", "optimizer.")
-"""Begin the names of settings that are chosen: for each cell the best is taken."""
+"""Prefixes of the settings whose best values are selected for each cell."""
 
 CONDITIONS = ("ranks", "compute.", "network.", "problem.", "slowdown.")
-"""Begin the names of settings that describe the machine and the job."""
+"""Prefixes of the settings that describe the machine and the workload."""
 
 FAILED = ("crashed", "diverged", "unreadable")
 
@@ -50,8 +51,8 @@ def ranked(lines: Sequence[Line]) -> list[Line]:
 def surely(first: Line, other: Line) -> bool:
     """Return whether `first` led in every repeat by more than the resolution.
 
-    Repeats share seeds: data, start, gradient times and slowdowns are those of the
-    others, so times are compared within each.
+    Runs with the same repeat share their data, initial model, gradient times and
+    slowdowns, so times are compared within each repeat.
     """
     others = {row.trial.repeat: row for row in other.group.rows}
     return all(_leads(row, others.get(row.trial.repeat)) for row in first.group.rows)
@@ -66,33 +67,33 @@ def _leads(row: Row, other: Row | None) -> bool:
 
 
 def run_seconds(row: Row) -> float:
-    """Return what one run took, as `seconds` does for a point."""
+    """Return the time of one run, as `seconds` does for a configuration."""
     found = row.target.seconds if row.trial.target else per_epoch(row)
     return inf if found is None else found
 
 
 @dataclass(frozen=True)
 class Cell:
-    """What the algorithms took under the same conditions: `lines`, the first first."""
+    """Results under one pair of conditions; `lines` is sorted fastest first."""
 
     lines: tuple[Line, ...]
 
     @property
     def winner(self) -> str:
-        """The first algorithm; empty if none reached the target."""
+        """The fastest algorithm; empty if none reached the target."""
         first = self.lines[0]
         return first.algorithm if seconds(first) < inf else ""
 
     @property
     def gain(self) -> float | None:
-        """How many times sooner than the reference it is; None if that is unknown."""
+        """Speedup of the winner over the reference; None if unknown."""
         taken = [seconds(line) for line in self.lines if line.is_reference]
         known = taken and 0 < seconds(self.lines[0]) <= taken[0] < inf
         return taken[0] / seconds(self.lines[0]) if known else None
 
 
 class Border(NamedTuple):
-    """Where another algorithm is first: the changed setting, its value, the winner."""
+    """A change of winner: the changed setting, its new value, and the new winner."""
 
     key: str
     value: float
@@ -101,14 +102,14 @@ class Border(NamedTuple):
 
 @dataclass(frozen=True)
 class WinnerMap:
-    """The first algorithm under every pair of conditions.
+    """The fastest algorithm for each pair of values of two settings.
 
     Attributes
     ----------
     keys : (str, str)
-        The two settings, the first one drawn to the right.
+        Names of the two settings; the first is the horizontal axis.
     cells : mapping
-        From their values to what was found there.
+        The results for each pair of values.
     """
 
     keys: tuple[str, str]
@@ -119,9 +120,9 @@ class WinnerMap:
         return sorted({place[axis] for place in self.cells})
 
     def border(self, place: Place) -> Border | None:
-        """Return the nearest change of one setting by which another one is first.
+        """Return the smallest change of one setting that changes the winner.
 
-        Near is what takes the smallest factor; None if no change does it.
+        The size of a change is the ratio of the values. Return None if there is none.
         """
         here = self.cells[place].winner
         found = [
@@ -156,7 +157,7 @@ def winner_map(lines: Sequence[Line]) -> WinnerMap | None:
 
 
 def _apart(one: float, other: float) -> float:
-    """Return how far two values are from each other, as the log of their ratio."""
+    """Return the absolute log ratio of two values; infinite unless both are > 0."""
     return abs(log(one / other)) if one > 0 and other > 0 else inf
 
 

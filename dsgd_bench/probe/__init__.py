@@ -1,7 +1,8 @@
-"""What communication and computing cost on this machine: ``dsgd-bench probe``.
+"""Communication and compute microbenchmarks of a machine: ``dsgd-bench probe``.
 
-Measured by the verbs of the fabric, as algorithms use them, between two ranks of one
-node and of two nodes, and among all ranks. The result is a machine profile.
+The probe times the fabric operations in the way that algorithms use them: on an
+intra-node pair of ranks, on an inter-node pair, and on all ranks. The result is a
+machine profile.
 """
 
 import os
@@ -39,35 +40,35 @@ if TYPE_CHECKING:
 __all__ = ["Probe", "ProbeOptions", "groups", "pairs"]
 
 Stage: TypeAlias = Callable[[str], AbstractContextManager[None]]
-"""Shows that something is measured while its block runs."""
+"""Context manager factory that displays the name of the running measurement."""
 
 VECTORS_HELD = 3
-"""Of the largest size per rank, most of all: those of an exchange on a ring."""
+"""Peak number of largest-size vectors per rank, reached in the ring exchange."""
 
 MEMORY_SHARE = 0.8
-"""Of a node's memory that these may take."""
+"""Fraction of a node's memory that the vectors may use."""
 
 
 class Probe:
-    """One rank of a probe; collective to make.
+    """One rank of a probe run; the constructor is collective.
 
     Parameters
     ----------
     fabric : MpiFabric
         This rank's fabric.
     options : ProbeOptions
-        What was asked.
+        The command-line options.
 
     Attributes
     ----------
     stages : int
-        How many things are measured, one after the other.
+        Number of measurement stages.
 
     Raises
     ------
     ConfigError
-        If there is one rank only, the vectors do not fit, or the profile cannot be
-        written.
+        If there is only one rank, the vectors do not fit in memory, or the profile
+        cannot be written.
     """
 
     def __init__(self, fabric: "MpiFabric", options: ProbeOptions) -> None:
@@ -90,7 +91,7 @@ class Probe:
         self.stages += len(computing.TIMED) + 1 + (FAR in self._pairs)
 
     def _refusal(self) -> str:
-        """Say why this rank cannot take part, or nothing."""
+        """Return the reason why this rank cannot take part, or "" if it can."""
         largest, output = max(self._options.sizes), self._options.output
         need = VECTORS_HELD * self._per_node * largest
         host = provenance.host()
@@ -108,7 +109,7 @@ class Probe:
     def report(
         self, profile: Profile, series: dict[str, dict[str, Series]]
     ) -> list[str]:
-        """Return all that is printed, as lines; whole on rank 0. Collective."""
+        """Return the report lines, which are complete only on rank 0. Collective."""
         options = self._options
         measured = ", ".join(
             f"{name} (ranks {first} and {second})"
@@ -140,13 +141,13 @@ class Probe:
         return lines
 
     def run(self, stage: Stage) -> tuple[Profile, dict[str, dict[str, Series]]]:
-        """Measure everything.
+        """Run all measurements.
 
         Returns
         -------
         tuple
-            The profile, and the series behind it: who -> operation -> series. Both
-            are whole on rank 0 only.
+            The profile, and its raw samples as participants -> operation -> series.
+            Both are complete only on rank 0.
         """
         found = self._answers(stage)
         waits = any(
@@ -175,7 +176,7 @@ class Probe:
         return profile, series
 
     def _sharing(self) -> Sharing | None:
-        """Time patterns among the first ranks of nodes; only those have a result."""
+        """Time contention patterns on the first rank of each node; None on others."""
         nodes = [*dict.fromkeys(self._nodes)][: patterns.NODES]
         with self._part([*map(self._nodes.index, nodes)], thread=self._thread) as part:
             if part is None:
@@ -186,9 +187,9 @@ class Probe:
         return structs.replace(found, cpu_rate=rate)
 
     def _answers(self, stage: Stage) -> Busy:
-        """Ask busy targets without and with the progress thread.
+        """Test RMA progress on busy targets, without and with the progress thread.
 
-        Only classes in which this rank took part are found.
+        The result contains only the pairs to which this rank belongs.
         """
         found = {}
         for name, ranks in self._pairs.items():
@@ -206,9 +207,9 @@ class Probe:
     def _part(
         self, ranks: Sequence[int], *, thread: bool
     ) -> Iterator["MpiFabric | None"]:
-        """Give some ranks a fabric of their own; the others sleep meanwhile.
+        """Yield a sub-fabric on `ranks` and None on other ranks, which then sleep.
 
-        They wait for each other as all ranks would.
+        The sub-fabric inherits the waiting strategy (`crowded`) of the full fabric.
         """
         from dsgd_bench.fabric.mpi.bare import idle
 
@@ -225,7 +226,7 @@ class Probe:
     def _series(
         self, who: str, ranks: Sequence[int], operations: dict[str, Any], stage: Stage
     ) -> dict[str, Series]:
-        """Time all operations among some ranks; only those have results."""
+        """Time the operations on a subset of ranks; other ranks return no results."""
         found = {}
         with self._part(ranks, thread=self._thread) as part:
             for name, operation in operations.items():
@@ -277,21 +278,21 @@ class Probe:
 
 
 def _nodes(fabric: "MpiFabric") -> list[Any]:
-    """Return what tells every rank's node from others; collective.
+    """Return a node identifier for every rank; collective.
 
-    A host's name, and who shares memory there: containers, and what
-    ``MPIR_CVAR_NUM_CLIQUES`` makes of one host, are nodes of their own.
+    It combines the host name and the shared-memory group. Containers, and the groups
+    into which ``MPIR_CVAR_NUM_CLIQUES`` splits a host, thus count as separate nodes.
     """
     return list(zip(fabric.nodes(), fabric.gather(min(fabric.near)), strict=True))
 
 
 def pairs(nodes: Sequence[Any]) -> dict[str, tuple[int, int]]:
-    """Choose rank 0 and the first other rank on its node, and the first one elsewhere.
+    """Pair rank 0 with the first other rank on its node and the first on another node.
 
     Parameters
     ----------
     nodes : sequence
-        Every rank's node.
+        The node identifier of each rank.
     """
     near = [node == nodes[0] for node in nodes]
     found = {}
@@ -302,6 +303,6 @@ def pairs(nodes: Sequence[Any]) -> dict[str, tuple[int, int]]:
 
 
 def groups(size: int) -> list[int]:
-    """Return how many ranks do together what is done together: 2, 4, 8, ..., all."""
+    """Return the group sizes for timing collectives: 2, 4, 8, ..., `size`."""
     powers = [2**k for k in range(1, size.bit_length()) if 2**k < size]
     return [*powers, size]

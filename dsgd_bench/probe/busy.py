@@ -1,8 +1,8 @@
-"""Is your asynchronous really asynchronous? One-sided operations on busy targets.
+"""Test of asynchronous (passive-target) RMA progress on a busy target.
 
-For windows as our fabric makes them, and for those of ``MPI_Win_create``, which many
-programs use; first with targets that do nothing but compute, then with the progress
-thread that runs start where it is needed.
+The test covers windows from ``MPI_Win_allocate``, which the fabric uses, and from
+``MPI_Win_create``, which many other programs use. It runs first with a target that only
+computes, and then with the progress thread that trials start when necessary.
 """
 
 from functools import partial
@@ -28,10 +28,10 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 Seconds = dict[str, dict[str, float]]
-"""Kind of window -> operation -> what it took."""
+"""Window flavor -> operation -> seconds."""
 
 LENGTH = 2 * preflight.LENGTH
-"""Elements of the vectors: as many bytes as every run's preflight moves."""
+"""Vector length, chosen to transfer as many bytes as the preflight of a run."""
 
 OFFERS = {
     "mpich": "set MPIR_CVAR_ASYNC_PROGRESS=1, which keeps a core busy per rank",
@@ -39,15 +39,15 @@ OFFERS = {
     "intel": "enter MPI now and then, as I_MPI_ASYNC_PROGRESS does not serve windows",
     "openmpi": "enter MPI now and then, as Open MPI has no progress thread of its own",
 }
-"""Family of an MPI library -> what programs without a thread like ours can do."""
+"""Advice by MPI library family for programs that have no progress thread."""
 
 UNKNOWN = "see your MPI library's manual on asynchronous progress"
 
 
 def times(pair: "MpiFabric") -> Seconds:
-    """Time every operation on a target that computes, per kind of window; collective.
+    """Time every RMA operation on a computing target, per window flavor; collective.
 
-    Equal on both ranks.
+    Both ranks return the same result.
     """
     from dsgd_bench.fabric.mpi.bare import created
     from dsgd_bench.fabric.mpi.window import MpiVectorWindow, MpiWordWindow, allocated
@@ -77,7 +77,7 @@ def _operations(vectors: VectorWindow, words: WordWindow) -> preflight.Operation
 
 
 def answers(alone: Seconds, with_thread: Seconds) -> dict[str, dict[str, Answer]]:
-    """Judge every operation by its times without and with the progress thread."""
+    """Classify each operation by its times without and with the progress thread."""
     return {
         flavor: {
             name: Answer(before, after, _verdict(before, after))
@@ -97,14 +97,14 @@ def _verdict(alone: float, with_thread: float) -> Verdict:
 
 
 def remedies(busy: Busy, family: str) -> tuple[str, ...]:
-    """Return sentences on what mends the operations that wait; none if none does.
+    """Return advice for the operations that wait for the target; empty if none do.
 
     Parameters
     ----------
     busy : Busy
-        What was found.
+        Results of the progress test.
     family : str
-        Of the MPI library, one of `mpi_bugs.LIBRARIES`.
+        Family of the MPI library, one of `mpi_bugs.LIBRARIES`.
     """
     said = []
     for pair, flavors in busy.items():

@@ -1,4 +1,4 @@
-"""What computing takes here: gradients, codecs, and looking at the clock."""
+"""Compute microbenchmarks: gradient time, codec throughput and timer overhead."""
 
 from collections.abc import Callable
 from functools import partial
@@ -20,30 +20,30 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 WITHOUT = ("message", "torch")
-"""One computes nothing, the other is whatever its user writes."""
+"""Problems that are not timed: one computes nothing, and the other is user-defined."""
 
 TIMED = tuple(kind for kind in problems.PROBLEMS if kind not in WITHOUT)
 
 BATCH = 32
-"""Samples of a gradient."""
+"""Batch size of the timed gradients."""
 
 BATCHES = 8
-"""Different batches that take turns."""
+"""Number of distinct batches that the benchmark cycles through."""
 
 CODED = 2**20
-"""Elements of a vector that is coded, at most: arithmetic bounds codecs, not memory."""
+"""Maximum vector length for timing codecs; they are limited by compute, not memory."""
 
 SHARE = 0.01
-"""Of the elements, where a codec sends only some."""
+"""Fraction of the elements that sparsifying codecs keep."""
 
 LOOKS = 1000
-"""Looks at the clock at a stretch; the quickest of `STRETCHES` counts."""
+"""Clock reads per timing loop; the fastest of `STRETCHES` loops is reported."""
 
 STRETCHES = 20
 
 
 def gradient(fabric: "MpiFabric", kind: str, options: ProbeOptions) -> GradientTime:
-    """Time gradients of a problem as it is by default; all ranks compute at once."""
+    """Time the gradients of a problem with default settings, on all ranks at once."""
     problem = problems.make(ProblemSpec(kind, batch=BATCH), 0)
     x = problem.initial()
     out = np.empty_like(x)
@@ -57,7 +57,7 @@ def gradient(fabric: "MpiFabric", kind: str, options: ProbeOptions) -> GradientT
 
 
 def codecs(fabric: "MpiFabric", options: ProbeOptions) -> dict[str, CodecSpec]:
-    """Time how fast every codec writes and reads; all ranks compute at once."""
+    """Measure each codec's encode and decode throughput, on all ranks at once."""
     stream = rng.generator(0, "bench", fabric.rank)
     values = stream.standard_normal(min(max(options.lengths), CODED), np.float32)
     read = np.empty_like(values)
@@ -79,7 +79,7 @@ def codecs(fabric: "MpiFabric", options: ProbeOptions) -> dict[str, CodecSpec]:
 def _timed(
     fabric: "MpiFabric", work: Callable[[], object], options: ProbeOptions
 ) -> NDArray[np.float64]:
-    """Let all ranks work at once; return the seconds, of shape (ranks, samples)."""
+    """Time `work` on all ranks at once; return seconds, shape (ranks, samples)."""
 
     def once() -> Sample:
         begun = fabric.now()
@@ -93,7 +93,7 @@ def _timed(
 
 
 def timer(now: Callable[[], float]) -> float:
-    """Return the seconds that one look at the clock takes."""
+    """Return the overhead of one clock read, in seconds."""
     stretches = []
     for _ in range(STRETCHES):
         begun = now()

@@ -1,13 +1,13 @@
-"""A straight line through times over sizes: what an empty one takes, and the rate.
+"""Robust fit of latency and bandwidth to times measured at several message sizes.
 
-Sizes and times span many powers of ten, so what counts is the ratio of line and time,
-twice as long as bad as half; and single sizes may be far off (protocols and caches
-change), so ratios beyond the usual weigh less (P. Huber, "Robust estimation of a
-location parameter", Annals of Mathematical Statistics 35, 1964).
+Sizes and times span many orders of magnitude, so the fit uses log ratios: a factor of 2
+counts the same in either direction. Single sizes can be outliers because of protocol
+switches and cache effects, so large residuals are down-weighted (P. Huber, "Robust
+estimation of a location parameter", Annals of Mathematical Statistics 35, 1964).
 
-The rate is that of the long ones, as models are. Short ones may take less than their
-part of it, in the buckets of shaped links or in buffers: over links of 200 Mbit/s all
-sizes together gave 270.
+The bandwidth is fitted to large messages only, since models are large. Small messages
+can appear faster because of buffers or the token buckets of shaped links: on 200 Mbit/s
+links, a fit to all sizes gave 270 Mbit/s.
 """
 
 from collections.abc import Sequence
@@ -17,20 +17,20 @@ import numpy as np
 from numpy.typing import NDArray
 
 ROUNDS = 100
-"""Steps of Gauss and Newton, weights in turns with the line; it settles long before."""
+"""Number of reweighted Gauss-Newton iterations; the fit converges much earlier."""
 
 USUAL = 1.345 * 1.4826
-"""Times the median residual: up to there residuals count in full. For normal noise
-the line is then 95 % as sure as that of least squares."""
+"""Huber threshold as a multiple of the median absolute residual. With normal noise, the
+fit has 95 % of the efficiency of least squares."""
 
 LONG = 1 / 16
-"""Share of the largest size from which on the times tell the rate."""
+"""Smallest size used to fit the bandwidth, as a fraction of the largest size."""
 
 LONGEST_STEP = 0.9
-"""Share of its value by which the line may fall in a step: it stays above 0."""
+"""Largest relative decrease of the fitted times per iteration; keeps them positive."""
 
 SMALLEST = 1e-6
-"""Residual below which all are equally good."""
+"""Lower limit of the Huber threshold; smaller residuals always have full weight."""
 
 BITS = 8
 
@@ -39,16 +39,16 @@ Vector = NDArray[np.float64]
 
 @dataclass(frozen=True)
 class Line:
-    """``t(m) = seconds + 8 m / rate``, of m bytes.
+    """Linear cost model ``t(m) = seconds + 8 m / rate`` for a message of m bytes.
 
     Attributes
     ----------
     seconds : float
-        Of an empty one.
+        Latency: the time of an empty message.
     rate : float
-        Bit/s; 0 where size makes no difference.
+        Bandwidth in bit/s; 0 if the time does not depend on the size.
     residual_median, residual_max : float
-        Distance of the times from the line, relative to the times.
+        Median and maximum error of the fit, relative to the measured times.
     """
 
     seconds: float
@@ -58,14 +58,14 @@ class Line:
 
 
 def line(sizes: Sequence[int], times: Sequence[float]) -> Line:
-    """Fit the line; neither an empty one nor a byte can take less than nothing.
+    """Fit the cost model, with non-negative latency and time per byte.
 
     Parameters
     ----------
     sizes : sequence of int
-        Bytes. Of a single size no rate can be seen.
+        Message sizes in bytes. With only one distinct size, the bandwidth is 0.
     times : sequence of float
-        Seconds, above 0.
+        Measured times in seconds, all positive.
     """
     if len(set(sizes)) == 1:
         return Line(float(np.median(times)), 0.0, 0.0, 0.0)
@@ -80,10 +80,10 @@ def line(sizes: Sequence[int], times: Sequence[float]) -> Line:
 
 
 def _fitted(columns: Vector, t: Vector, known: Vector | float = 0.0) -> Vector:
-    """Return what ``columns`` are multiplied with to be, with what is known, like t."""
+    """Return the coefficients c for which ``columns @ c + known`` best fits `t`."""
     weights, fitted, off = np.ones(len(t)), t, np.zeros(len(t))
     for _ in range(ROUNDS):
-        # log t = log fitted + d fitted / fitted, and fitted is linear
+        # Linearize: log t = log fitted + d fitted / fitted; fitted is linear in c.
         target = 1 + np.maximum(off, -LONGEST_STEP) - known / fitted
         found = _bounded(columns / fitted[:, None], target, weights)
         fitted = columns @ found + known
@@ -94,13 +94,13 @@ def _fitted(columns: Vector, t: Vector, known: Vector | float = 0.0) -> Vector:
 
 
 def _bounded(columns: Vector, target: Vector, weights: Vector) -> Vector:
-    """Solve ``columns @ found = target``, weighted, of one or two columns.
+    """Solve ``columns @ found = target`` by weighted non-negative least squares.
 
-    Nothing that is found is below 0: where the best line has one coefficient there, the
-    best allowed one has it at 0.
+    There are one or two columns. If the unconstrained solution has a negative
+    coefficient, the constrained solution has that coefficient at 0.
     """
     root = np.sqrt(weights)
-    scale = np.linalg.norm(columns, axis=0)  # the two are of very different size
+    scale = np.linalg.norm(columns, axis=0)  # the columns differ greatly in magnitude
     scaled = root[:, None] * columns / scale
     found: Vector = np.linalg.lstsq(scaled, root * target, rcond=None)[0] / scale
     if (found >= 0).all():

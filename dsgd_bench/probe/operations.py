@@ -1,9 +1,8 @@
-"""Every operation of the fabric, timed the way that algorithms use it.
+"""Timing loops for the fabric operations, which mirror how algorithms use them.
 
-Between two ranks: messages there and back, of which half counts, and one-sided
-operations of rank 0, each complete before the next one; rank 1 waits in MPI meanwhile.
-Among all ranks: one after the other without a pause, so each begins when the last one
-is over, and the mean of all ranks counts.
+Point-to-point messages are timed as half of a ping-pong round trip. RMA operations are
+issued by rank 0 and completed one at a time, while rank 1 waits inside MPI. Collective
+operations run back to back without a pause, and their times are averaged over ranks.
 """
 
 from collections.abc import Callable
@@ -37,22 +36,22 @@ VECTORS: dict[str, Callable[[VectorWindow, Vector, int], None]] = {
     "accumulate": lambda window, x, rank: window.accumulate(x, rank, slice(0, x.size)),
     "get_accumulate": lambda window, x, rank: window.fetch(rank, slice(0, x.size), x),
 }
-"""One-sided operations on vectors by their names in MPI; they only start."""
+"""Nonblocking RMA operations on vectors, by their MPI names."""
 
 WORDS: dict[str, Callable[[WordWindow, int], object]] = {
     "fetch_and_op": lambda window, rank: window.add(1, rank, 0),
     "compare_and_swap": lambda window, rank: window.compare_and_swap(0, 0, rank, 1),
 }
-"""Those on one word, each on a word of its own; complete on return."""
+"""Blocking atomic operations on one word; each uses a separate word."""
 
 WORD = 8
 LR = 1e-3
 FEW = 10
-"""Samples of arithmetic: what is sent beside it may take long."""
+"""Maximum sample count for updates, because the concurrent transfer can be slow."""
 
 
 def send_receive(pair: "MpiFabric", options: ProbeOptions) -> Series:
-    """Time messages from rank to rank, one way; the same on both."""
+    """Time one-way messages by ping-pong; both ranks return their measurements."""
     longest = max(options.lengths)
     out, into = np.ones(longest, np.float32), np.empty(longest, np.float32)
     messages = pair.messages()
@@ -83,7 +82,7 @@ def send_receive(pair: "MpiFabric", options: ProbeOptions) -> Series:
 
 
 def on_vectors(name: str, pair: "MpiFabric", options: ProbeOptions) -> Series:
-    """Time one of `VECTORS` and its flush; only rank 0 knows."""
+    """Time one of `VECTORS` including its flush; only rank 0 has the result."""
     operation, longest = VECTORS[name], max(options.lengths)
     window = pair.vectors(longest, np.empty(0, np.float32))
     found = Series((), [])
@@ -106,7 +105,7 @@ def on_vectors(name: str, pair: "MpiFabric", options: ProbeOptions) -> Series:
 
 
 def on_words(name: str, pair: "MpiFabric", options: ProbeOptions) -> Series:
-    """Time one of `WORDS`; only rank 0 knows."""
+    """Time one of `WORDS`; only rank 0 has the result."""
     operation = WORDS[name]
     window = pair.words(2)
     found = Series((), [])
@@ -125,13 +124,13 @@ def on_words(name: str, pair: "MpiFabric", options: ProbeOptions) -> Series:
 
 
 def allreduce(group: "MpiFabric", options: ProbeOptions) -> Series:
-    """Time the mean over all ranks; the same on all."""
+    """Time an averaging all-reduce; all ranks return the same result."""
     x = np.ones(max(options.lengths), np.float32)
     return _together(group, options, lambda n: group.average(x[:n]))
 
 
 def neighborhood(group: "MpiFabric", options: ProbeOptions) -> Series:
-    """Time exchanging vectors with both neighbors on a ring; the same on all ranks."""
+    """Time an exchange with both ring neighbors; all ranks return the same result."""
     longest = max(options.lengths)
     neighbors = graphs.make("ring", group.size).neighbors[group.rank]
     out = np.ones(longest, np.float32)
@@ -151,18 +150,18 @@ def update(group: "MpiFabric", options: ProbeOptions) -> Series:
 
 
 def busy_update(group: "MpiFabric", options: ProbeOptions) -> Series:
-    """Time the same while every rank sends a vector to the next one.
+    """Time the update of `update` while every rank sends a vector to the next rank.
 
-    Ranks update one after the other, spread over the first half of the transfer. All at
-    its start, they met each other and the filling of empty sockets, which few updates
-    of a run do.
+    The updates are staggered over the first half of the transfer. If all began at its
+    start, they would compete with each other and with the filling of empty socket
+    buffers, which is rare in a real run.
     """
     descend = _descending(group, options)
     out, into = np.ones((2, max(options.lengths)), np.float32)
     after, before = (group.rank + 1) % group.size, (group.rank - 1) % group.size
     with Exchange(group) as exchange:
         transfer = partial(exchange.overlapped, [(out, after)], [(into, before)])
-        for _ in range(2):  # the first one connects
+        for _ in range(2):  # the first round establishes the connections
             group.barrier()
             begun = group.now()
             with transfer():
@@ -179,7 +178,7 @@ def busy_update(group: "MpiFabric", options: ProbeOptions) -> Series:
 
 
 def _descending(group: "MpiFabric", options: ProbeOptions) -> Callable[[], Sample]:
-    """Return what times one update, block by block as optimizers do it."""
+    """Return a function that times one update, done blockwise as in the optimizers."""
     x, g = np.ones((2, max(options.lengths)), np.float32)
     scratch = Scratch(x)
 
@@ -195,7 +194,7 @@ def _descending(group: "MpiFabric", options: ProbeOptions) -> Callable[[], Sampl
 def _together(
     group: "MpiFabric", options: ProbeOptions, run: Callable[[int], None]
 ) -> Series:
-    """Time what all ranks do at once and that is complete on return."""
+    """Time a blocking operation that all ranks execute together, at every size."""
 
     def once(length: int) -> Sample:
         begun = group.now()
@@ -215,7 +214,7 @@ def _together(
 def _by_all(
     group: "MpiFabric", options: ProbeOptions, once: Callable[[], Sample]
 ) -> Series:
-    """Time what all ranks do at once with vectors of the largest size."""
+    """Sample `once` on all ranks simultaneously, at the largest vector size only."""
     group.barrier()
     own = sampled(once, options, lambda _: min(FEW, options.iterations))
     mean = np.mean(group.gather(own), axis=0)
@@ -223,7 +222,7 @@ def _by_all(
 
 
 def _fewest(group: "MpiFabric") -> Callable[[int], int]:
-    """Return what makes the count of every rank that of the most hurried one."""
+    """Return a function that reduces the ranks' sample counts to their minimum."""
     return lambda count: min(group.gather(count))
 
 
@@ -234,10 +233,10 @@ BETWEEN_TWO: dict[str, Callable[["MpiFabric", ProbeOptions], Series]] = {
     "allreduce": allreduce,
     "neighborhood": neighborhood,
 }
-"""What is timed for every class of pairs."""
+"""Operations timed on the intra-node and the inter-node pair."""
 
 AMONG_MANY = {"allreduce": allreduce, "neighborhood": neighborhood}
-"""What is timed for several numbers of ranks."""
+"""Operations timed at several group sizes."""
 
 BY_ALL = {"update": update, "busy_update": busy_update}
-"""What is timed for all ranks: arithmetic on vectors, alone and beside a transfer."""
+"""Vector updates timed on all ranks, without and with a concurrent transfer."""

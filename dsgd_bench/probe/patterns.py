@@ -1,9 +1,9 @@
-"""Several messages at once between nodes: their times, and ports that explain them.
+"""Inter-node contention benchmarks, and the fit of the simulator's NIC parameters.
 
-A single pair tells the rate of an empty port. Which algorithm is first is decided where
-ports are full: at a server, on a ring, where pairs exchange side by side. One rank of
-every node takes part. The numbers of the fluid model are fitted by simulating the same
-patterns with it, so they mean here what they mean in a simulation.
+A single pair of ranks measures only the bandwidth of an idle NIC. The ranking of
+algorithms depends on saturated NICs: at a server, on a ring, or when several pairs
+exchange at once. One rank per node takes part. The parameters of the fluid model are
+fitted by simulating the same patterns, so they have the same meaning as in simulations.
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,31 +24,31 @@ from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.ranges import FASTEST, SLOWEST
 
 Pattern: TypeAlias = Sequence[tuple[int, int]]
-"""Messages of one size that start together: from which node, and to which."""
+"""(source, target) nodes of equal-sized messages that start together."""
 
 NODES = 32
-"""Nodes that take part, at most: one receives a message of each at once."""
+"""Maximum number of participating nodes; one receives from all the others at once."""
 
 ALONE, RING = "one message", "ring"
 
 GRID, ZOOMS = 7, 5
-"""Values of each number that the fit tries, and how often it does so around the best.
-Times have bends where another link becomes the fullest, so gradients do not help."""
+"""Grid points per parameter, and number of rounds of the grid search. The times have
+kinks where the bottleneck link changes, so gradient-based fitting does not work."""
 
 LONG, STEADY = 2**20, 1.1
-"""Bytes from which on a message tells the rate, and by which factor two timings of it
-may differ on a steady machine."""
+"""Minimum message size in bytes that reflects the bandwidth, and the largest ratio of
+two timings of such a message on a quiet machine."""
 
 WORK_ELEMENTS = 16_384
-"""Of the arithmetic that stands for a gradient: in the cache, and without the GIL."""
+"""Array length of the dummy gradient work, which fits in cache and releases the GIL."""
 
 
 def patterns(nodes: int) -> dict[str, Pattern]:
-    """Return the patterns of two or more nodes by their names."""
+    """Return the traffic patterns for two or more nodes, by name."""
     pairs = [(k, k + 1) for k in range(0, nodes - 1, 2)]
     ring = [(k, (k + 1) % nodes) for k in range(nodes)]
     found: dict[str, Pattern] = {ALONE: pairs[:1], RING: ring}
-    if nodes > 2:  # the ring of two is their exchange
+    if nodes > 2:  # with two nodes, the ring is already an exchange
         found["ring both ways"] = ring + _back(ring)
         found["exchange"] = pairs[:1] + _back(pairs[:1])
     if len(pairs) > 1:
@@ -70,8 +70,9 @@ def measure(group: Fabric, options: ProbeOptions) -> tuple[int, dict[str, float]
     Returns
     -------
     tuple
-        Bytes of a message: the largest size, or what lets a rank receive from all in
-        the memory of two of these. And by pattern, seconds until all have arrived.
+        The message size in bytes, and the completion time of each pattern in seconds.
+        The size is the largest requested size, reduced if necessary so that a rank's
+        receive buffers total at most twice that size.
     """
     length = max(1, 2 * max(options.lengths) // max(2, group.size - 1))
     out, *into = np.ones((group.size, length), np.float32)
@@ -95,8 +96,9 @@ def measure(group: Fabric, options: ProbeOptions) -> tuple[int, dict[str, float]
 def cpu_rate(group: Fabric, size: int, seconds: float) -> float:
     """Return `NetworkSpec.cpu_rate`; 0 where no computing time is lost. Collective.
 
-    Ranks compute for the `seconds` that messages of `size` bytes take around the ring,
-    in turns without and beside them, and count how far they get.
+    Each rank computes for `seconds`, the time of the ring pattern with messages of
+    `size` bytes. Its compute throughput is measured alternately without and with that
+    transfer in progress.
     """
     out, into = np.ones((2, size // ITEM), np.float32)
     after, before = (group.rank + 1) % group.size, (group.rank - 1) % group.size
@@ -114,7 +116,7 @@ def cpu_rate(group: Fabric, size: int, seconds: float) -> float:
 
 
 def _speed(group: Fabric, seconds: float) -> float:
-    """Compute for some seconds; return the pieces of arithmetic per second."""
+    """Run dummy work for `seconds` and return the iterations per second."""
     x, y = np.ones((2, WORK_ELEMENTS))
     begun, pieces = group.now(), 0
     while not pieces or group.now() < begun + seconds:
@@ -124,17 +126,17 @@ def _speed(group: Fabric, seconds: float) -> float:
 
 
 def fitted(nodes: int, size: int, seconds: Mapping[str, float]) -> Sharing:
-    """Return the ports whose patterns take most nearly what was measured.
+    """Fit the NIC parameters `duplex` and `crowded` to the measured pattern times.
 
-    Times count in units of the single message, and their squared log ratios are summed.
-    Of ports that fit equally well, the more ideal ones are taken.
+    Times are normalized by the time of a single message, and the sum of squared log
+    ratios is minimized. Ties are resolved in favor of the more ideal NIC.
 
     Parameters
     ----------
     nodes, size : int
-        How many took part; bytes of a message.
+        Number of participating nodes, and message size in bytes.
     seconds : mapping
-        What each of `patterns` took.
+        Measured time of each of the `patterns`.
     """
     named = patterns(nodes)
     measured = np.array([seconds[name] for name in named]) / seconds[ALONE]
@@ -160,8 +162,8 @@ def fitted(nodes: int, size: int, seconds: Mapping[str, float]) -> Sharing:
 def unsteady(pair: Measured, sharing: Sharing) -> list[str]:
     """Return a warning if the first and the last timing of a long message disagree.
 
-    Every simulation takes its rate from the `pair`, timed within a few seconds. When
-    other work took the cores just then, all simulated steps were a fifth too long.
+    Simulations take their bandwidth from `pair`, which is timed within a few seconds.
+    Background load during that interval has made all simulated steps 20 % too long.
     """
     first = float(np.interp(sharing.size, pair.sizes, pair.medians))
     last = sharing.patterns[ALONE].measured
@@ -177,7 +179,7 @@ def unsteady(pair: Measured, sharing: Sharing) -> list[str]:
 def _simulated(
     nodes: int, all_: Sequence[Pattern], duplex: float, crowded: float
 ) -> list[float]:
-    """Return what patterns take where a message alone takes 1."""
+    """Return the simulated time of each pattern, relative to a single message."""
     spec = NetworkSpec(far=LinkSpec(rate=BITS), duplex=duplex, crowded=crowded)
     network, found = SharedInterconnect(spec, nodes), []
     for pattern in all_:

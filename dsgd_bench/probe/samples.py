@@ -1,4 +1,4 @@
-"""What was asked of the probe, and how one operation is timed over all sizes."""
+"""Probe options, and sampling of one operation over all message sizes."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -13,45 +13,45 @@ from dsgd_bench.probe import fit
 from dsgd_bench.spec.machine_profile import Measured
 
 ITEM = 4
-"""Bytes of an element: models are float32."""
+"""Bytes per element; models are float32."""
 
 LIMIT = 0.2
-"""Seconds that one size of one operation may take; large ones are timed less often."""
+"""Time budget in seconds per operation and size; large sizes get fewer samples."""
 
 FEWEST = 5
-"""But so often at least."""
+"""Minimum number of samples to which `LIMIT` can reduce the count."""
 
 TRIES = 3
-"""Calls by the quickest of which the number of those that count is chosen."""
+"""Number of calibration calls; the fastest one determines the sample count."""
 
 SMALL = 1024
-"""Bytes up to which the time that starting takes is an operation's overhead."""
+"""Largest size in bytes whose initiation time is used to estimate the overhead."""
 
 Sample: TypeAlias = tuple[float, float]
-"""Seconds until the starting call has returned, and until all is done."""
+"""Seconds until the initiating call returns, and until the operation completes."""
 
 
 @dataclass(frozen=True)
 class ProbeOptions:
-    """What ``dsgd-bench probe`` was asked.
+    """Command-line options of ``dsgd-bench probe``.
 
     Attributes
     ----------
     sizes : tuple of int
-        Bytes, two at least.
+        Message sizes in bytes; at least two.
     iterations, warm_up : int
-        Samples that count, where they are quick, and that come before.
+        Maximum number of timed samples, and number of untimed calls before them.
     percentiles : tuple of float
-        Printed beside the median.
+        Percentiles to print in addition to the median.
     full : bool
-        Whether minimum, maximum and number of samples are printed.
+        Whether to print the minimum, the maximum and the number of samples.
     output : Path
-        Where the profile goes.
+        Destination of the profile.
 
     Raises
     ------
     ConfigError
-        For sizes through which there is no line.
+        If the sizes give fewer than two distinct vector lengths, too few for a fit.
     """
 
     sizes: tuple[int, ...]
@@ -70,27 +70,27 @@ class ProbeOptions:
 
     @property
     def lengths(self) -> tuple[int, ...]:
-        """Elements of the vectors that have these sizes."""
+        """The distinct vector lengths, in elements, that correspond to `sizes`."""
         return tuple(dict.fromkeys(max(1, size // ITEM) for size in self.sizes))
 
 
 @dataclass(frozen=True)
 class Series:
-    """One operation over all sizes.
+    """Timing samples of one operation at all sizes.
 
     Attributes
     ----------
     sizes : tuple of int
-        Bytes.
+        Message sizes in bytes.
     samples : list of array of shape (count, 2)
-        A `Sample` per row, for every size.
+        One array per size, with one `Sample` per row.
     """
 
     sizes: tuple[int, ...]
     samples: list[NDArray[np.float64]]
 
     def measured(self) -> Measured:
-        """Return what goes into the profile."""
+        """Return the quantiles and the fitted cost model for the profile."""
         whole = [samples[:, 1] for samples in self.samples]
         medians, p10, p90 = (
             tuple(float(np.quantile(times, fraction)) for times in whole)
@@ -119,7 +119,7 @@ class Series:
 def by_length(
     lengths: Sequence[int], time: Callable[[int], NDArray[np.float64]]
 ) -> Series:
-    """Return the series of an operation that takes `time` of so many elements."""
+    """Return the series obtained by calling `time` for each vector length."""
     return Series(tuple(n * ITEM for n in lengths), [time(n) for n in lengths])
 
 
@@ -133,15 +133,15 @@ def sampled(
     Parameters
     ----------
     once : callable
-        Does it once and returns what it took.
+        Runs the operation once and returns its `Sample`.
     options : ProbeOptions
-        How often.
+        Supplies the iteration and warm-up counts.
     agree : callable, optional
-        Turns this rank's count into that of all ranks that take part.
+        Maps this rank's sample count to the count that all participating ranks use.
     """
     quickest = min(once()[1] for _ in range(TRIES))
     affordable = max(FEWEST, round(LIMIT / quickest))
     count = agree(min(options.iterations, affordable))
-    for _ in range(options.warm_up if count > FEWEST else 0):  # else the tries suffice
+    for _ in range(options.warm_up if count > FEWEST else 0):  # else `TRIES` suffice
         once()
     return np.array([once() for _ in range(count)])

@@ -1,6 +1,6 @@
-"""What the probe prints: times by size, the lines through them, who answers, gradients.
+"""Output tables of the probe: latencies, fits, RMA progress and compute times.
 
-In the manner of the OSU benchmarks: comments begin with ``#``, sizes are bytes.
+As in the OSU Micro-Benchmarks, comments begin with ``#`` and sizes are in bytes.
 """
 
 import textwrap
@@ -29,14 +29,14 @@ QUESTION = "Is your asynchronous really asynchronous?"
 
 
 def latencies(title: str, found: Mapping[str, Series]) -> list[str]:
-    """Return the medians of all operations, in a line per size.
+    """Format the median times of all operations, with one row per size.
 
     Parameters
     ----------
     title : str
-        What stands above.
+        Heading of the table.
     found : mapping
-        Operation -> its series.
+        The series of each operation, by name.
     """
     medians = {
         name: dict(zip(series.sizes, series.measured().medians, strict=True))
@@ -52,7 +52,7 @@ def latencies(title: str, found: Mapping[str, Series]) -> list[str]:
 
 
 def details(title: str, series: Series, options: ProbeOptions) -> list[str]:
-    """Return all that is known of one operation, in a line per size."""
+    """Format the detailed statistics of one operation, with one row per size."""
     rows: list[Row] = []
     for size, samples in zip(series.sizes, series.samples, strict=True):
         starts, whole = samples.T.tolist()
@@ -76,7 +76,7 @@ def details(title: str, series: Series, options: ProbeOptions) -> list[str]:
 
 
 def lines(profile: Profile) -> list[str]:
-    """Return the line that was fitted to each operation, and how well it fits."""
+    """Format the fitted latency, bandwidth and residuals of each operation."""
     rows = [
         _line(pair, name, found)
         for pair, operations in profile.pairs.items()
@@ -108,7 +108,7 @@ def _line(who: str, name: str, found: Measured) -> Row:
 
 
 def sharing(found: Sharing) -> list[str]:
-    """Return what several messages at once take, and the ports that were fitted."""
+    """Format the times of the contention patterns and the fitted NIC parameters."""
     rows = [
         {
             "Pattern": name,
@@ -128,7 +128,7 @@ def sharing(found: Sharing) -> list[str]:
 
 
 def answers(profile: Profile) -> list[str]:
-    """Return how busy targets answer, the verdict, and what mends it."""
+    """Format the results of the RMA progress test, with verdicts and advice."""
     rows = [
         {
             "Who": pair,
@@ -156,7 +156,7 @@ def _wrapped(sentence: str) -> list[str]:
 
 
 def _verdicts(profile: Profile) -> list[tuple[str, str]]:
-    """Return the answer to the question for each class of pairs."""
+    """Return the overall RMA progress verdict for each pair of ranks."""
     found = []
     for pair, flavors in profile.busy.items():
         verdicts = {answer.verdict for answer in flavors[ALLOCATED].values()}
@@ -171,7 +171,7 @@ def _verdicts(profile: Profile) -> list[tuple[str, str]]:
 
 
 def codecs(profile: Profile) -> list[str]:
-    """Return how fast codecs write and read."""
+    """Format the encode and decode throughput of the codecs."""
     rows = [
         {
             "Codec": name,
@@ -185,7 +185,7 @@ def codecs(profile: Profile) -> list[str]:
 
 
 def computing(profile: Profile) -> list[str]:
-    """Return what gradients take, and what the clock does."""
+    """Format the gradient times and the timer overhead."""
     rows = [
         {
             "Gradient of": kind,

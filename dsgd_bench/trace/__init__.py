@@ -1,9 +1,9 @@
-"""The record of a trial: one shard per rank while it runs, one trace file after.
+"""HDF5 traces of trials: one shard per rank during a run, one merged file after it.
 
-Every rank appends to an HDF5 file of its own and flushes it twice a second, from a
-thread, so a kill costs at most the last half second. `merge` makes one netCDF-4
-compatible file of the shards, with dimension scales and units, that opens in h5py and
-in ``xarray.open_dataset(path, engine="h5netcdf")``.
+Each rank appends to its own HDF5 file, which a background thread flushes twice a
+second, so killing a run loses at most the last half second. `merge` combines the shards
+into one netCDF-4 compatible file with dimension scales and units. It can be opened with
+h5py or with ``xarray.open_dataset(path, engine="h5netcdf")``.
 """
 
 import json
@@ -64,21 +64,21 @@ class Trace:
     Attributes
     ----------
     path : Path
-        Where it lies.
+        Location of the file.
     trial : Trial
-        What was run.
+        The trial that was run.
     study, status, reason, fabric : str
-        As written in the file.
+        As stored in the file.
     provenance, progress, counts : dict
-        As written in the file.
+        As stored in the file.
     staleness : str
-        What the variable of that name means: a key of `algorithms.facts.STALENESS`.
+        Definition of the ``staleness`` variable: a key of `algorithms.facts.STALENESS`.
     interruptions : list of dict
-        When and where the trial was stopped, to go on later.
+        When and where the trial was stopped before being resumed.
     epoch_samples, model_bytes : int
-        Samples of one epoch; size of one model or gradient, 0 if the file lacks it.
+        Samples per epoch, and size of one model or gradient (0 if not stored).
     optimum : float or None
-        Lowest training loss, where it is known.
+        Minimum of the training loss, if known.
     time_to_target : TimeToTarget or None
         When and by which rule the target was met; None in traces of formats 1 to 8.
     bounds : pair of Bound or None
@@ -158,7 +158,7 @@ class Trace:
         return list(VARIABLES)
 
     def to_xarray(self) -> "xarray.Dataset":
-        """Return all variables with their dimensions, units and meanings.
+        """Return all variables with their dimensions, units and descriptions.
 
         Raises
         ------
@@ -184,8 +184,8 @@ def open_trace(path: str | os.PathLike[str]) -> Trace:
     Raises
     ------
     TraceError
-        If the file is missing, damaged, or of a later schema, or its variables are not
-        of one number of ranks, steps and evaluation points.
+        If the file is missing, is damaged or has a newer schema, or if its variables
+        disagree on the number of ranks, steps or evaluation points.
     """
     if not isinstance(path, str | os.PathLike):
         raise TraceError(f"{path!r:.80} is no file: name a trace by its path")
@@ -193,15 +193,15 @@ def open_trace(path: str | os.PathLike[str]) -> Trace:
 
 
 def _decoded(text: Any, kind: type[Kind]) -> Kind:
-    """Return what a text in JSON says, if it is of a kind.
+    """Parse JSON text and validate it against a type.
 
-    Earlier versions wrote halves of letters into it, see `escape.utf8`.
+    Text written by earlier versions may contain lone surrogates; see `escape.utf8`.
     """
     return msgspec.convert(json.loads(text), kind)
 
 
 def fabric_of(path: Path) -> str:
-    """Return ``"mpi"`` or ``"virtual"``; nothing if the file cannot tell."""
+    """Return a trace's fabric, ``"mpi"`` or ``"virtual"``; "" if it cannot be read."""
     try:
         with reading.opened(path) as file:
             name = str(file.attrs["dsgd_fabric"])
@@ -226,6 +226,6 @@ def origin_of(path: Path) -> tuple[dict[str, Any], dict[str, Any]]:
 
 
 def hdf5() -> tuple[str, bool]:
-    """Return the versions of h5py and HDF5, and whether it is the parallel build."""
+    """Return the h5py and HDF5 versions, and whether h5py has MPI support."""
     versions = f"h5py {h5py.version.version} with HDF5 {h5py.version.hdf5_version}"
     return versions, bool(h5py.get_config().mpi)

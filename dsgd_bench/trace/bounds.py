@@ -1,6 +1,6 @@
-"""The least time per step of a trial on links of known rates, as its algorithm says.
+"""Lower bounds on the time per step of a trial, given the link bandwidths.
 
-How it comes about stands in `dsgd_bench.algorithms.bounds`.
+Each algorithm declares its own bound; `dsgd_bench.algorithms.bounds` has the formulas.
 """
 
 from collections.abc import Mapping
@@ -17,7 +17,7 @@ from dsgd_bench.slowdowns.stored import slowdown_facts, slowed_workers
 from dsgd_bench.spec.trial import Trial
 
 Bounds = tuple[Bound | None, Bound | None]
-"""The bound at the nominal link rates, and at the rates that raw MPI calls reached."""
+"""The bounds at the nominal bandwidth and at the bandwidth of the raw-MPI baseline."""
 
 
 def run_bounds(trial: Trial, model_bytes: int, provenance: Mapping[str, Any]) -> Bounds:
@@ -33,7 +33,7 @@ def run_bounds(trial: Trial, model_bytes: int, provenance: Mapping[str, Any]) ->
 def _measured_links(
     links: Links, model_bytes: int, provenance: Mapping[str, Any]
 ) -> Links | None:
-    """Return the links, slowed to the rate of the raw-MPI baseline."""
+    """Return the links, scaled to the bandwidth of the raw-MPI baseline."""
     baseline, ranks = fact(provenance, "bare_traffic"), len(links.hosts)
     if not baseline or baseline["form"] not in FORMS:
         return None
@@ -45,16 +45,17 @@ def _measured_links(
 
 
 def bound(trial: Trial, model_bytes: int, links: Links) -> Bound | None:
-    """Return the least time per step of a trial; None where its rule gives none.
+    """Return the lower bound on the time per step; None if none is available.
 
     Parameters
     ----------
     trial : Trial
-        With emulated compute: how long real gradients take is not known before.
+        The trial. It must use emulated compute, because real gradient times are not
+        known in advance.
     model_bytes : int
-        M.
+        Model size in bytes (M in the formulas).
     links : Links
-        B, host by host.
+        Bandwidth of each host (B in the formulas).
     """
     algorithm = ALGORITHMS.get(trial.algorithm.kind)
     emulated = trial.compute.mode == "emulated" and trial.compute.seconds > 0.0
@@ -68,7 +69,7 @@ def bound(trial: Trial, model_bytes: int, links: Links) -> Bound | None:
 
 
 def _compute(trial: Trial, workers: int) -> Floats:
-    """Return every worker's seconds; a random slowdown may be none at all."""
+    """Return each worker's minimum gradient time; random slowdowns count as none."""
     seconds = np.full(workers, trial.compute.seconds)
     slow = list(slowed_workers(trial, workers))
     seconds[slow] *= slowdown_facts(trial).constant or 1.0

@@ -1,7 +1,8 @@
-"""What a stopped trial needs to go on: one HDF5 file per rank, all of them or none.
+"""Checkpoints for resuming a stopped trial: one HDF5 file per rank.
 
-The ranks write into a folder beside the last checkpoint; once all are done, rank 0 puts
-it in its place. So a kill at any moment leaves a whole checkpoint, or none at all.
+The ranks write into a staging folder next to the previous checkpoint. When all have
+finished, rank 0 renames it into place. A kill at any time therefore leaves either a
+complete checkpoint or none.
 """
 
 import json
@@ -25,13 +26,13 @@ SCHEMA = 2
 READABLE = range(1, SCHEMA + 1)
 
 DROPPED = COLUMNS.index("dropped")
-"""The column that the rows of version 1, and of the first files of version 2, lack."""
+"""Index of the column that is missing in version 1 and in early version 2 files."""
 
 Arrays = dict[str, NDArray[Any]]
 
 
 class Facts(TypedDict):
-    """All of a `Checkpoint` that is no array."""
+    """The fields of a `Checkpoint` that are not arrays."""
 
     step: int
     elapsed: float
@@ -43,28 +44,28 @@ class Facts(TypedDict):
 
 
 class Checkpoint(Struct, frozen=True):
-    """One rank between two runs of one trial.
+    """The saved state of one rank of a stopped trial.
 
     Attributes
     ----------
     step : int
-        Steps that this rank has taken.
+        Number of steps that this rank has taken.
     elapsed : float
-        Seconds of the run until the last rank had stopped: the clock goes on there.
+        Run time in seconds at which the last rank stopped; the clock resumes from it.
     arrays : dict of str to array
-        What the algorithm, the optimizer and the random streams kept.
+        State of the algorithm, the optimizer and the random number generators.
     copies : dict of str to array
-        Snapshots of the model, as their `pack` gives them.
+        Model snapshots, as returned by their `pack` method.
     rows : array of shape (steps, columns)
-        Rows of the ledger.
+        The ledger's per-step records.
     segments : list of (int, float)
-        For every run so far: its first row, and its origin on rank 0's clock.
+        For each run segment so far, its first row and its origin on rank 0's clock.
     counts, exchanges : dict
-        Of the ledger.
+        The ledger's counters.
     interruptions : list of dict
-        When and where every run so far was stopped.
+        When and where each run segment was stopped.
     drained : dict
-        Of all runs so far: `Ledger.drained`, added up.
+        `Ledger.drained`, summed over all run segments.
     """
 
     step: int
@@ -80,7 +81,7 @@ class Checkpoint(Struct, frozen=True):
 
     @property
     def facts(self) -> dict[str, Any]:
-        """All that is no array, ready for JSON."""
+        """The non-array fields, in JSON-serializable form."""
         return {
             "schema": SCHEMA,
             "step": self.step,
@@ -94,14 +95,14 @@ class Checkpoint(Struct, frozen=True):
 
 
 def write(folder: Path, rank: int, checkpoint: Checkpoint, *, trial: str) -> None:
-    """Write one rank's part; it counts once `publish` was called.
+    """Write one rank's checkpoint file, which takes effect only after `publish`.
 
-    Its file says which rank of which `trial` it is of, as files may be exchanged.
+    The file records its rank and `trial`, so that misplaced files can be detected.
 
     Raises
     ------
     TraceError
-        If it cannot be written.
+        If the file cannot be written.
     """
     path = shard_of(TrialFolder(folder).checkpoint_part, rank)
     try:
@@ -116,7 +117,7 @@ def write(folder: Path, rank: int, checkpoint: Checkpoint, *, trial: str) -> Non
         reading.seal(path)
     except OSError as error:
         with suppress(OSError):
-            path.unlink()  # others may need the room to say what they have to
+            path.unlink()  # free the space, which error reports may need
         raise TraceError(
             f"rank {rank} cannot write its checkpoint to {path} ({disk.why(error)}): "
             'free some space there, or set when_stopped = "rerun" in the machine file'
@@ -124,12 +125,12 @@ def write(folder: Path, rank: int, checkpoint: Checkpoint, *, trial: str) -> Non
 
 
 def publish(folder: Path) -> None:
-    """Put what all ranks have written in the place of the last checkpoint.
+    """Replace the previous checkpoint with the files that all ranks have written.
 
     Raises
     ------
     TraceError
-        If something else is in its way.
+        If a folder cannot be renamed, for example because other files are in the way.
     """
     home = TrialFolder(folder)
     place, part, old = home.checkpoint, home.checkpoint_part, home.checkpoint_old
@@ -147,23 +148,24 @@ def publish(folder: Path) -> None:
 
 
 def find(folder: Path) -> Path | None:
-    """Return the folder of the last whole checkpoint of a trial, if there is one."""
+    """Return the folder of a trial's latest complete checkpoint, or None."""
     return next((place for place in _whole(folder) if place.is_dir()), None)
 
 
 def _whole(folder: Path) -> tuple[Path, Path]:
-    """Return where a whole checkpoint may lie in a trial's folder."""
+    """Return the possible locations of a complete checkpoint, newest first."""
     home = TrialFolder(folder)
     return home.checkpoint, home.checkpoint_old
 
 
 def read(place: Path, rank: int, *, trial: str) -> Checkpoint:
-    """Read one rank's part of the checkpoint that `find` found.
+    """Read one rank's file from the checkpoint folder returned by `find`.
 
     Raises
     ------
     TraceError
-        If it is missing, broken, of a later version, or of another rank or trial.
+        If the file is missing or damaged, has a newer format, or belongs to another
+        rank or trial.
     """
     path = shard_of(place, rank)
     again = f"remove {place} to run the trial from its start"
@@ -205,12 +207,12 @@ def _with_all_columns(rows: NDArray[np.float64]) -> NDArray[np.float64]:
 
 
 def tidy(folder: Path) -> None:
-    """Remove what there is of a checkpoint that was never whole."""
+    """Remove an incomplete checkpoint from a trial's staging folder."""
     remove(TrialFolder(folder).checkpoint_part)
 
 
 def discard(folder: Path) -> None:
-    """Remove every checkpoint of a trial; killed meanwhile, leave none or all of it."""
+    """Remove all checkpoints of a trial; a kill never leaves a partial one in place."""
     part = TrialFolder(folder).checkpoint_part
     remove(part)
     for place in _whole(folder):
@@ -220,11 +222,11 @@ def discard(folder: Path) -> None:
 
 
 def remove(place: Path) -> None:
-    """Remove one checkpoint, whole or in part; what is not of it stays, in its folder.
+    """Remove a complete or partial checkpoint, keeping any other files in its folder.
 
-    Of a link the link is removed, and nothing of what it leads to.
+    If `place` is a symbolic link, only the link is removed.
     """
-    with suppress(OSError):  # not there, or no folder, or not only ours is in it
+    with suppress(OSError):  # missing, not a folder, or contains other files
         if place.is_symlink():
             place.unlink()
             return

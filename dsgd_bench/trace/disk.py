@@ -1,9 +1,9 @@
-"""Files that HDF5 writes, on a disk that may become full.
+"""HDF5 output that tolerates a full disk.
 
-HDF5 cannot close a file whose last part it cannot write, and crashes the process when
-that ends (1.14). So it writes into this file object, which takes whatever it is given
-and remembers the first error; nothing is written after that, so that what was flushed
-before stays as it was. The error is raised where it can be handled: by `check`.
+HDF5 1.14 cannot close a file whose final write fails, and then crashes the process at
+exit. It therefore writes through `Disk`, a file object that reports every write as
+successful and records the first error. Later writes are discarded, which keeps the
+previously flushed data intact. `Disk.check` raises the error where it can be handled.
 """
 
 import errno
@@ -17,26 +17,26 @@ from typing import Any
 import h5py
 
 FAILURES = (OSError, RuntimeError, ValueError)
-"""What h5py raises when HDF5 fails to write."""
+"""Exceptions that h5py raises when HDF5 fails to write."""
 
 
 class Disk(io.FileIO):
-    """A new file that takes all that is written, and remembers what failed.
+    """A new file that records its first write error instead of raising it.
 
     Parameters
     ----------
     path : Path
-        Where it is made.
+        The file to create.
 
     Attributes
     ----------
     error : OSError or None
-        What went wrong first.
+        The first error that occurred.
 
     Raises
     ------
     OSError
-        If it cannot be made.
+        If the file cannot be created.
     """
 
     def __init__(self, path: Path) -> None:
@@ -44,7 +44,7 @@ class Disk(io.FileIO):
         self.error: OSError | None = None
 
     def write(self, data: Any) -> int:
-        """Write all of `data`, or nothing any more after an error."""
+        """Write all of `data`, or discard it if an error has occurred."""
         left = memoryview(data).cast("B")
         count = len(left)
         try:
@@ -55,7 +55,7 @@ class Disk(io.FileIO):
         return count
 
     def truncate(self, size: int | None = None) -> int:
-        """Cut or extend the file, unless something has gone wrong before."""
+        """Truncate or extend the file, unless an error has occurred."""
         try:
             return super().truncate(size) if self.error is None else size or 0
         except OSError as error:
@@ -63,7 +63,7 @@ class Disk(io.FileIO):
             return size or 0
 
     def check(self) -> None:
-        """Raise what went wrong, if anything did.
+        """Raise the recorded error, if there is one.
 
         Raises
         ------
@@ -81,7 +81,7 @@ def written(path: Path) -> Iterator[h5py.File]:
     Raises
     ------
     OSError
-        If it cannot be written; what there is of it stays.
+        If the file cannot be written. The partial file is not removed.
     """
     with Disk(path) as disk:
         try:
@@ -94,7 +94,7 @@ def written(path: Path) -> Iterator[h5py.File]:
 
 
 def why(error: OSError) -> str:
-    """Return what an error says, without what HDF5 adds for its developers."""
-    if error.filename is not None and error.strerror:  # HDF5 never names a file so
+    """Return the message of an error, without HDF5's internal diagnostics."""
+    if error.filename is not None and error.strerror:  # HDF5 never sets `filename`
         return error.strerror
     return os.strerror(error.errno) if error.errno else " ".join(str(error).split())

@@ -1,20 +1,21 @@
-"""Traces of earlier schemas, seen as ones of today's.
+"""Conversion of traces with older schemas to the current schema.
 
-What was measured is never changed: variables have today's names, those that a schema
-did not have yet are NaN, and what `staleness` means is what it means today.
+Measured values are never changed. Variables get their current names, those that a
+schema lacks are filled with NaN (or 0, see `ZERO`), and `staleness` has its current
+meaning. The older schemas differ as follows:
 
-    1  `staleness` was what `changes` is now; no servers, no push-sum, no places
-    2  the same without norms, places, drained bytes and interruptions
-    3  "moving", "mixing", "copying", "hidden", "replica_distance"
-    4  no `loss_error`: every loss was of all training samples
+    1  `staleness` held the current `changes`; no servers, push-sum or placement
+    2  no norms, placement, drained bytes or interruptions
+    3  old names: "moving", "mixing", "copying", "hidden", "replica_distance"
+    4  no `loss_error`: every loss was evaluated on the full training set
     5  no `dropped`: every gradient was applied
     6  no `energy`
-    7  `exchanges` was a matrix, of every rank with every other
+    7  `exchanges` was a dense matrix of ranks by ranks
     8  snapshots were not causal, `moment_time` was the median of their times, and time
-       to target was the first evaluation point at the target, with a free average
+       to target was the first evaluation point at the target, with an untimed average
 
-Up to schema 3 the optimizer's update was booked as `mixing` by AD-PSGD, servers and
-push-sum, and left in `other` by all the rest; from schema 4 on it is `update` always.
+Up to schema 3, AD-PSGD, servers and push-sum attributed the optimizer update to
+`mixing`, and all other algorithms to `other`. Since schema 4 it is always `update`.
 """
 
 from collections.abc import Iterable, Mapping
@@ -27,10 +28,10 @@ from dsgd_bench.trace import staleness
 from dsgd_bench.trace.variables import FORMER, SCHEMA, STEP, VARIABLES, Variable
 
 READABLE = range(1, SCHEMA + 1)
-"""Schemas that are read."""
+"""Schemas that this version can read."""
 
 CAUSAL = 9
-"""The schema from which on snapshots are causal and time to target is stored."""
+"""First schema with causal snapshots and a stored time to target."""
 
 SINCE: dict[str, int] = {
     **dict.fromkeys(("age", "changes", "included", "delivered", "weight"), 2),
@@ -45,27 +46,27 @@ SINCE: dict[str, int] = {
     "energy": 7,
     **dict.fromkeys(("copy_steps", "final_all_reduce"), CAUSAL),
 }
-"""The schema from which on every trace has a variable; 1 where nothing stands here."""
+"""First schema in which every trace has a variable; 1 for variables not listed."""
 
 ZERO = ("serves", "loss_error", "dropped")
-"""Variables that are 0 in traces of a schema without them; all others are unknown."""
+"""Variables that default to 0 in schemas that lack them; all others default to NaN."""
 
 LISTED = 8
-"""The schema from which on pairs of ranks are listed."""
+"""First schema that stores `exchanges` as a list of rank pairs."""
 
 MATRIX = ("rank", "partner")
-"""Dimensions of `exchanges` before that."""
+"""Dimensions of `exchanges` in schemas before `LISTED`."""
 
 Arrays = dict[str, NDArray[np.float64]]
 
 
 def named(names: Iterable[str], schema: int) -> dict[str, str]:
-    """Return the names that variables have today, and those that they have in a file.
+    """Map the current name of each variable to its name in a file.
 
     Parameters
     ----------
     names : iterable of str
-        What the file holds.
+        Names of the datasets in the file.
     schema : int
         One of `READABLE`.
     """
@@ -77,7 +78,7 @@ def named(names: Iterable[str], schema: int) -> dict[str, str]:
 
 
 def variables(schema: int) -> Mapping[str, Variable]:
-    """Return the variables of a schema by the names of today."""
+    """Return the variable definitions of a schema, keyed by their current names."""
     if schema >= LISTED:
         return VARIABLES
     _, unit, meaning = VARIABLES["exchanges"]
@@ -85,27 +86,27 @@ def variables(schema: int) -> Mapping[str, Variable]:
 
 
 def family(kind: str) -> str:
-    """Return what staleness is for an algorithm, where a trace does not say it.
+    """Return an algorithm's staleness definition, for traces that do not store it.
 
-    Traces of schema 1 are of AllReduce-SGD and of AD-PSGD in its forms.
+    Schema 1 traces contain only AllReduce-SGD and the variants of AD-PSGD.
     """
     return ALGORITHMS[kind].staleness if kind in ALGORITHMS else "none"
 
 
 def complete(arrays: Arrays, schema: int, ranks: int, kind: str) -> None:
-    """Add to `arrays` what traces of their schema do not have yet.
+    """Add to `arrays` the variables that an older schema lacks.
 
     Parameters
     ----------
     arrays : dict of str to array
-        Variables by the names of today; those that are added are NaN, but for
-        those of `ZERO`, and ``staleness`` of schema 1, which follows from times.
+        Variables by their current names. Added variables are NaN, except for those in
+        `ZERO` and for ``staleness`` in schema 1, which is computed from the step times.
     schema : int
         One of `READABLE`.
     ranks : int
-        Of the trial.
+        Number of ranks of the trial.
     kind : str
-        The algorithm, by its name.
+        Name of the algorithm.
 
     Raises
     ------
@@ -126,7 +127,7 @@ def complete(arrays: Arrays, schema: int, ranks: int, kind: str) -> None:
         if since > schema and name not in arrays:
             shape = [sizes[dimension] for dimension in VARIABLES[name][0]]
             arrays[name] = np.full(shape, 0.0 if name in ZERO else np.nan)
-            if VARIABLES[name][0] == STEP:  # after a rank's last step there is nothing
+            if VARIABLES[name][0] == STEP:  # keep NaN after each rank's last step
                 arrays[name][np.isnan(arrays["duration"])] = np.nan
     if schema < LISTED and "exchanges" in arrays:
         matrix = arrays["exchanges"]

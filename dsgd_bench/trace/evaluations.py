@@ -1,4 +1,4 @@
-"""One rank's results of evaluating the models of a trial."""
+"""Model evaluation results of one rank."""
 
 from dataclasses import dataclass, fields
 
@@ -11,22 +11,23 @@ from dsgd_bench.arrays import Array
 class Evaluations:
     """One rank's values at every evaluation point; arrays of shape (points,).
 
-    The evaluated model is the average of the workers' models, or the servers' model
-    where there are servers.
+    The evaluated model is the average of the workers' models, or the servers' model if
+    the algorithm has servers.
 
     Attributes
     ----------
     time : array
-        Seconds of the point: a grid time, or the end of the run.
+        Time of the point in seconds: a grid time, or the end of the run.
     copy_time, copy_steps : array
-        When this rank's snapshot was taken, and the steps that it contains.
+        Time of this rank's snapshot, and the number of steps that it contains.
     local_loss, local_accuracy : array
-        Of this rank's own model; NaN on a server, and where it was not evaluated.
+        Metrics of this rank's local model; NaN on a server or if not evaluated.
     loss_of_mean, loss_error, accuracy_of_mean, norm_of_mean : array
-        Of the evaluated model, on every rank; `loss_error` is the standard error of its
-        loss, 0 where all training samples were evaluated.
+        Metrics of the evaluated model, available on every rank. `loss_error` is the
+        standard error of its loss, or 0 if the full training set was evaluated.
     distance_squared : array
-        ||x_i - mean||^2 of this rank's model from the evaluated one; NaN on a server.
+        Squared distance ||x_i - mean||^2 of this rank's model from the evaluated model;
+        NaN on a server.
     """
 
     time: Array
@@ -42,5 +43,5 @@ class Evaluations:
 
     @classmethod
     def empty(cls, length: int) -> "Evaluations":
-        """Return arrays of NaN."""
+        """Return a record with all arrays filled with NaN."""
         return cls(*(np.full(length, np.nan) for _ in fields(cls)))

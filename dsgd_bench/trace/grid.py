@@ -1,4 +1,4 @@
-"""The time grid on which the models of every trial are read.
+"""The logarithmic time grid on which the models of every trial are evaluated.
 
 Grid times are 2^(k/64) seconds for all integers k, about 1.1 % apart. The grid does not
 depend on the algorithm, the budget or the machine, so ranks agree on it without
@@ -8,7 +8,7 @@ communicating, and its relative resolution is the same for fast and slow algorit
 import math
 
 PER_OCTAVE = 64
-"""Grid times in each doubling of time."""
+"""Number of grid times per doubling of time."""
 
 
 def time_at(index: int) -> float:
@@ -23,5 +23,5 @@ def index_after(seconds: float) -> int:
 
 
 def time_after(seconds: float) -> float:
-    """Return the first grid time at or after `seconds`; the start, 0, is one too."""
+    """Return the first grid time at or after `seconds`; 0 counts as a grid time."""
     return time_at(index_after(seconds)) if seconds > 0.0 else 0.0

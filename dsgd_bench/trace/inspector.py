@@ -1,7 +1,8 @@
-"""Reads HDF5 files that may be damaged, in a process that may crash instead of ours.
+"""Trial reads of possibly damaged HDF5 files in a subprocess, to isolate crashes.
 
-A process is started once and asked about one file after the other; it reads each in a
-child of its own, which has little memory and time. What a child could read, we can.
+One inspector process is started and then receives one path at a time. It reads each
+file in a forked child with memory and CPU time limits. If the child succeeds, the
+calling process can safely read the file too.
 """
 
 import atexit
@@ -16,32 +17,32 @@ from pathlib import Path
 from typing import Any
 
 MEMORY = 2**29
-"""Bytes that reading may take, beside the data themselves."""
+"""Memory allowed for reading a file, in bytes, in addition to its data."""
 
 SECONDS = 3
-"""Of a processor that reading may take, beside one for every 20 MB of the file."""
+"""CPU seconds allowed for reading a file, plus one second per 20 MB of its size."""
 
 PACKING = 1100
-"""Times that deflate makes data smaller, at most (1032, and what is around them)."""
+"""Upper limit of the deflate compression ratio (1032, plus a margin)."""
 
 CHUNK = 2**26
-"""Bytes of the largest part of a dataset that is packed for itself."""
+"""Largest accepted HDF5 chunk, in bytes."""
 
 ENDED = "reading it makes the HDF5 library crash"
 
 
 def check(item: Any) -> None:
-    """Refuse a dataset that is larger than what the file stores of it.
+    """Reject a dataset whose declared size exceeds what its stored bytes can hold.
 
     Parameters
     ----------
     item : h5py.Dataset
-        What was found under a name.
+        The HDF5 object to check.
 
     Raises
     ------
     ValueError
-        If it is no dataset of numbers in up to 3 dimensions, or too large.
+        If it is not a numeric dataset with at most 3 dimensions, or is too large.
     """
     kind = getattr(item, "dtype", None)
     if kind is None or kind.kind not in "fiub" or kind.itemsize > 8:
@@ -55,7 +56,7 @@ def check(item: Any) -> None:
             part *= edge
         if part > CHUNK:
             raise ValueError(f"{_name(item)} pretends to have parts of {part} bytes")
-        # up to schema 7 pairs of ranks were a matrix, whose empty rows are not stored
+        # Up to schema 7, `exchanges` is a square matrix with its empty rows unstored.
         square = item.chunks[0] == 1 and len(set(item.shape)) == 1
         ranks = item.shape[0] if square else 0
         stored = stored * PACKING + kind.itemsize * ranks**2
@@ -68,25 +69,19 @@ def _name(item: Any) -> str:
 
 
 def problem_with(path: Path) -> str:
-    """Return why a file cannot be read, or nothing.
-
-    Parameters
-    ----------
-    path : Path
-        An HDF5 file.
-    """
+    """Return the reason why an HDF5 file cannot be read, or "" if it can."""
     with _lock:
         return _the_inspector().ask(path)
 
 
 class _Inspector:
-    """The process that is asked; `owner` is the process that asks."""
+    """Handle of the inspector subprocess; `owner` is the PID that started it."""
 
     def __init__(self) -> None:
         self.owner = os.getpid()
         variables = os.environ | {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
         self._process = subprocess.Popen(
-            [sys.executable, "-P", __file__],  # by its path: it needs nothing of ours
+            [sys.executable, "-P", __file__],  # run by path: no package imports needed
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
@@ -130,10 +125,10 @@ def _the_inspector() -> _Inspector:
 
 
 def serve() -> None:
-    """Answer every line of standard input, a path as JSON, until there are no more."""
-    import h5py  # noqa: F401 - once, not in every child
+    """Inspect each JSON-encoded path on standard input, one per line, until EOF."""
+    import h5py  # noqa: F401 - imported once here instead of in every child
 
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # it ends with who started it
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # exits when the parent closes stdin
     for line in sys.stdin:
         print(json.dumps(_in_a_child(Path(json.loads(line)))), flush=True)
 
@@ -146,10 +141,10 @@ def _in_a_child(path: Path) -> str:
         status = 1
         try:
             seconds = SECONDS + path.stat().st_size / 20e6
-            signal.setitimer(signal.ITIMER_PROF, seconds)  # whatever else runs here
+            signal.setitimer(signal.ITIMER_PROF, seconds)  # CPU time, so load-neutral
             _read_all(path)
             status = 0
-        except BaseException as error:  # noqa: BLE001 - all are the file's fault
+        except BaseException as error:  # noqa: BLE001 - any error means a bad file
             said = " ".join(str(error).split())[:500] or type(error).__name__
             said = "it asks for too much memory" if _greedy(error) else said
             os.write(out, said.encode("utf-8", "replace"))
@@ -170,7 +165,7 @@ def _greedy(error: BaseException) -> bool:
 
 
 def _read_all(path: Path) -> None:
-    """Read every attribute and dataset of a file, in little memory."""
+    """Read every attribute and dataset of a file, under an address-space limit."""
     import resource
 
     import h5py

@@ -1,7 +1,7 @@
-"""The records of ranks that share a process: kept in memory, never in files of theirs.
+"""In-memory shards for simulated ranks that share a process.
 
-Thousands of simulated ranks would be thousands of HDF5 files; and what a process that
-dies takes with it, the same study and seed give again.
+Writing shards to disk would create thousands of HDF5 files. Data lost in a crash can be
+reproduced by running the same study with the same seed.
 """
 
 from array import array
@@ -20,7 +20,7 @@ from dsgd_bench.trace.shard import Facts, Shard
 
 
 class Packed:
-    """Rows of a ledger at 8 bytes a number; a tuple of floats takes four times that."""
+    """Ledger rows at 8 bytes per value, a quarter of the size of tuples of floats."""
 
     def __init__(self) -> None:
         self._numbers = array("d")
@@ -30,36 +30,36 @@ class Packed:
         self._numbers.extend(row)
 
     def clear(self) -> None:
-        """Forget all rows."""
+        """Remove all rows."""
         del self._numbers[:]
 
     def __len__(self) -> int:
         return len(self._numbers) // len(COLUMNS)
 
     def table(self) -> NDArray[np.float64]:
-        """Return all rows, shape (steps, columns); afterwards none may be added."""
+        """Return all rows, shape (steps, columns); no row may be added afterwards."""
         numbers = np.frombuffer(self._numbers, np.float64)
         return numbers.reshape(-1, len(COLUMNS))
 
 
 class ShardKeeper:
-    """The record of one rank while it runs, in memory; used as `ShardWriter` is.
+    """In-memory recorder for one rank, used in the same way as `ShardWriter`.
 
     Parameters
     ----------
     shards : dict of int to Shard
-        Where it is put, by rank, when the run is finished.
+        Receives the finished shard, keyed by rank.
     rows : list of Packed
-        Where its rows are seen while it runs.
+        Receives this rank's row buffer, so that it can be read during the run.
     fabric : Fabric
-        This rank; its ledger is what is kept.
+        This rank's fabric, whose ledger is recorded.
     facts : Facts
-        The same on every rank.
+        Metadata of the trial, identical on all ranks.
 
     Attributes
     ----------
     drained : dict
-        `Ledger.drained`, where the run came to its end; set before `finish`.
+        `Ledger.drained` if the run completed; the caller sets it before `finish`.
     """
 
     def __init__(
@@ -79,11 +79,11 @@ class ShardKeeper:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        """Nothing to close."""
+        """Do nothing, because there is no file to close."""
 
     @contextmanager
     def recording(self) -> Iterator[None]:
-        """Keep the rows that the ledger gets in the block."""
+        """Record the rows that the ledger receives inside the ``with`` block."""
         self._ledger.rows = cast(Any, self._rows)
         yield
 
@@ -93,7 +93,7 @@ class ShardKeeper:
         offset_start: tuple[float, float],
         offset_end: tuple[float, float],
     ) -> None:
-        """Put the shard where it belongs, with what is known after the run."""
+        """Store the finished shard, including evaluations and clock offsets."""
         ledger, shards = self._ledger, self._shards
         pairs = np.array(sorted(ledger.exchanges.items()), np.int64)
         data = {

@@ -1,4 +1,4 @@
-"""From the shards of the ranks to one netCDF-4 compatible file."""
+"""Merging of the per-rank shards into one netCDF-4 compatible trace file."""
 
 import json
 from collections.abc import Sequence
@@ -28,28 +28,28 @@ from dsgd_bench.trace.variables import RANK, SCHEMA, VARIABLES
 AGAIN = "run the trial again"
 
 LARGE, RANKS_PER_SHARD = 2**24, 8
-"""Numbers of a trace that are held in memory in any case; ranks per shard that is
-readable, beyond which no larger trace is."""
+"""Limits against a corrupt rank count: a trace of more than `LARGE` values is rejected
+if it has more than `RANKS_PER_SHARD` ranks per readable shard."""
 
 Arrays = dict[str, NDArray[np.float64]]
 """Variables by name, as they will be stored."""
 
 
 def merge(folder: Path, *, crashed: str = "") -> Path:
-    """Make ``trace.h5`` of the shards in `folder`; return its path.
+    """Merge the shards in `folder` into ``trace.h5`` and return its path.
 
     Parameters
     ----------
     folder : Path
         The trial's folder.
     crashed : str
-        Why the run ended, if it did not end by itself.
+        Reason for an abnormal end of the run; empty if it ended normally.
 
     Raises
     ------
     TraceError
-        If not a single shard can be read, they are not of one trial, or the file cannot
-        be written.
+        If no shard is readable, if one is missing although the run ended normally, if
+        the shards belong to different trials, or if the file cannot be written.
     """
     with reading.reading(folder, AGAIN):
         return _merge(folder, crashed)
@@ -66,16 +66,16 @@ def _merge(folder: Path, crashed: str) -> Path:
 
 
 def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") -> Path:
-    """Make ``trace.h5`` of shards that are in memory; return its path.
+    """Write ``trace.h5`` from in-memory shards and return its path.
 
     Parameters
     ----------
     folder : Path
         The trial's folder.
     shards : dict of int to Shard
-        The shards of ranks, at least one.
+        The shards by rank; at least one.
     crashed : str
-        Why the run ended, if it did not end by itself.
+        Reason for an abnormal end of the run; empty if it ended normally.
 
     Raises
     ------
@@ -85,7 +85,7 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
     facts = next(iter(shards.values())).facts
     arrays = _assemble(shards, facts)
     trial = Trial.from_json(json.dumps(facts["trial"]))
-    with np.errstate(all="ignore"):  # a diverged model is a result
+    with np.errstate(all="ignore"):  # divergence is a valid result
         target = time_to_target.read(arrays, trial)
     status, reason = _status(arrays, target)
     attributes = {
@@ -145,7 +145,7 @@ def _optional_attributes(trial: Trial, facts: dict[str, Any]) -> dict[str, Any]:
 
 
 def _read_shards(folder: Path) -> tuple[dict[int, Shard], list[int]]:
-    """Read every shard that can be read; name the ranks whose shard cannot."""
+    """Return the readable shards, and the ranks that have no readable shard."""
     shards: dict[int, Shard] = {}
     for path in sorted(shards_in(folder)):
         if (rank := rank_of(path)) is not None:
@@ -163,12 +163,12 @@ def _read_shards(folder: Path) -> tuple[dict[int, Shard], list[int]]:
 
 
 def _trial(facts: dict[str, Any]) -> list[Any]:
-    """Return what the ranks of one trial agree on: rank 0 alone knows all the rest."""
+    """Return the facts that all ranks share; only rank 0 has the others in full."""
     return [facts[name] for name in ("trial", "study", "fabric", "servers")]
 
 
 def _check_size(shards: dict[int, Shard], ranks: int) -> None:
-    """Refuse far more ranks than have left a shard: that number must be damaged."""
+    """Reject a rank count so far above the number of shards that it must be corrupt."""
     steps = max(shard.steps for shard in shards.values())
     numbers = ranks * max(steps, 1) * len(COLUMNS)
     if numbers > LARGE and ranks > RANKS_PER_SHARD * len(shards):
@@ -207,9 +207,9 @@ def _assemble(shards: dict[int, Shard], facts: dict[str, Any]) -> Arrays:
 
 
 def _lateness(shards: dict[int, Shard]) -> dict[int, NDArray[np.float64]]:
-    """Return for every step of each rank how much later than the first its clock began.
+    """Return, per rank and step, the offset of its time origin from the earliest one.
 
-    A trial that was stopped and went on consists of several runs.
+    A trial that was stopped and resumed has separate origins for each run segment.
     """
     late = {rank: np.zeros(shard.steps) for rank, shard in shards.items()}
     for runs in zip(*(shard.segments for shard in shards.values()), strict=False):
@@ -220,7 +220,7 @@ def _lateness(shards: dict[int, Shard]) -> dict[int, NDArray[np.float64]]:
 
 
 def _split_meetings(arrays: Arrays) -> None:
-    """Divide the time in collectives into waiting for the last rank and transfer."""
+    """Split the time in collectives into waiting for the last rank and transfer."""
     entered, left = arrays.pop("meeting_start"), arrays.pop("meeting_end")
     met = np.isfinite(entered).all(axis=0)
     if not met.any():
@@ -253,7 +253,7 @@ def _add_ranks(arrays: Arrays, shards: dict[int, Shard], ranks: int) -> None:
 
 
 def _add_pairs(arrays: Arrays, shards: dict[int, Shard]) -> None:
-    """List who averaged with whom: of many ranks, a matrix would be nearly empty."""
+    """Store exchange counts as a list of rank pairs, since the matrix is sparse."""
     found = [np.zeros((0, 3))]
     for rank, shard in sorted(shards.items()):
         counted = shard.data.get("exchanges", np.zeros((0, 2)))
@@ -263,7 +263,7 @@ def _add_pairs(arrays: Arrays, shards: dict[int, Shard]) -> None:
 
 
 def _add_places(arrays: Arrays, places: Sequence[Arranged]) -> None:
-    """Note where each rank ran; the cores themselves are in the provenance."""
+    """Store each rank's node placement; its cores are listed in the provenance."""
     for rank, place in enumerate(places):
         arrays["node"][rank] = place.node
         arrays["node_rank"][rank] = place.node_rank
@@ -288,7 +288,7 @@ def _add_moments(
         arrays[name] = stacked[name][0]
     works = arrays["serves"] == 0
     squared = stacked["distance_squared"][works].mean(0)
-    # below zero only in a damaged shard: kept as it is for verification to refuse
+    # Only a damaged shard has negative values; keep the sign so that `verify` fails.
     arrays["consensus_distance"] = np.copysign(np.sqrt(np.abs(squared)), squared)
     arrays["moment_time"] = stacked["time"][0]
     arrays["moment_samples"] = stacked["copy_steps"][works].sum(axis=0) * batch

@@ -1,8 +1,8 @@
-"""Variables of a netCDF-4 compatible file: dimensions, units, meanings, fill values.
+"""Writer of netCDF-4 compatible variables with dimensions, units and fill values.
 
-A trace has sixty of them, each with three or four parts of its own. They are written by
-the functions under those of h5py, whose own objects take twice the time: a map of
-winners has hundreds of trials of a few steps, of which that is a good part.
+A trace has about sixty variables, each with three or four HDF5 objects. They are
+written with h5py's low-level API, because the high-level API takes twice as long. This
+matters for studies with hundreds of short trials, such as winner maps.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,20 +16,20 @@ from numpy.typing import NDArray
 PACKED = {"compression": "gzip", "shuffle": True}
 
 PACKED_FROM = 4096
-"""Bytes from which on a variable is packed; the index of a smaller one is larger."""
+"""Minimum size in bytes for compression; below it, the chunk index exceeds the data."""
 
 TEXT = h5py.string_dtype()
 
 
 class Variables:
-    """The variables of a new file; the first ones are its dimensions.
+    """Writer of the variables of a new file; it creates the dimension scales first.
 
     Parameters
     ----------
     file : h5py.File
-        Open for writing.
+        A file that is open for writing.
     sizes : dict of str to int
-        The dimensions by name; the variable of each counts from 0.
+        Length of each dimension. Its coordinate variable is 0, 1, 2, ...
     """
 
     def __init__(self, file: h5py.File, sizes: Mapping[str, int]) -> None:
@@ -40,7 +40,7 @@ class Variables:
         self._scalar = h5s.create(h5s.SCALAR)
         self._layout = h5p.create(h5p.DATASET_CREATE)
         self._layout.set_fill_value(np.array(np.nan))
-        self._layout.set_obj_track_times(False)  # equal runs have equal files
+        self._layout.set_obj_track_times(False)  # keep the files reproducible
         self._scales: dict[str, Any] = {}
         for name, size in sizes.items():
             scale = file.create_dataset(name, data=np.arange(size)).id
@@ -57,18 +57,18 @@ class Variables:
         units: str,
         meaning: str,
     ) -> None:
-        """Write a variable, of which NaN is what is missing.
+        """Write a variable, with NaN as its fill value.
 
         Parameters
         ----------
         name : str
-            Of the variable.
+            Name of the variable.
         values : array
-            Of as many axes as `dims` has names.
+            The data, with one axis per entry of `dims`.
         dims : sequence of str
-            Dimensions of the file.
+            Names of the variable's dimensions.
         units, meaning : str
-            Its attributes ``units`` and ``long_name``.
+            Values of the attributes ``units`` and ``long_name``.
         """
         if values.nbytes < PACKED_FROM:
             space = h5s.create_simple(values.shape)

@@ -1,15 +1,16 @@
-"""The door to every HDF5 file of ours, any of which may be damaged.
+"""Safe reading of traces, shards and checkpoints, which may be damaged HDF5 files.
 
-HDF5 believes what it reads. Of 6,000 traces and shards with flipped bits, most made
-h5py raise something (RuntimeError, KeyError, TypeError, MemoryError, ...), four crashed
-the process and one kept it busy for ever. So a file that is complete ends with a seal,
-a digest of all that stands before it; HDF5 ignores what follows its own end, and cuts
-it off if it changes the file.
+HDF5 trusts its input. Of 6,000 traces and shards with flipped bits, most made h5py
+raise an exception (RuntimeError, KeyError, TypeError, MemoryError, ...), four crashed
+the process, and one made it hang. Every complete file therefore ends with a *seal*, a
+BLAKE2b digest of the preceding bytes. HDF5 ignores such trailing data, and truncates it
+when it modifies the file.
 
-With the right seal a file is as we wrote it. With a wrong one it is refused before HDF5
-sees it. Without one it is from a killed rank, an older version or somebody who changed
-it, or is cut off: then it is first read by another process, see `trace.inspector`.
-(Checksums by HDF5 itself, Fletcher32, are for data only: it crashes on the rest.)
+A file with a valid seal is unchanged, and a file with an invalid seal is rejected
+before HDF5 opens it. A file has no seal if it comes from a killed rank or an older
+version, or was modified or truncated. Such a file is first read in a subprocess; see
+`trace.inspector`. HDF5's Fletcher32 checksums are not enough, because they cover only
+the data, and the crashes come from damaged metadata.
 """
 
 import hashlib
@@ -33,13 +34,13 @@ from dsgd_bench.trace import inspector
 MARK = b"\ndsgd-bench seal\n"
 DIGEST = 32
 TRAILER = len(MARK) + DIGEST
-"""Bytes of a seal: a mark, then the digest."""
+"""Length of a seal in bytes: the marker followed by the digest."""
 
 AGAIN = "run again"
 
 
 def remedy(path: Path) -> str:
-    """Return what to do where a trace that a user names cannot be read."""
+    """Return advice for the user if the trace at `path` cannot be read."""
     is_file = user_text.is_there(path) and path.is_file()
     is_trace = is_file and path.suffix == Path(TRACE).suffix
     return AGAIN if is_trace else f"name a {TRACE} that dsgd-bench has written"
@@ -47,14 +48,14 @@ def remedy(path: Path) -> str:
 
 @contextmanager
 def reading(path: Path, advice: str = AGAIN) -> Iterator[None]:
-    """Turn whatever goes wrong in the block into one sentence about a file.
+    """Convert any exception in the ``with`` block into a `TraceError` about a file.
 
     Parameters
     ----------
     path : Path
         The file that is read in the block.
     advice : str
-        What to do, the end of the sentence.
+        Suggested remedy, which ends the error message.
 
     Raises
     ------
@@ -65,7 +66,7 @@ def reading(path: Path, advice: str = AGAIN) -> Iterator[None]:
         yield
     except TraceError:
         raise
-    except Exception as error:  # noqa: BLE001 - h5py, JSON and NumPy raise all there are
+    except Exception as error:  # noqa: BLE001 - h5py, JSON and NumPy raise many types
         reason = plain(" ".join(str(error).split())) or type(error).__name__
         if isinstance(error, MemoryError):
             reason = "it asks for too much memory"
@@ -78,7 +79,7 @@ def reading(path: Path, advice: str = AGAIN) -> Iterator[None]:
 
 @contextmanager
 def opened(path: Path, advice: str = AGAIN) -> Iterator[h5py.File]:
-    """Open an HDF5 file of ours in a ``with`` block, if it is safe to do so.
+    """Open an HDF5 file in a ``with`` block, after checking that it is safe to read.
 
     Parameters
     ----------
@@ -88,7 +89,7 @@ def opened(path: Path, advice: str = AGAIN) -> Iterator[h5py.File]:
     Raises
     ------
     TraceError
-        If it cannot be read, or anything goes wrong in the block.
+        If the file cannot be read, or if the block raises any exception.
     """
     with reading(path, advice):
         if problem := _problem_with(path):
@@ -98,15 +99,15 @@ def opened(path: Path, advice: str = AGAIN) -> Iterator[h5py.File]:
 
 
 class Stored:
-    """A variable of an open file, read by the functions under those of h5py.
+    """A variable of an open file, read with h5py's low-level API.
 
-    A trace has fifty of them, and h5py's own objects take twice the time. That it holds
-    numbers, and no more than the file stores, was seen before the file was opened.
+    The high-level API takes twice as long for the many variables of a trace. `opened`
+    has already established that the dataset is numeric and has a plausible size.
 
     Attributes
     ----------
     shape : tuple of int
-        Of its values.
+        Shape of the dataset.
     """
 
     def __init__(self, file: h5py.File, name: str) -> None:
@@ -114,7 +115,7 @@ class Stored:
         self.shape: tuple[int, ...] = self._id.shape
 
     def values(self) -> NDArray[np.float64]:
-        """Return its values as floats, whatever they are stored as."""
+        """Return the values as float64, regardless of the stored type."""
         values = np.empty(self.shape)
         if values.size:
             self._id.read(h5s.ALL, h5s.ALL, values)
@@ -122,24 +123,24 @@ class Stored:
 
 
 def array(item: Any) -> NDArray[Any]:
-    """Return what a dataset holds.
+    """Return the contents of a dataset.
 
     Raises
     ------
     ValueError
-        If it is no dataset of numbers, or pretends to be larger than it can be.
+        If it is not a numeric dataset, or declares more data than the file can hold.
     """
     inspector.check(item)
     return np.asarray(item[()])
 
 
 def seal(path: Path) -> None:
-    """Write the digest of a file that is complete behind it.
+    """Append the seal, a digest of the contents, to a complete file.
 
     Raises
     ------
     OSError
-        If it cannot be written.
+        If the file cannot be written.
     """
     with path.open("r+b") as file:
         digest = hashlib.file_digest(file, _digest).digest()
@@ -152,7 +153,7 @@ def _digest() -> Any:
 
 
 def _problem_with(path: Path) -> str:
-    """Say why a file is better not given to HDF5, or nothing."""
+    """Return the reason why a file is unsafe to open with HDF5, or "" if it is safe."""
     before = max(0, files.size(path) - TRAILER)
     digest = _digest()
     with path.open("rb") as file:
@@ -165,7 +166,7 @@ def _problem_with(path: Path) -> str:
         right = digest.digest() == trailer[len(MARK) :]
         return "" if right else "it is not as it was written"
     digest.update(trailer)
-    content = digest.digest()  # a report reads a file several times: ask once
+    content = digest.digest()  # cache key: a report reads each file several times
     if content not in _asked:
         _asked[content] = inspector.problem_with(path)
     return _asked[content]

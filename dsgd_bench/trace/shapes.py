@@ -1,4 +1,4 @@
-"""Whether the variables of a trace fit each other, seen before any of them is read."""
+"""Consistency check of the shapes of a trace's variables, before any data is read."""
 
 from collections.abc import Mapping
 
@@ -11,21 +11,21 @@ Sizes = dict[str, int]
 def check(
     shapes: Mapping[str, tuple[int, ...]], ranks: int, variables: Mapping[str, Variable]
 ) -> None:
-    """Refuse a trace whose variables are not of one number of ranks, steps and points.
+    """Reject a trace whose variables disagree on the length of a dimension.
 
     Parameters
     ----------
     shapes : mapping of str to tuple of int
-        Of what the trace holds under the names of variables.
+        Shape of each variable in the trace.
     ranks : int
-        How many its trial has.
+        Number of ranks of the trial.
     variables : mapping of str to Variable
-        What its schema knows.
+        Variable definitions of the trace's schema.
 
     Raises
     ------
     ValueError
-        If a variable does not fit, with its name.
+        If a variable has the wrong shape. The message names the variable.
     """
     sizes: Sizes = {"rank": ranks, "partner": ranks}
     first: dict[str, str] = {"rank": "the trial", "partner": "the trial"}

@@ -1,4 +1,4 @@
-"""The record of one rank while it runs: an HDF5 file, flushed twice a second."""
+"""Shards: the per-rank HDF5 files of a running trial, flushed twice a second."""
 
 import json
 import threading
@@ -33,30 +33,30 @@ FLUSH_PERIOD = 0.5
 
 @dataclass(frozen=True)
 class Facts:
-    """What a trace says about its trial before the first step.
+    """Metadata of a trial that is known before the first step.
 
     Attributes
     ----------
     trial : Trial
-        What was run.
+        The trial that is run.
     study : str
         Name of its study.
     provenance : dict
-        Where and with what it was run.
+        Description of the hardware and software environment.
     progress : Verdict
-        Whether a computing target answers, as the preflight found.
+        Result of the preflight test for asynchronous (passive-target) RMA progress.
     epoch_samples : int
-        Samples of one epoch.
+        Number of samples per epoch.
     fabric : str
         ``"mpi"`` or ``"virtual"``.
     servers : int
-        How many of the ranks, the last ones, are parameter servers.
+        Number of parameter servers, which are the highest ranks.
     staleness : str
-        What staleness means for this algorithm: a key of `algorithms.facts.STALENESS`.
+        The algorithm's definition of staleness: a key of `algorithms.facts.STALENESS`.
     model_bytes : int
         Size of one model or gradient.
     optimum : float or None
-        Lowest training loss, where it is known.
+        Minimum of the training loss, if known.
     """
 
     trial: Trial
@@ -71,7 +71,7 @@ class Facts:
     optimum: float | None = None
 
     def table(self) -> dict[str, Any]:
-        """Return the facts as JSON can hold them."""
+        """Return the facts as a JSON-serializable dict."""
         table: dict[str, Any] = utf8(
             asdict(self)
             | {
@@ -83,28 +83,28 @@ class Facts:
 
 
 class ShardWriter:
-    """The record of one rank while it runs.
+    """Writer of one rank's shard file during a run.
 
     Parameters
     ----------
     folder : Path
         The trial's folder.
     fabric : Fabric
-        This rank; its ledger is what is written.
+        This rank's fabric, whose ledger is recorded.
     facts : Facts
-        Written first, so that a killed run explains itself.
+        Metadata, written first so that the shard of a killed run can be interpreted.
     before : Checkpoint, optional
-        The run so far, which the record begins with.
+        Checkpoint of a resumed trial, whose rows start the shard.
 
     Attributes
     ----------
     drained : dict
-        `Ledger.drained`, where the run came to its end; set before `finish`.
+        `Ledger.drained` if the run completed; the caller sets it before `finish`.
 
     Raises
     ------
     TraceError
-        If the file cannot be made or written.
+        If the file cannot be created or written.
     """
 
     def __init__(
@@ -146,14 +146,14 @@ class ShardWriter:
                 reading.seal(self._path)
 
     def _flush(self) -> None:
-        """Hand all over to the system, or raise what kept earlier things from it."""
+        """Flush to the operating system and raise any deferred write error."""
         self._file.flush()
         self._disk.check()
 
     @contextmanager
     def recording(self) -> Iterator[None]:
-        """Flush the ledger's rows twice a second, beside the block, and at its end."""
-        self._ledger.rows.clear()  # the warm-up's: making windows may outlast a flush
+        """Flush the ledger's rows periodically during the block, and at its end."""
+        self._ledger.rows.clear()  # warm-up rows; window setup may outlast a flush
         thread = threading.Thread(target=self._flush_often, daemon=True)
         if self._threaded:
             thread.start()
@@ -170,7 +170,7 @@ class ShardWriter:
     def _flush_often(self) -> None:
         while not self._ended.wait(FLUSH_PERIOD) and self._ledger.failure is None:
             started = ledger.monotonic()
-            self._ledger.energy()  # its counters must be read before they are full
+            self._ledger.energy()  # read the energy counters before they wrap around
             try:
                 self._write_rows()
             except OSError as error:  # raised by the training thread, at its next step
@@ -193,7 +193,7 @@ class ShardWriter:
         offset_start: tuple[float, float],
         offset_end: tuple[float, float],
     ) -> None:
-        """Write what is known after the run: evaluations, clock offsets, counts."""
+        """Write the final results: evaluations, clock offsets and counters."""
         with self._explained():
             found = [getattr(evaluations, each.name) for each in fields(evaluations)]
             self._file["evaluations"] = np.array(found, np.float64)
@@ -213,18 +213,18 @@ class ShardWriter:
         origin: float,
         interruption: dict[str, Any],
     ) -> Checkpoint:
-        """Return the run until now, to go on with later.
+        """Return a checkpoint from which the run can be resumed.
 
         Parameters
         ----------
         arrays, copies
             As in `Checkpoint`.
         elapsed : float
-            Seconds until the last rank had stopped.
+            Run time in seconds at which the last rank stopped.
         origin : float
-            Of this run, on rank 0's clock.
+            Time origin of this run segment, on rank 0's clock.
         interruption : dict
-            When and where it was stopped.
+            When and where the run was stopped.
         """
         before = self._before
         return Checkpoint(
@@ -267,25 +267,25 @@ class ShardWriter:
 
 
 class Shard(Struct, frozen=True):
-    """One rank's record, in memory.
+    """The contents of one rank's shard, in memory.
 
     Attributes
     ----------
     facts : dict
         `Facts.table` of the trial.
     rows : array of shape (steps, columns)
-        Rows of the ledger.
+        The ledger's per-step records.
     data : dict of str to array
-        Evaluations by name, and pairs of (partner, exchanges); empty if the run was not
-        evaluated.
+        Evaluations by name, and (partner, number of exchanges) pairs; empty if the run
+        was not evaluated.
     counts : dict
-        Of the ledger.
+        The ledger's counters.
     offset_start, offset_end : (float, float)
-        Of the clock from rank 0's, before and after the run, and their uncertainty.
+        Clock offset from rank 0 and its uncertainty, before and after the run.
     drained : dict
         `Ledger.drained`.
     segments : list of (int, float)
-        Of every run: its first row, and its origin on rank 0's clock.
+        For each run segment, its first row and its origin on rank 0's clock.
     interruptions : list of dict
         When and where the trial was stopped.
     """
@@ -302,12 +302,12 @@ class Shard(Struct, frozen=True):
 
     @classmethod
     def read(cls, path: Path) -> "Shard":
-        """Read what a `ShardWriter` has flushed.
+        """Read the data that a `ShardWriter` has flushed.
 
         Raises
         ------
         TraceError
-            If the file is missing or damaged, or bears the name of another rank.
+            If the file is missing or damaged, or its name does not match its rank.
         """
         with reading.opened(path) as file:
             attributes = dict(file.attrs)
@@ -354,15 +354,15 @@ class Shard(Struct, frozen=True):
 
     @property
     def columns(self) -> dict[str, NDArray[np.float64]]:
-        """The rows by what they tell, as views of shape (steps,)."""
+        """The columns of `rows` by name, as views of shape (steps,)."""
         return dict(zip(ledger.COLUMNS, self.rows.T, strict=True))
 
     @property
     def steps(self) -> int:
-        """How many rows there are."""
+        """Number of recorded steps."""
         return len(self.rows)
 
     @property
     def complete(self) -> bool:
-        """Whether the run was evaluated: the last thing that is written."""
+        """Whether the run was evaluated, so that the last dataset has been written."""
         return "exchanges" in self.data

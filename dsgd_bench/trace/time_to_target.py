@@ -1,14 +1,14 @@
-"""Time to target: the earliest time at which somebody holds a model that meets it.
+"""Time to target: the earliest time at which an available model meets the target.
 
 It is the earlier of two times. The first is when the average model meets the target,
 plus one all-reduce to form that average unless all workers or the servers hold it
-already. The second is when the median worker's own model meets the target.
+already. The second is when the median worker's local model meets the target.
 
-The first evaluation point at the target counts, even if the curve rises again: that
-model existed, and a user could have kept it. Between this point and the one before, the
-margin is interpolated linearly in the number of gradients, and the result is the end of
-the step that completes that number. Models change only at the ends of steps, so a time
-in the middle of a step would be too early.
+The first evaluation point that meets the target counts even if the loss rises again,
+because a user could have kept that model. Between this point and the previous one, the
+margin to the target is interpolated linearly in the number of gradients. The result is
+the end of the step that completes that number of gradients: models change only when a
+step ends, so a time within a step would be too early.
 """
 
 import math
@@ -24,12 +24,12 @@ from dsgd_bench.spec.trial import Trial
 Floats = NDArray[np.float64]
 
 Rule = Literal["all-workers", "server", "all-reduce", "median-worker", "free-average"]
-"""Who holds the model that met the target: all workers, the servers, everyone after a
-final all-reduce, or the median worker; or nobody, by the papers' convention."""
+"""Holder of the model that met the target: all workers, the servers, all workers after
+a final all-reduce, the median worker, or nobody (the untimed average of the papers)."""
 
 
 class TimeToTarget(Struct, frozen=True):
-    """When a trial met its target; the fields are None where it did not.
+    """Time to target of a trial; the fields are None if the target was missed.
 
     Attributes
     ----------
@@ -38,14 +38,14 @@ class TimeToTarget(Struct, frozen=True):
     resolution : float or None
         Width in seconds of the interval that contains the crossing.
     samples : float or None
-        Training samples of all workers until the crossing.
+        Training samples processed by all workers until the crossing.
     rule : str or None
-        The `Rule` that gave `seconds`.
+        The `Rule` that determined `seconds`.
     free_average : float or None
         Seconds until the average model met the target, without the cost of forming it.
     all_reduce : float or None
-        Seconds of a final all-reduce, whether or not it was charged; None where it was
-        not measured.
+        Duration of a final all-reduce in seconds, whether or not `seconds` includes it;
+        None if it was not measured.
     """
 
     seconds: float | None = None
@@ -57,7 +57,7 @@ class TimeToTarget(Struct, frozen=True):
 
 
 class _Crossing(Struct, frozen=True):
-    """An interpolated crossing: seconds, their resolution, and gradients until then."""
+    """An interpolated crossing of the target: time, resolution and gradient count."""
 
     seconds: float
     resolution: float
@@ -67,8 +67,8 @@ class _Crossing(Struct, frozen=True):
 def median_margin(margins: NDArray[Any]) -> Floats:
     """Return the margin of the median worker, over axis 0.
 
-    Of an even number of workers it is the worse of the middle two, so more than half
-    of the workers meet the target if it is at most 0.
+    With an even number of workers, the worse of the two middle values is used. A result
+    of at most 0 therefore means that more than half of the workers meet the target.
     """
     median: Floats = np.sort(margins, axis=0)[len(margins) // 2]
     return median
@@ -105,7 +105,7 @@ def read(arrays: Mapping[str, Floats], trial: Trial) -> TimeToTarget:
 
 
 def _holder(arrays: Mapping[str, Floats], trial: Trial, first: int) -> Rule:
-    """Return who holds the evaluated model at all points up to `first`."""
+    """Return the rule for the evaluated model, based on all points up to `first`."""
     points = slice(first + 1)
     rounding = (trial.ranks + 1) * float(np.finfo(trial.problem.dtype).eps)
     apart, norm = arrays["consensus_distance"][points], arrays["norm_of_mean"][points]
@@ -118,7 +118,7 @@ def _holder(arrays: Mapping[str, Floats], trial: Trial, first: int) -> Rule:
 def _median_worker(
     arrays: Mapping[str, Floats], trial: Trial
 ) -> tuple[NDArray[np.intp], Floats]:
-    """Return the points at which own models were evaluated, and the median margins."""
+    """Return the points with evaluated local models, and the median margins there."""
     known = ~np.isnan(arrays["local_loss"])
     ranks, points = np.flatnonzero(known.any(axis=1)), np.flatnonzero(known.any(axis=0))
     if not ranks.size:
@@ -131,14 +131,14 @@ def _median_worker(
 def _crossing(
     arrays: Mapping[str, Floats], points: NDArray[np.intp], margins: Floats, rule: Rule
 ) -> _Crossing:
-    """Interpolate between the first point at the target and the one before."""
+    """Interpolate between the first point at the target and the previous point."""
     first = int((margins <= 0.0).argmax())
     if points[first] == 0:
         return _Crossing(0.0, 0.0, 0.0)
     after, before = int(points[first]), int(points[first - 1]) if first else 0
     works = arrays["serves"] == 0.0
     steps = arrays["copy_steps"].astype(np.intp)
-    # column k: when a rank's model with k steps was yielded, on the common clock
+    # Column k is the time, on the common clock, at which a rank had completed k steps.
     ends = arrays["start"] + arrays["duration"]
     ends = np.pad(ends, ((0, 0), (1, 1)), constant_values=((0, 0), (0.0, np.nan)))
     holders = np.flatnonzero(~works if rule == "server" else works)

@@ -1,9 +1,10 @@
-"""The trials of a results folder: where they lie, which they are, what is ours.
+"""Discovery, identification and cleanup of the trial folders in a results folder.
 
-A trial's folder ``RESULTS/STUDY/ID`` tells how far it is, see `io.trial_folder`:
-``READY`` means finished, whatever else lies there; ``ERROR`` says in a sentence why it
-failed, ``STOPPED`` that it was stopped on purpose and will go on; anything but
-``READY`` is run (again). All verbs look at trials through here, so they count the same.
+Marker files in ``RESULTS/STUDY/ID`` record a trial's state; see `io.trial_folder`.
+``READY`` means finished and overrides all other files. ``ERROR`` contains the reason
+for a failure, and ``STOPPED`` marks a trial that was stopped and will be resumed. Any
+trial without ``READY`` is run or rerun. All commands find trials through this module,
+so their counts agree.
 """
 
 import os
@@ -27,33 +28,33 @@ from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.trace import checkpoint, earlier, reading
 
 DEEP = 2
-"""Levels of folders that are looked at behind a link: those of many studies."""
+"""Folder levels searched below a symbolic link; enough for a folder of studies."""
 
 NAME = re.compile(r"[0-9a-f]{12}")
-"""Names of folders that runs make, now and with every earlier meaning of an id."""
+"""Pattern of trial folder names, for the current and all earlier id schemes."""
 
 SUPERSEDED = "_superseded"
 """Subfolder of a study for trials that were run again; read only if it is named."""
 
 
 class Places:
-    """Where the trials of one study lie, those of earlier versions included.
+    """Lookup of the trial folders of one study, including those of earlier versions.
 
-    A trial's folder is called by its id. Earlier versions had other ids for the same
-    trials, so a folder that is there already is known by the trial inside it; what is
-    finished there is not run again, and what is not goes on there.
+    A trial's folder is named after its id. Earlier versions assigned different ids to
+    the same trials, so an existing folder is identified by the trial that it contains.
+    A finished trial in such a folder is not rerun, and an unfinished one resumes there.
 
     Attributes
     ----------
     home : Path
-        Results of the study.
+        The study's results folder.
     """
 
     def __init__(self, home: Path) -> None:
         self.home = home
 
     def of(self, trial: Trial) -> TrialFolder:
-        """Return the folder of a trial, whether it is there or not."""
+        """Return the folder of a trial, which may not exist yet."""
         name = trial_id(trial)
         folder = self.home / name
         begun = any(os.path.lexists(folder / left) for left in BEGUN)
@@ -61,8 +62,8 @@ class Places:
 
     @cached_property
     def _earlier(self) -> Mapping[str, Path]:
-        """Folders that are not called by the id of the trial in them, by that id."""
-        with suppress(OSError):  # there is no such folder yet
+        """Folders whose name differs from the id of their trial, keyed by that id."""
+        with suppress(OSError):  # the results folder does not exist yet
             with os.scandir(self.home) as entries:
                 folders = sorted(Path(entry) for entry in entries if entry.is_dir())
             ours = (path for path in folders if NAME.fullmatch(path.name))
@@ -78,7 +79,7 @@ class _Asked(Struct):
 
 
 def trial_in(folder: TrialFolder) -> Trial | None:
-    """Return the trial that a folder is of: by its job, or else by its trace."""
+    """Return a folder's trial, from its job file or else its trace; None if neither."""
     with suppress(OSError, ValueError, RecursionError):
         content = files.read_bytes(folder.job)
         return msgspec.json.decode(content, type=_Asked).trial
@@ -97,14 +98,14 @@ def predates_causal(folder: TrialFolder) -> bool:
 
 
 def again(path: Path) -> Study:
-    """Return the study of one trial: that of a trace, own code as it ran.
+    """Return a one-trial study that reruns a trace, with its stored plug-in sources.
 
     Raises
     ------
     TraceError
         If the file is missing or damaged.
     ConfigError
-        If its trial is none of this version.
+        If this version cannot run the trial.
     """
     with reading.opened(path, reading.remedy(path)) as file:
         name, text = str(file.attrs["dsgd_study"]), file.attrs["dsgd_trial"]
@@ -118,35 +119,36 @@ def again(path: Path) -> Study:
 
 
 def id_of(folder: TrialFolder) -> str:
-    """Return the id of the trial in a folder; if it cannot be read, the folder's name.
+    """Return the id of a folder's trial, or the folder's name if it is unreadable.
 
-    Folders of finished trials that earlier versions made have other names.
+    The two differ for folders that earlier versions created.
     """
     trial = trial_in(folder)
     return folder.name if trial is None else trial_id(trial)
 
 
 def find(folder: Path) -> list[TrialFolder]:
-    """Return every folder of a trial in `folder` or below, by name, each of them once.
+    """Return all trial folders in or below `folder`, sorted and without duplicates.
 
-    Links are followed, as a run does, but not far: one may lead to a whole disk. Of the
-    names of one folder the one without a link counts.
+    Symbolic links are followed, as they are in a run, but only `DEEP` levels down,
+    because a link may point to an entire disk. If a folder is reachable by several
+    paths, the path without a link is preferred.
 
     Parameters
     ----------
     folder : Path
-        Of one trial, of one study, or of many.
+        The folder of one trial, one study, or several studies.
     """
     seen: set[tuple[int, int]] = set()
     near, behind = [(folder, -1)], list[tuple[Path, int]]()
-    found = []  # of the levels that are left, fewer than 0 are as many as there are
+    found = []  # `left` is the remaining depth; a negative value means unlimited
     while near or behind:
         place, left = near.pop() if near else behind.pop(0)
         try:
             status = place.stat()
             entries = sorted(os.scandir(place), key=lambda entry: entry.name)
         except OSError:
-            continue  # a link to nowhere, or a folder that was just removed
+            continue  # a dangling link, or a folder that was just removed
         if (status.st_dev, status.st_ino) in seen:
             continue
         seen.add((status.st_dev, status.st_ino))
@@ -164,27 +166,27 @@ def find(folder: Path) -> list[TrialFolder]:
 
 
 def clear(folder: TrialFolder, *, checkpoints: bool) -> None:
-    """Remove what an earlier run left in a trial's folder, and nothing else.
+    """Remove the files of an earlier run from a trial's folder, and no other files.
 
-    The job stays, to be replaced: it says that what lies beside it is ours. The caller
-    holds the folder.
+    The job file is kept until it is replaced, because it marks the folder as a trial's.
+    The caller must hold the folder's lock.
 
     Parameters
     ----------
     folder : TrialFolder
-        May be a link.
+        The trial's folder, which may be a symbolic link.
     checkpoints : bool
-        Whether checkpoints go as well.
+        Whether to remove the checkpoints as well.
 
     Raises
     ------
     TraceError
-        If something lies there under a name of ours that no run has made.
+        If a reserved file name is taken by something that no run created.
     """
     ours = folder.records()
     _refuse_foreign(folder, ours)
     for path in ours:
-        path.unlink(missing_ok=True)  # of a link, not what it leads to
+        path.unlink(missing_ok=True)  # removes a link, not its target
     if checkpoints:
         checkpoint.discard(folder.path)
     else:
@@ -195,7 +197,7 @@ def _refuse_foreign(folder: TrialFolder, ours: list[Path]) -> None:
     for path in (*ours, folder.job):
         with suppress(FileNotFoundError):
             if path.is_symlink() and not path.exists():
-                continue  # a link to nowhere
+                continue  # a dangling link
             try:
                 files.refuse_other_kinds(path)
             except OSError as error:

@@ -1,9 +1,9 @@
-"""The variables of a trace: their dimensions, units and meaning."""
+"""The trace schema: dimensions, unit and description of every variable."""
 
 from dsgd_bench.fabric.columns import ACCOUNTS, OTHER, ROW
 
 SCHEMA = 9
-"""Version of the format; it changes whenever a reader would have to."""
+"""Version of the trace format; incremented whenever readers have to change."""
 
 STEP, MOMENT, LOCAL, RANK, PAIR = (
     ("rank", "step"),
@@ -14,13 +14,13 @@ STEP, MOMENT, LOCAL, RANK, PAIR = (
 )
 
 Variable = tuple[tuple[str, ...], str, str]
-"""Dimensions, unit, meaning."""
+"""Dimensions, unit and description of a variable."""
 
 
 def _of_steps() -> dict[str, Variable]:
-    """Return the variables that every step has: the columns of the ledger's row.
+    """Return the per-step variables, which are the stored columns of the ledger.
 
-    `OTHER` stands after the accounts, since with them it adds up to the step.
+    `OTHER` follows the time categories, because together they sum to the step duration.
     """
     accounts = ROW.index(ACCOUNTS[-1]) + 1
     columns = (*ROW[:accounts], OTHER, *ROW[accounts:])
@@ -87,10 +87,10 @@ VARIABLES: dict[str, Variable] = {
     "pair_partner": (PAIR, "1", "that partner"),
     "exchanges": (PAIR, "count", "averagings that it started with that partner"),
 }
-"""Every variable of a trace: dimensions, unit, meaning."""
+"""Definitions of all trace variables, by name."""
 
 FORMER: dict[str, str] = {
     **{old: column.name for column in ROW for old in column.former},
     "replica_distance": "consensus_distance",
 }
-"""What variables of traces of earlier schemas are called now."""
+"""Mapping from variable names in older schemas to their current names."""
