@@ -1,1 +1,1 @@
-"""Many trials: planned, started on ranks or simulated, watched, and resumed."""
+"""Study execution: planning, launching, simulating, monitoring and resuming trials."""

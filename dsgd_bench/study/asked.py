@@ -1,4 +1,4 @@
-"""What is asked to be run: a study file, tables, or once more the trial of a trace."""
+"""Loading of a study from a file, from nested dictionaries or from a trial's trace."""
 
 from collections.abc import Mapping, Sequence
 from os import PathLike
@@ -12,7 +12,7 @@ from dsgd_bench.spec.trial import Study
 from dsgd_bench.trace import trials
 
 AnyStudy: TypeAlias = Study | str | PathLike[str] | Mapping[str, Any]
-"""What `read_study` returns, or what it reads."""
+"""Any source that `read_study` accepts, including a `Study` that it returned."""
 
 
 def read_study(
@@ -26,26 +26,26 @@ def read_study(
     Parameters
     ----------
     source : path-like, mapping or Study
-        A study file; what such a file would hold as nested dictionaries, in which
-        numbers and lists may be NumPy's; a study that is to be changed; or the
-        ``trace.h5`` of a trial, which makes a study of that trial.
+        A study file; the contents of such a file as nested dictionaries, which may
+        contain NumPy scalars and arrays; a `Study` to modify; or the ``trace.h5`` of
+        a trial, which gives a study with only that trial.
     changes : sequence of str, or mapping
-        Made first: each as TOML, ``"optimizer.lr=[0.1, 0.2]"``, or as
-        ``{"optimizer.lr": [0.1, 0.2]}``.
+        Overrides to apply before expansion, either as TOML assignments such as
+        ``"optimizer.lr=[0.1, 0.2]"`` or as ``{"optimizer.lr": [0.1, 0.2]}``.
     name : str
-        What a study without a file is called, and its folder of results.
+        Name of the study and of its results folder, if it is not read from a file.
 
     Returns
     -------
     Study
-        With its `trials` in the order in which they run.
+        The study, with its `trials` in execution order.
 
     Raises
     ------
     ConfigError
-        In one sentence, if the file cannot be read, has an unknown key, a wrong value
-        or an impossible combination, or leaves no trial; or if a trial that has run is
-        to be changed.
+        If the file cannot be read, has an unknown key, an invalid value or an invalid
+        combination of values, or yields no trials; or if `changes` are given for a
+        trial loaded from a trace.
     TraceError
         If the trace cannot be read.
 
@@ -79,7 +79,7 @@ def read_study(
 
 
 def _traced(source: AnyStudy) -> Study | None:
-    """Return the study of one trial that has run, if it is one."""
+    """Return the single-trial study if `source` comes from a trace, else None."""
     if isinstance(source, Study):
         return None if source.tables else source
     if isinstance(source, str | PathLike) and Path(source).suffix == Path(TRACE).suffix:

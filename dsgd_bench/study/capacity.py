@@ -1,4 +1,4 @@
-"""What ranks need of this machine before they compute: cores and shared memory."""
+"""Checks that this machine has enough cores and shared memory for the ranks."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -9,23 +9,30 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
 
 RANK_BYTES = 8 * MIB
-"""Shared memory that a rank of MPICH 5 from its wheel takes beside windows: 1 in a file
-of MPICH's, the others in those of UCX. Measured with file systems of 1 to 44 MiB: below
-a third of this it dies of a bus error, close to it of a segmentation fault. Open MPI 5
-takes less, and goes on without."""
+"""Shared memory per rank that the MPICH 5 wheel needs in addition to RMA windows.
+
+1 MiB is in a file of MPICH itself and the rest in UCX files. Measured with file systems
+of 1 to 44 MiB: with less than a third of this amount MPICH dies of a bus error, and
+with slightly too little of a segmentation fault. Open MPI 5 needs less, and keeps
+running if it is not available.
+"""
 
 DIED_OF_IT = {7: "SIGBUS", 11: "SIGSEGV", 15: "SIGTERM"}
-"""Signals that kill ranks whose shared memory cannot be backed: the first two those
-that touch it, the last one those that the launcher ends then and may report."""
+"""Signals that kill ranks when ``/dev/shm`` is full.
+
+Ranks that access the unbacked memory get SIGBUS or SIGSEGV. The launcher then sends
+SIGTERM to the other ranks, and may report that signal instead.
+"""
 
 COMPLAINTS = ("not enough space for /dev/shm", "Bus error", "No space left on device")
-"""What MPI libraries print then."""
+"""Messages that MPI libraries print when ``/dev/shm`` is full."""
 
 
 def crowding(ranks: int, machine: Machine) -> str:
-    """Say that ranks on this machine would share cores; empty if they would not.
+    """Return a warning if the ranks would oversubscribe the cores, else "".
 
-    Quotas of control groups count; see `launch.shares_cores` for what cannot be known.
+    CPU quotas of cgroups are taken into account. See `launch.shares_cores` for the
+    cases that cannot be detected.
     """
     if not launch.shares_cores(ranks, machine):
         return ""
@@ -38,9 +45,9 @@ def crowding(ranks: int, machine: Machine) -> str:
 
 
 def shared_memory_needed(ranks: int, model_bytes: int = 0) -> int:
-    """Return the bytes of ``/dev/shm`` that `ranks` on one host take, roughly.
+    """Estimate the bytes of ``/dev/shm`` that `ranks` ranks on one host need.
 
-    Each takes what its MPI library does, and a window of the size of the model.
+    Each rank needs the MPI library's own segments and one model-sized RMA window.
     """
     return ranks * (RANK_BYTES + model_bytes)
 
@@ -48,7 +55,7 @@ def shared_memory_needed(ranks: int, model_bytes: int = 0) -> int:
 def too_little_shared_memory(
     ranks: int, model_bytes: int = 0, folder: Path = SHM
 ) -> str:
-    """Say that ``/dev/shm`` has less than ranks on this host need; empty if not."""
+    """Return a warning if ``/dev/shm`` is too small for the ranks, else ""."""
     need, left = shared_memory_needed(ranks, model_bytes), shared_memory.left(folder)
     if left is None or left >= need:
         return ""
@@ -56,15 +63,15 @@ def too_little_shared_memory(
 
 
 def killed_by_memory(status: int, said: Iterable[str]) -> bool:
-    """Tell whether ranks died as they do where shared memory cannot be backed.
+    """Return whether a failure has the symptoms of exhausted shared memory.
 
     Parameters
     ----------
     status : int
-        Exit status of the launcher: negative, 128 and more, or the number itself, as
-        launchers pass on which signal killed a rank.
+        Exit status of the launcher. Depending on the launcher, a rank killed by signal
+        N is reported as -N, 128 + N or N.
     said : iterable of str
-        What the ranks and the launcher printed.
+        Output lines of the ranks and the launcher.
     """
     signal = -status if status < 0 else status % 128
     text = "\n".join(said)

@@ -1,7 +1,7 @@
-"""Whether a trial is run now, and how it ended, as values.
+"""The decision to run or skip a trial, and the outcome of running it.
 
-One decision serves ranks that are started here and those that are found. Until they
-shared it, a study inside an MPI job tried what others had just failed with.
+`runner` and `inside_job` share this logic, so that a study behaves the same whether it
+launches its ranks or runs inside an existing MPI job.
 """
 
 import enum
@@ -15,7 +15,7 @@ from dsgd_bench.study import stopping
 
 @dataclass(frozen=True)
 class Ended:
-    """How one run of a trial ended: finished, stopped, or failed for a reason."""
+    """Outcome of one run of a trial: finished, stopped, or failed with a reason."""
 
     outcome: Outcome
     reason: str = ""
@@ -25,31 +25,32 @@ FINISHED, STOPPED = Ended(Outcome.FINISHED), Ended(Outcome.STOPPED)
 
 
 def failed(reason: str) -> Ended:
-    """Return the end of a trial that failed."""
+    """Return the outcome of a trial that failed for `reason`."""
     return Ended(Outcome.FAILED, reason)
 
 
 class Decision(enum.Enum):
-    """What becomes of a trial that is next."""
+    """Action to take for the next trial."""
 
     RUN = enum.auto()
     SKIP = enum.auto()
-    """It is finished."""
+    """The trial has already finished."""
 
     LEAVE = enum.auto()
-    """Another dsgd-bench holds its folder."""
+    """Another dsgd-bench process has locked the trial's folder."""
 
     GIVE_UP = enum.auto()
-    """It failed since this run began, in another dsgd-bench."""
+    """The trial failed in another dsgd-bench process after this run started."""
 
     STOP = enum.auto()
-    """The job around ends."""
+    """The enclosing batch job is about to end."""
 
 
 def decide(job: Job, folder: TrialFolder, since: float, *, ours: bool) -> Decision:
-    """Return what becomes of a trial whose folder is `ours`, or somebody else's.
+    """Decide whether to run a trial; `ours` is true if this process holds its lock.
 
-    The elements of a job array would all try a trial that fails, one after the other.
+    A trial that failed after the time `since` is not retried. Otherwise every element
+    of a job array would attempt the same failing trial in turn.
     """
     if folder.outcome == Outcome.FINISHED:
         return Decision.SKIP
@@ -61,7 +62,7 @@ def decide(job: Job, folder: TrialFolder, since: float, *, ours: bool) -> Decisi
 
 
 def marked_since(mark: Path, since: float) -> bool:
-    """Tell whether a mark was made after some time of the file system's clock."""
+    """Return whether a marker file was modified after `since` (file system time)."""
     try:
         return mark.stat().st_mtime > since
     except OSError:

@@ -1,6 +1,6 @@
-"""Looks at the machine before core-hours are spent: MPI, launcher, HDF5, cores.
+"""Machine diagnostics for ``dsgd-bench doctor``: MPI, launcher, HDF5 and cores.
 
-The parts that need ranks are asked of a small MPI job; the rest is read here.
+Checks that need MPI ranks run in a small test job; the others run in this process.
 """
 
 import json
@@ -40,7 +40,7 @@ LARGE_MESSAGE_BYTES = 2 * MIB
 
 @dataclass(frozen=True)
 class Finding:
-    """One line of the examination: what, how it is, whether that is well."""
+    """One line of the diagnosis: the item checked, the result and a verdict."""
 
     what: str
     found: str
@@ -48,24 +48,25 @@ class Finding:
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """What the ranks of the small job found; rank 0 prints it as JSON.
+    """Results of the MPI test job, which rank 0 prints as JSON.
 
     Attributes
     ----------
     mpi_library, mpi_version, thread_level : str
-        As the library names itself, the standard's version, and what was granted.
+        The library's version string, the version of the MPI standard, and the provided
+        level of thread support.
     libmpi_path : str or None
-        The file that was loaded.
+        Path of the loaded MPI library.
     cores : int or float
-        That the ranks of a node have together.
+        Total number of cores available to the ranks of one node.
     placement : list of Arranged
-        Where every rank runs, by rank.
+        Placement of each rank, indexed by rank.
     environment : dict of str to str
-        Variables of rank 0 that tell of MPI libraries, secrets withheld.
+        MPI-related environment variables of rank 0, with secrets redacted.
     progress : Verdict
-        Of the preflight.
+        Result of the preflight test of asynchronous RMA progress.
     known_bugs : list of str
-        A sentence for each that can be met.
+        A description of each known MPI bug that can affect this job.
     cma_forbidden : bool
         Whether any rank may not call ``process_vm_readv``.
     """
@@ -125,7 +126,7 @@ def _shared_memory(ranks: int) -> Finding:
     if left is None:
         return Finding("shared memory", f"there is no {shared_memory.SHM} here", NOTE)
     if lack := capacity.too_little_shared_memory(ranks):
-        return Finding("shared memory", lack, NOTE)  # whether it suffices, ranks tell
+        return Finding("shared memory", lack, NOTE)  # the test job may still succeed
     said = (
         f"{left / MIB:.0f} MiB left in {shared_memory.SHM}, {ranks} ranks need about "
     )
@@ -133,7 +134,7 @@ def _shared_memory(ranks: int) -> Finding:
 
 
 def _gpu() -> Finding:
-    """Say what `compute.device = "cuda"` would find here."""
+    """Describe the GPU that `compute.device = "cuda"` would use on this machine."""
     if find_spec("cupy") is None:
         return Finding("GPU", "CuPy is not installed: ranks compute on the host", GOOD)
     try:
@@ -160,13 +161,13 @@ def _hdf5() -> Finding:
 
 
 def _in_job(machine: Machine, ranks: int) -> list[Finding]:
-    """Start a small job and ask it."""
+    """Launch the MPI test job and return its findings."""
     answers: list[Answer] = []
     complaints: list[str] = []
 
     def listen(line: str) -> None:
         if line.startswith(ANSWER):
-            # msgspec's own JSON refuses names that are not UTF-8
+            # msgspec's JSON decoder rejects names that are not valid UTF-8
             written = json.loads(line.removeprefix(ANSWER))
             answers.append(msgspec.convert(written, Answer))
         else:
@@ -221,7 +222,7 @@ def _judge(answer: Answer, ranks: int) -> list[Finding]:
 
 
 def _judge_library(answer: Answer) -> list[Finding]:
-    """Say whether the library is the site's own, and free of known bugs here."""
+    """Check the MPI library: shadowing of the site's MPI, CMA and known bugs."""
     findings = []
     if hidden := environment.shadowed(answer.libmpi_path, answer.environment):
         sure = environment.site_mpi(answer.environment)
@@ -241,7 +242,7 @@ def _judge_library(answer: Answer) -> list[Finding]:
 
 
 def _judge_placement(places: list[Arranged], cores: float) -> list[Finding]:
-    """Map ranks to nodes and cores, and say whether any share a core."""
+    """Report the placement of ranks on nodes and cores, and any oversubscription."""
     shares = any(place.shares for place in places)
     threads = max(place.threads for place in places)
     said = f"{placement.summary(places)}, {threads} thread{'s' * (threads > 1)} each"
@@ -261,13 +262,13 @@ def _judge_placement(places: list[Arranged], cores: float) -> list[Finding]:
 
 
 def _site_variables() -> dict[str, str]:
-    """Return the variables of this rank that tell of a site's MPI library."""
+    """Return this rank's environment variables that identify a site's MPI library."""
     names = (*environment.SITE_MPI, around.job().job, "LOADEDMODULES")
     return {name: os.environ[name] for name in names if name in os.environ}
 
 
 def on_rank(ranks: int, mode: str) -> int:
-    """Be one rank of the small job: rank 0 prints what the job found, as JSON."""
+    """Run one rank of the MPI test job; rank 0 prints the results as JSON."""
     try:
         fabric = rank_process.meet(ranks)
     except LaunchError as error:

@@ -1,6 +1,7 @@
-"""Further processes that simulate the same study: each takes trials that no other has.
+"""Helper processes that simulate the trials of one study in parallel.
 
-What keeps two commands apart that share a results folder keeps these apart, too.
+Each process picks trials that no other has locked. They coordinate through the same
+folder locks as separate commands that share a results folder.
 """
 
 import multiprocessing
@@ -21,11 +22,11 @@ from dsgd_bench.spec import own_code
 from dsgd_bench.spec.trial import Study
 
 Simulate: TypeAlias = Callable[[Study, Path, "Silent"], object]
-"""Simulates all trials of a study that are left."""
+"""A function that simulates all remaining trials of a study."""
 
 
 class Silent:
-    """A display that shows nothing: for all processes but one."""
+    """A progress display without output, for all processes except the main one."""
 
     def starting(self, *_: object) -> None:
         """Show nothing."""
@@ -44,17 +45,17 @@ class Silent:
 def helping(
     count: int, simulate: Simulate, study: Study, results: Path
 ) -> Iterator[Callable[[], bool]]:
-    """Let so many processes `simulate` a study, too; give what tells whether any does.
+    """Run `simulate` in `count` helper processes for the duration of the block.
 
-    Those that are still at work when the block ends are terminated, and when this
-    process is killed, they end, too.
+    Yields a function that returns whether any helper is still alive. Helpers are
+    terminated when the block ends, and exit if this process is killed.
     """
-    # new interpreters: a copy of this one would have the locks of its threads
+    # A forked child would inherit locks held by this process's threads.
     new = multiprocessing.get_context("spawn")
     words = simulate, study, results
     found = [new.Process(target=_help, args=words, daemon=True) for _ in range(count)]
-    resource_tracker.ensure_running()  # starting it later would let interrupts in
-    # They inherit that: Ctrl-C is for this process, which gets it once all have begun.
+    resource_tracker.ensure_running()  # starting it later would unblock SIGINT
+    # Helpers inherit the mask, so only this process gets Ctrl-C, once all have started.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
         with _without_main():
@@ -72,10 +73,10 @@ def helping(
 
 @contextmanager
 def _without_main() -> Iterator[None]:
-    """Let new processes begin without the program that this one runs.
+    """Hide ``__main__`` so that spawned processes do not import it.
 
-    They would import it, and a script without a guard would simulate in each of
-    them, too.
+    Otherwise a script without a ``__name__ == "__main__"`` guard would start the
+    simulation again in every helper.
     """
     main, sys.modules["__main__"] = sys.modules["__main__"], ModuleType("__main__")
     try:
@@ -85,17 +86,17 @@ def _without_main() -> Iterator[None]:
 
 
 def _help(simulate: Simulate, study: Study, results: Path) -> None:
-    """Simulate what is left; how a trial ended stands in its folder."""
+    """Simulate the remaining trials; each outcome is recorded in the trial's folder."""
     threading.Thread(target=_end_with_the_first, daemon=True).start()
     environment.limit_threads()
     for trial in study.trials:
         own_code.trust(trial.sources)
-    with suppress(DsgdError):  # the first process meets it, too, and says so
+    with suppress(DsgdError):  # the main process hits the same error and reports it
         simulate(study, results, Silent())
 
 
 def _end_with_the_first() -> None:
-    """End this process as soon as the one that started it has ended, however."""
+    """Exit as soon as the parent process has ended for any reason."""
     if first := multiprocessing.parent_process():
         first.join()
         os._exit(1)

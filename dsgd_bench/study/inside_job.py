@@ -1,4 +1,4 @@
-"""Runs a study on the ranks of the MPI job that this process is one of."""
+"""Execution of a study inside an existing MPI job, on that job's ranks."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -26,12 +26,12 @@ def run_study_here(
     display: runner.Display,
     fabric: "MpiFabric",
 ) -> runner.StudyOutcome:
-    """Run the study on the ranks of the MPI job that this process is one of.
+    """Run the study on the ranks of the MPI job that this process belongs to.
 
     Raises
     ------
     LaunchError
-        If a trial asks for more ranks than the job has.
+        If a trial needs more ranks than the job has.
     """
     largest = max((trial.ranks for trial in study.trials), default=0)
     if largest > fabric.size:
@@ -43,7 +43,7 @@ def run_study_here(
     with rank_process.answering(fabric, machine.watchdog) as watchdog:
         for number, job in enumerate(runner.jobs_of(study, machine), 1):
             trial = job.trial
-            # not every rank's: their file systems may lag behind each other
+            # Only rank 0 looks it up: other nodes may have a stale view of the files.
             first = outcome.places.of(trial) if fabric.rank == 0 else None
             folder = fabric.gather(first)[0]
             with _held_by_first(fabric, job, folder, outcome.since) as decided:
@@ -68,9 +68,9 @@ def _on_ranks(
     watchdog: Watchdog,
     display: runner.Display,
 ) -> Ended:
-    """Run one trial on the first ranks of the job; the others wait.
+    """Run one trial on the lowest ranks of the job while the others wait.
 
-    It has finished or was stopped: what fails on the ranks ends the whole job.
+    The outcome is finished or stopped, since a failure on any rank aborts the job.
     """
     part = fabric.part(range(job.trial.ranks))
     with rank_process.in_trial(watchdog, fabric, part, folder, job.machine.watchdog):
@@ -88,11 +88,11 @@ def _on_ranks(
 def _held_by_first(
     fabric: "MpiFabric", job: Job, folder: TrialFolder, since: float
 ) -> Iterator[Job | Decision | Ended]:
-    """Let rank 0 hold the folder and decide for all what becomes of the trial.
+    """Lock the folder on rank 0, decide there, and yield the result on all ranks.
 
-    If it is to be run, its job is yielded, with verified inputs.
-    It has failed, and the others are run, where the folder cannot be held or written:
-    no rank has begun then.
+    Yields the job, with verified inputs, if the trial is to be run. If the folder
+    cannot be locked or written, yields a failure: no rank has started the trial yet,
+    so the remaining trials can still run.
     """
     if fabric.rank:
         yield fabric.gather(None)[0]
@@ -109,7 +109,7 @@ def _held_by_first(
 def _readied(
     job: Job, folder: TrialFolder, decision: Decision
 ) -> Job | Decision | Ended:
-    """Make a folder that is held ready for its ranks, if the trial is to be run."""
+    """Prepare a locked folder for the ranks if the decision is to run the trial."""
     if decision is not Decision.RUN:
         return decision
     try:

@@ -1,8 +1,8 @@
 """Snapshot of a submitted job: its resolved trials, and copies of their input files.
 
 Resolved trials embed tables and plug-in code, so a job that runs them does not depend
-on where the study names those files or on later edits. Data files are copied once per
-content into a store that all jobs of the study share.
+on where those files are or on later edits. Data files are copied into a
+content-addressed store that all jobs of the study share.
 """
 
 import shutil
@@ -54,7 +54,7 @@ def write(job_folder: Path, trials: Sequence[Trial]) -> None:
 
 
 def read(study_file: Path, trial_list: Path | None) -> Study | None:
-    """Return the submitted trials if both files are those in a job's folder, or None.
+    """Return the submitted trials if both files are in a job's folder, else None.
 
     Raises
     ------
@@ -93,7 +93,7 @@ def _check_rule(trial: Trial, path: Path) -> None:
 
 
 def _copy(original: Path, copy: Path, file: InputFile) -> None:
-    """Copy an input completely or not at all; if it is too large, warn instead."""
+    """Copy an input atomically; if it is too large, warn instead."""
     members = input_files.members(original)
     if sum(member.stat().st_size for member in members) > MAX_COPIED_BYTES:
         printing.complain(
@@ -109,7 +109,7 @@ def _copy(original: Path, copy: Path, file: InputFile) -> None:
         for member in members:
             target = partial / member.relative_to(original)
             target.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(member, target)  # with its mode: a private file stays private
+            shutil.copy(member, target)  # keeps the mode: private files stay private
         if input_files.content_hash(partial) != file.sha256:
             raise ConfigError(
                 f"the input file {file.path} changed while it was being copied: "

@@ -1,7 +1,7 @@
-"""From a trial and a machine to the words and the environment that start its ranks.
+"""The launcher command line and environment that start the ranks of a trial.
 
-No MPI is imported and nothing is started here, except that an ``mpiexec`` is asked once
-for its version: the three families need different words when ranks share cores.
+This module does not import MPI and starts no ranks. It only runs ``mpiexec --version``
+once, because MPICH, Open MPI and Intel MPI need different oversubscription settings.
 """
 
 import os
@@ -18,7 +18,7 @@ from dsgd_bench.host.environment import THREADS
 from dsgd_bench.spec.machine import Machine
 
 MPIEXEC = ("mpiexec", "mpirun", "mpiexec.hydra", "mpirun.hydra", "prterun", "orterun")
-"""Launchers that belong to an MPI library; others, such as srun, belong to a site."""
+"""Launchers that ship with an MPI library, unlike site launchers such as srun."""
 
 SHARING = {
     "mpich": {
@@ -29,23 +29,27 @@ SHARING = {
     "intel": {"I_MPI_SPIN_COUNT": "1", "I_MPI_THREAD_YIELD": "2"},
     "unknown": {},
 }
-"""Family -> settings that make a waiting rank give up its core to the others.
+"""MPI family -> environment variables that make a waiting rank yield its core.
 
-Sources: the continuous integration of mpi4py, ``.ci/env.*``.
+Source: mpi4py's continuous integration, ``.ci/env.*``.
 """
 
 
 WHEEL_PMI2 = {"MPIR_CVAR_CH4_NETMOD": "ofi"}
-"""For MPICH from its wheel by Slurm's PMI2, which reads lines of at most 1,023 bytes.
+"""Settings for the MPICH wheel under Slurm's PMI2, which limits lines to 1,023 bytes.
 
-The address of a rank over UCX comes in lines of up to 1,077, over libfabric it has 16
-bytes. Other builds of MPICH may be without libfabric, and would refuse to start.
+A rank's UCX address is sent in lines of up to 1,077 bytes, whereas its libfabric
+address has 16 bytes. Other MPICH builds may lack libfabric and would fail to start with
+this setting.
 """
 
 OVER_TCP = {"UCX_RNDV_SCHEME": "am"}
-"""For UCX where TCP is all that joins nodes: by default long messages there and back go
-one after the other, and with two neighbors an exchange takes 2.0 times the line time
-instead of 1.2 (`dsgd-bench bench links`)."""
+"""Settings for UCX when TCP is the only inter-node transport.
+
+By default, large messages in opposite directions are sent one after the other, so an
+exchange with two neighbors takes 2.0 times the serialization time instead of 1.2
+(`dsgd-bench bench links`).
+"""
 
 WITHOUT_RDMA = {
     "tcp",
@@ -59,20 +63,20 @@ WITHOUT_RDMA = {
     "knem",
     "xpmem",
 }
-"""Words of ``UCX_TLS`` for TCP and for memory."""
+"""Transports in ``UCX_TLS`` that use TCP or intra-node memory."""
 
 
 def command(trial: Path, ranks: int, machine: Machine, python: str) -> list[str]:
-    """Return the words that run one trial.
+    """Return the command line that runs one trial.
 
     Parameters
     ----------
     trial : Path
-        The trial as JSON: all that a worker reads.
+        JSON file that describes the trial; the ranks need no other configuration.
     ranks : int
         Number of ranks.
     machine : Machine
-        Where to run.
+        The machine whose launcher is used.
     python : str
         Interpreter of every rank, usually ``sys.executable``.
 
@@ -86,16 +90,16 @@ def command(trial: Path, ranks: int, machine: Machine, python: str) -> list[str]
 
 
 def program(python: str, *words: str) -> list[str]:
-    """Return the words of one rank: the interpreter, and a verb with its arguments.
+    """Return the command line of one rank for a subcommand and its arguments.
 
-    With ``-P``, so that a ``random.py`` or ``numpy.py`` in the working folder is no
-    part of the program: ``-m`` alone would look there first.
+    ``-P`` prevents a ``random.py`` or ``numpy.py`` in the working directory from
+    shadowing the real module: ``-m`` alone would search that directory first.
     """
     return [python, "-P", "-m", "mpi4py", "-m", "dsgd_bench", *words]
 
 
 def starter(ranks: int, machine: Machine, python: str) -> list[str]:
-    """Return the words before the interpreter: the launcher and its options.
+    """Return the start of the command line: the launcher and its options.
 
     Raises
     ------
@@ -116,10 +120,11 @@ def variables(
     python: str,
     inherited: Mapping[str, str] | None = None,
 ) -> dict[str, str]:
-    """Return the environment in which the launcher starts.
+    """Return the environment for the launcher.
 
-    What the machine file says stands above all; then the number of threads; then what
-    is `inherited` (by default the environment of this process); then our settings.
+    In order of decreasing precedence, it consists of the machine file's variables, the
+    thread counts, `inherited` (by default this process's environment), and the
+    defaults that this module chooses for the MPI library.
 
     Raises
     ------
@@ -128,7 +133,7 @@ def variables(
     """
     inherited = os.environ if inherited is None else inherited
     words = _launcher(machine, python)
-    # It need not come first: another program may start it somewhere else.
+    # mpiexec may not be the first argument: a wrapper may start it on another host.
     program = next((word for word in words if Path(word).name in MPIEXEC), words[0])
     ours: dict[str, str] = {}
     if "--mpi=pmi2" in words:
@@ -142,22 +147,22 @@ def variables(
         ours |= OVER_TCP
     if shares_cores(ranks, machine, inherited):
         ours |= SHARING[family(program)]
-    ours |= {"PYTHONSAFEPATH": "1"}  # for what ranks start themselves
+    ours |= {"PYTHONSAFEPATH": "1"}  # for subprocesses of the ranks
     threads = dict.fromkeys(THREADS, str(machine.threads_per_rank))
     return {**ours, **inherited, **threads, **machine.env}
 
 
 def _launcher(machine: Machine, python: str) -> list[str]:
-    """Return the machine's words, an ``mpiexec`` among them as the path it has."""
+    """Return the machine's launcher arguments, with ``mpiexec`` resolved to a path."""
     return [find(word, python) for word in machine.launcher]
 
 
 def find(program: str, python: str) -> str:
-    """Return the path of an ``mpiexec``: beside `python` if there, else on the PATH.
+    """Locate an ``mpiexec``, first next to `python` and then on the PATH.
 
-    An MPI library installed from a wheel brings its own launcher into the environment's
-    ``bin``; any other would start ranks that do not see each other. Other launchers are
-    returned as they are.
+    An MPI library installed from a wheel puts its own launcher in the environment's
+    ``bin``. Another library's launcher would start ranks that cannot see each other.
+    Programs that are not an ``mpiexec`` are returned unchanged.
 
     Raises
     ------
@@ -179,7 +184,7 @@ def find(program: str, python: str) -> str:
 
 @lru_cache
 def family(program: str) -> str:
-    """Return whose launcher this is: mpich, openmpi, intel or unknown."""
+    """Return the MPI family of a launcher: mpich, openmpi, intel or unknown."""
     if Path(program).name not in MPIEXEC:
         return "unknown"
     try:
@@ -202,17 +207,17 @@ def family(program: str) -> str:
 def shares_cores(
     ranks: int, machine: Machine, inherited: Mapping[str, str] | None = None
 ) -> bool:
-    """Say whether ranks will have to share cores, as far as this can be known here.
+    """Return whether the ranks are known to oversubscribe the available cores.
 
-    That is so if the launcher gets nothing but the number of ranks, and the cores of
-    this computer that quotas let us use, times the hosts of the batch job around it,
-    are too few. A launcher with more words than that may go anywhere, and its machine
-    file speaks for it.
+    The available cores are this host's cores, limited by CPU quotas, times the number
+    of nodes in the enclosing batch job. The check applies only if the launcher gets no
+    option except the number of ranks. Any other launcher may place ranks anywhere, so
+    the machine file is trusted and the result is False.
 
     Raises
     ------
     ConfigError
-        If the number of hosts in the environment is none.
+        If the node count in the environment is not a number.
     """
     inherited = os.environ if inherited is None else inherited
     if goes_elsewhere(machine):
@@ -222,7 +227,7 @@ def shares_cores(
 
 
 def goes_elsewhere(machine: Machine) -> bool:
-    """Say whether a launcher has more words than the number of ranks."""
+    """Return whether the launcher is anything but a plain ``mpiexec -n {ranks}``."""
     program, *words = machine.launcher
     return Path(program).name not in MPIEXEC or words not in (
         ["-n", "{ranks}"],
@@ -231,7 +236,7 @@ def goes_elsewhere(machine: Machine) -> bool:
 
 
 def _check_temporary_folder(folder: str) -> None:
-    """Refuse a ``TMPDIR`` that can be seen to be of no use to Open MPI."""
+    """Reject a ``TMPDIR`` that exists but that Open MPI could not write to."""
     if folder and Path(folder).is_dir() and not os.access(folder, os.W_OK | os.X_OK):
         raise LaunchError(
             f"TMPDIR is {folder}, which cannot be written, and Open MPI keeps files "
@@ -242,10 +247,10 @@ def _check_temporary_folder(folder: str) -> None:
 def _openmpi(*, bundled: bool) -> dict[str, str]:
     settings = {}
     if os.geteuid() == 0:
-        # Root is the rule in containers, and Open MPI wants to be told twice.
+        # Containers usually run as root, which Open MPI allows only if both are set.
         settings["OMPI_ALLOW_RUN_AS_ROOT"] = "1"
         settings["OMPI_ALLOW_RUN_AS_ROOT_CONFIRM"] = "1"
     if bundled:
-        # Windows of the wheel's UCX component complain, and may never be freed.
+        # With the wheel's UCX component, RMA windows warn and may never be freed.
         settings["OMPI_MCA_osc"] = "^ucx"
     return settings

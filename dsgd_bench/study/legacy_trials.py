@@ -1,7 +1,7 @@
 """Rerunning trials whose time to target has the legacy definition.
 
-Their folders are moved to `SUPERSEDED` in the study's folder, where reports do not
-look. The trials are then missing, and are run like any others.
+Their folders are moved to `SUPERSEDED` in the study's folder, which reports ignore.
+The trials then count as missing, and are run like any others.
 """
 
 import itertools
@@ -28,9 +28,9 @@ def set_aside(study: Study, results: Path, *, dry_run: bool = False) -> set[str]
     study : Study
         Its trials also replace legacy trials that ran an earlier rule of the algorithm.
     results : Path
-        The folder in which the study has its own.
+        Parent directory of the study's results folder.
     dry_run : bool
-        Whether to leave the folders where they are.
+        If true, only report the trials and do not move them.
 
     Returns
     -------

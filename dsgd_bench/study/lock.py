@@ -1,9 +1,10 @@
-"""Who runs a trial: one process, however many see the same folder from any host.
+"""Locking of trial folders, so that only one process on any host runs a trial.
 
-On one host the kernel tells, by a lock that goes when its holder dies. Between hosts
-such locks work on some file systems only, so there is also a claim: a file that names
-its holder, who touches it while he lives. Whose claim has not been touched for long is
-dead; so is an earlier start of the same batch job.
+Within a host, `flock` provides a lock that the kernel releases when its owner dies.
+Across hosts, `flock` works only on some file systems, so there is also a lease file
+(`CLAIM`) that names its owner, which refreshes it periodically. A lease is stale if it
+has not been refreshed for `STALE` seconds, or if it belongs to an earlier run of the
+same requeued batch job.
 """
 
 import errno
@@ -27,36 +28,36 @@ from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import CLAIM, LOCK
 
 HEARTBEAT = 15.0
-"""Seconds between two touches of a claim."""
+"""Seconds between refreshes of the lease file."""
 
 STALE = 90.0
-"""Seconds without a touch after which the holder of a claim is taken for dead."""
+"""Seconds without a refresh after which the owner of a lease is presumed dead."""
 
 TAKEN, OURS, UNKNOWN = "taken", "ours", "unknown"
-"""What the lock of this host can be."""
+"""Results of `flock`: held by another process, acquired, or not supported."""
 
 SETTLING = 0.2
-"""Seconds in which it shows who of several took over the claim of a dead one."""
+"""Seconds to wait after taking over a stale lease, to see which process won."""
 
 ATTEMPTS = 100
-"""How often a folder is made that others remove at the same time."""
+"""Maximum attempts to create a folder that other processes keep removing."""
 
 
 class Holder(msgspec.Struct, frozen=True):
-    """The process that holds a folder, by its claim; what is empty is not known.
+    """The owner named in a lease file; empty fields are unknown.
 
     Attributes
     ----------
     host : str
-        Name of the computer, for people.
+        Host name, for information only.
     kernel, processes : str
-        The running kernel, and the namespace in which `process` is a number.
+        Identifiers of the running kernel and of the PID namespace of `process`.
     process : int
-        Number of the process.
+        Process id.
     token : str
-        Drawn at random: names and numbers may be those of two processes.
+        Random token, since two processes may have the same host name and PID.
     job, start : str
-        Batch job, and how often it was started before.
+        Id of the batch job, and its restart count.
     """
 
     host: str = ""
@@ -69,28 +70,28 @@ class Holder(msgspec.Struct, frozen=True):
 
     @classmethod
     def read(cls, text: str) -> "Holder":
-        """Return the holder in a claim; an unknown one if it is damaged."""
+        """Parse a lease file; return an unknown owner if it is damaged."""
         try:
             return msgspec.json.decode(text, type=cls)
         except (ValueError, RecursionError):
             return cls()
 
     def text(self) -> str:
-        """Return the claim as JSON."""
+        """Return the contents of the lease file, as JSON."""
         return json.dumps(msgspec.structs.asdict(self))
 
 
 @contextmanager
 def held(folder: Path) -> Iterator[bool]:
-    """Hold a trial's folder in a ``with`` block; tell whether that was possible.
+    """Lock a trial's folder for a ``with`` block; yield whether that succeeded.
 
-    The folder is made if it is missing. Nothing else is written into it by a process
-    that does not hold it, but for the two files by which it is held.
+    The folder is created if it is missing. A process that does not own the folder
+    writes nothing into it except the lock file and the lease file.
 
     Raises
     ------
     TraceError
-        If the folder cannot be made or written.
+        If the folder cannot be created or written.
     """
     with _locked(folder) as lock:
         ours = _ourselves().text()
@@ -110,7 +111,7 @@ def held(folder: Path) -> Iterator[bool]:
 
 @contextmanager
 def _locked(folder: Path) -> Iterator[str]:
-    """Hold the lock of this host, if there are such locks."""
+    """Try to hold the host-local lock; yield `OURS`, `TAKEN` or `UNKNOWN`."""
     try:
         descriptor, lock = _lock(folder)
     except OSError as error:
@@ -122,16 +123,16 @@ def _locked(folder: Path) -> Iterator[str]:
 
 
 def _lock(folder: Path) -> tuple[int, str]:
-    """Open the lock of a folder, which is made with it; tell what the lock is.
+    """Create the folder and try to lock it; return the descriptor and the lock state.
 
-    Another may remove the folder between any two steps, and a third make it again: a
-    lock on a file that no longer bears the name says nothing, so it is tried anew.
+    Other processes may remove and recreate the folder between any two steps. A lock on
+    an unlinked file excludes nobody, so in that case the attempt is repeated.
     """
     path = folder / LOCK
     for _ in range(ATTEMPTS):
         try:
             folder.mkdir(parents=True, exist_ok=True)
-            # not "w": the file may be somebody's
+            # no truncation: the file may belong to somebody else
             files.refuse_other_kinds(path)
             flags = os.O_RDWR | os.O_CREAT | os.O_NONBLOCK | os.O_CLOEXEC
             descriptor = os.open(path, flags, 0o666)
@@ -150,13 +151,13 @@ def _flock(descriptor: int) -> str:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return TAKEN
-    except OSError:  # the claim alone has to do
+    except OSError:  # flock is not supported, so rely on the lease alone
         return UNKNOWN
     return OURS
 
 
 def _give_back(path: Path, ours: str) -> None:
-    """Remove our claim, but not that of one who took us for dead."""
+    """Remove the lease file, unless another process has taken it over as stale."""
     with suppress(OSError):
         if files.read_text(path) == ours:
             path.unlink()
@@ -170,9 +171,10 @@ def _unwritable(folder: Path, error: OSError) -> str:
 
 
 def _claimed(folder: Path, ours: str, *, sure: bool) -> bool:
-    """Put our claim there unless there is one whose holder may be alive.
+    """Acquire the lease unless its owner may be alive; return whether that succeeded.
 
-    It is `sure` that nobody on this host holds the folder if the lock is ours.
+    `sure` is true if this process holds the host-local lock, in which case no other
+    process on this host owns the folder.
     """
     path = folder / CLAIM
     try:
@@ -184,23 +186,23 @@ def _claimed(folder: Path, ours: str, *, sure: bool) -> bool:
         return _taken_over(path, ours)
     except OSError as error:
         with suppress(OSError):
-            path.unlink()  # empty, as the disk is full: it would hold up all others
+            path.unlink()  # a full disk leaves an empty lease that would block others
         raise TraceError(_unwritable(folder, error)) from None
     return True
 
 
 def _taken_over(path: Path, ours: str) -> bool:
-    """Replace the claim of a dead one; of several who do so at once, one succeeds."""
+    """Replace a stale lease; if several processes try at once, only one succeeds."""
     try:
         files.write_text(path, ours)
         threading.Event().wait(SETTLING)
         return files.read_text(path) == ours
-    except OSError:  # gone: another one holds the folder, or has held it meanwhile
+    except OSError:  # removed: another process owns the folder, or did in the meantime
         return False
 
 
 def _ourselves() -> Holder:
-    """Return this process, as a holder that has never been."""
+    """Describe this process as a lease owner, with a fresh random token."""
     job = around.job()
     return Holder(
         host=platform.node(),
@@ -214,13 +216,13 @@ def _ourselves() -> Holder:
 
 
 def _alive(path: Path, *, sure: bool) -> bool:
-    """Tell whether the holder of a claim may be alive."""
+    """Return whether the owner of a lease may be alive."""
     try:
         text = files.read_text(path)
         age = now_there(path.parent) - path.stat().st_mtime
     except FileNotFoundError:
-        return True  # just given back: the next look will tell
-    except OSError as error:  # a FIFO or a device: it would stay one for ever
+        return True  # just released; the next attempt can acquire it
+    except OSError as error:  # a FIFO or a device, which retrying would not fix
         raise TraceError(_unwritable(path.parent, error)) from None
     holder, ours = Holder.read(text), _ourselves()
     if holder.kernel and holder.kernel == ours.kernel:
@@ -228,16 +230,16 @@ def _alive(path: Path, *, sure: bool) -> bool:
             return False
         if holder.process and holder.processes == ours.processes:
             return _runs(holder.process)
-        return age < STALE  # in another container: its numbers say nothing here
+        return age < STALE  # another container, whose PIDs are meaningless here
     if holder.job and holder.job == ours.job:
         return holder.start == ours.start and age < STALE
     return age < STALE
 
 
 def _runs(process: int) -> bool:
-    """Tell whether another process of this host with that number runs."""
+    """Return whether another process with this PID is running on this host."""
     if process == os.getpid():
-        return False  # ours, from before: a number is used again after a restart
+        return False  # left by an earlier process: PIDs are reused after a restart
     try:
         os.kill(process, 0)
     except ProcessLookupError:
@@ -248,9 +250,9 @@ def _runs(process: int) -> bool:
 
 
 def now_there(folder: Path) -> float:
-    """Return the time on the clock of the file system, which need not be ours.
+    """Return the current time of the file system, which may differ from this host's.
 
-    The file by which it is known has no name, so nothing is seen of it, or left.
+    The time is read from an anonymous temporary file, so nothing appears in the folder.
     """
     with tempfile.TemporaryFile(dir=folder) as probe:
         return os.fstat(probe.fileno()).st_mtime

@@ -1,4 +1,4 @@
-"""What a study would cost: trials, ranks, traffic, memory and time; nothing is run."""
+"""Cost estimates for a study (traffic, memory and time), made without running it."""
 
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, replace
@@ -30,68 +30,69 @@ from dsgd_bench.trial.live_evaluation import frames_for
 from dsgd_bench.trial.snapshots import capacity_for
 
 START_SECONDS = 2.0
-"""What starting, warming up, evaluating and merging one trial takes, roughly."""
+"""Approximate time for the start-up, warm-up, evaluation and merging of one trial."""
 
 GIB = 2**30
 
 INTERPRETER_BYTES = 60 * 2**20
-"""What a Python process with its libraries takes, roughly."""
+"""Approximate memory of a Python process with its libraries."""
 
 LIBRARY_BYTES = {"torch": 200 * 2**20}
-"""What a library that only one kind of problem loads takes besides, roughly."""
+"""Problem kind -> approximate extra memory of the libraries that only it loads."""
 
 SIMULATED_VECTORS = 3
-"""Vectors of a simulated rank beside its algorithm's and snapshots: to evaluate."""
+"""Vectors per simulated rank for evaluation, besides algorithm state and snapshots."""
 
 SIMULATED_RANK_BYTES = 80 * 2**10
-"""What a simulated rank takes beside its vectors and records, roughly."""
+"""Approximate memory of a simulated rank, excluding its vectors and step records."""
 
 RECORD_BYTES = 8 * len(COLUMNS)
-"""What a step of a simulated rank takes while the trial runs."""
+"""Memory of one step record of a simulated rank while the trial runs."""
 
 TRACE_BYTES = 1.5 * RECORD_BYTES
-"""And in the trace that is made of them, where all ranks are padded to the longest."""
+"""Memory per step while the trace is built, with all ranks padded to the longest."""
 
 LOOKED_AT = 64
-"""Ranks, and gradients of each, of which the longest is looked for."""
+"""Number of ranks, and of gradients per rank, searched for the longest step."""
 
 TAIL = 20.0
-"""Standard deviations above the mean that a drawn gradient time never reaches."""
+"""Upper bound on a sampled gradient time, in standard deviations above the mean."""
 
 LARGEST_GAP = 2048
-"""Ranks up to which spectral gaps are computed: the time grows with their cube."""
+"""Maximum number of ranks for which the spectral gap, an O(n^3) task, is computed."""
 
 
 @dataclass(frozen=True)
 class Cost:
-    """What one trial would cost.
+    """Estimated cost of one trial.
 
     Attributes
     ----------
     trial : Trial
         The trial.
     model_bytes : int
-        Size of the model; in a simulation, of the one that it stands for on the wire.
+        Size of the model; in a simulation, the size that the network model transfers.
     bytes_per_step : float or None
-        Handed over to be sent by one rank per gradient; None if it is a result.
+        Bytes that one rank sends per gradient; None if known only after the run.
     memory_per_rank : int
-        Bytes of one rank: models, snapshots, data, what lies between the
-        layers of a network of ours, the interpreter.
+        Bytes used by one rank: models, snapshots, data, activations of built-in neural
+        networks, and the interpreter.
     memory : int or None
-        Bytes of the one process that simulates all ranks; None on MPI.
+        Bytes used by the single process that simulates all ranks; None on MPI.
     graph : str
-        The algorithm's graph; empty if it has none.
+        The algorithm's communication graph; empty if it has none.
     messages_per_step : float or None
-        Sent by one rank along that graph per gradient, on average; None without a
-        graph, or if it is a result.
+        Mean number of messages that one rank sends along the graph per gradient; None
+        without a graph, or if known only after the run.
     spectral_gap : float or None
-        Of that graph; None without one, and with more than `LARGEST_GAP` ranks.
+        Spectral gap of the graph; None without a graph or above `LARGEST_GAP` ranks.
     evaluation : Extent
-        How much is evaluated, at least, once the clock has stopped.
+        Minimum amount of evaluation after the timed phase.
     samples, held : int, int or None
-        Of the problem, for training and held out; None where a formula evaluates.
+        Numbers of training and held-out samples; `held` is None if the loss is
+        evaluated in closed form.
     seconds : float or None
-        Estimated duration; None if the budget names no time and compute is measured.
+        Estimated duration; None without a time budget if compute time is not emulated.
     """
 
     trial: Trial
@@ -109,13 +110,13 @@ class Cost:
 
 
 def cost(trial: Trial) -> Cost:
-    """Estimate what one trial costs.
+    """Estimate the cost of one trial.
 
     Raises
     ------
     ConfigError
-        If the problem cannot be built as asked, or not dealt out to that many ranks, or
-        the algorithm cannot run on the graph.
+        If the problem cannot be built or cannot be sharded across that many ranks, or
+        if the algorithm cannot run on the graph.
     """
     algorithm = ALGORITHMS[trial.algorithm.kind]
     problem = _dealt_out(trial, algorithm)
@@ -144,7 +145,7 @@ def cost(trial: Trial) -> Cost:
 
 
 def _dealt_out(trial: Trial, algorithm: Algorithm) -> problems.Problem:
-    """Return the problem of a trial, if its samples can be dealt out to the ranks."""
+    """Build a trial's problem and check that it can be sharded across the workers."""
     spec, shards = trial.problem, trial.problem.shards
     try:
         problem = _problem(msgspec.json.encode(spec), trial.seed, trial.inputs)
@@ -169,7 +170,7 @@ def _dealt_out(trial: Trial, algorithm: Algorithm) -> problems.Problem:
 
 
 def _on_wire(trial: Trial, problem: problems.Problem) -> int:
-    """Return the bytes of a model as the network carries it, and the trace has it."""
+    """Return the model size in bytes as transferred and as recorded in the trace."""
     stands_for = trial.network.wire_bytes if trial.network else 0
     return stands_for or problem.dimension * problem.dtype.itemsize
 
@@ -177,7 +178,7 @@ def _on_wire(trial: Trial, problem: problems.Problem) -> int:
 def _memory(
     trial: Trial, problem: problems.Problem, algorithm: Algorithm, compute: float
 ) -> tuple[int, int | None]:
-    """Return the bytes of one rank, and of the process that simulates all of them."""
+    """Return the memory of one rank and, if simulated, of the whole process."""
     model = problem.dimension * problem.dtype.itemsize
     state = 2 if trial.optimizer.kind != "sgd" else bool(trial.optimizer.momentum)
     setup = algorithm.setup(trial.algorithm.settings, trial.ranks)
@@ -189,7 +190,7 @@ def _memory(
         vectors += 1 + frames_for(trial, problem)
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
     more = max(0, int(amount(algorithm.server_vectors, setup)) - own)
-    more *= model  # of all servers together, a part each
+    more *= model  # total over all servers, each of which holds one part
     process = INTERPRETER_BYTES + LIBRARY_BYTES.get(trial.problem.kind, 0)
     process += problem.data_bytes + _work_bytes(problem, trial.problem.batch)
     if trial.network is None:
@@ -204,7 +205,7 @@ def _memory(
 
 
 def _served(trial: Trial, setup: Setup, steps: float, model: int) -> float:
-    """Return the steps of a simulated server at most: one for every message."""
+    """Return an upper bound on the steps of a simulated server, one per message."""
     network, seconds = trial.network, trial.budget.seconds
     if network is None or not setup.servers:
         return 0.0
@@ -212,30 +213,30 @@ def _served(trial: Trial, setup: Setup, steps: float, model: int) -> float:
     most = setup.workers * each
     if not seconds or not network.far.rate:
         return most
-    # a full port lets fewer through, but for the last of each worker and its own node
+    # NIC bandwidth limits all but each worker's last message and intra-node messages.
     part = model / setup.servers
     through_port = seconds * network.far.rate / (8 * part) + setup.workers
     return min(most, through_port + (network.ranks_per_node - 1) * each)
 
 
 def _work_bytes(problem: problems.Problem, batch: int) -> int:
-    """Return the bytes that a gradient works on; nothing to speak of without layers."""
+    """Return the working memory of a gradient; 0 for problems without layers."""
     return problem.work_bytes(batch) if isinstance(problem, Classifier) else 0
 
 
 @lru_cache
 def _gap(graph: Graph) -> float:
-    """Return the spectral gap; the trials of a study share few graphs."""
+    """Return the spectral gap, cached because many trials use the same graph."""
     return graph.spectral_gap()
 
 
 def model_bytes(trial: Trial) -> int:
-    """Return the size of a trial's model.
+    """Return the size of a trial's model in bytes.
 
     Raises
     ------
     ConfigError
-        If the problem cannot be built as asked.
+        If the problem cannot be built.
     """
     problem = _problem(msgspec.json.encode(trial.problem), trial.seed, trial.inputs)
     return problem.dimension * problem.dtype.itemsize
@@ -243,7 +244,7 @@ def model_bytes(trial: Trial) -> int:
 
 @lru_cache(maxsize=1)
 def _problem(spec: bytes, seed: int, inputs: Hashable) -> problems.Problem:
-    """Build the problem that JSON describes; data of any size only once."""
+    """Build a problem from its JSON spec, cached because its data may be large."""
     del inputs  # part of the cache key, so that an edited input file is read again
     return problems.make(msgspec.json.decode(spec, type=ProblemSpec), seed)
 
@@ -251,10 +252,11 @@ def _problem(spec: bytes, seed: int, inputs: Hashable) -> problems.Problem:
 def _seconds(
     trial: Trial, epoch: int, algorithm: Algorithm, compute: float
 ) -> float | None:
-    """Estimate from the budget and the emulated compute, by the analytic model.
+    """Estimate the duration analytically from the budget and emulated gradient time.
 
-    A synchronous round lasts as long as its slowest worker; asynchronous ones each run
-    at their own speed (AD-PSGD's T0 / ((n - m)/n + m/(n s))).
+    A synchronous round lasts as long as its slowest worker. Asynchronous workers each
+    run at their own speed, which gives AD-PSGD's T0 / ((n - m)/n + m/(n s)) if m of n
+    workers are s times slower.
     """
     budget, slow = trial.budget, trial.slowdown
     n = trial.ranks - algorithm.servers(trial.algorithm.settings, trial.ranks)
@@ -273,7 +275,7 @@ def _seconds(
 def _steps(
     trial: Trial, epoch: int, algorithm: Algorithm, compute: float
 ) -> float | None:
-    """Return the steps per worker that a simulated trial takes at most, if known."""
+    """Return the maximum steps per worker of a simulated trial, or None if unknown."""
     workers = trial.ranks - algorithm.servers(trial.algorithm.settings, trial.ranks)
     limits = rounds(trial, workers, epoch)
     if trial.budget.seconds and compute:
@@ -282,19 +284,19 @@ def _steps(
 
 
 def check_memory(costs: Sequence[Cost], processes: int = 1) -> None:
-    """Refuse simulated trials that this machine's memory cannot hold.
+    """Reject simulated trials that do not fit in this machine's memory.
 
     Parameters
     ----------
     costs : sequence of Cost
-        What each of them needs.
+        Cost estimates of the trials.
     processes : int
-        So many run at once.
+        Number of trials that are simulated in parallel.
 
     Raises
     ------
     ConfigError
-        Naming the first of them, what it needs and what there is.
+        If one trial, or the `processes` largest together, exceed the available memory.
     """
     available = environment.available_memory()
     for cost in costs:
@@ -314,10 +316,10 @@ def check_memory(costs: Sequence[Cost], processes: int = 1) -> None:
 
 
 def lacks(study: Study, machine: Machine) -> list[str]:
-    """Say in sentences what this machine has too little of for a study's ranks.
+    """Return warnings if this machine has too few cores or too little shared memory.
 
-    Of cores, quotas counted, and of shared memory; only where the machine file lets all
-    ranks run here, and nothing of studies in virtual time.
+    CPU quotas are taken into account. The check applies only if all ranks will run on
+    this host, and ignores simulated trials.
     """
     trials = [trial for trial in study.trials if trial.network is None]
     several = (environment.number(around.job().nodes) or 1) > 1
@@ -332,7 +334,7 @@ def lacks(study: Study, machine: Machine) -> list[str]:
 
 
 def check(study: Study, machine: Machine) -> None:
-    """Refuse what cannot be built, or not be run there, before a rank is started.
+    """Reject trials that cannot be built or run on `machine`, before any rank starts.
 
     Raises
     ------
@@ -344,15 +346,15 @@ def check(study: Study, machine: Machine) -> None:
 
 
 def check_watchdog(study: Study, machine: Machine) -> None:
-    """Refuse a watchdog that would end ranks which are only as slow as they should be.
+    """Reject a watchdog timeout that an intentionally slow step would exceed.
 
-    What is drawn at random, and not bounded below the watchdog, is looked at for the
-    first `LOOKED_AT` gradients of each rank, as the run will draw it.
+    If random step times have no upper bound below the timeout, the first `LOOKED_AT`
+    gradient times of each rank are sampled exactly as the run will sample them.
 
     Raises
     ------
     ConfigError
-        Naming the first trial with such a step, and how long it takes.
+        If there is such a step; the message names the first trial and the duration.
     """
     for trial in study.trials:
         if trial.network is None and (longest := _longest(trial, machine.watchdog)):
@@ -365,7 +367,7 @@ def check_watchdog(study: Study, machine: Machine) -> None:
 
 
 def _longest(trial: Trial, watchdog: float) -> float:
-    """Return what the longest emulated step takes, if that is too much; else 0."""
+    """Return the longest emulated step time if it reaches `watchdog`, else 0."""
     spec, slow = trial.compute, trial.slowdown
     most = slowdowns.kind_of(slow).longest
     bound = spec.seconds * (1 + TAIL * spec.variation) * most + slow.links.seconds
@@ -383,9 +385,9 @@ def _longest(trial: Trial, watchdog: float) -> float:
 
 
 def costs(study: Study) -> list[Cost]:
-    """Estimate every trial of a study, in the order in which they would run.
+    """Estimate the cost of every trial of a study, in execution order.
 
-    Repeats differ in their seed alone, and cost the same.
+    Repeats differ only in their seed, so they share one estimate.
     """
     alike = [structs.replace(t, seed=0, repeat=0).to_json() for t in study.trials]
     by_problem = sorted(
@@ -396,8 +398,8 @@ def costs(study: Study) -> list[Cost]:
     for key, trial in by_problem:
         if key not in found:
             found[key] = cost(trial)
-    # After `cost`, so that this process builds each plug-in problem a second time: a
-    # generator that is seeded only on import gives other data then.
+    # After `cost`, so that this process builds each plug-in problem a second time. That
+    # exposes generators that are seeded only on import, which then give different data.
     check_plugins(trial for _, trial in by_problem)
     return [
         replace(found[key], trial=trial)

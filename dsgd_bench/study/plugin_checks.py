@@ -27,11 +27,11 @@ from dsgd_bench.trial import consistency
 from dsgd_bench.trial.consistency import Fingerprints
 
 SLOWDOWN_DRAWS = 4096
-"""Values of the uniform number at which a plug-in slowdown is tried."""
+"""Number of values of the uniform variate at which a plug-in slowdown is tested."""
 
 
 def check_plugins(trials: Iterable[Trial]) -> None:
-    """Try each distinct plug-in problem, graph and slowdown of some trials.
+    """Test each distinct plug-in problem, graph and slowdown that the trials use.
 
     Raises
     ------
@@ -75,7 +75,7 @@ def _fingerprints_in_new_process(trials: Sequence[Trial]) -> list[Fingerprints]:
     """Return the fingerprints that a new interpreter computes.
 
     The list is empty if that process fails; the ranks then report the cause. It is also
-    empty inside an MPI job, where forking is unsafe and the ranks compare themselves.
+    empty inside an MPI job, where forking is unsafe and the ranks compare fingerprints.
     """
     if environment.started_rank() is not None:
         return []
@@ -114,7 +114,7 @@ def _check_slowdown(spec: SlowdownSpec) -> None:
 def _slowdown_schedule(
     spec: SlowdownSpec, seed: int
 ) -> tuple[tuple[int, ...], list[float]]:
-    """Return the slow ranks and a series of factors, with given global generators."""
+    """Return the slow ranks and a series of factors, with the global RNGs seeded."""
     with seeded(seed):
         kind = slowdowns.kind_of(spec)
         ranks = tuple(kind.named)

@@ -1,4 +1,4 @@
-"""What a rank checks before its trial begins."""
+"""Checks that a rank performs before its trial starts."""
 
 import os
 from collections.abc import Iterable, Sequence
@@ -11,7 +11,7 @@ from dsgd_bench.spec.machine import Machine
 
 
 def check_links(machine: Machine, names: Sequence[str]) -> None:
-    """Refuse names in ``[links]`` that mean no host of this trial or batch job.
+    """Reject host names in ``[links]`` that match no host of this trial or batch job.
 
     Parameters
     ----------
@@ -23,7 +23,7 @@ def check_links(machine: Machine, names: Sequence[str]) -> None:
     Raises
     ------
     ConfigError
-        If there is such a name: the bounds of the report would be those of other links.
+        If there is such a name, since the reported bounds would use the wrong links.
     """
     there = [*names, *identity.in_list(os.environ.get(around.job().hosts, ""))]
     if strange := identity.unknown(machine.links.hosts, there):

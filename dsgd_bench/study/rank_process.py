@@ -1,8 +1,8 @@
-"""One rank as a process: what it checks first, and how it ends when something is wrong.
+"""Life cycle of a rank's process: start-up checks, watchdogs and error handling.
 
-A rank never just raises: the others would wait for it forever. It says what happened,
-in one sentence where the user can mend it and with a traceback where not, and ends the
-whole job.
+A rank never lets an exception escape, because the other ranks would wait for it
+forever. It reports the error and aborts the whole job. Errors that the user can fix get
+a one-line message, and all others a traceback.
 """
 
 import ctypes
@@ -46,22 +46,22 @@ if TYPE_CHECKING:
 
 FAILED = 1
 REFUSED = 2
-"""Exit statuses: something broke; the user asked for what cannot be."""
+"""Exit statuses for a runtime failure and for an invalid request."""
 
 SAYS, BUG, EVALUATED = "dsgd-bench: ", "known bug: ", "evaluation points done: "
-"""How lines of ours begin, and after that those that end no job."""
+"""The prefix of dsgd-bench messages, and the two sub-prefixes of non-fatal ones."""
 
 GRACE = 2.0
-"""Seconds in which rank 0 says for all what the others would say too."""
+"""Seconds that other ranks wait so that rank 0 can report a shared error once."""
 
 TIMEOUT_SECONDS = Machine().watchdog
-"""Seconds that ranks have outside of trials to meet, to answer and to part."""
+"""Timeout outside trials for MPI initialization, communication and finalization."""
 
 UNHEARD = 600.0
-"""Seconds between two lines of ranks that show no other sign of life."""
+"""Maximum seconds between output lines of ranks whose heartbeat is not visible."""
 
 BEAT = "DSGD_BENCH_BEAT"
-"""Environment variable: file that rank 0 touches while it lives, where it sees it."""
+"""Environment variable naming the heartbeat file, which rank 0 touches if it can."""
 
 PR_SET_PDEATHSIG, PR_SET_TIMERSLACK = 1, 29
 
@@ -77,11 +77,11 @@ def main(path: Path) -> int:
         seconds = job.machine.watchdog
         with _starting(seconds, folder, beat=path) as watchdog:
             fabric = connect(job.trial.ranks)
-            gc.freeze()  # what is loaded stays: looking at it took a tenth of a start
+            gc.freeze()  # scanning the imported modules costs a tenth of the start-up
             gc.enable()
             watchdog.beat = None if fabric.rank else path
             milestones.passed("MPI_Init")
-            watchdog.last_resort = False  # `run` listens
+            watchdog.last_resort = False  # the launching process monitors the heartbeat
             watchdog.follow(seconds, *_watched(fabric, folder))
             work = partial(run_trial, fabric, job, folder, say_evaluated)
             guarded(fabric, folder, work)
@@ -96,11 +96,11 @@ def main(path: Path) -> int:
 
 
 Watched: TypeAlias = tuple[Callable[[], object], Callable[[str], None], str]
-"""What a watchdog follows: the sign of life, what ends the job, and a name."""
+"""Arguments of a watchdog: a progress indicator, an abort function and a name."""
 
 
 def _watched(fabric: "MpiFabric", folder: TrialFolder | None = None) -> Watched:
-    """Return what is watched of a rank that has met the others."""
+    """Return the watchdog arguments for a rank that has initialized MPI."""
 
     def end(sentence: str) -> None:
         _say(folder, sentence)
@@ -114,14 +114,14 @@ def _watched(fabric: "MpiFabric", folder: TrialFolder | None = None) -> Watched:
 def _starting(
     seconds: float, folder: TrialFolder | None = None, *, beat: Path | None = None
 ) -> Iterator[Watchdog]:
-    """Watch this process from before it meets the others.
+    """Run a watchdog for this process, starting before MPI is initialized.
 
-    The limit is generous to the start; `beat` is touched by what will be rank 0.
+    The timeout is at least `STARTING`. The process that will be rank 0 touches `beat`.
     """
 
     def end(sentence: str) -> None:
         _say(folder, sentence)
-        os._exit(FAILED)  # what hangs in MPI_Init could not end the job either
+        os._exit(FAILED)  # a process that hangs in MPI_Init cannot call MPI_Abort
 
     number = environment.started_rank()
     name = f"rank {number or 0}, which was to meet the others,"
@@ -133,7 +133,7 @@ def _starting(
 
 
 def _say(folder: TrialFolder | None, sentence: str) -> None:
-    """Say why the job is ended, in the trial's folder if that is not finished."""
+    """Report why the job is aborted, and record it unless the trial has finished."""
     if folder is not None and not folder.ready.exists():
         refuse(folder, sentence)
     else:
@@ -141,15 +141,15 @@ def _say(folder: TrialFolder | None, sentence: str) -> None:
 
 
 def meet(ranks: int | None = None) -> "MpiFabric":
-    """Meet the other ranks outside of a trial, as `connect` does, under a watchdog."""
+    """Call `connect` under a watchdog, for use outside a trial."""
     with _starting(TIMEOUT_SECONDS, beat=_beat()):
         return connect(ranks)
 
 
 def busy(fabric: "MpiFabric") -> Watchdog:
-    """Return a watchdog for a block in which a rank may work for as long as it likes.
+    """Return a watchdog for a block in which a rank may work indefinitely.
 
-    It only gives the process that started the ranks its signs of life.
+    It never times out, and only sends heartbeats to the launching process.
     """
     _, end, name = _watched(fabric)
     beat = None if fabric.rank else _beat()
@@ -157,9 +157,9 @@ def busy(fabric: "MpiFabric") -> Watchdog:
 
 
 def answering(fabric: "MpiFabric", seconds: float = TIMEOUT_SECONDS) -> Watchdog:
-    """Return a watchdog for a block in which ranks never wait for each other for long.
+    """Return a watchdog for a block in which ranks should wait only briefly.
 
-    It ends the job if they do.
+    It aborts the job if this rank makes no progress within the timeout.
     """
     beat = None if fabric.rank else _beat()
     return Watchdog(max(seconds, STARTING), *_watched(fabric), beat=beat)
@@ -173,9 +173,9 @@ def in_trial(
     folder: TrialFolder | None,
     seconds: float,
 ) -> Iterator[None]:
-    """Let a watchdog follow a trial of some ranks of this job in a block, all of them.
+    """Switch `watchdog` to a trial that runs on `part` for the duration of the block.
 
-    Those who have no part in it wait for as long as it lasts.
+    All ranks of the job call this. Ranks outside the trial wait without a timeout.
     """
     if part is None:
         _, end, name = _watched(fabric)
@@ -187,14 +187,14 @@ def in_trial(
 
 
 def leave(fabric: "MpiFabric") -> None:
-    """Part from the other ranks at the end of the process, under a watchdog."""
+    """Finalize MPI at the end of the process, under a watchdog."""
     with answering(fabric):
         fabric.leave()
     end_within(TIMEOUT_SECONDS)
 
 
 def _beat() -> Path | None:
-    """Return the file that `start` watches."""
+    """Return the heartbeat file that `start` monitors."""
     name = os.environ.get(BEAT)
     return Path(name) if name else None
 
@@ -202,9 +202,9 @@ def _beat() -> Path | None:
 def run_trial(
     fabric: "MpiFabric", job: Job, folder: TrialFolder, evaluating: Progress
 ) -> None:
-    """Run this rank of one trial; rank 0 marks how it ended.
+    """Run this rank's part of a trial; rank 0 writes the outcome marker.
 
-    `evaluating` is told on rank 0 how far the evaluation is.
+    `evaluating` is called on rank 0 with the progress of the evaluation.
     """
     input_files.redirect(job.input_copies)
     machine = job.machine
@@ -216,7 +216,7 @@ def run_trial(
             if job.largest:
                 check_links(machine, origin["hosts"])
             origin["known_bugs"] = warn_of_bugs(origin)
-        fabric.barrier()  # the library's collectives would spin while rank 0 does that
+        fabric.barrier()  # MPI's collectives would busy-wait for rank 0 in the meantime
         run = Run(
             job.trial,
             folder.path,
@@ -241,7 +241,7 @@ def run_trial(
 
 
 def warn_of_bugs(origin: dict[str, Any]) -> list[str]:
-    """Print a line for every known bug that this job can meet; return them all."""
+    """Print and return a warning for each known MPI bug that can affect this job."""
     from dsgd_bench.host import mpi_bugs  # only rank 0 needs it
 
     found = mpi_bugs.on_these_ranks(origin, environment.libmpi())
@@ -253,24 +253,24 @@ def warn_of_bugs(origin: dict[str, Any]) -> list[str]:
 def start(
     machine: Machine, ranks: int, words: list[str], on_line: Callable[[str], None]
 ) -> int:
-    """Start `ranks` ranks of this program with `words`; return the exit status.
+    """Launch a dsgd-bench subcommand on `ranks` ranks; return the exit status.
 
     Parameters
     ----------
     machine : Machine
-        Whose launcher is used.
+        The machine whose launcher is used.
     ranks : int
-        How many.
+        Number of ranks.
     words : list of str
-        A verb of the command line and its arguments.
+        The subcommand and its arguments.
     on_line : callable
-        Called with every line that they print.
+        Called with each line of output.
 
     Raises
     ------
     LaunchError
-        If the launcher cannot be found, no temporary folder be written, or nothing
-        has given a sign of life for long.
+        If the launcher cannot be found, no temporary folder can be written, or the
+        heartbeat times out.
     """
     python = sys.executable
     command = launch.starter(ranks, machine, python)
@@ -284,13 +284,13 @@ def start(
 
 
 def connect(ranks: int | None = None) -> "MpiFabric":
-    """Meet the other ranks; `ranks` is how many there must be.
+    """Initialize MPI and return the fabric; `ranks` is the expected world size.
 
     Raises
     ------
     LaunchError
-        If there are fewer: the launcher belongs to another MPI library than the one
-        that was loaded, and started so many jobs of one rank each.
+        If no MPI library can be loaded, or if the world is too small. A launcher from a
+        different MPI library than the loaded one starts N jobs of one rank each.
     """
     shared_memory.begin()
     cma.disable_if_forbidden(os.environ)
@@ -312,7 +312,7 @@ def connect(ranks: int | None = None) -> "MpiFabric":
 
 
 def _refuse_to_be_alone(fabric: "MpiFabric", wanted: int) -> NoReturn:
-    """Say that fewer ranks see each other than should; only the first one speaks."""
+    """Fail because the world size is wrong; only the first process reports it."""
     if environment.started_rank():
         raise SystemExit(REFUSED)
     from dsgd_bench.host import mpi_bugs
@@ -323,7 +323,7 @@ def _refuse_to_be_alone(fabric: "MpiFabric", wanted: int) -> NoReturn:
 
 
 def guarded(fabric: "MpiFabric", folder: TrialFolder, work: Callable[[], None]) -> None:
-    """Do `work`; if it fails on this rank, say why and end the whole job."""
+    """Call `work`; if it raises on this rank, report the error and abort the job."""
     try:
         work()
     except DsgdError as error:
@@ -338,9 +338,9 @@ def guarded(fabric: "MpiFabric", folder: TrialFolder, work: Callable[[], None]) 
 
 
 def end_all(fabric: "MpiFabric", error: Exception) -> None:
-    """End a job in which this rank met `error` outside of a trial; rank 0 speaks first.
+    """Abort the job after an error outside a trial, letting rank 0 report it first.
 
-    The other ranks may have met the same error, or be waiting for this one.
+    The other ranks may have hit the same error, or may be waiting for this rank.
     """
     if fabric.rank:
         time.sleep(GRACE)
@@ -352,7 +352,7 @@ def end_all(fabric: "MpiFabric", error: Exception) -> None:
 
 
 def refuse(folder: TrialFolder, sentence: str) -> bool:
-    """Say `sentence` once for all ranks; tell whether this rank was the first to."""
+    """Record and print an error once per job; return whether this rank was first."""
     first = folder.fail(sentence)
     if first:
         printing.complain(f"{SAYS}{sentence}")
@@ -360,27 +360,29 @@ def refuse(folder: TrialFolder, sentence: str) -> bool:
 
 
 def sentence(line: str) -> str:
-    """Return what a rank says in a line of its output, if that ends its job."""
+    """Return the fatal error message in a line of a rank's output, or ""."""
     _, said, words = line.partition(SAYS)
     return words if said and not words.startswith((BUG, EVALUATED)) else ""
 
 
 def say_evaluated(done: int, of: int) -> None:
-    """Print a line that tells the process that started the ranks how far they are."""
+    """Print the progress of the evaluation for the launching process to parse."""
     printing.complain(f"{SAYS}{EVALUATED}{done} of {of}")
 
 
 def evaluated(line: str) -> tuple[int, int] | None:
-    """Return what `say_evaluated` was told, if a line of output is one of its lines."""
+    """Parse a line printed by `say_evaluated`; return None for any other line."""
     found = re.fullmatch(rf"{SAYS}{EVALUATED}(\d{{1,9}}) of (\d{{1,9}})", line)
     return (int(found[1]), int(found[2])) if found else None
 
 
 def prepare_process() -> None:
-    """Die with the launcher and of Ctrl-C, and sleep precisely, as far as Linux helps.
+    """Set up Ctrl-C and, on Linux, the parent-death signal and minimal timer slack.
 
-    As an exception, Ctrl-C would come anywhere, perhaps within a callback of MPI, and
-    end in a traceback; the launcher notices a rank that has died, and ends the others.
+    Ctrl-C kills the rank directly, because a `KeyboardInterrupt` could be raised
+    anywhere, even in an MPI callback, and would print a traceback. The launcher notices
+    the dead rank and terminates the others. The parent-death signal ends the rank with
+    its launcher, and minimal timer slack makes sleeps precise.
     """
     if signal.getsignal(signal.SIGINT) == signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)

@@ -1,8 +1,8 @@
-"""Runs a study: one trial after the other, skipping what is finished.
+"""The study runner, which runs trials in sequence and skips finished ones.
 
 This process starts the ranks of each trial with the machine's launcher. If it is itself
-a rank of an MPI job, all ranks run the trials together: see `inside_job`. A trial's
-folder tells how far it is, see `trials`.
+a rank of an MPI job, all ranks run the trials together: see `inside_job`. The state of
+a trial is stored in its folder: see `trials`.
 """
 
 import sys
@@ -55,51 +55,51 @@ TAIL = 12
 """Lines of a failed trial's log that are shown."""
 
 GLANCE = 0.1
-"""Seconds between two looks at what helpers have finished."""
+"""Seconds between polls for trials that helper processes have finished."""
 
 Start = Callable[[Job, TrialFolder], Ended]
-"""Runs one trial in its folder; returns how it ended."""
+"""A function that runs one trial in its folder and returns the outcome."""
 
 
 class Display(Protocol):
-    """Shows how a study gets on."""
+    """Progress display for a study."""
 
     def starting(self, trial: Trial, number: int, of: int, /) -> None:
-        """Say which trial is next, a number of so many."""
+        """Announce the next trial, which is trial `number` out of `of`."""
 
     def evaluating(self, done: int, of: int, /) -> None:
         """Show how many of its evaluation points the trial has evaluated."""
 
     def ended(self, trial: Trial, outcome: str, /) -> None:
-        """Say how a trial ended: ``finished``, ``skipped``, ``stopped`` or why not."""
+        """Show the outcome: ``finished``, ``skipped``, ``stopped`` or an error."""
 
 
 @dataclass
 class StudyOutcome:
-    """What became of the trials of a study.
+    """Outcomes of the trials in one run of a study.
 
     Attributes
     ----------
     folder : Path
-        Where the study's results are.
+        The study's results folder.
     since : float
-        When this run began, by the clock of the file system.
+        Start time of this run, by the file system's clock.
     machine : Machine
-        Where the trials are to run.
+        The machine on which the trials run.
     finished : int
-        Trials run now.
+        Number of trials that this run finished.
     skipped : list of Trial
-        Trials that were finished before.
+        Trials that had already finished.
     elsewhere : int
-        Trials that another dsgd-bench is running.
+        Number of trials that another dsgd-bench process is running.
     failed : list of (Trial, str)
-        Trials that failed, and why.
+        Trials that failed, each with its reason.
     stopped : list of Trial
-        Trials that were stopped, or not started, because the job around ends.
+        Trials that were stopped or not started because the batch job is ending.
     latest : dict of int to str
-        The folder of the last trial that was run now, by its number of ranks.
+        Number of ranks -> folder name of the last such trial that this run finished.
     helped : bool
-        Whether processes of our own run trials of the study, too: they count as ours.
+        Whether helper processes also run trials, which count as part of this run.
     """
 
     folder: Path
@@ -114,12 +114,12 @@ class StudyOutcome:
     helped: bool = False
 
     def informed(self, job: Job) -> Job:
-        """Return a job that names the last trial of this run on as many ranks."""
+        """Return `job` with `earlier` set to this run's last trial of the same size."""
         return structs.replace(job, earlier=self.latest.get(job.trial.ranks, ""))
 
     @cached_property
     def places(self) -> Places:
-        """Where the results of every trial are."""
+        """Lookup of each trial's results folder."""
         return Places(self.folder)
 
 
@@ -136,21 +136,21 @@ def run_study(
     Parameters
     ----------
     study, machine : Study, Machine
-        What to run, and where.
+        The study, and the machine on which it runs.
     results : Path
-        Where results go.
+        Parent directory of the study's results folder.
     display : Display
-        Shows how the study gets on.
+        Progress display.
     start : callable, optional
-        How a trial is run; by default on ranks that the machine's launcher starts.
+        Runs one trial. The default starts its ranks with the machine's launcher.
     helped : callable, optional
-        Tells whether processes of our own are at work on the same study, whose trials
-        are waited for and count as ours.
+        Returns whether helper processes are still working on the study. Their trials
+        are waited for and count as part of this run.
 
     Raises
     ------
     ConfigError
-        If the job around has ended.
+        If the enclosing batch job has ended.
     LaunchError
         If the launcher cannot be found.
     TraceError
@@ -159,13 +159,13 @@ def run_study(
     outcome = begun(results / study.name, machine)
     outcome.helped = helped is not None
     if start is None:
-        shared_memory.sweep()  # after a run that was killed itself
+        shared_memory.sweep()  # segments left by a run that was killed
         stale_segments.remove(machine)
     jobs = jobs_of(study, machine)
     left, again = list(enumerate(jobs, 1)), True
     while left and again:
         before = outcome.finished
-        # asked before the trials are: what the last helper has finished is seen, too
+        # Checked before the trials, so that the last helper's results are not missed.
         busy = helped is not None and helped()
         left = [
             (number, job)
@@ -178,7 +178,7 @@ def run_study(
                 start or partial(_launch, display=display),
             )
         ]
-        # another dsgd-bench may have died meanwhile: nobody else would run its trial
+        # Retry locked trials: if their owner has died, nobody else would run them.
         again = outcome.finished > before or busy
         if left and busy:
             time.sleep(GLANCE)
@@ -187,7 +187,7 @@ def run_study(
 
 
 def jobs_of(study: Study, machine: Machine) -> list[Job]:
-    """Return what the ranks of every trial are given, in the order of the study."""
+    """Return the `Job` that is passed to the ranks of each trial, in study order."""
     most = max((trial.ranks for trial in study.trials), default=0)
     return [
         Job(study.name, trial, machine, largest=trial.ranks == most)
@@ -202,7 +202,7 @@ def _run_one(
     display: Display,
     start: Start,
 ) -> bool:
-    """Run one trial, a number of so many, if nobody else does; tell whether so."""
+    """Run or skip one trial; return False if another process has locked it."""
     trial = job.trial
     folder = outcome.places.of(trial)
     if folder.outcome == Outcome.FINISHED:
@@ -215,14 +215,14 @@ def _run_one(
         with lock.held(folder.path) as ours:
             decision = decide(job, folder, outcome.since, ours=ours)
             if decision is Decision.LEAVE and outcome.helped:
-                return False  # it will be finished before this run ends
+                return False  # a helper will finish it before this run ends
             if decision is Decision.RUN:
                 ended = _started(start, outcome.informed(job), folder)
                 note(outcome, trial, ended, display)
             else:
                 pass_over(decision, folder, outcome, trial, display)
             return decision is not Decision.LEAVE
-    except TraceError as error:  # of this folder: the other trials do not depend on it
+    except TraceError as error:  # affects only this folder, so continue with the rest
         note(outcome, trial, failed(str(error)), display)
     return True
 
@@ -234,7 +234,7 @@ def pass_over(
     trial: Trial,
     display: Display,
 ) -> None:
-    """Note a trial that is not run now, by what was decided of it."""
+    """Record and display a trial that this process does not run."""
     by_a_helper = outcome.helped and marked_since(folder.ready, outcome.since)
     if decision is Decision.SKIP and by_a_helper:
         note(outcome, trial, FINISHED, display)
@@ -250,7 +250,7 @@ def pass_over(
 
 
 def _started(start: Start, job: Job, folder: TrialFolder) -> Ended:
-    """Run a trial in its folder, which is held; return how it ended."""
+    """Run a trial in its locked folder and return the outcome."""
     try:
         job = with_verified_inputs(job, folder)
     except ConfigError as error:  # not recorded: the trial itself has not failed
@@ -263,7 +263,7 @@ def _started(start: Start, job: Job, folder: TrialFolder) -> Ended:
 
 
 def with_verified_inputs(job: Job, folder: TrialFolder) -> Job:
-    """Return the job with copies for inputs that changed, and redirect to those.
+    """Verify the job's inputs, and redirect changed ones to their stored copies.
 
     Raises
     ------
@@ -276,7 +276,7 @@ def with_verified_inputs(job: Job, folder: TrialFolder) -> Job:
 
 
 def begun(folder: Path, machine: Machine) -> StudyOutcome:
-    """Make the study's folder, and see that it can be written."""
+    """Create the study's folder, check that it is writable, and start an outcome."""
     stopping.refuse_past()
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -287,7 +287,7 @@ def begun(folder: Path, machine: Machine) -> StudyOutcome:
 
 
 def note(outcome: StudyOutcome, trial: Trial, ended: Ended, display: Display) -> None:
-    """Note how a trial ended."""
+    """Record and display the outcome of a trial."""
     if ended == STOPPED:
         outcome.stopped.append(trial)
         display.ended(trial, "stopped: the job around ends")
@@ -301,7 +301,7 @@ def note(outcome: StudyOutcome, trial: Trial, ended: Ended, display: Display) ->
 
 
 def _launch(job: Job, folder: TrialFolder, display: Display) -> Ended:
-    """Run one trial with the launcher; return how it ended."""
+    """Run one trial with the launcher and return the outcome."""
     clear(job, folder)
     job.write(folder.job)
     ranks, machine = job.trial.ranks, job.machine
@@ -325,7 +325,7 @@ def _launch(job: Job, folder: TrialFolder, display: Display) -> Ended:
     except HangError as error:
         ended = str(error)
     except KeyboardInterrupt:
-        if not folder.ready.exists():  # else it came when all was done
+        if not folder.ready.exists():  # otherwise the trial had already finished
             _give_up(folder, "interrupted: it will be run again")
         raise
     for end, mark in ((FINISHED, folder.ready), (STOPPED, folder.stopped)):
@@ -333,13 +333,13 @@ def _launch(job: Job, folder: TrialFolder, display: Display) -> Ended:
             if ended:
                 _say_ended_late(job, folder, ended)
             return end
-    # where the disk is full, what a rank has said is all there is of the reason
+    # If the disk is full, a rank's output is the only record of the reason.
     said.append(ended or "the launcher ended with status 0")
     return failed(_give_up(folder, said[0]))
 
 
 def _listener(folder: TrialFolder, watchdog: float) -> Listener:
-    """Return what listens for signs of life of a trial: rank 0 touches its job."""
+    """Return the heartbeat monitor of a trial, whose rank 0 touches the job file."""
 
     def over() -> bool:
         return folder.outcome != Outcome.MISSING
@@ -348,7 +348,7 @@ def _listener(folder: TrialFolder, watchdog: float) -> Listener:
 
 
 def _say_ended_late(job: Job, folder: TrialFolder, how: str) -> None:
-    """Say that a trial is done although its processes did not end as they should."""
+    """Warn that a trial is done although its processes did not exit cleanly."""
     printing.complain(
         f"dsgd-bench: {naming.description(job.trial)} is done and its results are "
         f"kept, but {how}: see {folder.log}"
@@ -356,14 +356,14 @@ def _say_ended_late(job: Job, folder: TrialFolder, how: str) -> None:
 
 
 def _why_ended(status: int, trial: Trial, folder: TrialFolder) -> str:
-    """Say how the launcher ended, and that shared memory was too small if it was."""
+    """Describe the launcher's exit status, with the likely cause if one is known."""
     reason = f"the launcher ended with status {status}"
     lines = log_tail(folder).splitlines()
     if cause := cma.explain_failure(lines):
         return f"{reason}: {cause}"
     if capacity.killed_by_memory(status, lines):
         model = 0
-        with suppress(DsgdError):  # the problem that its ranks could not build either
+        with suppress(DsgdError):  # the ranks could not build the problem either
             model = plan.model_bytes(trial)
         if lack := capacity.too_little_shared_memory(trial.ranks, model):
             return f"{reason}: {lack}"
@@ -376,20 +376,20 @@ def _why_ended(status: int, trial: Trial, folder: TrialFolder) -> str:
 
 
 def _stood_still(folder: TrialFolder) -> bool:
-    """Tell whether a rank was ended where no thread of Python could say why."""
+    """Return whether `faulthandler` killed a rank in which no Python thread ran."""
     with suppress(OSError):
-        return "Timeout (" in files.read_end(folder.log)  # as `faulthandler` begins
+        return "Timeout (" in files.read_end(folder.log)  # `faulthandler`'s header
     return False
 
 
 def clear(job: Job, folder: TrialFolder) -> None:
-    """Remove what the last run of a trial left, but for what it goes on from."""
+    """Remove the files of a trial's previous run, except checkpoints to resume from."""
     trials.clear(folder, checkpoints=job.machine.when_stopped != "resume")
 
 
 def _give_up(folder: TrialFolder, reason: str) -> str:
-    """Keep what a failed trial recorded; return the first reason that was given."""
-    trace.checkpoint.tidy(folder.path)  # gives room for the reason
+    """Merge the partial trace of a failed trial; return the first recorded reason."""
+    trace.checkpoint.tidy(folder.path)  # frees disk space for the error file
     reason = folder.first_reason(reason)
     if any(shards_in(folder.path)):
         with suppress(TraceError):  # killed before the first flush: nothing to keep
@@ -399,13 +399,13 @@ def _give_up(folder: TrialFolder, reason: str) -> str:
 
 def log_tail(folder: TrialFolder) -> str:
     """Return the end of a trial's log."""
-    with suppress(OSError):  # no log, or none that can be read
+    with suppress(OSError):  # the log is missing or unreadable
         return "\n".join(files.read_end(folder.log).splitlines()[-TAIL:])
     return ""
 
 
 def prepare(folder: Path) -> None:
-    """See that a folder that is held can be written, without leaving anything."""
+    """Check that a folder is writable, without leaving a file in it."""
     try:
         with tempfile.TemporaryFile(dir=folder, buffering=0) as probe:
             probe.write(b"\0" * 4096)

@@ -1,7 +1,7 @@
-"""Simulates a study: trial after trial in this process, all ranks in virtual time.
+"""Simulation of a study, with all ranks of a trial in one process in virtual time.
 
-Ranks share the problem and keep their records in memory; what is written is one trace
-per trial, of the same format as a measured one and marked as virtual.
+The ranks share one problem instance and keep their records in memory. Each trial writes
+one trace, which has the same format as a measured trace and is marked as virtual.
 """
 
 import gc
@@ -38,12 +38,12 @@ from dsgd_bench.trial.together import Together
 
 
 class Simulated:
-    """How far the simulation of one trial is; may be asked at any moment.
+    """Progress of one simulated trial, which can be queried at any time.
 
     Attributes
     ----------
     trial : Trial
-        What is simulated.
+        The trial being simulated.
     """
 
     def __init__(self, trial: Trial, world: World, together: Together) -> None:
@@ -54,17 +54,17 @@ class Simulated:
 
     @property
     def time(self) -> float:
-        """Virtual seconds that have passed."""
+        """Elapsed virtual time in seconds."""
         return self._world.time
 
     @property
     def steps(self) -> int:
-        """Steps that all ranks together have taken."""
+        """Total number of steps taken by all ranks."""
         return sum(map(len, self._together.rows))
 
     @property
     def share(self) -> float:
-        """Share of the budget that is used up, by what ends the trial first."""
+        """Fraction of the budget used, for the limit that is closest to its end."""
         seconds = self.trial.budget.seconds
         used = [self.time / seconds] if seconds else []
         used += [self.steps / self._steps] if self._steps else []
@@ -72,32 +72,32 @@ class Simulated:
 
     @property
     def steps_per_second(self) -> float:
-        """Steps of all ranks per second of this computer's time."""
+        """Simulator throughput: steps of all ranks per wall-clock second."""
         return self.steps / max(time.monotonic() - self._began, 1e-9)
 
 
 class Display(runner.Display, Protocol):
-    """Shows how a simulated study gets on."""
+    """Progress display for a simulated study."""
 
     def running(self, progress: Simulated, /) -> None:
-        """Show, from now on, how far a trial is."""
+        """Start showing the progress of a trial."""
 
 
 def simulate_study(
     study: Study, results: Path, display: Display, processes: int = 1
 ) -> StudyOutcome:
-    """Simulate every trial that is not finished; each has a network.
+    """Simulate every unfinished trial of a study.
 
     Parameters
     ----------
     study : Study
-        What to simulate.
+        The study; each of its trials must specify a network.
     results : Path
-        Where results go.
+        Parent directory of the study's results folder.
     display : Display
-        Shows how the study gets on.
+        Progress display.
     processes : int
-        So many at most simulate side by side, this one included.
+        Maximum number of parallel simulations, including the one in this process.
 
     Raises
     ------
@@ -106,7 +106,7 @@ def simulate_study(
     """
     start = partial(_simulate, display=display)
     helpers = min(processes, len(study.trials)) - 1
-    gc.freeze()  # what is loaded stays: collecting after each trial passes over it
+    gc.freeze()  # so that the collection after each trial skips the imported modules
     try:
         if not helpers:
             return runner.run_study(study, Machine(), results, display, start)
@@ -117,7 +117,7 @@ def simulate_study(
 
 
 def _simulate(job: Job, folder: TrialFolder, display: Display) -> Ended:
-    """Simulate one trial; return how it ended."""
+    """Simulate one trial and return the outcome."""
     trials.clear(folder, checkpoints=True)
     try:
         job.write(folder.job)
@@ -134,11 +134,11 @@ def _simulate(job: Job, folder: TrialFolder, display: Display) -> Ended:
     except Exception as error:  # noqa: BLE001 (the other trials do not depend on it)
         said = traceback.format_exception_only(error)[-1].strip()
         reason = files.no_room(error, folder.path) or f"a simulated rank raised {said}"
-        with suppress(OSError):  # no room for it either
+        with suppress(OSError):  # the disk may be full
             files.write_text(folder.log, traceback.format_exc())
     finally:
-        gc.collect()  # ranks refer to each other, and there are thousands of them
-    # returned as it is: the file may have no room
+        gc.collect()  # thousands of ranks form reference cycles
+    # Returned directly, since a full disk may prevent writing the error file.
     return failed(folder.first_reason(" ".join(reason.split())))
 
 
@@ -168,7 +168,7 @@ def _run(job: Job, folder: TrialFolder, display: Display) -> None:
 
 
 def all_reduce_seconds(trial: Trial, problem: Problem) -> float:
-    """Simulate one all-reduce of the model by itself; NaN if the trial needs none."""
+    """Return the simulated time of one all-reduce of the model; NaN if not needed."""
     if not final_all_reduce.is_needed(trial):
         return math.nan
     measure = partial(final_all_reduce.measure, like=problem.initial())
@@ -176,7 +176,7 @@ def all_reduce_seconds(trial: Trial, problem: Problem) -> float:
 
 
 def world_of(trial: Trial, problem: Problem) -> World:
-    """Return the virtual time of a trial's ranks, over its network."""
+    """Return the simulated `World` for a trial's ranks and network."""
     spec, links = trial.network, trial.slowdown.links
     if spec is None:
         raise FabricError("a trial without a network cannot be simulated: give it one")
@@ -191,7 +191,7 @@ def world_of(trial: Trial, problem: Problem) -> World:
 
 
 def _steps(trial: Trial, epoch: int) -> float:
-    """Return the steps of all workers after which the budget ends, 0 if it is none."""
+    """Return the budget as total steps of all workers; 0 if steps are not limited."""
     algorithm = ALGORITHMS[trial.algorithm.kind]
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
     workers = trial.ranks - servers

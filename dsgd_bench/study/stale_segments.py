@@ -1,8 +1,8 @@
-"""What killed ranks of MPICH leave on the nodes of a job that is put back.
+"""Cleanup of stale MPICH shared-memory segments on the nodes of a requeued job.
 
-Under Slurm's PMI2 a step of such a job has the name of the one before. MPICH names
-shared memory after it, and new ranks take what killed ones left for their own: they
-fail in ``MPI_Init``, or hang there (MPICH 5.0.2, Slurm 22.05).
+Under Slurm's PMI2, a step of a requeued job has the same name as in the previous run.
+MPICH derives its segment names from that name, so new ranks attach to segments left by
+killed ranks, and fail or hang in ``MPI_Init`` (MPICH 5.0.2, Slurm 22.05).
 """
 
 import os
@@ -18,31 +18,31 @@ REMOVE = (
     "for left in /dev/shm/mpich_shm_*; do "
     'grep -qsF "$left" /proc/[0-9]*/maps || rm -f "$left"; done'
 )
-"""Shell: remove what no process of ours uses; that of others cannot be removed."""
+"""Shell command that removes this user's segments if no process has them mapped."""
 
 TIMEOUT_SECONDS = 60
-"""Seconds until we go on without."""
+"""Seconds after which the cleanup is abandoned and the run continues."""
 
 
 def words(machine: Machine, variables: Mapping[str, str]) -> list[str]:
-    """Return the words that remove stale segments from all nodes of this job.
+    """Return the command that removes stale segments from all nodes of this job.
 
     Parameters
     ----------
     machine : Machine
-        Whose launcher starts the ranks.
+        The machine whose launcher starts the ranks.
     variables : mapping
         The environment.
 
     Returns
     -------
     list of str
-        Empty if there can be none: not by PMI2, or the job runs for the first time.
+        Empty if no cleanup is needed: PMI2 is not used, or the job was not requeued.
 
     Raises
     ------
     ConfigError
-        If a number in the environment is none.
+        If the restart count or node count in the environment is not a number.
     """
     job = around.job(variables)
     again = environment.number(job.restarts, variables)

@@ -1,4 +1,4 @@
-"""How far a study is, trial by trial and job by job."""
+"""Status of the trials and batch jobs of a study."""
 
 import time
 from collections import Counter
@@ -25,25 +25,25 @@ STATES = {
     "unreadable": "its trace is damaged: remove its folder, then run or submit again",
     "missing": "never run, or interrupted; submit sends these",
 }
-"""What a trial can be -> what that means, where the word does not say it."""
+"""Trial state -> explanation for the user; empty if the name is self-explanatory."""
 
 
 @dataclass
 class Status:
-    """How far a study is.
+    """Status of a study.
 
     Attributes
     ----------
     folder : Path
-        Its results.
+        The study's results folder.
     trials : dict of str to (str, str)
-        Id -> (in words, one of `STATES`).
+        Trial id -> (description, one of `STATES`).
     reasons : dict of str to str
-        Id of each failed trial -> why.
+        Id of each failed trial -> error message.
     jobs : list of (Record, str)
         Every job that was submitted, and its state.
     notes : tuple of str
-        What is not known of jobs, and how to find out.
+        For each job in an unknown state, a message that explains how to check it.
     """
 
     folder: Path
@@ -54,27 +54,27 @@ class Status:
 
     @property
     def counts(self) -> dict[str, int]:
-        """How many trials are in each state that occurs."""
+        """Number of trials in each state, omitting states with no trials."""
         counted = Counter(state for _, state in self.trials.values())
         return {state: counted[state] for state in STATES if counted[state]}
 
 
 def look(folder: Path, study: Study | None = None) -> Status:
-    """Say how far the study is whose results are in `folder`.
+    """Return the status of the study whose results are in `folder`.
 
     Parameters
     ----------
     folder : Path
         Results of one study.
     study : Study, optional
-        Its trials; by default all that were submitted or have a folder.
+        Selects the trials; by default all that were submitted or have a folder.
 
     Raises
     ------
     TraceError
-        If the folder knows nothing of any trial.
+        If the folder has no trials and no jobs.
     LaunchError
-        If there are jobs and their batch system does not say what became of them.
+        If there are jobs and their states cannot be obtained from the batch system.
     """
     found = records.read(folder / JOBS)
     told = table.states(found)
@@ -100,7 +100,7 @@ def look(folder: Path, study: Study | None = None) -> Status:
 
 
 Known = dict[str, tuple[str, TrialFolder]]
-"""Id of a trial -> what it is in words, and its folder."""
+"""Trial id -> its description and its folder."""
 
 
 def _asked(folder: Path, study: Study) -> Known:
@@ -126,7 +126,7 @@ def _with_removed_inputs(asked: Sequence[Trial], folder: Path) -> Sequence[Trial
 
 
 def _known(folder: Path, found: dict[Path, records.Record]) -> Known:
-    """Return all trials that the folder tells of: those of jobs, and those begun."""
+    """Return all trials in a results folder that were submitted or started."""
     words: dict[str, str] = {}
     for path in found:
         words |= records.trials_of(path)
@@ -136,7 +136,7 @@ def _known(folder: Path, found: dict[Path, records.Record]) -> Known:
             continue
         name = trials.id_of(each)
         if TrialFolder(folder / name).outcome != Outcome.MISSING:
-            name = each.name  # it is the copy of another folder
+            name = each.name  # this folder is a copy of another one
         trial = trials.trial_in(each)
         said = "damaged, or written by another dsgd-bench"
         known[name] = (naming.description(trial) if trial else said, each)
@@ -144,7 +144,7 @@ def _known(folder: Path, found: dict[Path, records.Record]) -> Known:
 
 
 def _state(folder: TrialFolder, jobs: set[str]) -> str:
-    """Return what a trial is, from its folder and the states of the jobs it is in."""
+    """Derive a trial's state from its folder and the states of its jobs."""
     state = folder.outcome
     if state == Outcome.FINISHED:
         return state if fabric_of(folder.trace) else Outcome.UNREADABLE
@@ -159,7 +159,7 @@ def _state(folder: TrialFolder, jobs: set[str]) -> str:
 
 
 def _claimed(folder: TrialFolder) -> bool:
-    """Tell whether somebody says that he runs the trial; the dead do for a while."""
+    """Return whether the trial's lease is fresh; its owner may have died recently."""
     try:
         return time.time() - folder.claim.stat().st_mtime < lock.STALE
     except OSError:

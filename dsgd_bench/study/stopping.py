@@ -1,8 +1,9 @@
-"""When to stop by oneself, before a batch system does it by force.
+"""Graceful stop before the batch system kills the job.
 
-Two signs: a file, which the trap of a job script makes when the batch system sends its
-signal, and the end of the job as that system tells it. Signals themselves do not reach
-Python while a rank is inside MPI, and no single one works with every launcher.
+There are two triggers: a stop file, which the job script's trap creates when the batch
+system sends its signal, and the job's end time from the environment. Signals are not
+used directly, because Python cannot handle them while a rank is inside an MPI call, and
+no single signal works with every launcher.
 """
 
 import os
@@ -20,30 +21,30 @@ from dsgd_bench.host import environment
 FILE = around.STOP
 
 NO_END = ("unknown", "none", "n/a", "unlimited")
-"""Words for the end of a job that has none."""
+"""Values of the end-time variable that mean that the job has no time limit."""
 
 PERIOD = 0.5
-"""Seconds between two looks."""
+"""Polling interval in seconds."""
 
 
 def expected() -> bool:
-    """Tell whether this process may be asked to stop.
+    """Return whether this process may be asked to stop.
 
     Raises
     ------
     ConfigError
-        As `end`.
+        See `end`.
     """
     return bool(os.environ.get(FILE)) or end() is not None
 
 
 def end() -> int | None:
-    """Return when the job around ends, in seconds since the epoch; None if it does not.
+    """Return the end of the enclosing batch job as a Unix time, or None if unlimited.
 
     Raises
     ------
     ConfigError
-        If the variable has something that is no time.
+        If the environment variable is not a valid time.
     """
     name = around.job().end
     if os.environ.get(name, "").lower() in NO_END:
@@ -52,22 +53,22 @@ def end() -> int | None:
 
 
 def refuse_past() -> None:
-    """Refuse to start in a job that has ended, since nothing would ever be run.
+    """Refuse to start if the job's end time has passed, since no trial would run.
 
-    Shells keep the variable of a job that is over: status 75 would promise that the
-    same command goes on, and it never would.
+    A shell can keep the variable from a job that has ended. Exit status 75 would then
+    suggest that rerunning the command makes progress, but it never would.
 
     Raises
     ------
     ConfigError
-        If the end of the job is in the past, or is no time.
+        If the job's end time is in the past or is not a valid time.
     """
     ends = end()
     if ends is None or time.time() < ends:
         return
     try:
         when = f" ({datetime.fromtimestamp(ends).astimezone():%Y-%m-%d %H:%M:%S %z})"
-    except (ValueError, OverflowError, OSError):  # beyond the calendar
+    except (ValueError, OverflowError, OSError):  # outside the range of `datetime`
         when = ""
     name = around.job().end
     raise ConfigError(
@@ -78,17 +79,17 @@ def refuse_past() -> None:
 
 
 def due(margin: float) -> bool:
-    """Tell whether it is time to stop.
+    """Return whether it is time to stop.
 
     Parameters
     ----------
     margin : float
-        Seconds before the end of the job.
+        Number of seconds before the end of the job at which to stop.
 
     Raises
     ------
     ConfigError
-        As `end`.
+        See `end`.
     """
     name, ends = os.environ.get(FILE, ""), end()
     if name and Path(name).exists():
@@ -97,12 +98,12 @@ def due(margin: float) -> bool:
 
 
 class Watch:
-    """Looks for a sign to stop, from a thread of its own, in a ``with`` block.
+    """Context manager that polls `due` in a background thread.
 
     Parameters
     ----------
     margin : float
-        Seconds before the end of the job.
+        Number of seconds before the end of the job at which to stop.
     """
 
     def __init__(self, margin: float) -> None:
@@ -127,7 +128,7 @@ class Watch:
             self._thread.join()
 
     def __call__(self) -> bool:
-        """Tell whether a sign has been seen; costs nothing."""
+        """Return whether a stop is due, from a cached flag that is cheap to read."""
         return self._due
 
     def _look(self) -> None:

@@ -1,4 +1,4 @@
-"""Send what is missing of a study to a batch system, and nothing twice."""
+"""Submission of a study's missing trials to a batch system, without duplicates."""
 
 import re
 import shutil
@@ -24,18 +24,18 @@ from dsgd_bench.trace import trials
 
 @dataclass(frozen=True)
 class Missing:
-    """What is left of a study.
+    """The trials of a study that remain to be submitted.
 
     Attributes
     ----------
     groups : list of Group
-        What no job is going to run, by size.
+        Trials to submit, grouped by number of ranks.
     finished, held, unsure, other : int
-        Trials that are done, that a job is going to run which waits, runs or may come
-        back, that are in a job of which that is not known, and that are left out
-        because only failed ones were asked for.
+        Numbers of trials that are not submitted because they have finished, belong to
+        a job that is pending, running or may be requeued, belong to a job in an unknown
+        state, or have not failed when only failed trials were requested.
     notes : tuple of str
-        What is not known of jobs, and how to find out.
+        For each job in an unknown state, a message that explains how to check it.
     """
 
     groups: list[Group]
@@ -47,7 +47,7 @@ class Missing:
 
     @property
     def rest(self) -> str:
-        """What is not sent, and why, in one line; empty if all is sent."""
+        """One-line summary of the trials that are not submitted; empty if none."""
         said = {
             "finished": self.finished,
             "in the hands of jobs that wait or run": self.held,
@@ -59,12 +59,12 @@ class Missing:
 
 @contextmanager
 def alone(jobs: Path) -> Iterator[None]:
-    """Be the only submission to a results folder.
+    """Lock the jobs folder against concurrent submissions.
 
     Raises
     ------
     LaunchError
-        If another one is at work there.
+        If another submission is in progress there.
     TraceError
         If the folder cannot be written.
     """
@@ -87,24 +87,23 @@ def alone(jobs: Path) -> Iterator[None]:
 def missing(
     order: Order, *, failed: bool = False, again: Collection[str] = ()
 ) -> Missing:
-    """Find what is to be sent: what is not finished and in no living job's hands.
+    """Find the trials to submit: those that are unfinished and not in an active job.
 
     Parameters
     ----------
     order : Order
         The study and the machine.
     failed : bool
-        Send only what failed.
+        Submit only failed trials.
     again : collection of str
-        Ids of trials to send even if they are finished or have not failed.
+        Ids of trials to submit even if they have finished or have not failed.
 
     Raises
     ------
     ConfigError
         If the machine file names no batch system.
     LaunchError
-        If jobs were submitted earlier and their batch system does not say what became
-        of them.
+        If the states of earlier jobs cannot be obtained from the batch system.
     """
     found = records.read(order.folder / JOBS)
     told = table.states(found)
@@ -115,7 +114,7 @@ def missing(
     places = trials.Places(order.folder)
     for trial in order.study.trials:
         folder = places.of(trial)
-        names = {trial_id(trial), folder.name}  # the latter of an earlier version
+        names = {trial_id(trial), folder.name}  # the folder may have a legacy id
         if trial_id(trial) in again:
             left.append(trial)
         elif folder.ready.exists():
@@ -131,7 +130,7 @@ def missing(
 
 
 def _grouped(order: Order, costs: Sequence[plan.Cost]) -> list[Group]:
-    """Put trials together by their number of ranks, the smallest first."""
+    """Group trials by their number of ranks, in ascending order."""
     asked = order.batch
     by_ranks: dict[int, list[plan.Cost]] = {}
     for cost in costs:
@@ -155,7 +154,7 @@ def _taken(
     told: dict[Path, str],
     so: Callable[[str], bool],
 ) -> set[str]:
-    """Return the trials of all jobs whose state is so."""
+    """Return the trial ids of all jobs whose state satisfies the predicate `so`."""
     return {
         trial
         for folder, record in found.items()
@@ -165,7 +164,7 @@ def _taken(
 
 
 def notes(found: dict[Path, records.Record], told: dict[Path, str]) -> tuple[str, ...]:
-    """Return a sentence for each job of which it is not known what became of it."""
+    """Return a message for each job whose state is unknown."""
     return tuple(
         table.SYSTEMS[record.system].unknown(folder, record, told[folder])
         for folder, record in found.items()
@@ -174,15 +173,15 @@ def notes(found: dict[Path, records.Record], told: dict[Path, str]) -> tuple[str
 
 
 def send(order: Order, groups: Sequence[Group]) -> Iterator[records.Record]:
-    """Submit one job, or one array, for each group; yield what was accepted.
+    """Submit one job or job array per group; yield the record of each accepted one.
 
     Raises
     ------
     LaunchError
-        In the batch system's words, if it refuses, or if it is not known whether it
-        did; groups before that one are sent.
+        If the batch system rejects a job or its response is inconclusive. The message
+        quotes the batch system. Earlier groups remain submitted.
     ConfigError
-        If a script cannot be made, or a variable of the environment is in the way.
+        If a script cannot be rendered, or an environment variable conflicts with it.
     TraceError
         If the results folder cannot be written.
     """
@@ -209,7 +208,7 @@ def send(order: Order, groups: Sequence[Group]) -> Iterator[records.Record]:
 
 
 def _record(order: Order, group: Group, cluster: str) -> records.Record:
-    """Return what is kept of a job before its batch system is asked."""
+    """Return the job record that is stored before submission, without a job id."""
     return records.Record(
         job="",
         submitted=datetime.now().astimezone().isoformat(timespec="seconds"),
@@ -228,7 +227,7 @@ def _record(order: Order, group: Group, cluster: str) -> records.Record:
 def _keep(
     folder: Path, order: Order, group: Group, text: str, record: records.Record
 ) -> None:
-    """Make the folder of a job, whole or not at all.
+    """Create and fill the folder of a job, and remove it again on failure.
 
     Raises
     ------
@@ -257,14 +256,14 @@ def _keep(
 
 
 def _numbers(jobs: Path) -> Iterator[int]:
-    """Yield the numbers of the folders there are; some may have other names."""
+    """Yield the sequence numbers of existing job folders, ignoring other names."""
     for path in jobs.iterdir():
         if match := re.match(r"([0-9]{1,9})-", path.name, re.ASCII):
             yield int(match[1])
 
 
 def _fill(folder: Path, order: Order, group: Group, text: str) -> None:
-    """Keep what the job reads as it is now, so that later edits do not change it."""
+    """Write the script and copy the job's files, so that later edits have no effect."""
     study, machine = folder / script.study_place(order), folder / script.MACHINE
     for place in (study.parent, machine):
         place.mkdir(exist_ok=True)
@@ -284,9 +283,10 @@ def _fill(folder: Path, order: Order, group: Group, text: str) -> None:
 
 
 def _own_code(study: Study) -> Iterator[tuple[Path, str]]:
-    """Yield the files of the user's own code, by the names that the study may use.
+    """Yield the relative path and source code of each plug-in file.
 
-    It names them from where it lies, or from the working folder; others by whole paths.
+    A study may name a plug-in relative to the study file or to the working directory,
+    so both paths are yielded. Files outside both are named by absolute path.
     """
     for place, code in {
         Path(source.place): source.text
@@ -299,13 +299,13 @@ def _own_code(study: Study) -> Iterator[tuple[Path, str]]:
 
 
 def _submitted(system: BatchSystem, folder: Path, record: records.Record) -> Answer:
-    """Submit the script in a job's folder; return the job's number and cluster.
+    """Submit the script in a job's folder; return the job's id and cluster.
 
     Raises
     ------
     LaunchError
-        If the system refuses: then nothing is left of the folder. If it is not known
-        whether it did, the folder and its record stay.
+        If the batch system rejects the job, in which case the folder is removed, or if
+        its response is inconclusive, in which case the folder and record are kept.
     """
     try:
         answer = system.submit(folder, record)
@@ -328,7 +328,7 @@ def _submitted(system: BatchSystem, folder: Path, record: records.Record) -> Ans
 
 
 def _take_back(folder: Path) -> None:
-    """Remove the folder of a job that was not sent; all of it was made just now."""
+    """Remove the newly created folder of a job that was not submitted."""
     with suppress(OSError):
-        (folder / records.RECORD).unlink()  # first: it holds the trials
+        (folder / records.RECORD).unlink()  # first, because it reserves the trials
     shutil.rmtree(folder, ignore_errors=True)

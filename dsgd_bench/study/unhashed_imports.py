@@ -23,7 +23,7 @@ RECORD = "assumed-imports.json"
 
 
 def adopt(study: Study, folder: Path, *, record: bool = True) -> Study:
-    """Return the study with the plug-in names that `folder` has, and warn.
+    """Return the study with the plug-in names used in `folder`; warn if any are reused.
 
     Raises
     ------
@@ -86,7 +86,7 @@ def _assumed_digests(study: Study, folder: Path) -> dict[str, str]:
 
 
 def _renamed(study: Study, assumed: dict[str, str]) -> Study:
-    # The record is a file of the results: it may rename a plug-in only to its own text.
+    # The record is untrusted: it may only map a plug-in to the hash of its own text.
     old_digests = {
         new: old
         for new, source in _sources_with_imports(study).items()
@@ -97,7 +97,7 @@ def _renamed(study: Study, assumed: dict[str, str]) -> Study:
         if old_digests.keys().isdisjoint(trial.sources):
             return trial
         sources = {old_digests.get(d, d): source for d, source in trial.sources.items()}
-        own_code.trust(sources)  # the study names them
+        own_code.trust(sources)  # trusted because the study names them
         text = structs.replace(trial, sources={}).to_json()
         for new, old in old_digests.items():
             text = text.replace(f"@{new}", f"@{old}")

@@ -24,18 +24,18 @@ from dsgd_bench.study import unhashed_imports
 from dsgd_bench.trace import trials
 
 RECORD = "assumed-inputs.json"
-"""Path of an input -> the hash that results without one are assumed to come from."""
+"""Input path -> the content hash that is assumed for results that recorded none."""
 
 
 def adopt(study: Study, results: Path, *, record: bool = True) -> Study:
-    """Return the study with the ids under which `results` has its trials, and warn.
+    """Return the study with the trial ids used in `results`; warn of assumed hashes.
 
     Parameters
     ----------
     study : Study
-        With the current hashes of its inputs.
+        The study, with the current hashes of its inputs.
     results : Path
-        The folder in which the study has its own.
+        Parent directory of the study's results folder.
     record : bool
         Whether to write the assumed hashes; false for a dry run.
 
@@ -101,7 +101,7 @@ def _assumed_hashes(study: Study, folder: Path) -> dict[str, str]:
 
 
 def _unhashed_paths(study: Study, folder: Path) -> Iterator[tuple[str, str]]:
-    """Yield paths that trials or queued jobs have no id for, with any assumed hash."""
+    """Yield (path, assumed hash or "") for inputs left out of existing trial ids."""
     for trial in filter(None, map(trials.trial_in, trials.find(folder))):
         hashed = {file.path for file in trial.inputs}
         named = {text for _, _, text in inputs.candidates(trial)}

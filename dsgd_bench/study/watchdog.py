@@ -1,9 +1,9 @@
-"""Ends a job in which some process has stopped answering.
+"""Watchdogs that detect a hung process and abort the job.
 
-Each rank watches itself, from before it meets the others until its process is gone: who
-waits for a rank that hangs does not move either, so soon all of them write their
-stacks, and then end the job. A process that was stopped cannot do that, nor can a
-launcher: the process that has started them listens for signs of life.
+Each rank monitors itself, from before MPI initialization until its process exits. Ranks
+that wait for a hung rank also stop making progress, so all of them soon dump their
+stacks and abort the job. A suspended process or a hung launcher cannot do that, so the
+process that launched the ranks also monitors a heartbeat.
 """
 
 import faulthandler
@@ -25,30 +25,30 @@ GRACE = 2.0
 """Seconds for the other ranks to write their stacks too."""
 
 LAST_RESORT = 5.0
-"""Seconds after which a process ends itself if even its watchdog cannot run."""
+"""Extra seconds after which a process exits if even its watchdog thread cannot run."""
 
 STARTING = 10.0
-"""Seconds that ranks may take to meet and to part, however short a step is: computers
-with more processes than cores need them."""
+"""Minimum timeout for MPI initialization and finalization, which are slow on
+oversubscribed machines however short a step is."""
 
 MARGIN = 10.0
-"""Seconds that a launch may be silent for longer than a rank: the rank speaks first."""
+"""Extra seconds in the `Listener` timeout, so that a rank's watchdog fires first."""
 
 SHORTEST = 5.0
-"""Seconds of a rank that are at least expected of it, before that margin."""
+"""Minimum rank timeout that `Listener` assumes before it adds `MARGIN`."""
 
 ENDING = 7.0
-"""Seconds of silence after the ranks have said how their trial ended."""
+"""Heartbeat timeout in seconds once the ranks have recorded the trial's outcome."""
 
 PERIOD = 1.0
-"""Seconds between two looks, at most."""
+"""Maximum polling interval in seconds."""
 
 
 class Silence:
-    """Counts the seconds in which a sign has not changed.
+    """Timer for how long a polled value has stayed unchanged.
 
-    A look counts for no more than two periods: a process that was stopped itself, alone
-    or with all others, must not take that time for their silence.
+    Each poll adds at most two periods. If the polling process was itself suspended,
+    alone or with the whole job, that time must not count as a hang.
     """
 
     def __init__(self) -> None:
@@ -57,7 +57,7 @@ class Silence:
         self._seconds = 0.0
 
     def __call__(self, sign: object) -> float:
-        """Look once more; return the seconds since the sign has changed."""
+        """Record the current value; return the seconds since it last changed."""
         now = time.monotonic()
         self._seconds += min(now - self._looked, 2 * PERIOD)
         self._looked = now
@@ -67,28 +67,28 @@ class Silence:
 
 
 class Watchdog:
-    """Watches one rank in a ``with`` block.
+    """Context manager that aborts the job if this rank stops making progress.
 
     Parameters
     ----------
     seconds : float
-        How long nothing may happen.
+        Timeout.
     sign_of_life : callable
-        Its value changes as long as the rank moves.
+        Returns a value that changes as long as the rank makes progress.
     end : callable
-        Ends the job; called from the watchdog's thread.
+        Aborts the job; called from the watchdog's thread.
     name : str
-        Which rank this is, for the message.
+        Name of the rank in the error message.
     beat : Path, optional
-        A file that is touched as long as the watchdog itself can run: a sign of life
-        for the process that has started the ranks.
+        Heartbeat file for the launching process, touched as long as the watchdog's
+        thread can run.
 
     Attributes
     ----------
     last_resort : bool
-        Whether this process ends itself if no thread of Python can run for even longer.
-        The timer for that does not know that a process was stopped; where another one
-        listens, it is not needed all the time.
+        Whether the process exits if no Python thread runs for `LAST_RESORT` seconds
+        beyond the timeout. That timer keeps counting while the process is suspended,
+        so it can be disabled while another process monitors the heartbeat.
     """
 
     def __init__(
@@ -113,7 +113,7 @@ class Watchdog:
         end: Callable[[str], None],
         name: str,
     ) -> None:
-        """Watch for something else from now on; parameters as of the class."""
+        """Replace the timeout and callbacks; see the class for the parameters."""
         self._seconds, self._name = seconds, name
         self._sign_of_life, self._end = sign_of_life, end
         self._still_here()
@@ -134,12 +134,12 @@ class Watchdog:
         faulthandler.cancel_dump_traceback_later()
 
     def _still_here(self) -> None:
-        if self.last_resort:  # in C, so that it works where no Python thread runs
+        if self.last_resort:  # a C timer, which fires even if no Python thread can run
             faulthandler.dump_traceback_later(self._seconds + LAST_RESORT, exit=True)
         else:
             faulthandler.cancel_dump_traceback_later()
         if self.beat is not None:
-            with suppress(OSError):  # on a host without that folder there is no sign
+            with suppress(OSError):  # the folder may not be mounted on this host
                 os.utime(self.beat)
 
     def _watch(self) -> None:
@@ -161,29 +161,29 @@ class Watchdog:
 
 
 def end_within(seconds: float) -> None:
-    """Let the system end this process if it still exists after so many seconds.
+    """Have the kernel kill this process if it still exists after `seconds`.
 
-    For the very end, when no thread of Python runs any more.
+    This covers interpreter shutdown, when no Python thread runs any more.
     """
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.setitimer(signal.ITIMER_REAL, seconds)
 
 
 class Listener:
-    """Listens for signs of life of a launch: to be called again and again.
+    """Heartbeat monitor for launched ranks, to be called periodically.
 
     Parameters
     ----------
     watchdog : float
-        Seconds that a rank may be silent.
+        Timeout of the ranks' watchdogs, in seconds.
     files : sequence of Path
-        What changes as long as the launch is alive: the file that a rank's watchdog
-        touches, and the log.
+        Files that change while the ranks are alive: the heartbeat file and the log.
     over : callable, optional
-        Tells that the ranks have said how they ended: then the rest is quick.
+        Returns whether the ranks have recorded their outcome, after which the timeout
+        is `ENDING`.
     unheard : float
-        Seconds of silence that are at least allowed until the first file has changed:
-        ranks on another host may not see it.
+        Minimum timeout in seconds until the first file has changed once, since ranks on
+        another host may have no access to it.
     """
 
     def __init__(
@@ -199,12 +199,12 @@ class Listener:
         self._silence = Silence()
 
     def __call__(self) -> None:
-        """Look once more.
+        """Poll the files once.
 
         Raises
         ------
         HangError
-            If there has been no sign of life for too long.
+            If no file has changed within the timeout.
         """
         limit = ENDING if self._over() else self._limit
         states = [_state(path) for path in self._files]
@@ -218,9 +218,9 @@ class Listener:
 
 
 def _state(path: Path) -> tuple[int, int] | None:
-    """Return what changes when a file is touched or written; None if there is none.
+    """Return a file's modification time and size, or None if it cannot be opened.
 
-    It is opened for that: NFS answers `stat` from memory, for up to a minute.
+    The file is opened because NFS caches the result of `stat` for up to a minute.
     """
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
