@@ -1,1 +1,1 @@
-"""One trial on one rank: warm up, drive the steps, take snapshots, evaluate, save."""
+"""Execution of one trial on one rank: warm-up, training, evaluation and saving."""

@@ -1,4 +1,4 @@
-"""The bare form of a trial's traffic, timed on the same ranks just before it runs."""
+"""Raw-MPI baseline of a trial's communication pattern, timed before the trial."""
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, cast
@@ -11,36 +11,37 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 SAMPLES = 5
-"""Times that count, after one that does not."""
+"""Number of timed repetitions, which follow one warm-up repetition."""
 
 ENOUGH_SECONDS = 3.0
-"""What they may take together; at least one is timed."""
+"""Time limit for all repetitions together; at least one is always timed."""
 
 
 def timed(
     fabric: Fabric, trial: Trial, nbytes: int, provenance: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Time the bare form of a trial's traffic where the report has a use for it.
+    """Time a trial's communication pattern with raw MPI calls; collective.
 
-    That is where the rate of the links is known and compute is emulated: then there is
-    a bound, and this tells what of the distance to it the library and the network make.
-    Collective.
+    This is done only if the link bandwidth is known and compute is emulated, because
+    only then does the report have a lower bound. The baseline shows how much of the gap
+    to that bound is due to the MPI library and the network.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     trial : Trial
-        What is about to run.
+        The trial that is about to run.
     nbytes : int
-        Of its model.
+        Size of the model in bytes.
     provenance : mapping
-        Where it runs, with ``[links]`` of the machine file on every rank.
+        Description of the environment; on every rank it must include the machine file's
+        ``[links]``.
     """
     form = ALGORITHMS[trial.algorithm.kind].traffic
     compute = trial.compute
     bounded = provenance.get("links", {}).get("rate") and compute.mode == "emulated"
-    if fabric.kind != "mpi" or len(fabric.near) == fabric.size:  # no link between them
+    if fabric.kind != "mpi" or len(fabric.near) == fabric.size:  # no inter-node link
         return {}
     if not (form and bounded) or compute.device != "cpu":
         return {}

@@ -1,7 +1,7 @@
-"""When a run ends: after a number of steps, samples or epochs, or a time.
+"""Training budgets, which end a run after given steps, samples, epochs or seconds.
 
-Nothing collective: synchronous ranks agree on a last step that rank 0 announces,
-asynchronous ones look at the clock or at a shared count of gradients.
+Termination uses no collectives. Synchronous ranks stop at a last step that rank 0
+announces. Asynchronous ranks check the clock or a shared gradient counter.
 """
 
 import math
@@ -11,7 +11,7 @@ from dsgd_bench.exchanges.termination import COUNT_SHARE, NEVER, Board
 from dsgd_bench.spec.trial import BudgetSpec, Trial
 
 COUNT_PERIOD = 0.01
-"""Seconds after which an asynchronous rank reports its steps to the shared count."""
+"""Seconds after which an asynchronous rank adds its steps to the shared counter."""
 
 
 class Budget:
@@ -20,39 +20,39 @@ class Budget:
     Parameters
     ----------
     settings : BudgetSpec
-        Whatever is used up first ends the run. `steps` are per rank: an asynchronous
-        run ends after that many gradients per rank on average.
+        The limits; the first one reached ends the run. `steps` is per rank, so an
+        asynchronous run ends after that many gradients per rank on average.
     board : Board
-        Shared words.
+        Shared control words: the announced last step and the gradient counter.
     batch : int
         Samples per gradient.
     epoch : int
         Samples per epoch.
     workers : int
-        Ranks that compute gradients; rank 0 is one of them.
+        Number of ranks that compute gradients; rank 0 is one of them.
     synchronous : bool
-        Whether all ranks must take equally many steps.
+        Whether all ranks must take the same number of steps.
     counted : bool
-        Whether `epochs` is wanted though no limit needs the shared count.
+        Whether to keep `epochs` up to date even if no limit needs the shared counter.
     lead : callable
-        Returns the steps that another rank of a synchronous algorithm may be ahead of
-        rank 0, known once the algorithm has made its resources; the announced last
-        step lies that far ahead, so that no worker has passed it.
+        Returns the number of steps by which another rank of a synchronous algorithm may
+        be ahead of rank 0, which is known once the algorithm has created its resources.
+        The last step is announced that far ahead, so that no worker has passed it.
     stop : callable, optional
-        Tells rank 0 whether to stop before the budget is used up; None, on every rank
-        alike, if that will not happen.
+        Called on rank 0; returns whether to stop before the budget is exhausted. Must
+        be None on all ranks or on none.
     step : int
-        Steps that this rank took before the run was stopped.
+        Steps that this rank had already taken, if the run is resumed.
 
     Attributes
     ----------
     epochs : float
-        Epochs done by all ranks together, as far as this rank knows.
+        Epochs completed by all ranks together, as far as this rank knows.
     stopped : bool
-        Whether this rank ended, or announced the end, because it was to stop.
+        Whether this rank ended, or announced the end, because a stop was requested.
     """
 
-    def __init__(  # noqa: PLR0913 (each is one fact of the run)
+    def __init__(  # noqa: PLR0913 (the arguments are independent run parameters)
         self,
         settings: BudgetSpec,
         board: Board,
@@ -88,7 +88,7 @@ class Budget:
         self.stopped = False
 
     def lasts(self, steps: int, elapsed: float) -> bool:
-        """Tell whether this rank takes another step.
+        """Return whether this rank should take another step.
 
         Parameters
         ----------
@@ -105,7 +105,7 @@ class Budget:
         gradients = steps * self._size
         self.epochs = gradients * self._epochs_per_gradient
         if gradients >= self._gradients:
-            self.stopped = False  # all was done by the step at which it was to stop
+            self.stopped = False  # the budget ran out no later than the requested stop
             return False
         if self._seconds == math.inf and self._stop is None:
             return True
@@ -121,7 +121,7 @@ class Budget:
             return False
         if self._stop is not None and self._told_to_stop():
             return False
-        if not self._counted:  # no traffic that no setting asks for
+        if not self._counted:  # avoid counter traffic that no setting needs
             return True
         fresh = steps - self._counted_steps
         early = elapsed < self._counted_at + COUNT_PERIOD
@@ -145,7 +145,7 @@ class Budget:
         return self._stop is not None and self._stop()
 
     def _told_to_stop(self) -> bool:
-        """Look for what rank 0 announces; on rank 0, announce it if it is time."""
+        """Check for an announced stop; on rank 0, announce one if it is requested."""
         if self._rank == 0 and (self._announced or self._is_to_stop()):
             if not self._announced:
                 self._board.announce(0)
@@ -156,19 +156,19 @@ class Budget:
 
 
 class Service:
-    """The budget of a server: it serves until the last worker has left.
+    """The budget of a parameter server, which runs until the last worker has left.
 
     Parameters
     ----------
     epochs_per_message : float
-        Epochs that one message served stands for: one gradient's.
+        Fraction of an epoch that one message, which is one gradient, represents.
 
     Attributes
     ----------
     epochs : float
         Epochs served so far.
     stopped : bool
-        False: a server ends because the workers do.
+        Always False, since a server ends only when its workers do.
     """
 
     stopped = False
@@ -178,15 +178,15 @@ class Service:
         self.epochs = 0.0
 
     def lasts(self, steps: int, _elapsed: float) -> bool:
-        """Return True; `steps` messages have been served."""
+        """Update `epochs` from the `steps` messages served, and return True."""
         self.epochs = steps * self._epochs_per_message
         return True
 
 
 def rounds(trial: Trial, workers: int, epoch: int) -> list[float]:
-    """Return the steps per worker after which the budget ends, for each of its limits.
+    """Convert each step, sample and epoch limit of the budget to steps per worker.
 
-    `epoch` is in samples.
+    `epoch` is the number of samples per epoch.
     """
     budget, samples = trial.budget, workers * trial.problem.batch
     found = [float(budget.steps)] if budget.steps else []
@@ -195,9 +195,9 @@ def rounds(trial: Trial, workers: int, epoch: int) -> list[float]:
 
 
 def samples_taken(trial: Trial, workers: int, epoch: int) -> float | None:
-    """Return of how many samples a trial's workers take gradients, all together.
+    """Return the total number of samples that a trial's workers process.
 
-    None where time may end the trial before. `epoch` is in samples.
+    Returns None if the budget has a time limit. `epoch` is the samples per epoch.
     """
     if trial.budget.seconds:
         return None

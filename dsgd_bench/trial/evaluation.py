@@ -1,8 +1,8 @@
-"""Evaluation of snapshots after the clock has stopped; collective.
+"""Collective evaluation of model snapshots after the timed phase.
 
-An evaluation point is a time of the grid (`trace.grid`). Every rank contributes its
-latest snapshot from that time or before, so no evaluated model contains a gradient from
-the future. The last point is the end of the run, with the final models.
+An evaluation point is a time on the grid (`trace.grid`). Every rank contributes its
+latest snapshot taken at or before that time, so no evaluated model contains a gradient
+from the future. The last point is the end of the run and uses the final models.
 """
 
 import bisect
@@ -26,10 +26,10 @@ from dsgd_bench.trial.snapshots import Snapshots
 from dsgd_bench.trial.target_search import Point, TargetSearch
 
 TOGETHER = 4
-"""Models that a rank evaluates in one pass over the data; more are hardly quicker."""
+"""Models that a rank evaluates in one pass over the data; more gain little speed."""
 
 Progress = Callable[[int, int], None]
-"""Called with the points evaluated so far, and the total that is known to be needed."""
+"""Callback that receives the points evaluated so far and the total known so far."""
 
 
 class Model(Struct, frozen=True):
@@ -41,22 +41,23 @@ class Model(Struct, frozen=True):
 
 
 class Scope(Struct, frozen=True):
-    """The settings of an evaluation, equal on every rank.
+    """Evaluation settings, which are identical on all ranks.
 
     Attributes
     ----------
     measure : MeasureSpec
         The target and the number of curve points.
     extent : Extent
-        How much is evaluated.
+        Limits on the amount of evaluation.
     servers : int
-        Ranks, the last ones, that hold the model in parts, with zeros elsewhere.
+        Number of parameter servers. They are the highest ranks, and each holds one part
+        of the model, with zeros elsewhere.
     identical : bool
         Whether all workers have the same model after the same step. A grid time may
-        fall between their ends of a step; the newest model that all of them have
-        reached is then evaluated, not an average of two steps.
+        fall when only some of them have finished a step. The newest model that all have
+        reached is then evaluated, rather than an average of two steps.
     all_reduce_seconds : float
-        Cost of forming the average model.
+        Time needed to compute the average model.
     progress : callable, optional
         Called on rank 0 before each batch of points.
     """
@@ -108,7 +109,7 @@ def evaluate(
     final : Model
         This rank's model after the run.
     scope : Scope
-        The settings, equal on every rank.
+        Evaluation settings, identical on all ranks.
     """
     models = [Model(snapshots.model(s), s.steps, s.time) for s in snapshots.taken]
     models.append(final)
@@ -155,7 +156,7 @@ def _candidates(
 
 
 def _curve(points: Sequence[Point], scope: Scope) -> tuple[list[Point], list[Point]]:
-    """Return evenly spaced points, and those at which own models are evaluated too."""
+    """Return evenly spaced points, and the subset at which local models are used."""
     intervals = scope.extent.intervals(scope.measure)
     curve = list(points)
     if len(points) > intervals + 1:
@@ -197,7 +198,7 @@ class _SnapshotEvaluator:
         known, table = sorted(self._average), self._table
         return Evaluations(*(getattr(table, f.name)[known] for f in fields(table)))
 
-    @np.errstate(all="ignore")  # a diverged model is a result
+    @np.errstate(all="ignore")  # divergence is a valid result
     def average_margins(self, points: Sequence[Point]) -> list[float]:
         new = [point.number for point in points if point.number not in self._average]
         at_once = TOGETHER * self._fabric.size
@@ -242,7 +243,7 @@ class _SnapshotEvaluator:
             self._average[number] = float(margin)
 
     def _form_average(self, number: int) -> None:
-        """Form the evaluated model of a point, and record this rank's part in it."""
+        """Compute the model to evaluate at a point, and record this rank's metrics."""
         candidate, model = self._candidates[number], self._models[number]
         mean, table, size = self._mean, self._table, self._fabric.size
         if candidate.holders:
@@ -258,7 +259,7 @@ class _SnapshotEvaluator:
         table.copy_time[number], table.copy_steps[number] = model.time, model.steps
         if self._serves:
             return
-        if candidate.holders and not counts:  # it held that model a moment ago
+        if candidate.holders and not counts:  # this rank had that model earlier
             table.copy_steps[number] = candidate.steps
             table.distance_squared[number] = 0.0
         else:

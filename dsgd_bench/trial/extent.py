@@ -1,7 +1,7 @@
 """The extent of evaluation: sample size, points of the loss curve, workers evaluated.
 
-It follows from the study and from counts of samples, never from how long evaluation
-takes, so it is the same on every rank and for every algorithm.
+The extent depends only on the study and on sample counts, never on measured evaluation
+time, so it is the same on every rank and for every algorithm.
 """
 
 import math
@@ -12,36 +12,36 @@ from dsgd_bench.problems import Problem
 from dsgd_bench.spec.trial import MeasureSpec
 
 SHARE = 0.2
-"""Share of a trial that evaluation may take, if that leaves `LEAST` points."""
+"""Fraction of a trial's work allowed for evaluation, subject to `LEAST` points."""
 
 PASSES = 3
 """Cost of a sample's gradient, in forward passes."""
 
 LEAST = 11
-"""Points of the loss curve that are evaluated in any case."""
+"""Minimum number of points on the loss curve."""
 
 BISECTION = 10
-"""Evaluations that are set aside for locating the target by bisection."""
+"""Number of evaluations reserved for locating the target by bisection."""
 
 OWN = 2
-"""Curve points at which workers' own models are evaluated on a sample."""
+"""Curve points at which workers' local models are evaluated if losses are sampled."""
 
 WORKERS, FEWER = 64, 8
-"""Simulated workers whose own models are evaluated, about; exactly and on a sample."""
+"""Approximate number of simulated workers evaluated with exact and sampled losses."""
 
 
 class Extent(Struct, frozen=True):
-    """How much is evaluated; by default, everything.
+    """Limits on the amount of evaluation; the default is full evaluation.
 
     Attributes
     ----------
     sample : int
-        Training samples that losses are estimated on; 0 for all.
+        Number of training samples on which losses are estimated; 0 for all.
     points, own : float
-        Upper limits on the points of the loss curve, and on those among them at which
-        the workers' own models are evaluated.
+        Maximum number of points on the loss curve, and maximum number of these at which
+        the workers' local models are evaluated.
     workers : int
-        Approximate number of simulated workers whose own models are evaluated.
+        Approximate number of simulated workers whose local models are evaluated.
     """
 
     sample: int = 0
@@ -54,7 +54,7 @@ class Extent(Struct, frozen=True):
         return int(min(measure.copies, self.points - 1))
 
     def includes_workers(self, interval: int, intervals: int) -> bool:
-        """Return whether own models are evaluated at the end of an interval."""
+        """Return whether local models are evaluated at the end of an interval."""
         if self.own >= intervals:
             return True
         count = int(self.own)
@@ -62,10 +62,10 @@ class Extent(Struct, frozen=True):
 
 
 def extent(measure: MeasureSpec, problem: Problem, gradients: float) -> Extent:
-    """Return how much of a trial is evaluated.
+    """Return the extent of evaluation for a trial.
 
-    Everything is evaluated if the study asks for it, if a formula gives the loss, or if
-    the training set is no larger than the sample.
+    Evaluation is unrestricted if the study requests that, if the loss has a closed
+    form, or if the training set is no larger than the evaluation sample.
 
     Parameters
     ----------
@@ -74,7 +74,7 @@ def extent(measure: MeasureSpec, problem: Problem, gradients: float) -> Extent:
     problem : Problem
         The trial's problem.
     gradients : float
-        Samples of which all workers together compute gradients.
+        Total number of samples that all workers process during training.
     """
     if not measure.sample or problem.held is None or problem.samples <= measure.sample:
         return Extent()

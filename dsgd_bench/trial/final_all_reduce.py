@@ -1,4 +1,4 @@
-"""The cost of forming the average model: one all-reduce over the trial's network."""
+"""Timing of the final all-reduce that computes the average model."""
 
 from statistics import median
 
@@ -8,14 +8,14 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.spec.trial import Trial
 
 SAMPLES = 5
-"""Timed all-reduces on MPI, at most."""
+"""Maximum number of timed all-reduces on MPI."""
 
 ENOUGH_SECONDS = 1.0
 """No further all-reduce is timed once they have taken this long together."""
 
 
 def is_needed(trial: Trial) -> bool:
-    """Return whether a trial has a target, and an average model that nobody holds."""
+    """Return whether a trial has a target and no rank holds the average model."""
     algorithm = ALGORITHMS[trial.algorithm.kind]
     held = "identical" in algorithm.traits or trial.ranks == 1
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
@@ -23,11 +23,11 @@ def is_needed(trial: Trial) -> bool:
 
 
 def measure(fabric: Fabric, like: Array) -> float:
-    """Return the seconds of an all-reduce of a model, equal on all ranks; collective.
+    """Time an all-reduce of a model; collective, with the same result on all ranks.
 
-    The vector is placed as AllReduce-SGD places its gradient. The result is the median
-    over ranks and repetitions, which leaves out the first call's page faults and the
-    uneven exit from the barrier.
+    The vector is allocated in the same way as AllReduce-SGD's gradient. The result, in
+    seconds, is the median over ranks and repetitions, which excludes the first call's
+    page faults and the skew of the ranks as they leave the barrier.
     """
     x = fabric.zeros_like(like)
     samples: list[float] = []

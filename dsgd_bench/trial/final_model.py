@@ -19,8 +19,8 @@ class FinalModel:
     x : array of shape (dim,)
         The array that the algorithm is about to be given.
     algorithm : Algorithm
-        If it is asynchronous or has servers, updates may arrive while it is closed;
-        what it writes to `x` then is more recent than the last model yielded.
+        If it is asynchronous or has servers, updates may arrive while its generator is
+        being closed. Such writes to `x` are more recent than the last model yielded.
     """
 
     def __init__(self, x: Array, algorithm: Algorithm) -> None:

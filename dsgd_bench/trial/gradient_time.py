@@ -1,7 +1,7 @@
-"""How long gradients are made to take: a time each, a distribution, or a real run's.
+"""Emulated gradient times: constant, random, or taken from a measured trace.
 
-Every time is a pure function of (seed, rank, step), so all algorithms of a repeat meet
-the same ones. Slowdowns come on top.
+Every time is a pure function of (seed, rank, step), so all algorithms in a repeat get
+the same times. Injected slowdowns are applied on top of them.
 """
 
 import math
@@ -19,32 +19,33 @@ from dsgd_bench.spec.trial import ComputeSpec
 from dsgd_bench.trace import open_trace
 
 Times = NDArray[np.float64]
-"""Seconds that the gradients of one rank took, shape (gradients,)."""
+"""Gradient times of one rank in seconds, shape (gradients,)."""
 
 
 class GradientTimes(Protocol):
-    """What the gradients of one rank take at least."""
+    """Minimum durations of the gradients of one rank."""
 
     def seconds(self, step: int) -> float:
-        """Return the seconds of the rank's gradient in `step`; 0 asks for nothing."""
+        """Return the gradient time of `step` in seconds; 0 means no minimum."""
 
 
 class Constant:
-    """Always the same."""
+    """The same gradient time in every step."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
 
-    def seconds(self, step: int) -> float:  # noqa: ARG002 (as `GradientTimes` has it)
-        """Return the seconds of every step."""
+    def seconds(self, step: int) -> float:  # noqa: ARG002 (required by `GradientTimes`)
+        """Return the gradient time in seconds, which does not depend on `step`."""
         return self._seconds
 
 
 class Drawn:
-    """Drawn anew for every step, from a distribution of given mean and variation.
+    """Random gradient times with a given mean and coefficient of variation v.
 
-    Lognormal with sigma^2 = ln(1 + v^2) and mu = ln(mean) - sigma^2 / 2, or gamma with
-    shape 1 / v^2 and scale mean v^2: both have the standard deviation v mean.
+    The distribution is lognormal with sigma^2 = ln(1 + v^2) and mu = ln(mean) -
+    sigma^2 / 2, or gamma with shape 1 / v^2 and scale mean * v^2. Both have the
+    standard deviation v * mean. Steps are independent.
     """
 
     def __init__(self, spec: ComputeSpec, *, seed: int, rank: int) -> None:
@@ -60,24 +61,24 @@ class Drawn:
         self._draws = rng.Draws(seed, "gradient-time", rank, sample)
 
     def seconds(self, step: int) -> float:
-        """Return the seconds of one step."""
+        """Return the gradient time of `step` in seconds."""
         return self._draws[step]
 
 
 class Resampled:
-    """Drawn, with replacement, from times that were measured."""
+    """Gradient times sampled with replacement from measured times."""
 
     def __init__(self, times: Times, *, seed: int, rank: int) -> None:
         self._times = times
         self._draws = rng.Draws(seed, "gradient-time", rank)
 
     def seconds(self, step: int) -> float:
-        """Return the seconds of one step."""
+        """Return the gradient time of `step` in seconds."""
         return self._times.item(int(self._draws[step] * len(self._times)))
 
 
 class Replayed:
-    """Those of a run, step by step; where there are more steps, from the first on.
+    """The gradient times of a recorded run in order, repeated cyclically if needed.
 
     Parameters
     ----------
@@ -89,7 +90,7 @@ class Replayed:
         self._times = times
 
     def seconds(self, step: int) -> float:
-        """Return the seconds of one step."""
+        """Return the gradient time of `step` in seconds."""
         return self._times.item(step % len(self._times))
 
 
@@ -99,14 +100,14 @@ def of(spec: ComputeSpec, *, seed: int, rank: int) -> GradientTimes:
     Parameters
     ----------
     spec : ComputeSpec
-        What a trial says about computing.
+        The trial's compute settings.
     seed, rank : int
-        Address of the random numbers.
+        Select the stream of random numbers.
 
     Raises
     ------
     TraceError
-        If they are to come from a trace that cannot be read, or has none.
+        If times are resampled from a trace that is unreadable or has no gradient times.
     """
     if spec.mode == "resampled":
         measured = _measured(spec.trace)
@@ -117,12 +118,12 @@ def of(spec: ComputeSpec, *, seed: int, rank: int) -> GradientTimes:
 
 
 def mean(spec: ComputeSpec) -> float:
-    """Return the mean seconds of a gradient; 0 where computing is only measured.
+    """Return the mean gradient time in seconds; 0 if compute is not emulated.
 
     Raises
     ------
     TraceError
-        As `of` does.
+        See `of`.
     """
     if spec.mode == "resampled":
         return float(np.mean([times.mean() for times in _measured(spec.trace)]))
@@ -130,12 +131,12 @@ def mean(spec: ComputeSpec) -> float:
 
 
 def _measured(path: str) -> tuple[Times, ...]:
-    """Return what gradients took in a trace, worker by worker; its slowdowns aside."""
+    """Return each worker's gradient times in a trace, excluding injected slowdowns."""
     path = input_files.located(path)
     return _cached_times(path, input_files.version(Path(path)))
 
 
-@lru_cache(maxsize=2)  # thousands of ranks in one process draw from the same ones
+@lru_cache(maxsize=2)  # thousands of simulated ranks sample from the same trace
 def _cached_times(path: str, _version: tuple[int, ...]) -> tuple[Times, ...]:
     if user_text.is_there(Path(path)) and not Path(path).is_file():
         raise TraceError(

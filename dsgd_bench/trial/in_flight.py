@@ -1,8 +1,9 @@
-"""Gradients of simulated workers, computed together while their virtual time passes.
+"""Batched computation of the gradients of simulated workers.
 
-A model is read when its gradient starts, and the gradient is needed only when its time
-is over. By then other workers have started theirs. With small models the calls of NumPy
-take far longer than their arithmetic, and one call serves all of these workers.
+A worker's model is read when its gradient starts, but the result is needed only when
+the gradient's virtual time has elapsed. By then other workers have started theirs. For
+small models, NumPy's call overhead far exceeds the arithmetic, so one vectorized call
+computes the gradients of all these workers.
 """
 
 from dataclasses import dataclass
@@ -14,31 +15,31 @@ from dsgd_bench.problems.base import Problem, Stackable
 from dsgd_bench.problems.shards import Indices
 
 STACK_BYTES = 512 * 1024
-"""Memory of the gradients that are computed in one call: it stays in the cache."""
+"""Memory limit for the gradients of one call, chosen to fit in the CPU cache."""
 
 FEWEST = 4
-"""Gradients that must fit there; larger ones lose more by copies than calls cost."""
+"""Minimum gradients per call; for larger models, copying outweighs the saved calls."""
 
 
 @dataclass(slots=True)
 class Started:
-    """One gradient: where it goes, and its loss once it is there."""
+    """A pending gradient: its output array, and its loss once it has been computed."""
 
     out: Array
     loss: float | None = None
 
 
 class InFlight:
-    """The gradients that the workers of one process have started.
+    """Queue of the gradients that the workers of one process have started.
 
     Parameters
     ----------
     problem : Stackable
         Loss and gradient, on the host.
     batch : int
-        Samples of every gradient.
+        Mini-batch size.
     capacity : int
-        Gradients that are computed in one call, at most.
+        Maximum number of gradients computed in one call.
     """
 
     def __init__(self, problem: Stackable, batch: int, capacity: int) -> None:
@@ -49,7 +50,7 @@ class InFlight:
         self._started: list[Started] = []
 
     def start(self, x: Array, indices: Indices, out: Array) -> Started:
-        """Read a model and its samples; `out` is written between now and `finish`."""
+        """Queue a gradient at a copy of `x`; `out` is written by `finish` at latest."""
         row, started = len(self._started), Started(out)
         self._models[row], self._batches[row] = x, indices
         self._started.append(started)
@@ -74,7 +75,7 @@ class InFlight:
 
 
 def of(problem: Problem, batch: int) -> InFlight | None:
-    """Return what computes gradients together; None where they come one by one."""
+    """Return a queue that batches gradients, or None if batching does not apply."""
     if not isinstance(problem, Stackable):
         return None
     model = problem.dimension * problem.dtype.itemsize

@@ -1,7 +1,7 @@
-"""The preflight's verdict of an earlier trial, where it holds for this one, too.
+"""Reuse of an earlier trial's preflight result.
 
-Asking whether computing targets answer takes half a second, as long as all else that a
-short trial does around its steps.
+Testing asynchronous RMA progress takes half a second, which is as long as all other
+overhead of a short trial.
 """
 
 from pathlib import Path
@@ -17,24 +17,26 @@ from dsgd_bench.fabric.preflight import Verdict
 from dsgd_bench.io.escape import utf8
 
 SAME = ("mpi_library", "thread_level", "placement", "gpu", "transport", "gpu_transport")
-"""What the answer depends on, by its names in the provenance; `placement` has hosts and
-cores of every rank. The machine file is the same for all trials of one run."""
+"""Provenance keys that must match; `placement` has the host and cores of every rank.
+
+The machine file is not compared, since it is the same for all trials of one run.
+"""
 
 
 def known(fabric: Fabric, earlier: Path | None, here: dict[str, Any]) -> Verdict | None:
-    """Return the verdict of an earlier trial of the same run; collective.
+    """Return the preflight result of an earlier trial of the same run; collective.
 
-    The progress thread runs again where it did.
+    The progress thread is started if the earlier trial used it.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     earlier : Path or None
-        The trace of that trial, if there was one on as many ranks; that of rank 0
-        counts.
+        Trace of an earlier trial with the same number of ranks, if any. Only rank 0's
+        value is used.
     here : dict
-        What provenance knows of this trial, on rank 0.
+        Provenance of the current trial. Only rank 0's value is used.
 
     Returns
     -------
@@ -55,7 +57,7 @@ def _read(earlier: Path, here: dict[str, Any]) -> Verdict | None:
         before, progress = trace.origin_of(earlier)
         verdict = msgspec.convert(progress, Verdict)
     except (TraceError, msgspec.ValidationError):
-        return None  # then it is measured again
+        return None  # the preflight is then run again
     now = utf8(here)
     if any(before.get(name) != now.get(name) for name in SAME):
         return None

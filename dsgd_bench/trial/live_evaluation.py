@@ -1,9 +1,9 @@
-"""Evaluation during a simulated trial, in which it takes no virtual time.
+"""Online evaluation during a simulated trial, at no cost in virtual time.
 
-Every rank reports each model that it yields. Before the first model after a grid time
-(`trace.grid`) is stored, the stored models are exactly those that existed at that time.
-They are kept only while the search for the target may come back to them, and no event
-is scheduled, so evaluation does not change the simulation.
+Every rank reports each model that it yields. Just before the first model after a grid
+time (`trace.grid`) is stored, the stored models are exactly those that existed at that
+time. They are kept only while the target search may still need them. No event is
+scheduled, so evaluation does not change the simulation.
 """
 
 import math
@@ -26,7 +26,7 @@ from dsgd_bench.trial.extent import extent
 from dsgd_bench.trial.target_search import BLOCK_RATIO, Point, TargetSearch
 
 FRAMES_BYTES = 256 * 2**20
-"""Memory within which the search may keep more than `measure.copies` frames."""
+"""Memory limit up to which the search may keep more than `measure.copies` frames."""
 
 
 @dataclass
@@ -42,7 +42,7 @@ class _Frame:
 
 
 def frames_for(trial: Trial, problem: Problem) -> int:
-    """Return the frames that the search for the target keeps at most."""
+    """Return the maximum number of frames that the target search keeps."""
     if not trial.measure.has_target:
         return 0
     if not extent(trial.measure, problem, 0.0).sample:
@@ -63,7 +63,7 @@ class LiveEvaluation:
     problem : Problem
         Its problem.
     all_reduce_seconds : float
-        Cost of forming the average model; NaN if somebody always holds it.
+        Time needed to compute the average model; NaN if no all-reduce is needed.
     """
 
     batch = 1
@@ -189,9 +189,9 @@ class LiveEvaluation:
                 self._medians[point] = self._evaluate_workers(point)
         return [self._medians[point] for point in points]
 
-    @np.errstate(all="ignore")  # a diverged model is a result
+    @np.errstate(all="ignore")  # divergence is a valid result
     def _evaluate_average(self, point: Point) -> Evaluations:
-        """Return one row of results: numbers, and arrays of shape (ranks,)."""
+        """Return one row of results, made of scalars and arrays of shape (ranks,)."""
         frame, workers = self._frames[point], self._workers
         steps, times = frame.steps.astype(np.float64), frame.times.copy()
         counted = np.ones(workers, bool)
@@ -224,7 +224,7 @@ class LiveEvaluation:
 
     @np.errstate(all="ignore")
     def _evaluate_workers(self, point: Point) -> float:
-        """Evaluate evenly spaced workers' own models; return the median margin."""
+        """Evaluate evenly spaced workers' local models; return the median margin."""
         every = max(1, self._workers // self._extent.workers)
         ranks = slice(0, self._workers, every)
         models, row = list(self._frames[point].models[ranks]), self._results[point]

@@ -1,4 +1,4 @@
-"""How a gradient moves a model: one optimizer that every algorithm shares.
+"""The optimizer that all algorithms share: SGD with momentum, Adam and AdamW.
 
 With gradient g, learning rate lr, momentum mu and weight decay wd:
 
@@ -6,18 +6,20 @@ With gradient g, learning rate lr, momentum mu and weight decay wd:
     Nesterov     u <- mu u + (g + wd x);   x <- x - lr (g + wd x + mu u)
 
 as in I. Sutskever et al., ICML 2013, in the form that deep learning libraries use.
-`lr` always means the movement of the average model for the mean gradient.
+`lr` is always the step size of the average model with respect to the mean gradient.
 
-Adam (D. P. Kingma and J. Ba, ICLR 2015, arXiv:1412.6980) in its t-th update, with d = g
-+ wd x, or AdamW (I. Loshchilov and F. Hutter, ICLR 2019, arXiv:1711.05101), with d = g:
+The t-th update of Adam (D. P. Kingma and J. Ba, ICLR 2015, arXiv:1412.6980), where
+d = g + wd x, or of AdamW (I. Loshchilov and F. Hutter, ICLR 2019, arXiv:1711.05101),
+where d = g, is:
 
     m <- b1 m + (1 - b1) d;   v <- b2 v + (1 - b2) d^2
     x <- x - lr (m / (1 - b1^t)) / (sqrt(v / (1 - b2^t)) + epsilon)   - lr wd x in AdamW
 
-m and v stay where the update is made: with each worker, with a server its part's.
+The moments m and v are local to the rank that applies the update: each worker has its
+own, and a parameter server has them for its part of the model.
 
-Clipping (R. Pascanu et al., ICML 2013, arXiv:1211.5063, Algorithm 1) puts, before all
-of this, c g in the place of g:
+Gradient clipping (R. Pascanu et al., ICML 2013, arXiv:1211.5063, Algorithm 1) is
+applied first, and replaces g with c g:
 
     c = clip / |g| if |g| > clip, else 1
 """
@@ -32,7 +34,7 @@ from dsgd_bench.spec.trial import OptimizerSpec, ScheduleSpec
 
 
 def scale(schedule: ScheduleSpec, epochs: float) -> float:
-    """Return what the learning rate is multiplied by after `epochs` of all ranks."""
+    """Return the learning-rate multiplier after `epochs`, counted over all ranks."""
     if schedule.kind == "constant":
         return 1.0
     if schedule.kind == "cosine":
@@ -45,24 +47,24 @@ def scale(schedule: ScheduleSpec, epochs: float) -> float:
 
 
 class Optimizer:
-    """Moves models by gradients, in place, in one pass over memory.
+    """Applies gradients to a model in place, in one pass over memory.
 
     Parameters
     ----------
     settings : OptimizerSpec
-        Rates and schedule.
+        Hyperparameters and learning-rate schedule.
     like : array of shape (dim,)
-        A model, for shape and type.
+        A model, which determines shape and dtype.
     share : float
-        What the learning rate is multiplied by where an algorithm applies every
-        gradient in full.
+        Learning-rate multiplier for algorithms that apply each gradient individually
+        instead of averaging them.
     state : State, optional
-        Of this rank, if it may be stopped and go on.
+        This rank's checkpointed state, if the trial may be stopped and resumed.
 
     Attributes
     ----------
     lr : float
-        The learning rate now; `schedule` sets it.
+        Current learning rate, set by `schedule`.
     """
 
     def __init__(
@@ -85,20 +87,20 @@ class Optimizer:
             self._square = state.keep("mean square", np.zeros_like(like))
             self._updates = state.keep("updates", np.zeros(1, np.int64))
         self._scratch = updates.Pair.like(like)
-        self._descent = Scratch(like)  # its own: `descend` may run beside `update`
+        self._descent = Scratch(like)  # separate: `descend` may run during `update`
         self.lr = settings.lr * share
         self.schedule(0.0)
 
     def schedule(self, epochs: float) -> None:
-        """Set the learning rate for `epochs` done by all ranks together."""
+        """Set the learning rate after `epochs`, counted over all ranks."""
         if not self._constant:
             rate = self._settings.lr * scale(self._settings.schedule, epochs)
             self.lr = rate * self._share
 
     def update(self, x: Array, g: Array) -> None:
-        """Move `x` by `g`, clipped, with momentum and decay; `g` is left as it was."""
+        """Apply one optimizer step to `x` in place, without modifying `g`."""
         s, u = self._settings, self._velocity
-        lr = self.lr  # once: another thread may `schedule` meanwhile
+        lr = self.lr  # read once, since another thread may call `schedule`
         c = self._clipped(g) if s.clip else 1.0
         if self._adam:
             rule = self._next_step(lr)._replace(scale=c)
@@ -111,12 +113,12 @@ class Optimizer:
         updates.update(x, g, u, heavy, self._scratch)
 
     def _clipped(self, g: Array) -> float:
-        """Return the c of `g`; 1 if its norm is not finite, so that it is seen."""
+        """Return the clipping factor c; 1 for a non-finite norm, to show divergence."""
         clip, norm = self._settings.clip, updates.norm(g)
         return clip / norm if clip < norm < math.inf else 1.0
 
     def _next_step(self, lr: float) -> AdamRule:
-        """Count an update of Adam's; return its numbers."""
+        """Advance Adam's step counter and return the coefficients of that step."""
         s = self._settings
         t = self._updates.item(0) + 1
         self._updates[0] = t
@@ -134,8 +136,8 @@ class Optimizer:
     def descend(self, x: Array, g: Array, scale: float = 1.0) -> None:
         """Compute ``x <- x - scale lr (g + wd x)`` in place, without momentum.
 
-        Nor is `g` clipped. The velocity is left alone, so one thread may do this while
-        another one is in `update`.
+        `g` is not clipped. The momentum buffer is not used, so one thread may call this
+        while another is in `update`.
         """
         decay = self._settings.weight_decay
         updates.descend(x, g, scale * self.lr, decay, self._descent)

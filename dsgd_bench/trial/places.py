@@ -1,4 +1,4 @@
-"""Where the vectors of a rank lie, and how they reach the other ranks."""
+"""Selection of a rank's compute device and of the transport for its vectors."""
 
 from dataclasses import asdict
 from typing import Any, cast
@@ -11,7 +11,7 @@ from dsgd_bench.spec.trial import ComputeSpec
 
 
 def device(fabric: Fabric, compute: ComputeSpec, gpu: GpuSpec) -> Host:
-    """Return where this rank computes: those of a host share its GPUs evenly."""
+    """Return this rank's device; the ranks of a host share its GPUs evenly."""
     if compute.device == "cpu":
         return arrays.HOST
     nodes = fabric.nodes()
@@ -23,18 +23,18 @@ def device(fabric: Fabric, compute: ComputeSpec, gpu: GpuSpec) -> Host:
 
 
 def reaching(fabric: Fabric, place: Host, asked: str, model_bytes: int) -> Fabric:
-    """Return a fabric for vectors that lie in `place`; collective.
+    """Return a fabric that can transfer vectors stored on `place`; collective.
 
     Parameters
     ----------
     fabric : Fabric
-        What reaches all ranks; a simulated one is returned as it is.
+        The base fabric of all ranks; a simulated one is returned unchanged.
     place : Host
-        From `device`.
+        The result of `device`.
     asked : str
-        A transport that the machine file names: of vectors in host memory, or on GPUs.
+        The machine file's transport for host or GPU vectors, whichever applies.
     model_bytes : int
-        Of a model.
+        Size of the model in bytes.
 
     Raises
     ------
@@ -54,7 +54,7 @@ def reaching(fabric: Fabric, place: Host, asked: str, model_bytes: int) -> Fabri
 
 
 def describe(fabric: Fabric, place: Host) -> dict[str, Any]:
-    """Return what the trace says of the way to the others, and of all GPUs."""
+    """Return the provenance entries for the transport and the GPUs; collective."""
     gpus = fabric.gather(place.describe())
     if fabric.kind == "virtual":
         return {}

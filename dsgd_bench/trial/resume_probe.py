@@ -1,7 +1,7 @@
 """Resume probe: a small simulated run of an algorithm, with and without a stop.
 
-A generator cannot be saved. Its local variables start anew after a stop, unless they
-come from ``worker.state``. Comparing the two runs shows whether that changes results.
+A generator cannot be saved. Its local variables are reinitialized after a stop, unless
+they come from ``worker.state``. Comparing both runs shows whether that changes results.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -40,10 +40,10 @@ STOP_STEPS = (7, 11)
 """Steps after which the probe is stopped; no period above 1 divides both."""
 
 LONGEST_PERIOD = 500
-"""Largest integer setting that is taken for a period, which the probe must outlast."""
+"""Largest integer setting that is treated as a period, which the probe must outlast."""
 
 PROBE_WORKERS, MOST_RANKS = 4, 64
-"""Workers that a trial is scaled down to; ranks up to which it is probed as it is."""
+"""Workers in the scaled-down probe, and the maximum ranks for a full-size probe."""
 
 TOLERANCE = 1e-9
 """Largest difference between two models of order one that is attributed to rounding."""
@@ -68,9 +68,9 @@ def resume_error(
 ) -> float:
     """Return the largest change in an element of the final model that stops cause.
 
-    The result is 0 within rounding, and also where uninterrupted runs differ from each
-    other, because nothing can be concluded then. For that reason an asynchronous
-    algorithm is probed only on a single rank.
+    The result is 0 if the change is within rounding error. It is also 0 if
+    uninterrupted runs differ from each other, because the test is then inconclusive.
+    For that reason an asynchronous algorithm is probed only on a single rank.
 
     Parameters
     ----------
@@ -79,7 +79,7 @@ def resume_error(
     ranks : int
         Number of ranks, including servers.
     launch : callable, optional
-        Runs that many ranks; by default on an even simulated network.
+        Runs that many ranks; by default on a simulated network without jitter.
     """
     algorithm = ALGORITHMS[kind]
     if algorithm.free_running or (ranks > 1 and not algorithm.end_together):

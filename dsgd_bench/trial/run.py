@@ -1,4 +1,4 @@
-"""One trial on one rank: warm up, drive, evaluate and save, or stop and go on later."""
+"""One rank's run of a trial: warm-up, training, evaluation and checkpointing."""
 
 import math
 import platform
@@ -43,11 +43,11 @@ from dsgd_bench.trial.together import Together
 from dsgd_bench.trial.worker import Recorder, Worker, drive
 
 WARM_UP = BudgetSpec(steps=3)
-"""Steps of the same trial, without slowdowns, before the clock starts."""
+"""Budget of the untimed warm-up, which runs the same trial without slowdowns."""
 
 
 class Ended(Struct, frozen=True):
-    """What is left of the timed part on one rank.
+    """Result of the timed phase on one rank.
 
     Attributes
     ----------
@@ -58,9 +58,9 @@ class Ended(Struct, frozen=True):
     elapsed : float
         Seconds until the end of this rank's last step.
     state : State
-        What it needs to go on.
+        State needed to resume.
     stopped : bool
-        Whether it ended before its budget was used up.
+        Whether the rank was stopped before its budget was exhausted.
     """
 
     snapshots: Snapshots | None
@@ -71,34 +71,34 @@ class Ended(Struct, frozen=True):
 
 
 class Run(Struct, frozen=True):
-    """One trial on one fabric: where it is written and what is written beside it.
+    """A trial with its output folder and run settings, to be called on each rank.
 
     Attributes
     ----------
     trial : Trial
-        What is run.
+        The trial to run.
     folder : Path
-        The trial's folder, which exists.
+        The trial's folder, which must exist.
     study : str
         Name of the study it belongs to.
     progress : str
-        ``"auto"``, ``"thread"`` or ``"none"``: who keeps MPI answering.
+        ``"auto"``, ``"thread"`` or ``"none"``: whether to use an MPI progress thread.
     provenance : dict
-        Where and with what it is run.
+        Description of the hardware and software, stored in the trace.
     stop : callable, optional
-        Tells rank 0 whether to stop before the budget is used up.
+        Called on rank 0; returns whether to stop before the budget is exhausted.
     resumes : bool
-        Whether a stopped trial goes on where it was; else it starts again.
+        Whether a stopped trial resumes from a checkpoint instead of restarting.
     gpu : GpuSpec
-        How ranks use their GPUs.
+        GPU settings of the machine.
     transport : str
-        How vectors in host memory reach the ranks of a node, see `fabric.mpi.node`.
+        Intra-node transport for vectors in host memory; see `fabric.mpi.node`.
     earlier : Path, optional
-        The trace of an earlier trial of this run, for its preflight.
+        Trace of an earlier trial of this run, whose preflight result may be reused.
     together : Together, optional
-        What the ranks of this process share, where it has them all.
+        State shared by all ranks, if they are simulated in this process.
     evaluating : callable, optional
-        Told on rank 0 how far the evaluation is.
+        Called on rank 0 with the progress of the evaluation.
     """
 
     trial: Trial
@@ -115,7 +115,7 @@ class Run(Struct, frozen=True):
     evaluating: Progress | None = None
 
     def __call__(self, fabric: Fabric) -> bool:
-        """Run this rank of the trial, or go on where it was stopped; collective.
+        """Run or resume this rank's part of the trial; collective.
 
         Returns
         -------
@@ -125,9 +125,9 @@ class Run(Struct, frozen=True):
         Raises
         ------
         ConfigError
-            If problem, graph and number of ranks do not fit.
+            If the problem, the graph and the number of ranks are incompatible.
         TraceError
-            If the trace cannot be written, or a checkpoint not be read.
+            If the trace cannot be written or a checkpoint cannot be read.
         GpuError
             If a GPU has too little memory.
         """
@@ -153,7 +153,7 @@ class Run(Struct, frozen=True):
         before = saved if saved and self._can_resume(fabric) else None
         started = fabric.clock_offset()
         with self._shard(fabric, facts, before) as shard:
-            with np.errstate(all="ignore"):  # divergence is a result
+            with np.errstate(all="ignore"):  # divergence is a valid result
                 ended = self._timed(algorithm, problem, fabric, shard, before)
             offsets = started, fabric.clock_offset()
             finished = not fabric.agree(ended.stopped, any)
@@ -173,7 +173,7 @@ class Run(Struct, frozen=True):
         return finished
 
     def _conclude(self, fabric: Fabric, finished: bool) -> None:
-        """Make one trace of all shards, or let the checkpoint be found; collective."""
+        """Merge the shards into a trace, or publish the checkpoint; collective."""
         if fabric.rank == 0 and finished:
             trace.merge(self.folder)
             trace.checkpoint.discard(self.folder)
@@ -190,7 +190,7 @@ class Run(Struct, frozen=True):
         verdict: preflight.Verdict,
         provenance: dict[str, Any],
     ) -> trace.Facts:
-        """Return what is known of the trial before it has begun."""
+        """Return the trace metadata that is known before the trial starts."""
         trial = self.trial
         algorithm = ALGORITHMS[trial.algorithm.kind]
         scale = fabric.ledger.traffic.scale
@@ -213,7 +213,7 @@ class Run(Struct, frozen=True):
         return problems.make(self.trial.problem, self.trial.seed, device=place)
 
     def _settings(self) -> Mapping[str, Any]:
-        """Return the algorithm's settings, with input files at their current place."""
+        """Return the algorithm's settings, with the paths of input files resolved."""
         settings: Mapping[str, Any] = input_files.located(self.trial.algorithm.settings)
         return settings
 
@@ -232,7 +232,7 @@ class Run(Struct, frozen=True):
         kind = self.trial.algorithm.kind
         if not own_code.is_pinned(kind):
             return True
-        from dsgd_bench.trial import resume_probe  # it loads the simulator
+        from dsgd_bench.trial import resume_probe  # lazy: it imports the simulator
 
         loses_state = fabric.rank == 0 and resume_probe.loses_state(self.trial)
         if loses_state:
@@ -243,7 +243,7 @@ class Run(Struct, frozen=True):
         return not fabric.agree(loses_state, any)
 
     def _check_restart_advanced(self, fabric: Fabric, discarded: Checkpoint) -> None:
-        """Fail a restarted trial that would be requeued without end; collective."""
+        """Fail a restarted trial that would be requeued forever; collective."""
         from dsgd_bench.trial import resume_probe
 
         if fabric.agree(fabric.ledger.steps - discarded.step, sum) <= 0:
@@ -287,13 +287,13 @@ class Run(Struct, frozen=True):
         return evaluate(problem, fabric, snapshots, ended.final, scope), seconds
 
     def _slowed(self, fabric: Fabric) -> Fabric:
-        """Add the trial's slow links to a fabric, unless its network has them."""
+        """Add the trial's slow links to a fabric, unless they are simulated already."""
         if self.trial.network is not None:
             return fabric
         return slow_links.slowed(fabric, self.trial.slowdown.links)
 
     def _last_checkpoint(self, fabric: Fabric) -> Checkpoint | None:
-        """Read this rank's part of the last checkpoint, the one that rank 0 sees."""
+        """Read this rank's part of the latest checkpoint that rank 0 finds."""
         place = trace.checkpoint.find(self.folder) if self.resumes else None
         place = fabric.gather(place)[0]
         if place is None:
@@ -301,7 +301,7 @@ class Run(Struct, frozen=True):
         return trace.checkpoint.read(place, fabric.rank, trial=trial_id(self.trial))
 
     def _warm_up(self, algorithm: Algorithm, problem: Problem, fabric: Fabric) -> None:
-        """Run a few steps of the same trial unobserved: caches, pages, connections."""
+        """Run a few untimed steps to warm up caches, memory pages and connections."""
         if self.together is not None:
             return
         trial = msgspec.structs.replace(
@@ -324,7 +324,7 @@ class Run(Struct, frozen=True):
         shard: trace.ShardWriter | trace.ShardKeeper,
         before: Checkpoint | None,
     ) -> Ended:
-        """Run the trial proper, up to its end or to a stop; links may be slow."""
+        """Run the timed phase, with any slow links, until it ends or is stopped."""
         trial, fabric = self.trial, self._slowed(fabric)
         state = State()
         if before is not None:
@@ -354,7 +354,7 @@ class Run(Struct, frozen=True):
         return Ended(snapshots, final, elapsed, state, budget.stopped)
 
     def _stop(self, fabric: Fabric) -> Callable[[], bool] | None:
-        """Return what tells when to stop; None on all ranks if it is on rank 0."""
+        """Return the stop callback, or None on all ranks if rank 0 has none."""
         if fabric.gather(self.stop is not None)[0]:
             return self.stop or (lambda: False)
         return None
@@ -366,7 +366,7 @@ class Run(Struct, frozen=True):
         ended: Ended,
         offsets: tuple[tuple[float, float], tuple[float, float]],
     ) -> None:
-        """Write this rank's part of a checkpoint; the clock stops for all at once."""
+        """Write this rank's part of a checkpoint, with one elapsed time for all."""
         origin = fabric.ledger.origin - (offsets[0][0] + offsets[1][0]) / 2
         origins, ends = zip(
             *fabric.gather((origin, origin + ended.elapsed)), strict=True
@@ -393,7 +393,7 @@ class Run(Struct, frozen=True):
     def _recorder(
         self, x: Array, rank: int, before: Checkpoint | None
     ) -> tuple[Snapshots | None, Recorder]:
-        """Return this rank's snapshots, if it takes any, and the receiver of models."""
+        """Return this rank's snapshots, if it takes any, and its model recorder."""
         if self.together is not None and self.together.live:
             return None, partial(self.together.live.record, rank)
         measure, budget = self.trial.measure, self.trial.budget

@@ -27,10 +27,10 @@ from dsgd_bench.spec.trial import MeasureSpec
 from dsgd_bench.trace import grid
 
 EXTRA_BYTES, EXTRA_COUNT = 32 * 2**20, 1024
-"""Limits within which a trial with a target keeps more than `measure.copies`."""
+"""Limits up to which a trial with a target keeps more than `measure.copies`."""
 
 BOOST = 8.0
-"""Factor on the priority of snapshots near the target."""
+"""Priority multiplier for snapshots near the target."""
 
 NEAR_TARGET = (0.85, 1.3)
 """Range of the smoothed loss, relative to the target loss, that counts as near."""
@@ -39,15 +39,15 @@ SMOOTHING = 10.0
 """The mini-batch loss is averaged over about the last 1/`SMOOTHING` of all steps."""
 
 REFRESH_SHARE = 0.0025
-"""Share of a rank's time up to which it keeps the newest snapshot up to date."""
+"""Fraction of a rank's time that may be spent on refreshing the newest snapshot."""
 
 COARSEST_LEVEL = 12
-"""Subgrids have at least every 2^12-th grid time, which is more than any run spans."""
+"""The coarsest subgrid has every 2^12-th grid time, a spacing longer than any run."""
 
 
 @dataclass(order=True, slots=True)
 class Snapshot:
-    """A stored model: its priority, its time in seconds, its steps, and its row."""
+    """A stored model's priority, time in seconds, step count and buffer row."""
 
     priority: float
     time: float
@@ -56,7 +56,7 @@ class Snapshot:
 
 
 def capacity_for(measure: MeasureSpec, model_bytes: int) -> int:
-    """Return the number of snapshots that a rank keeps at most."""
+    """Return the maximum number of snapshots that a rank keeps."""
     if not measure.has_target:
         return measure.copies
     return max(measure.copies, min(EXTRA_COUNT, EXTRA_BYTES // model_bytes))
@@ -68,9 +68,9 @@ class Snapshots:
     Parameters
     ----------
     like : array of shape (dim,)
-        A model, for shape and type.
+        A model, which determines shape and dtype.
     capacity : int
-        Snapshots kept at most, at least 2.
+        Maximum number of snapshots; at least 2.
     target_loss : float, optional
         Snapshots are denser where the mini-batch loss is near this value.
     duration : float, optional
@@ -88,7 +88,7 @@ class Snapshots:
     ) -> None:
         self._memory = np.zeros((capacity, like.size), like.dtype)
         if self._memory.nbytes <= EXTRA_BYTES:
-            self._memory.fill(0.0)  # no page faults while the clock runs
+            self._memory.fill(0.0)  # avoid page faults during the timed phase
         self._heap: list[Snapshot] = []
         self._newest: Snapshot | None = None
         self._index, self._due = -(2**COARSEST_LEVEL), -math.inf
@@ -115,7 +115,7 @@ class Snapshots:
         loss : float
             Mini-batch loss of the last step; NaN if there is none.
         spent : float
-            Seconds that snapshots have taken so far.
+            Seconds spent on taking snapshots so far.
         """
         if steps and not math.isnan(loss):
             self._loss += min(1.0, SMOOTHING / steps) * (loss - self._loss)
@@ -148,12 +148,12 @@ class Snapshots:
         return snapshot
 
     def _enter(self, time: float) -> float:
-        """Move on to the grid interval of `time`; return its snapshot's priority."""
+        """Advance to the grid interval of `time`; return its snapshot's priority."""
         if time <= 0.0:
             self._due = 0.0
             return math.inf
         index = grid.index_after(time)
-        # the highest bit that changes is that of the coarsest grid time passed
+        # the highest changed bit gives the coarsest subgrid that was crossed
         passed = (index - 1) ^ (self._index - 1)
         level = min(passed.bit_length() - 1, COARSEST_LEVEL)
         level = COARSEST_LEVEL if passed < 0 else level
@@ -188,10 +188,10 @@ class Snapshots:
         Parameters
         ----------
         packed : mapping of str to array
-            As `pack` returns it. Checkpoints of formats 1 and 2 have no priorities and
+            The result of `pack`. Checkpoints of formats 1 and 2 have no priorities and
             no reliable step counts, and are not sorted by time.
         step_middles : array of shape (steps,)
-            Seconds at which each step so far was half done.
+            Time in seconds of the midpoint of each step so far.
         """
         times = packed["moments"][:, 1]
         self._heap.clear()

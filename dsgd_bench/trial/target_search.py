@@ -1,11 +1,11 @@
-"""The search for the first grid time at which a model meets the target.
+"""Time-to-target search: the first grid time at which a model meets the target.
 
-Evaluating every grid time would cost more than the trial, so the search goes through a
-run in blocks and evaluates the end of each. The inside of a block is evaluated point by
-point if evaluation is cheap and the curve comes close to the target, which also finds a
-noisy curve that dips below the target and rises again. Otherwise a block is bisected if
-its end meets the target. Two curves are searched: the average model's and the median
-worker's.
+Evaluating every grid time would cost more than the trial, so the search divides a run
+into blocks and evaluates the end of each. If evaluation is cheap and the curve is close
+to the target, the block is scanned point by point, which also detects a noisy curve
+that dips below the target and rises again. Otherwise a block is bisected if its end
+meets the target. Two curves are searched: one for the average model and one for the
+median worker.
 
 The search never looks back by more than one block, so the simulator can run it while a
 trial is in progress.
@@ -18,16 +18,16 @@ from itertools import pairwise
 from typing import NamedTuple, Protocol
 
 BLOCK_RATIO = 2 ** (1 / 4)
-"""End of a block over its start, in time, where evaluation is cheap."""
+"""Ratio of a block's end time to its start time, if evaluation is cheap."""
 
 WORKERS_RATIO = 2.0
-"""The median worker is evaluated at least once while time grows by this factor."""
+"""The median worker is evaluated at least once whenever time grows by this factor."""
 
 NEAR_SWINGS = 1.5
-"""A curve is close if its margin is at most this many recent changes per block."""
+"""A curve is close if its margin is at most this multiple of its recent changes."""
 
 HISTORY = 4
-"""Block ends from which those changes are taken."""
+"""Number of recent block ends over which the largest change is taken."""
 
 
 class Point(NamedTuple):
@@ -38,12 +38,12 @@ class Point(NamedTuple):
 
 
 class Evaluator(Protocol):
-    """Evaluation at points, each at most once; see `MeasureSpec.margin` for margins.
+    """Evaluates models, at most once per point; `MeasureSpec.margin` defines margins.
 
     Attributes
     ----------
     batch : int
-        Average models that take no longer to evaluate together than one.
+        Number of average models that can be evaluated in parallel at no extra cost.
     """
 
     batch: int
@@ -52,11 +52,11 @@ class Evaluator(Protocol):
         """Return the margins of the average model, or of the servers' model."""
 
     def worker_margins(self, points: Sequence[Point]) -> list[float]:
-        """Return the margins of the median worker's own model."""
+        """Return the margins of the median worker's local model."""
 
 
 class _Curve:
-    """The search on one curve.
+    """The target search on one curve.
 
     Attributes
     ----------
@@ -100,17 +100,17 @@ class _Curve:
 
 
 class TargetSearch:
-    """The search of one trial; on MPI every rank runs it, with the same results.
+    """The target search of one trial; on MPI, all ranks run it with the same results.
 
     Parameters
     ----------
     evaluator : Evaluator
         Evaluates the points, and keeps the results.
     cheap : bool
-        Whether the inside of blocks may be evaluated point by point.
+        Whether blocks may be scanned point by point.
     all_reduce_seconds : float
-        Cost of forming the average. The median worker matters only until that long
-        after the average model has met the target.
+        Time needed to compute the average model. The median worker is searched only
+        until this long after the average model has met the target.
     """
 
     def __init__(
@@ -133,7 +133,7 @@ class TargetSearch:
         return self._cheap and point.time >= BLOCK_RATIO * self._block_start
 
     def advance(self, block: Sequence[Point]) -> None:
-        """Search the next block, which begins with the last point of the one before."""
+        """Search the next block, which starts at the last point of the previous one."""
         self._block_start = block[-1].time
         if self._average.crossing is None:
             self._average.search(block, scan=self._cheap)

@@ -1,4 +1,4 @@
-"""What the ranks of one simulated trial share, which are all in one process."""
+"""State shared by the ranks of a simulated trial, which all run in one process."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -15,20 +15,21 @@ if TYPE_CHECKING:
 
 
 class Together(Struct, frozen=True):
-    """What the ranks of one trial share that are simulated in one process.
+    """State shared by the simulated ranks of one trial.
 
-    Nothing is measured there, so no warm-up is needed.
+    Simulated ranks measure no real time, so they skip the warm-up.
 
     Attributes
     ----------
     problem : Problem
-        One for all: ranks take turns, and none pauses while it computes.
+        One instance for all ranks, which is safe because a rank never yields to another
+        in the middle of a computation.
     shards : dict of int to Shard
-        Their records, by rank, once they are finished; the caller writes them.
+        Trace shards of the finished ranks, by rank; the caller writes them.
     rows : list of Packed
-        Rows of their ledgers so far, one entry per rank.
+        Step records so far, one entry per rank.
     replayed : sequence of GradientTimes
-        What the gradients of each worker take, where a run is replayed.
+        Gradient times of each worker, if a recorded run is being replayed.
     in_flight : InFlight, optional
         Computes the gradients of several workers in one call.
     live : LiveEvaluation, optional
@@ -43,5 +44,5 @@ class Together(Struct, frozen=True):
     live: "LiveEvaluation | None" = None
 
     def times(self, rank: int) -> GradientTimes | None:
-        """Return the gradient times of a rank; None where the trial says them."""
+        """Return a rank's replayed gradient times, or None to use the trial's own."""
         return self.replayed[rank] if rank < len(self.replayed) else None

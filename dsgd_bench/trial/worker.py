@@ -1,4 +1,4 @@
-"""A rank as an algorithm sees it, and the loop that drives its steps."""
+"""The `Worker` interface that algorithms use, and the training loop."""
 
 from collections.abc import Callable, Sequence
 from functools import cached_property
@@ -24,16 +24,21 @@ from dsgd_bench.trial.optimizer import Optimizer
 from dsgd_bench.trial.together import Together
 
 STAGGER = 0.8
-"""Share of the emulated time over which the ranks' real gradients are spread."""
+"""Fraction of the emulated time over which the ranks' real gradients are staggered."""
 
 FORWARD = 1 / 3
-"""Share of a gradient's time before its first part is ready: backpropagation takes
-twice as many operations as the way forward."""
+"""Fraction of a gradient's time before its first part is ready.
+
+The backward pass takes twice as many operations as the forward pass.
+"""
 
 
 TIMELESS = 100_000
-"""Steps in a row without time in them; a server may take thousands of messages at once
-over an ideal network."""
+"""Maximum number of consecutive steps in which no time passes.
+
+The limit is high because, on an ideal network, a server may handle thousands of
+messages at the same instant.
+"""
 
 Recorder = Callable[[Array, int, float, float, float], bool]
 """Receives every yielded model; see `Snapshots.record` for the arguments."""
@@ -44,20 +49,20 @@ class _InterruptedError(Exception):
 
 
 class Worker:
-    """A rank, as an algorithm sees it.
+    """An algorithm's interface to its rank: gradients, optimizer and communication.
 
     Parameters
     ----------
     trial : Trial
-        What is run.
+        The trial being run.
     problem : Problem
         Loss and gradient.
     fabric : Fabric
-        The way to the other ranks.
+        Communication with the other ranks.
     state : State, optional
-        What survived a stop of this trial.
+        State restored from a checkpoint, if the trial is resumed.
     together : Together, optional
-        What the ranks of this process share, where it has them all.
+        State shared by all ranks, if they are simulated in this process.
     """
 
     last_yielded: Array
@@ -92,7 +97,7 @@ class Worker:
         self._batches = Batches(
             problem,
             ranks=self.workers,
-            rank=min(self.rank, self.workers - 1),  # a server never asks for any
+            rank=min(self.rank, self.workers - 1),  # a server never draws a batch
             batch=trial.problem.batch,
             shards_by=shards.by,
             alpha=shards.alpha,
@@ -108,14 +113,14 @@ class Worker:
     def _set_pace(
         self, trial: Trial, replayed: gradient_time.GradientTimes | None
     ) -> None:
-        """Note what gradients take; those that are `replayed`, whenever they start."""
+        """Set up the gradient times, from `replayed` if given, and the slowdown."""
         times = replayed or gradient_time.of(
             trial.compute, seed=trial.seed, rank=self.rank
         )
         self._seconds = times.seconds
         self._replays = replayed is not None
         self._padded = trial.compute.mode != "measured"
-        # in virtual time no core is shared
+        # simulated ranks do not compete for cores, so they need no staggering
         self._stagger = STAGGER * self.rank / self.size * (self.fabric.kind == "mpi")
         self._slowdown = Slowdown(trial.slowdown, seed=trial.seed, rank=self.rank)
         self._minimum = trial.slowdown.mode == "minimum"
@@ -124,26 +129,27 @@ class Worker:
         )
 
     def gradient(self, x: Array, out: Array, ready: Ready | None = None) -> float:
-        """Compute the mean gradient of the next mini-batch; then be as slow as asked.
+        """Compute the mean gradient of the next mini-batch, and apply any delays.
 
-        Emulated compute ends at the earliest `GradientTimes.seconds` after this rank
-        was last done with a collective, or with a step that had none: updating the
-        model is part of it. A slowdown of factor s stretches that minimum s-fold, or
-        adds (s - 1) times it afterwards; what was asked and what came about are both
-        booked.
+        With emulated compute, the call returns no earlier than `GradientTimes.seconds`
+        after this rank finished its last collective, or its last step if that had no
+        collective. The emulated time thus includes the model update. A slowdown by a
+        factor s either multiplies that minimum by s or adds s - 1 times it afterwards.
+        Both the requested and the actual delay are recorded.
 
-        When in that time the real gradient is computed is another one on every rank:
-        ranks that share cores would otherwise hold each other up at the start.
+        Each rank computes the real gradient at a different offset within that time.
+        Otherwise ranks that share cores would delay each other at the start.
 
-        `ready` is told of each part of `out` once it is final. If computing is emulated
-        or slowed down, that is stretched over the whole time: see `Parts`.
+        `ready` is called with each part of `out` once it is final. If compute is
+        emulated or slowed down, these calls are spread over the whole time: see
+        `Parts`.
         """
         fabric, ledger = self.fabric, self.fabric.ledger
         step = self._gradients.item(0)
         self._gradients[0] = step + 1
         started = fabric.now()
         indices = self._batches.indices(step)
-        if ready is None and self._as_it_is:  # the rest would cost microseconds
+        if ready is None and self._as_it_is:  # fast path, which saves microseconds
             self.loss = self.problem.gradient(x, indices, out)
             ledger.training.compute += fabric.now() - started
             return self.loss
@@ -176,8 +182,8 @@ class Worker:
         the gradient. It replaces the sleep of emulated compute time and of injected
         slowdowns. Real arithmetic cannot be interrupted; it is checked at its end.
 
-        The time of an abandoned gradient is booked as waiting, and its samples are not
-        counted: the next attempt uses the same mini-batch, with a newly drawn duration.
+        The time of an abandoned gradient counts as waiting, and its samples are not
+        counted. The next attempt uses the same mini-batch with a newly drawn duration.
         """
         fabric, ledger = self.fabric, self.fabric.ledger
 
@@ -200,13 +206,13 @@ class Worker:
 
     @cached_property
     def _abandoned(self) -> NDArray[np.int64]:
-        """The number of abandoned gradients; in the state only where it is used."""
+        """The number of abandoned gradients, added to the state on first use."""
         return self.state.keep("abandoned", np.zeros(1, np.int64))
 
     def _attempt_gradient(
         self, x: Array, out: Array, started: float, pause: Callable[[float], None]
     ) -> None:
-        """Do what `gradient` does, with a `pause` that may raise before any booking."""
+        """Act like `gradient`, but `pause` may raise before any time is recorded."""
         ledger, loss = self.fabric.ledger, None
         step = self._gradients.item(0)
         attempt = step + self._abandoned.item(0)
@@ -221,7 +227,7 @@ class Worker:
             if self.fabric.kind == "mpi":
                 loss = self.problem.gradient(x, indices, out)
             self._pad(started, began, seconds, factor, pause=pause)
-        # arithmetic takes no virtual time, so it is left until its result is needed
+        # arithmetic takes no virtual time, so it is deferred until the result is needed
         self.loss = self.problem.gradient(x, indices, out) if loss is None else loss
 
     def _pad(
@@ -234,9 +240,9 @@ class Worker:
         *,
         pause: Callable[[float], None] | None = None,
     ) -> None:
-        """Wait until a gradient has taken as long as asked, and book its time.
+        """Wait until a gradient has taken its emulated time, and record that time.
 
-        It was asked for at `started`, and its `seconds` count from `began`.
+        The gradient was requested at `started`, and its `seconds` count from `began`.
         """
         fabric, ledger = self.fabric, self.fabric.ledger
         computed = fabric.now()
@@ -261,29 +267,29 @@ class Worker:
         ledger.injected_asked += (factor - 1) * asked
 
     def update(self, x: Array, g: Array) -> None:
-        """Move `x` by `g` as the optimizer says; booked, on the training thread."""
+        """Apply a timed optimizer step to `x`; call this on the training thread."""
         with self.updating:
             self.optimizer.update(x, g)
-            finish(x)  # a GPU's arithmetic is no part of what comes next
+            finish(x)  # synchronize, so that GPU work is not attributed to later calls
 
     def descend(self, x: Array, g: Array, scale: float = 1.0) -> None:
-        """Move `x` by -`scale` lr `g`; booked, on the training thread."""
+        """Apply a timed plain SGD step of `scale` * lr, on the training thread."""
         with self.updating:
             self.optimizer.descend(x, g, scale)
             finish(x)
 
     @property
     def shapes(self) -> Sequence[tuple[int, ...]]:
-        """Those of the parameters that lie in a model one after the other."""
+        """Shapes of the parameter tensors, in their order in the flat model vector."""
         return self.problem.shapes
 
     @property
     def lr(self) -> float:
-        """The learning rate now."""
+        """The current learning rate."""
         return self.optimizer.lr
 
     def schedule(self, epochs: float) -> None:
-        """Set the epochs that are done, and the learning rate for them."""
+        """Set the number of completed epochs and update the learning rate."""
         self.epochs = epochs
         self.optimizer.schedule(epochs)
 
@@ -292,7 +298,7 @@ class Worker:
         return graphs.make(name, self.workers)
 
     def neighbors(self, graph: str) -> "RandomNeighbors":
-        """Return this rank's random neighbors in `graph`."""
+        """Return a sampler of this rank's neighbors in `graph`."""
         near = graphs.make(graph, self.workers).neighbors[self.rank]
         draws = rng.Draws(self._seed, "neighbor", self.rank)
         count = self.state.keep("neighbors", np.zeros(1, np.int64))
@@ -300,26 +306,26 @@ class Worker:
 
 
 class Parts:
-    """Tells an algorithm which parts of a gradient are ready, perhaps as slow as asked.
+    """Notifies an algorithm as parts of a gradient become ready, with emulated delays.
 
-    A part of an emulated or slowed gradient is ready as far into the whole time as it
-    was into the real computation. Where no time passes in that, in virtual time, the
-    forward pass takes `FORWARD` of the whole, and each part its share by size of the
-    rest.
+    A part of an emulated or slowed gradient becomes ready at the same fraction of the
+    total time as in the real computation. In a simulation the real computation takes no
+    time, so the forward pass is assigned `FORWARD` of the total, and the rest is
+    divided among the parts in proportion to their size.
 
     Parameters
     ----------
     fabric : Fabric
-        Whose clock counts.
+        Provides the clock.
     ready : callable
-        What the algorithm wants to have called.
+        The algorithm's callback.
     later : bool
-        Whether that waits for `pass_on`; else it is called at once.
+        Whether the callbacks are deferred until `pass_on` instead of made immediately.
 
     Attributes
     ----------
     spent : float
-        Seconds that the algorithm took in these calls: no part of computing.
+        Seconds spent in the callbacks, which do not count as compute time.
     """
 
     def __init__(self, fabric: Fabric, ready: Ready, *, later: bool) -> None:
@@ -335,14 +341,14 @@ class Parts:
         self._span = (self._span[0], self._fabric.now())
 
     def ready(self, part: slice) -> None:
-        """Take note of a part, or tell of it at once."""
+        """Queue a finished part, or pass it to the callback immediately."""
         if self._later:
             self._noted.append((part, self._fabric.now()))
         else:
             self._tell(part)
 
     def pass_on(self, began: float, end: float) -> None:
-        """Tell of all that was noted, as if computing had lasted from began to end."""
+        """Make the queued callbacks as if the computation ran from `began` to `end`."""
         fabric, (first, last) = self._fabric, self._span
         size = self._noted[0][0].stop if self._noted else 0
         for part, at in self._noted:
@@ -386,27 +392,27 @@ def drive(
     record: Recorder | None,
     batch: int,
 ) -> float:
-    """Run one rank; only what lies between opening the ledger and the end is timed.
+    """Run one rank's training loop; timing starts after the set-up and a barrier.
 
-    A server's steps end by themselves, once every worker has left. Where the run goes
-    on after a stop, steps and clock do, too.
+    A server's generator ends by itself once every worker has left. If the run is
+    resumed, the step count and the clock continue from the checkpoint.
 
     Returns
     -------
     float
-        Seconds on this rank's clock.
+        Elapsed seconds on this rank's clock.
 
     Raises
     ------
     AlgorithmError
-        If a worker's steps end by themselves, or go on while no time passes.
+        If a worker's generator ends, or keeps yielding while no time passes.
     """
     fabric, ledger = worker.fabric, worker.fabric.ledger
     before, elapsed = worker.state.step, worker.state.elapsed
     timeless = 0
     if isinstance(budget, Budget):
         worker.on_abandon = budget.announce_stop
-    x = _next(steps, worker)  # buffers and windows are made here
+    x = _next(steps, worker)  # the algorithm allocates its buffers and windows here
     if getattr(x, "ndim", None) != 1:
         raise AlgorithmError(
             f"the algorithm yields an object of type {type(x).__name__} that is not a "
@@ -439,7 +445,7 @@ def drive(
 
 
 def _next(steps: Steps, worker: Worker) -> Array:
-    """Return the model after the next step; only a server's steps may end."""
+    """Return the model after the next step; only a server's generator may end."""
     x = next(steps, None)
     if x is None and worker.serves:
         raise StopIteration
