@@ -1,4 +1,4 @@
-"""Tables, figures, warnings and one page, from the traces of a results folder."""
+"""Report generation: tables, figures, warnings and an HTML page from trial traces."""
 
 import shlex
 from collections.abc import Collection, Iterator, Sequence
@@ -54,25 +54,25 @@ __all__ = ["Report", "Standing", "read_report", "sentinel", "write_report"]
 FOREIGN = "what lies there is not of a report"
 
 _ANY_NUMBER = np.errstate(all="ignore")
-"""Damaged traces hold infinities: what comes of them is shown, not complained of."""
+"""Silences floating-point warnings, because damaged traces can contain infinities."""
 
 
 @dataclass(frozen=True)
 class Report:
-    """What a results folder says.
+    """The report on one or more results folders.
 
     Attributes
     ----------
     studies : tuple of Study
-        By name.
+        The studies, sorted by name.
     command : str
-        What makes the report again.
+        Command line that regenerates the report.
     remarks : tuple of str
-        What the report itself lacks, a sentence each; usually empty.
+        Messages about parts that could not be drawn or written; usually empty.
     files : tuple of Path
-        What was written; empty for a report that was only read.
+        Files that were written; empty for a report that was only read.
     whole : bool
-        Whether all was written but for figures, which are extras.
+        Whether all text files were written. Figures are optional and do not count.
     """
 
     studies: tuple[Study, ...]
@@ -87,7 +87,7 @@ class Report:
         Parameters
         ----------
         columns : int, optional
-            Characters per line; by default those of the terminal.
+            Line width in characters; by default the terminal's width.
         """
         limit = renderers.width() if columns is None else columns
         parts = []
@@ -110,7 +110,7 @@ class Report:
         Parameters
         ----------
         columns : int, optional
-            Characters per line, at most 100; by default the terminal's width.
+            Line width in characters, at most 100; by default the terminal's width.
         """
         limit = renderers.width() if columns is None else columns
         parts = [*brief.render(self.studies, limit), *self._closing(limit)]
@@ -138,19 +138,20 @@ class Report:
         *,
         every_figure: bool = False,
     ) -> "Report":
-        """Write tables, figures and a page; return the report that says so.
+        """Write tables, figures and the HTML page; return a report listing the files.
 
-        Whatever cannot be drawn or written is named among the remarks, so that the
-        numbers can still be shown; a text that no report has written stays.
+        A figure or file that cannot be produced is noted in `remarks` rather than
+        raising an error, so that the results can still be printed. An existing text
+        file is overwritten only if it is empty or belongs to an earlier report.
 
         Parameters
         ----------
         out : path-like
-            The folder; it is made.
+            Output folder, created if necessary.
         formats : sequence of str
-            What figures are written as besides PNG: ``"pdf"``, ``"pgf"``, ``"svg"``.
+            Figure formats in addition to PNG: ``"pdf"``, ``"pgf"``, ``"svg"``.
         every_figure : bool
-            Whether to draw also those that reports do without.
+            Whether to also draw the figures that are omitted by default.
         """
         out = Path(out)
         drawings, remarks = _draw(
@@ -182,19 +183,19 @@ class Report:
         )
 
     def draw(self, out: Path, kind: str) -> list[str]:
-        """Draw figures of one kind only, where `write` draws all.
+        """Draw only the figures of one kind, without writing the rest of the report.
 
         Parameters
         ----------
         out : Path
-            The folder of the report.
+            Output folder of the report.
         kind : str
-            Such as ``"winners"``.
+            Name of the figure kind, such as ``"winners"``.
 
         Returns
         -------
         list of str
-            Where they are, and why any is not there, a line each.
+            Lines to print: the path of each figure, then any drawing problems.
         """
         drawings, remarks = _draw(self.studies, out / FIGURES, kind=kind)
         return [*(f"figure: {drawing.path}" for drawing in drawings), *remarks]
@@ -205,16 +206,16 @@ class Report:
         failed: Collection[str] = (),
         home: Path | None = None,
     ) -> "Standing":
-        """Return what the report says of some trials, by default of all.
+        """Return the status of the selected trials, by default of all trials.
 
         Parameters
         ----------
         ids : collection of str, optional
-            Which trials count; those of which there is nothing are missing.
+            Ids of the trials to include. An id without results counts as missing.
         failed : collection of str
-            Trials that failed, even if their folders cannot say so.
+            Ids of trials known to have failed, even if their folders do not record it.
         home : Path, optional
-            The folder in which trials count; not those in folders below.
+            Include only trials directly in this study folder, not in its subfolders.
         """
         studies = [study for study in self.studies if home in (None, study.folder)]
         found = [
@@ -239,18 +240,18 @@ class Report:
 
 @dataclass(frozen=True)
 class Standing:
-    """How some trials of a report stand: for exit statuses and for other programs.
+    """The status of a set of trials, for exit codes and machine-readable output.
 
     Attributes
     ----------
     report : Report
-        Whose trials these are.
+        The report that contains the trials.
     rows : tuple of Row
-        The trials, crashed ones included.
+        Metrics of each trial, including crashed ones.
     verified : tuple of Verification
-        Of those that finished.
+        Verification result of each finished trial.
     states : tuple of (str, str)
-        Id of every trial, and what became of it, see `Collected`.
+        Id and outcome of each trial; `Collected` lists the outcomes.
     """
 
     report: Report
@@ -265,13 +266,13 @@ class Standing:
 
     @property
     def invalid(self) -> bool:
-        """Whether a finished trial fails verification, or cannot even be read."""
+        """Whether any finished trial fails verification or is unreadable."""
         unreadable = any(state == Outcome.UNREADABLE for _, state in self.states)
         return unreadable or any(trial.failed for trial in self.verified)
 
     @property
     def missed(self) -> bool:
-        """Whether a finished trial with a target did not reach it; controls aside."""
+        """Whether any trial other than a control did not reach its target."""
         return any(
             row.trial.target and not row.reached
             for row in self.rows
@@ -284,7 +285,7 @@ class Standing:
         return fom.lines(self.rows, self.verified, states, spelling)
 
     def mllog(self) -> Iterator[str]:
-        """Yield the lines of MLPerf's loggers of every trial that is valid."""
+        """Yield the MLPerf log lines of every trial that passes verification."""
         valid = {trial.trial_id for trial in self.verified if not trial.failed}
         for study in self.report.studies:
             for row in study.rows:
@@ -292,26 +293,26 @@ class Standing:
                     yield from mllog.lines(open_trace(study.traces[row.trial.id]))
 
     def sentinel(self) -> str:
-        """Return the last line for machines: valid unless a trial is not."""
+        """Return the final status line: FAIL if any trial crashed or is invalid."""
         ids = [trial for trial, _ in self.states]
         return sentinel(not (self.crashed or self.invalid), ids)
 
 
-@np.errstate(all="ignore")  # damaged traces hold infinities
+@np.errstate(all="ignore")  # damaged traces can contain infinities
 def read_report(*folders: Path, ids: Collection[str] | None = None) -> Report:
-    """Read every finished or failed trial below `folders`; write nothing.
+    """Read every finished or failed trial under `folders`, without writing files.
 
     Parameters
     ----------
     *folders : Path
-        Results folders: each of one study, or of many.
+        Results folders, each containing one or more studies.
     ids : collection of str, optional
-        Only these trials.
+        Read only the trials with these ids.
 
     Raises
     ------
     TraceError
-        If there is none.
+        If a folder has no finished or failed trial.
     """
     outermost = _outermost(folders)
     found = [Study.of(each) for folder in outermost for each in collect(folder, ids)]
@@ -321,7 +322,7 @@ def read_report(*folders: Path, ids: Collection[str] | None = None) -> Report:
 
 
 def _outermost(folders: Sequence[Path]) -> list[Path]:
-    """Return the folders without those that are, or lie in, another one."""
+    """Return the folders without duplicates and without nested folders."""
     kept: dict[Path, Path] = {}
     for place, folder in sorted((folder.resolve(), folder) for folder in folders):
         if not any(place.is_relative_to(other) for other in kept):
@@ -330,7 +331,7 @@ def _outermost(folders: Sequence[Path]) -> list[Path]:
 
 
 def _table(study: Study, limit: int) -> list[str]:
-    """Return the table of a study as text, how to read it, and the warnings."""
+    """Return a study's results table as text, with its notes and warnings."""
     cautions = [
         each for each in study.cautions if each.kind != verdict.NO_COMMUNICATION
     ]
@@ -344,7 +345,7 @@ def _table(study: Study, limit: int) -> list[str]:
 
 
 def _told_apart(studies: Sequence[Study]) -> Iterator[Study]:
-    """Yield the studies; those of one name get the folder above theirs into it."""
+    """Yield the studies, disambiguating equal names by their parent folders."""
     names = [study.name for study in studies]
     for study in studies:
         if names.count(study.name) == 1:
@@ -355,19 +356,19 @@ def _told_apart(studies: Sequence[Study]) -> Iterator[Study]:
 
 
 def write_report(*folders: Path, out: Path | None = None) -> Report:
-    """Read the trials below `folders` and write tables, figures and a page.
+    """Read the trials under `folders` and write tables, figures and the HTML page.
 
     Parameters
     ----------
     *folders : Path
-        Results folders: each of one study, or of many.
+        Results folders, each containing one or more studies.
     out : Path, optional
-        Where to write; by default the first of `folders`.
+        Output folder; by default the first of `folders`.
 
     Returns
     -------
     Report
-        The same, for the terminal.
+        The report that was written, which can also be printed.
 
     Raises
     ------
@@ -381,7 +382,7 @@ def write_report(*folders: Path, out: Path | None = None) -> Report:
 
 
 def _texts(report: Report, drawings: Sequence["Drawing"], out: Path) -> dict[str, str]:
-    """Return what every file of the report holds, by its name."""
+    """Return the contents of the report's text files, keyed by file name."""
     pictures = [drawing.path.relative_to(out).as_posix() for drawing in drawings]
     studies, command = report.studies, report.command
     texts = {
@@ -401,18 +402,18 @@ def _texts(report: Report, drawings: Sequence["Drawing"], out: Path) -> dict[str
 def _draw(
     studies: Sequence[Study], folder: Path, **asked: Any
 ) -> tuple[list["Drawing"], list[str]]:
-    """Draw what `figures.draw` is asked for, and can; say of the rest why not."""
+    """Call `figures.draw`, turning any failure into a remark instead of an error."""
     if find_spec("matplotlib") is None:
         return [], [
             "The report has no figures, because matplotlib is not installed: pip"
             " install 'dsgd-bench[report]'."
         ]
     try:
-        # slow to import, and the terminal's table needs none of it
+        # Imported here because matplotlib loads slowly and tables do not need it.
         with looks.own_settings():
             from dsgd_bench.report import figures
         return figures.draw(studies, folder, **asked)
-    except Exception as error:  # noqa: BLE001 (anything may be wrong with a library, its settings or the disk, and the numbers do not depend on it)
+    except Exception as error:  # noqa: BLE001 (a matplotlib or disk error must not prevent the tables)
         return [], [f"The report has no figures: {looks.said(error)}."]
 
 

@@ -1,4 +1,4 @@
-"""Tables that set points beside each other, within a study or across several."""
+"""Additional report tables: lower bounds, simulator validation, scaling, winners."""
 
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
@@ -9,7 +9,7 @@ from dsgd_bench.report.tables import Table
 
 
 class Section(NamedTuple):
-    """One table with its title, and how to read it, a sentence each."""
+    """A table with its title and explanatory notes."""
 
     title: str
     table: Table
@@ -17,7 +17,7 @@ class Section(NamedTuple):
 
 
 def sections(studies: Sequence[Study]) -> Iterator[Section]:
-    """Yield the tables that the studies have anything to say in."""
+    """Yield the additional tables for which the studies have data."""
     bounds = link_table.table(studies)
     if bounds:
         yield Section(link_table.TITLE, bounds, link_table.NOTES)

@@ -1,7 +1,7 @@
-"""Results kept over time: runs of many studies in one local SQLite database.
+"""SQLite archive of results from many studies, for tracking performance over time.
 
-It has what tells runs apart, their times, and what these depend on, not the traces. A
-run that is added twice is there once: its trial, when it began and where make its key.
+The archive stores each run's settings, times and provenance, but not its trace. The
+primary key is the trial id, start time and host, so adding a run twice has no effect.
 """
 
 import json
@@ -31,10 +31,10 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import trials
 
 SCHEMA = 2
-"""Version of the table `COLUMNS`, the ``user_version`` of the database."""
+"""Schema version of `COLUMNS`, stored as the database's ``user_version``."""
 
 APPLICATION = int.from_bytes(b"DSGD")
-"""What tells our databases from others, their ``application_id``."""
+"""SQLite ``application_id`` that identifies a database as a dsgd-bench archive."""
 
 COLUMNS = {
     "id": ("TEXT", "id of the trial"),
@@ -74,30 +74,30 @@ ADDED_IN_2 = {
 """The columns that schema 1 lacks, and their SQL values for its runs."""
 
 WAIT = 10.0
-"""Seconds that another process is waited for that writes."""
+"""Seconds to wait while another process holds the write lock."""
 
 SHORTEST = 7
-"""Characters of a day or a commit that are enough to select runs."""
+"""Minimum length of a date or commit prefix that selects runs."""
 
 POINT = "original_point"
-"""Key in ``provenance`` for the id of a run's configuration before its paths were
-redacted, by which the run is matched with the runs of a results folder."""
+"""Provenance key that stores a run's configuration id from before redaction, so that
+the run can still be matched with runs in a results folder."""
 
 
 def add(path: Path, runs: Runs, policy: Policy = DEFAULT_POLICY) -> int:
     """Add the runs of results folders to an archive; return how many are new.
 
-    The archive is made if there is none. It stores only what `policy` publishes. An
-    archive of schema 1 is upgraded in the same transaction.
+    The archive is created if it does not exist, and stores only the metadata that
+    `policy` allows. An archive of schema 1 is upgraded in the same transaction.
 
     Raises
     ------
     TraceError
-        If the file is no archive of this version, or cannot be written.
+        If the file is not a supported archive, or cannot be written.
     """
     records = list(_records(runs, policy))
     with _opened(path, "rwc") as base:
-        base.execute("BEGIN IMMEDIATE")  # so that two processes do not both make it
+        base.execute("BEGIN IMMEDIATE")  # only one process may create the table
         if _is_empty(base):
             columns = ", ".join(f"{name} {kind}" for name, (kind, _) in COLUMNS.items())
             base.execute(f"CREATE TABLE run ({columns}, PRIMARY KEY (id, began, host))")
@@ -121,19 +121,19 @@ def _upgrade(base: sqlite3.Connection) -> None:
 
 
 def read(path: Path, words: Sequence[str] = ()) -> Runs:
-    """Return the runs of an archive that every one of some words selects.
+    """Return the archived runs that match all of the given selectors.
 
     Parameters
     ----------
     path : Path
-        The archive.
+        The archive file.
     words : sequence of str
-        Each is the beginning of a day or of a commit, or the name of a host.
+        Selectors, each a date prefix, a commit prefix or a host name.
 
     Raises
     ------
     TraceError
-        If the file is no archive of this version, or has no such runs.
+        If the file is not a supported archive, or no run matches.
     """
 
     def chosen(*values: str) -> bool:
@@ -143,7 +143,7 @@ def read(path: Path, words: Sequence[str] = ()) -> Runs:
         )
 
     with _reading(path) as base:
-        if _is_empty(base):  # its first writer was killed
+        if _is_empty(base):  # the process that created it was killed
             raise TraceError(_nothing(path, words, None))
         columns = "*"
         if _check(base, path) < SCHEMA:
@@ -190,9 +190,9 @@ def count_unfiltered(path: Path) -> int:
 
 
 def selection(text: str) -> tuple[Path, list[str]]:
-    """Return the file or folder that a text begins with, and the words after it.
+    """Split ``PATH@SELECTOR@...`` into the path and its selectors.
 
-    They are parted by ``@``, which the name of a file may have, too.
+    A file name may itself contain ``@``, so the longest existing path is chosen.
     """
     words = text.split("@")
     for count in range(len(words), 0, -1):
@@ -203,7 +203,7 @@ def selection(text: str) -> tuple[Path, list[str]]:
 
 
 def revision(row: Row) -> str:
-    """Return the commit of dsgd_bench that made a run; empty where that is unknown."""
+    """Return the dsgd_bench commit that produced a run, or ``""`` if unknown."""
     return facts(row.provenance).get("commit.hash", "")
 
 
@@ -213,11 +213,11 @@ def _begins(values: Sequence[str], word: str) -> bool:
 
 
 def _records(runs: Runs, policy: Policy) -> Iterator[dict[str, Any]]:
-    """Yield what the archive has of every run."""
+    """Yield the database record of each run."""
     for row in runs.rows:
         trial = trials.trial_in(TrialFolder(runs.traces[row.trial.id].parent))
         if trial is None:
-            continue  # removed meanwhile
+            continue  # deleted since the results were read
         settings = policy.trial(json.loads(trial.to_json()))
         published = Trial.from_json(json.dumps(settings))
         provenance = policy.provenance_facts(facts(row.provenance))
@@ -264,7 +264,7 @@ def _target_columns(row: Row) -> dict[str, Any]:
 
 
 def _stored(value: Any) -> Any:
-    """Return a value as the database has it: no number that is none, or infinite."""
+    """Return a value for storage, replacing NaN and infinities with None (NULL)."""
     return None if isinstance(value, float) and not isfinite(value) else value
 
 
@@ -284,7 +284,7 @@ def _text_table(text: str) -> dict[str, str]:
 
 
 def _row(found: sqlite3.Row) -> Row:
-    """Return what the archive has of a run, as if it were read from its trace."""
+    """Convert a database record to a `Row`, like one read from a trace."""
     trial = identity.today(Trial.from_json(found["trial"]))
     provenance = _text_table(found["provenance"])
     described = asked(trial, found["study"], found["links"])
@@ -331,7 +331,7 @@ WRONG = {
     sqlite3.SQLITE_READONLY: "is write-protected, or its folder is: use a copy",
     sqlite3.SQLITE_FULL: "cannot be written: free some space there",
 }
-"""What is said of errors of the library, by their codes."""
+"""Error messages by SQLite error code."""
 
 NO_ROLLBACK = (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR)
 """Error codes of a journal that cannot be rolled back or removed."""
@@ -339,7 +339,7 @@ NO_ROLLBACK = (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_
 
 @contextmanager
 def _opened(path: Path, mode: str) -> Iterator[sqlite3.Connection]:
-    """Open a database in a ``with`` block; what is wrong with it becomes a sentence."""
+    """Open a database in a ``with`` block, converting errors to `TraceError`."""
     address = f"{path.absolute().as_uri()}?mode={mode}"
     try:
         files.refuse_other_kinds(path)
@@ -348,7 +348,7 @@ def _opened(path: Path, mode: str) -> Iterator[sqlite3.Connection]:
     except OSError as error:
         raise TraceError(f"{path} cannot be used ({error.strerror})") from None
     except sqlite3.Error as error:
-        code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # what is above says more
+        code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # primary result code
         said = WRONG.get(code, f"cannot be used ({plain(str(error))})")
         journal = Path(f"{path}-journal")
         if code in NO_ROLLBACK and user_text.is_there(journal):
@@ -357,7 +357,7 @@ def _opened(path: Path, mode: str) -> Iterator[sqlite3.Connection]:
                 f"write access: copy it with {journal.name} to a writable folder"
             )
         raise TraceError(f"{path} {said}") from None
-    except UnicodeDecodeError:  # the library's message quotes damaged text
+    except UnicodeDecodeError:  # SQLite's error message quotes corrupt text
         raise TraceError(f"{path} {DAMAGED}") from None
 
 
@@ -374,7 +374,7 @@ def _reading(path: Path) -> Iterator[sqlite3.Connection]:
 
 
 def _is_empty(base: sqlite3.Connection) -> bool:
-    # SQLite before 3.33 knows its schema table by this name only.
+    # SQLite before 3.33 does not support the newer name sqlite_schema.
     return not base.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
 
 
@@ -398,7 +398,7 @@ def _check(base: sqlite3.Connection, path: Path) -> int:
 
 
 def _nothing(path: Path, words: Sequence[str], newest: sqlite3.Row | None) -> str:
-    """Return why nothing is selected, with words that select the newest run."""
+    """Return the error message for an empty selection, with example selectors."""
     if newest is None:
         return f"{path} has no runs: add some with dsgd-bench archive"
     some = filter(None, (newest["began"][:10], newest["revision"][:12], newest["host"]))

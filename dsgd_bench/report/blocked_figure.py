@@ -1,4 +1,4 @@
-"""When each worker was blocked, drawn: a row for each, a stripe of them per point."""
+"""Heat map figure of the time that each worker spent blocked during a run."""
 
 from collections.abc import Iterator, Sequence
 
@@ -21,19 +21,19 @@ CAPTION = (
 )
 PANELS_PER_ROW = 2
 THIN, THICK, MOST = 0.02, 0.42, 1.5
-"""Inches of a worker's row, of the lowest stripe, and of the highest."""
+"""Height of a worker's row, and minimum and maximum height of a stripe, in inches."""
 
 COLORS = LinearSegmentedColormap.from_list("blocked", looks.HEAT)
 SCALE = Normalize(0.0, 100.0)
 
 
 def has_data(lines: Lines) -> bool:
-    """Say whether any worker was ever blocked."""
+    """Return whether any worker was ever blocked."""
     return any(np.nansum(_map(line).shares) > 0.0 for line in lines)
 
 
 def blocked_over_time(lines: Lines) -> Figure:
-    """Draw one panel per slowdown, and in it a stripe per algorithm."""
+    """Draw one panel per slowdown, with one heat map stripe per algorithm."""
     shown = [line for line in lines if _map(line).shares.size]
     panels: dict[str, list[Line]] = {}
     for line in shown:
@@ -64,7 +64,7 @@ def blocked_over_time(lines: Lines) -> Figure:
 
 
 def _first(line: Line) -> Row:
-    """Return the first run of a point that took steps, else its first."""
+    """Return a configuration's first run that took steps, or else its first run."""
     ran = [row for row in line.group.rows if row.times.blocked_map.shares.size]
     return ran[0] if ran else line.group.first
 
@@ -74,7 +74,7 @@ def _map(line: Line) -> BlockedMap:
 
 
 def _stripes(axes: Axes, lines: Sequence[Line]) -> None:
-    """Draw the workers of every point, each as long as its run."""
+    """Draw one stripe per configuration, with a row per worker, spanning its run."""
     for place, each in enumerate(map(_map, lines)):
         axes.imshow(
             100.0 * each.shares,
@@ -92,7 +92,7 @@ def _stripes(axes: Axes, lines: Sequence[Line]) -> None:
 
 
 def records(lines: Lines) -> Iterator[Record]:
-    """Yield the share of every slice of time, worker by worker."""
+    """Yield the blocked fraction of each worker in each time slice."""
     return (
         {
             **named(line),
@@ -104,7 +104,7 @@ def records(lines: Lines) -> Iterator[Record]:
         for line in lines
         for rank, shares in enumerate(_map(line).shares.tolist())
         for place, share in enumerate(shares)
-        if np.isfinite(share)  # the worker has not ended
+        if np.isfinite(share)  # NaN after the worker has finished
     )
 
 

@@ -23,7 +23,7 @@ OMITTED = (verdict.NO_COMMUNICATION, "few-repeats", "unsaid")
 """Kinds of warning that are stated elsewhere, or do not affect the table."""
 
 ESSENTIAL_COLUMNS = 2
-"""The algorithm and its time stay in the table however narrow the terminal is."""
+"""Number of leading columns (algorithm and time) kept at any terminal width."""
 
 INDENT = "  "
 
@@ -53,7 +53,7 @@ def control_warning(study: Study, limit: int) -> list[str]:
 
 
 def verdicts(study: Study, limit: int) -> list[str]:
-    """Return one paragraph per condition, their common note, and a blank line."""
+    """Return one paragraph per condition, their shared note, and a blank line."""
     texts = [*(each.text for each in study.verdicts), study.verdict_note]
     paragraphs = [paragraph(text, limit) for text in texts if text]
     return [*paragraphs, ""] if paragraphs else []
@@ -82,7 +82,7 @@ def _table(study: Study, limit: int) -> list[str]:
 def _fit(lines: Sequence[Line], limit: int) -> tuple[Table, set[str]]:
     """Return the fullest table that fits, and the labels that need their own line.
 
-    Confidence intervals are kept at the cost of the last two columns, but no more.
+    Up to two trailing columns are dropped before the confidence intervals are.
     """
     columns = _columns(lines)
     overflow = {label for line in lines if len(label := _label(line)) > limit // 2}
@@ -130,7 +130,7 @@ def _waiting(line: Line) -> str:
 
 
 def _warnings(study: Study, limit: int) -> Iterator[str]:
-    """Yield the warnings that affect the table; failed trials are all named."""
+    """Yield the warnings that affect the table; failed trials are always listed."""
     printed: Counter[str] = Counter()
     hidden = 0
     for caution in study.cautions:

@@ -1,7 +1,7 @@
 """Bundles: traces, report, description and checksums in one file, for publication.
 
-A bundle is a compressed tar file of one folder. Its report is made from the published
-copies of the trials, so it can neither leak what they omit nor disagree with them.
+A bundle is a compressed tar archive of one folder. Its report is generated from the
+redacted copies of the trials, so it cannot leak redacted data or disagree with them.
 """
 
 import hashlib
@@ -32,13 +32,13 @@ __all__ = ["CLOSE", "SUMS", "Checked", "Written", "check", "create", "write"]
 
 ABOUT, MANIFEST = "README.md", "MANIFEST.json"
 RESULTS, REPORT = "results", "report"
-"""Folders of a bundle: every trial's folder by study, and what was reported."""
+"""Subfolders of a bundle: the trial folders grouped by study, and the report."""
 
 KEPT = (JOB, READY, ERROR, TRACE)
 """Files of a trial's folder that a bundle contains."""
 
 FEW = 5
-"""Differences that are named."""
+"""Maximum number of differences to list."""
 
 MAX_REPORT_BYTES = 2**30
 """Size of the largest report file that is read into memory for comparison."""
@@ -51,7 +51,7 @@ class Written:
     Attributes
     ----------
     report : Report
-        Of the original results.
+        The report on the original, unredacted results.
     members : mapping of str to int
         Size in bytes of every file, by its path in the bundle.
     plugins : tuple of str
@@ -70,9 +70,9 @@ class Checked:
     Attributes
     ----------
     report : Report
-        Recomputed from its traces.
+        The report recomputed from the bundle's traces.
     files : int
-        Files whose checksums agree.
+        Number of files whose checksums were verified.
     differences : tuple of str
         Mismatches between the stored report and the recomputed one.
     values : int
@@ -126,14 +126,14 @@ def check(bundle: Path, max_bytes: int | None = None) -> Checked:
     Parameters
     ----------
     bundle : Path
-        The file.
+        The bundle file.
     max_bytes : int, optional
-        Limit of its unpacked size; by default `bundle_unpacking.size_limit`.
+        Maximum unpacked size; by default `bundle_unpacking.size_limit`.
 
     Raises
     ------
     TraceError
-        If it is damaged or too large, or a file in it has changed.
+        If the bundle is damaged or too large, or a file in it has changed.
     """
     with tempfile.TemporaryDirectory() as scratch:
         root = Path(scratch).absolute()
@@ -155,7 +155,7 @@ def check(bundle: Path, max_bytes: int | None = None) -> Checked:
 
 @cache
 def code_digest() -> str:
-    """Return a hash of the code that computes and words a report."""
+    """Return a hash of the package's source, templates and the NumPy version."""
     package = Path(__file__).parents[1]
     digest = hashlib.sha256(np.__version__.encode())
     for path in sorted(package.rglob("*")):
@@ -187,7 +187,7 @@ def _pack(root: Path, out: Path) -> dict[str, int]:
     top = out.name.partition(".")[0] or "bundle"
     with files.replacing(out) as part, tarfile.open(part, "w:gz") as archive:
         for name, path in members.items():
-            member = tarfile.TarInfo(f"{top}/{name}")  # has no owner and no time
+            member = tarfile.TarInfo(f"{top}/{name}")  # no owner or timestamp
             member.size, member.mode = path.stat().st_size, 0o644
             with path.open("rb") as file:
                 archive.addfile(member, file)
@@ -207,9 +207,9 @@ def _compare(report: Report, root: Path) -> Comparison:
         same_code=_recorded_digest(root) == code_digest(),
         needs_plugins=not has_manifest and _has_plugins(root),
     )
-    with np.errstate(all="ignore"):  # damaged traces hold infinities
+    with np.errstate(all="ignore"):  # damaged traces can contain infinities
         texts = _texts(report, (), root)
-    if has_manifest:  # earlier READMEs have no readable table
+    if has_manifest:  # READMEs of older bundles have no parsable table
         texts[ABOUT] = _readme(report)
     for name, text in texts.items():
         path = root / name if name == ABOUT else root / REPORT / name
@@ -218,7 +218,7 @@ def _compare(report: Report, root: Path) -> Comparison:
         ):
             continue
         try:
-            limit = min(files.size(path), MAX_REPORT_BYTES)  # is allocated at once
+            limit = min(files.size(path), MAX_REPORT_BYTES)  # allocated up front
             comparison.add(name, files.read_text(path, limit=limit), text)
         except OSError as error:
             comparison.differ(f"{name} cannot be read ({error.strerror})")

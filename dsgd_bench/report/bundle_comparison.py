@@ -1,7 +1,7 @@
 """Comparison of the report in a bundle with a report recomputed from its traces.
 
-A report that was written by the same code must be the same throughout. Another version
-may have other columns and other wording, so its numbers are compared, and the parts
+A report written by the same code must match in full. A report from another version may
+have different columns and wording, so only its numbers are compared, and the parts
 that could not be compared are listed.
 """
 
@@ -29,7 +29,7 @@ REQUIRED_COLUMNS = (
     "study", "algorithm", "slowdown", "ranks", "runs", "reached", "time_to_target [s]",
     "against_reference [1]", "time_per_epoch [s]", "loss [1]",
 )  # fmt: skip
-"""Columns that the summary of every release has."""
+"""Columns of ``summary.csv`` that every release writes."""
 
 PROSE_COLUMNS = frozenset({"case", "slowdown", "target", "bound_formula", "links"})
 """CSV columns whose wording may change between versions."""
@@ -60,7 +60,7 @@ class Comparison:
     Attributes
     ----------
     studies : sequence of Study
-        Recomputed from the bundle's traces.
+        The studies recomputed from the bundle's traces.
     same_code : bool
         Whether the bundle was written by the code that is running.
     needs_plugins : bool
@@ -102,7 +102,7 @@ class Comparison:
     def _value(
         self, place: str, stored: object, value: object, *, same: bool, row: object
     ) -> None:
-        """Record a value; `row` is the recomputed row or point that contains it."""
+        """Record a compared value; `row` is its recomputed row or configuration."""
         if not (same or self.same_code):
             same = bundle_revisions.is_respelled(stored, value)
             if not same and bundle_revisions.is_recomputed(place, self.studies):
@@ -273,7 +273,7 @@ def _same(one: str, other: str) -> bool:
 
 
 def _same_numbers(one: str, other: str) -> bool:
-    """Return whether two texts contain the same numbers, whatever their wording."""
+    """Return whether two texts contain the same numbers, ignoring their wording."""
     old, new = (sorted(_NUMBER.findall(text), key=float) for text in (one, other))
     return len(old) == len(new) and all(map(_same, old, new))
 

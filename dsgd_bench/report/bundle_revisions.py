@@ -1,7 +1,7 @@
-"""Values in the bundles of earlier versions that this version reports differently.
+"""Expected differences between bundles from earlier versions and current reports.
 
-Such a mismatch does not mean that the bundle was edited. The values of single runs are
-never among them.
+These mismatches do not indicate that a bundle was edited. Changes of method affect only
+statistics over several runs, never the values of individual runs.
 """
 
 import re
@@ -20,10 +20,10 @@ _WITH_MISSES = re.compile(
 
 
 def is_respelled(stored: object, value: object) -> bool:
-    """Return whether two values differ only in how this version writes them.
+    """Return whether two values differ only in how this version formats them.
 
-    The label of an algorithm names its rule once that is not the current one, and JSON
-    has null for a number that is not finite.
+    An algorithm's label includes its rule version once that version is outdated, and
+    non-finite numbers are written as null in JSON.
     """
     if value is None:
         return str(stored) in ("inf", "-inf", "nan")
@@ -31,10 +31,10 @@ def is_respelled(stored: object, value: object) -> bool:
 
 
 def is_recomputed(place: str, studies: Sequence[Study]) -> bool:
-    """Return whether a statistic over legacy runs has another method in this version.
+    """Return whether this version computes a statistic over legacy runs differently.
 
-    Significance accounts for the resolution of the times, and a missed target counts
-    as infinite in medians and ratios.
+    Significance tests now account for the resolution of the times, and a missed target
+    counts as an infinite time in medians and ratios.
     """
     legacy = [row for study in studies for row in study.rows if row.target.legacy]
     if not legacy or _SINGLE_RUN.search(place):

@@ -1,4 +1,4 @@
-"""Publishable copies of results folders, from which a bundle is made."""
+"""Staging of redacted copies of results folders, from which a bundle is built."""
 
 import getpass
 import json
@@ -27,7 +27,7 @@ DAMAGED_JSON = (
     AttributeError,
     RecursionError,
 )
-"""Errors of reading a job file that is missing, or has an unexpected structure."""
+"""Exceptions raised by a job file that is missing or has an unexpected structure."""
 
 
 class Staging:
@@ -45,7 +45,7 @@ class Staging:
         self.plugins: set[str] = set()
 
     def add(self, studies: Sequence[Study]) -> None:
-        """Copy every trial of some studies.
+        """Copy every trial of the given studies, redacted according to the policy.
 
         Raises
         ------
@@ -78,7 +78,7 @@ class Staging:
         def select(attributes: Mapping[str, Any]) -> dict[str, Any]:
             return self._policy.trace_attributes(attributes) | {"dsgd_trial_id": name}
 
-        with suppress(TraceError):  # it cannot be filtered; the report lists the trial
+        with suppress(TraceError):  # omit a trace that cannot be redacted
             rewriting.copy_trace(source.trace, target.trace, select)
 
     def _folder_name(self, source: TrialFolder) -> str:

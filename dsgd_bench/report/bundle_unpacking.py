@@ -27,13 +27,13 @@ SUMS = "SHA256SUMS"
 MAX_BYTES = 16 * 10**9
 MAX_EXPANSION = 100
 ALWAYS_ALLOWED_BYTES = 64 * 10**6
-"""By default a bundle may unpack to `MAX_EXPANSION` times its size, or to
-`ALWAYS_ALLOWED_BYTES` if that is more, but not to more than `MAX_BYTES`."""
+"""The default unpacked size limit is `MAX_EXPANSION` times the packed size, but at
+least `ALWAYS_ALLOWED_BYTES` and at most `MAX_BYTES`."""
 
 MAX_MEMBERS = 500_000
 MAX_DEPTH = 8
 MAX_READ_BYTES = 2**20
-"""Limit of a single read; `tarfile` reads an extended header in one piece."""
+"""Maximum size of one read; `tarfile` reads an extended header in a single call."""
 
 NAMES_SHOWN = 5
 
@@ -51,7 +51,7 @@ _SUM_LINE = re.compile(r"([0-9a-f]{64}) [ *](.+)")
 
 
 def size_limit(packed_bytes: int) -> int:
-    """Return the default limit of the unpacked size of a bundle, in bytes."""
+    """Return the default limit on the unpacked size of a bundle, in bytes."""
     return min(MAX_BYTES, max(ALWAYS_ALLOWED_BYTES, MAX_EXPANSION * packed_bytes))
 
 
@@ -61,8 +61,8 @@ def unpack(bundle: Path, folder: Path, max_bytes: int | None = None) -> int:
     Raises
     ------
     TraceError
-        If it is damaged, too large, or differs from its checksums, or if there is no
-        space for it.
+        If the bundle is damaged, too large or does not match its checksums, or if
+        there is not enough disk space.
     """
     try:
         packed_bytes = files.size(bundle)

@@ -1,4 +1,4 @@
-"""The table of what became faster or slower, point by point."""
+"""Before/after table showing which configurations became faster or slower."""
 
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
@@ -13,14 +13,14 @@ from dsgd_bench.report.tables import Column, Table
 
 
 class Changed(NamedTuple):
-    """One line: a point as the report of its study calls it, and its change."""
+    """One table row: a configuration, labeled as in its report, and its change."""
 
     line: Line
     change: Change
 
 
 def studies(changes: Sequence[Change]) -> Iterator[tuple[str, list[Changed]]]:
-    """Yield every study with its points, in the order of its report."""
+    """Yield each study's name and changed configurations, in report order."""
     found: dict[str, dict[int, Change]] = {}
     for change in changes:
         study = found.setdefault(change.after.first.trial.study, {})
@@ -31,7 +31,7 @@ def studies(changes: Sequence[Change]) -> Iterator[tuple[str, list[Changed]]]:
 
 
 def table(changed: Sequence[Changed]) -> Table:
-    """Return times before and after, their ratio, and whether the repeats tell it."""
+    """Return the table of times before and after, their ratio and its significance."""
     units = {_unit(each) for each in changed}
     unit = units.pop() if len(units) == 1 else ""
     columns = [
@@ -58,7 +58,7 @@ def table(changed: Sequence[Changed]) -> Table:
 
 
 def told(each: Changed) -> str:
-    """Return "faster", "slower", "cannot be told yet", or why nothing is to be told."""
+    """Return the verdict cell: "faster", "slower", or why neither can be claimed."""
     found = each.change.found
     if found is None:
         return "no common repeat"
@@ -80,7 +80,7 @@ def _unit(each: Changed) -> str:
 
 
 def _time(change: Change, group: Group) -> str:
-    """Return the median, and how many runs met the target if not all did."""
+    """Return the median time, with the count of runs at the target if any missed."""
     found = group.time_to_target if change.to_target else group.time_per_epoch
     shown = number(found.value if found else None)
     if found is not None and found.bound is not None:

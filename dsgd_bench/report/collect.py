@@ -1,4 +1,4 @@
-"""Find the trials below a results folder and read what each has to say."""
+"""Discovery, loading and verification of the trials under a results folder."""
 
 from collections.abc import Collection
 from contextlib import suppress
@@ -26,36 +26,36 @@ VIRTUAL = "virtual"
 
 @dataclass
 class Collected:
-    """What lies in the folder of one study: measured, or simulated.
+    """The trials in one study folder that ran on one fabric (measured or simulated).
 
     Attributes
     ----------
     folder : Path
-        The folder of the study.
+        The study folder.
     fabric : str
-        ``"mpi"`` or ``"virtual"``: the two are never shown in one table.
+        ``"mpi"`` or ``"virtual"``; the two never share a results table.
     rows : list of Row
-        One per finished or failed trial.
+        Metrics of each finished or failed trial.
     loads : list of Load
-        One per finished trial that has parameter servers.
+        Server load of each finished trial that has parameter servers.
     verified : list of Verification
-        One per finished trial: whether it is valid.
+        Verification result of each finished trial.
     unreadable : list of (Path, str)
-        Traces that are missing or damaged, and in which way.
+        Missing or damaged traces, each with a description of the problem.
     unfinished : list of TrialFolder
         Folders of trials that neither finished nor failed.
     nameless : list of (TrialFolder, str)
-        Folders of trials that failed, and why, of which not even the settings can be
-        read: they have no row.
+        Folder and failure reason of each failed trial whose settings cannot be read.
+        These trials have no entry in `rows`.
     states : dict of TrialFolder to Outcome
-        Every trial's folder: ``finished``, ``failed``, ``unreadable``, ``stopped`` or
+        Outcome of each trial: ``finished``, ``failed``, ``unreadable``, ``stopped`` or
         ``missing``.
     ids : dict of TrialFolder to str
-        The trial of every folder in `states`.
+        Trial id of each folder in `states`.
     traces : dict of str to Path
-        Where the trace of each finished trial lies, by its id.
+        Trace path of each finished trial, keyed by trial id.
     copies : list of TrialFolder
-        Folders that hold the same trial as the one beside them that bears its name.
+        Duplicates: folders whose trial is also in a sibling folder named after its id.
     """
 
     folder: Path
@@ -73,20 +73,20 @@ class Collected:
 
     @property
     def name(self) -> str:
-        """The study's name, that of its folder, which may be a link."""
+        """The study's name, taken from its folder without resolving symbolic links."""
         mark = ", simulated" if self.fabric == VIRTUAL else ""
         return self.folder.absolute().name + mark
 
 
 def collect(folder: Path, ids: Collection[str] | None = None) -> list[Collected]:
-    """Read every trial below `folder`; return what was found, by study.
+    """Read every trial under `folder` and group the results by study and fabric.
 
     Parameters
     ----------
     folder : Path
-        It may hold one trial, one study, or many studies.
+        A folder containing one trial, one study, or several studies.
     ids : collection of str, optional
-        Only these trials.
+        Read only the trials with these ids.
 
     Raises
     ------
@@ -118,7 +118,7 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[Collected]
 
 
 def _fabric(folder: TrialFolder, trace: Trace | DsgdError) -> str:
-    """Return what a trial ran on, by its trace, or by what it was to run on."""
+    """Return a trial's fabric from its trace, falling back on its job file."""
     if isinstance(trace, Trace):
         return trace.fabric
     if known := fabric_of(folder.trace):
@@ -137,7 +137,7 @@ def _add_ready(
         if isinstance(trace, DsgdError):
             raise trace
         _check_owner(trace, folder, collected.ids[folder])
-        # what fails a check, or passes all, may still be nothing that can be summed up
+        # A damaged trace can break summarizing, whether or not it passes verification.
         with reading(path), np.errstate(all="ignore"):
             verified = verify(trace)
             row, load = summarize(trace), servers.load(trace)
@@ -149,9 +149,9 @@ def _add_ready(
         return
     if _is_copy(collected, folder, row.trial.id):
         return
-    if row.status == "crashed":  # by its trace, whatever its folder says
+    if row.status == "crashed":  # the trace overrides the folder's marker file
         collected.states[folder] = Outcome.FAILED
-    with suppress(DsgdError):  # written by another version: the trace is what counts
+    with suppress(DsgdError):  # job file of another version; the trace is sufficient
         row = replace(row, machine=provenance.texts(Job.read(folder.job).machine))
     collected.rows.append(row)
     collected.traces[row.trial.id] = path
@@ -161,7 +161,7 @@ def _add_ready(
 
 
 def _is_copy(collected: Collected, folder: TrialFolder, trial: str) -> bool:
-    """Note a folder that is the copy of a trial's, which would count twice."""
+    """Return whether a folder is a duplicate; if so, exclude it from the counts."""
     copied = folder.name != trial and (folder.path.parent / trial).is_dir()
     if copied:
         collected.copies.append(folder)
@@ -172,7 +172,7 @@ def _is_copy(collected: Collected, folder: TrialFolder, trial: str) -> bool:
 def _add_crash(
     collected: Collected, folder: TrialFolder, trace: Trace | DsgdError
 ) -> None:
-    """Add what is known of a failed trial: its trace if one was merged, or its name."""
+    """Add a failed trial from its merged trace, or else from its job file."""
     reason = folder.reason
     try:
         if isinstance(trace, DsgdError):
@@ -197,11 +197,11 @@ def _add_crash(
 def _add_label(
     collected: Collected, folder: TrialFolder, *, status: str, reason: str
 ) -> None:
-    """Add a run of which nothing but the trial is left."""
+    """Add a run that has no usable trace, using only the settings in its job file."""
     try:
         job = Job.read(folder.job)
     except DsgdError:
-        if status == "crashed":  # one that is unreadable has been named already
+        if status == "crashed":  # unreadable trials are already recorded
             collected.nameless.append((folder, reason))
         return
     if _is_copy(collected, folder, trial_id(job.trial)):
@@ -218,7 +218,7 @@ def _add_label(
 
 
 def _opened(folder: TrialFolder) -> Trace | DsgdError:
-    """Return the trace of a trial, or why there is none."""
+    """Return a trial's trace, or the error that prevented opening it."""
     try:
         if not folder.trace.exists():
             raise TraceError("the file does not exist")
@@ -228,7 +228,7 @@ def _opened(folder: TrialFolder) -> Trace | DsgdError:
 
 
 def _check_owner(trace: Trace, folder: TrialFolder, name: str) -> None:
-    """Refuse a trace of another trial than was asked of the ranks there."""
+    """Reject a trace that belongs to a different trial than the folder's job file."""
     if trial_id(trace.trial) != name:
         raise TraceError(f"it is not of the trial that {folder.job} asks for")
 

@@ -1,4 +1,4 @@
-"""Columns of numbers and words, each with its unit."""
+"""Column-oriented result tables with units, convertible to pandas and xarray."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -16,26 +16,26 @@ if TYPE_CHECKING:
 NUMBER = int | float
 
 SHOWN = 4
-"""Different values of a column that are printed."""
+"""Maximum number of distinct values printed per column."""
 
 
 class Columns(Mapping[str, NDArray[Any]]):
-    """Arrays of one length under their names: ``trials["time_to_target"]``.
+    """A mapping of column names to equal-length arrays: ``trials["time_to_target"]``.
 
-    A number that is unknown is NaN, a word that is unknown is empty.
+    Missing numbers are NaN, and missing strings are empty.
 
     Parameters
     ----------
     row : str
-        What a row stands for: ``"point"`` or ``"trial"``.
+        Name of the row dimension: ``"point"`` (a configuration) or ``"trial"``.
     records : sequence of Record
-        The rows; all have the same headings.
+        The rows, which must all have the same headings.
 
     Attributes
     ----------
     units : dict of str to str
         Unit of every column that has one: ``"s"``, ``"byte"``, ``"count"``, or ``"1"``
-        for a number without dimension.
+        for a dimensionless number.
     """
 
     def __init__(self, row: str, records: Sequence[Record]) -> None:
@@ -53,10 +53,10 @@ class Columns(Mapping[str, NDArray[Any]]):
             raise KeyError(f"there is no column {name!r}{near}")
         return self._arrays[name]
 
-    if not TYPE_CHECKING:  # else every misspelled name would have a type
+    if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled attributes
 
         def __getattr__(self, name: str) -> object:
-            if name.startswith("_"):  # asked by copy and pickle, before there is a row
+            if name.startswith("_"):  # copy and pickle probe uninitialized instances
                 raise AttributeError(name)
             raise AttributeError(
                 f"a column is taken in brackets: {self._row}s[{name!r}]"
@@ -121,9 +121,9 @@ class Columns(Mapping[str, NDArray[Any]]):
 
 
 def _array(values: Sequence[Any], measured: bool) -> NDArray[Any]:
-    """Return values as an array of numbers, of truths or of words.
+    """Return the values as a numeric, boolean or string array.
 
-    Where none is known, those of what is `measured` are numbers.
+    If all values are None, the array is numeric (NaN) if `measured`, otherwise strings.
     """
     known = [value for value in values if value is not None]
     if known == list(values) and all(isinstance(value, NUMBER) for value in known):
@@ -134,6 +134,6 @@ def _array(values: Sequence[Any], measured: bool) -> NDArray[Any]:
 
 
 def _shown(value: Any) -> str:
-    if value != value or value == "":  # noqa: PLR0124 (NaN is not itself)
+    if value != value or value == "":  # noqa: PLR0124 (NaN test)
         return "-"
     return f"{value:.4g}" if isinstance(value, float) else str(value)

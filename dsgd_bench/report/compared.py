@@ -1,6 +1,7 @@
-"""Two sets of runs of the same points beside each other: tables, FOM lines, sentences.
+"""Before/after comparison of two sets of runs, as tables, FOM lines and messages.
 
-What is called before and after may as well be two MPI libraries, or two machines.
+The two sets have common configurations, but need not be ordered in time: they can also
+come from two MPI libraries or two machines.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -26,20 +27,20 @@ from dsgd_bench.report.changes_table import Changed
 from dsgd_bench.report.runs import Runs, counted
 
 FEW = 4
-"""Points that a sentence names; of more it says how many."""
+"""Maximum number of configurations that a message lists; the rest are counted."""
 
 
 @dataclass(frozen=True)
 class Compared:
-    """What has changed between two sets of runs.
+    """The performance changes between two sets of runs.
 
     Attributes
     ----------
     before, after : Runs
     changes : tuple of Change
-        One for each point that both have.
+        One entry per configuration that occurs in both sets.
     allowed : float or None
-        By which share points may be slower; None where nothing is asked of them.
+        Tolerated slowdown as a fraction (0.05 is 5 %); None for no regression check.
     """
 
     before: Runs
@@ -54,7 +55,7 @@ class Compared:
         Raises
         ------
         ConfigError
-            If they have no point in common.
+            If the sets have no configuration in common.
         """
         mixed = _mixed_points(before, after)
         earlier, later = (_comparable(runs.rows, mixed) for runs in (before, after))
@@ -65,12 +66,12 @@ class Compared:
 
     @property
     def beyond(self) -> list[Change]:
-        """The points that are surely slower by more than is allowed."""
+        """The configurations that are significantly slower by more than `allowed`."""
         return [change for change in self.changes if change.beyond]
 
     @property
     def blind(self) -> str:
-        """Why no difference could be told, however large it is; usually nothing."""
+        """A message if there are too few repeats for any significance, else ``""``."""
         judged = [change.found.ratio for change in self.changes if change.found]
         most = max((ratio.count for ratio in judged), default=0)
         needed = fewest(max(len(judged), 1))
@@ -82,7 +83,7 @@ class Compared:
         )
 
     def lines(self) -> Iterator[str]:
-        """Yield the figures of merit: each point's ratio, and how many have changed."""
+        """Yield FOM lines: each configuration's time ratio, and counts of changes."""
         for change in (each.change for _, study in self._studies for each in study):
             if change.found:
                 name, ratio = self._name(change.after), change.found.ratio
@@ -97,12 +98,12 @@ class Compared:
             yield fom.line("points_beyond", len(self.beyond), "count")
 
     def terminal(self, *, columns: int | None = None) -> str:
-        """Return what has changed, what else differs, and what is not compared.
+        """Return the time changes, environment differences and omitted runs as text.
 
         Parameters
         ----------
         columns : int, optional
-            Characters per line; by default those of the terminal.
+            Line width in characters; by default the terminal's width.
         """
         limit = renderers.width() if columns is None else columns
         parts = []
@@ -142,7 +143,7 @@ class Compared:
     def _left_out(
         self, runs: Runs, own: Mapping[Point, Group], other: Mapping[Point, Group]
     ) -> Iterator[str]:
-        """Yield what of some runs is not compared, and why."""
+        """Yield messages about the runs that are excluded from the comparison."""
         alone = [group for name, group in own.items() if name not in other]
         if alone:
             yield f"Only in {runs.name}: {self._few(alone)}."
@@ -164,7 +165,7 @@ class Compared:
         return "; ".join([*names, *([f"and {more} more"] if more > 0 else [])])
 
     def _name(self, group: Group) -> str:
-        """Return what a point is called, in lines for programs as in sentences."""
+        """Return a configuration's name, as used in both FOM lines and messages."""
         return self._named[point(group.first)]
 
     @cached_property
@@ -188,7 +189,7 @@ def _mixed_points(before: Runs, after: Runs) -> set[Point]:
 
 
 def _comparable(rows: Sequence[Row], mixed: set[Point]) -> list[Row]:
-    """Return the runs; those of `mixed` lose their time to target."""
+    """Return the runs, clearing the time to target of configurations in `mixed`."""
     return [
         replace(row, target=replace(row.target, seconds=None))
         if point(row) in mixed
@@ -198,7 +199,7 @@ def _comparable(rows: Sequence[Row], mixed: set[Point]) -> list[Row]:
 
 
 def _apart(before: Runs, after: Runs) -> str:
-    """Return why two sets of runs cannot be compared."""
+    """Return the error message for two sets of runs that cannot be compared."""
     for runs in (before, after):
         if not runs.rows:
             return f"{runs.name} has no finished run that is valid: nothing to compare"

@@ -1,4 +1,4 @@
-"""What differs between two sets of runs besides their times: where, when, with what."""
+"""Differences in provenance, machine settings and inputs between two sets of runs."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -17,33 +17,33 @@ from dsgd_bench.report.tables import Column, Table
 from dsgd_bench.spec.input_file import INPUT_KEYS
 
 PATHS = ("libmpi_path", "software.libmpi")
-"""Provenance that differs wherever an environment lies in another folder."""
+"""Provenance keys that are ignored because they depend on the installation path."""
 
 LONGEST = 40
-"""Characters of a value that are shown, if they are enough to tell it from another."""
+"""Length to which values are truncated, unless that makes them look identical."""
 
 MINUTES = len("2026-12-23T18:28")
-"""Characters of a time that are shown."""
+"""Length of a timestamp truncated to minutes."""
 
 MOST = 100
-"""Points of each side among which the nearest two are sought."""
+"""Maximum number of configurations per side searched for the most similar pair."""
 
 FEW = 4
-"""Settings that are named; of more it is said how many."""
+"""Maximum number of settings that a message lists; the rest are counted."""
 
 Sides = tuple[set[str], set[str]]
-"""What something was before, and after."""
+"""The sets of values of one property, before and after."""
 
 
 def table(names: tuple[str, str], before: Sequence[Row], after: Sequence[Row]) -> Table:
-    """Return when both were run, and all that was not the same.
+    """Return a table of when both sets were run and how their environments differ.
 
-    Several values in one cell are mixed there.
+    A cell lists several values if the runs of that set differ among themselves.
 
     Parameters
     ----------
     names : (str, str)
-        What the two are called.
+        Display names of the two sets.
     before, after : sequence of Row
         The runs that are compared.
     """
@@ -62,7 +62,7 @@ def table(names: tuple[str, str], before: Sequence[Row], after: Sequence[Row]) -
 
 
 def between(before: Sequence[Row], after: Sequence[Row]) -> dict[str, Sides]:
-    """Return the provenance and the settings of machines that are not the same."""
+    """Return the provenance values, machine settings and input hashes that differ."""
     return (
         dict(sorted(_facts(before, after)))
         | _settings(before, after)
@@ -71,7 +71,7 @@ def between(before: Sequence[Row], after: Sequence[Row]) -> dict[str, Sides]:
 
 
 def apart(before: Sequence[Group], after: Sequence[Group]) -> str:
-    """Return in which settings the nearest points of two sets of runs differ."""
+    """Describe how the most similar configurations of two sets of runs differ."""
     one, other = min(
         product(before[:MOST], after[:MOST]),
         key=lambda pair: len(_settings_of(pair[0]) ^ _settings_of(pair[1])),
@@ -98,9 +98,9 @@ def _setting(value: object) -> str:
 
 
 def _facts(before: Sequence[Row], after: Sequence[Row]) -> Iterator[tuple[str, Sides]]:
-    """Yield the provenance that is not the same in all runs on as many ranks.
+    """Yield the provenance values that differ among runs with the same rank count.
 
-    More ranks may need more hosts: that alone is no difference.
+    Rank counts are compared separately, because more ranks may need more hosts.
     """
     found: dict[tuple[str, int], Sides] = defaultdict(lambda: (set(), set()))
     for side, rows in enumerate((before, after)):
@@ -117,7 +117,7 @@ def _facts(before: Sequence[Row], after: Sequence[Row]) -> Iterator[tuple[str, S
 
 
 def _settings(before: Sequence[Row], after: Sequence[Row]) -> dict[str, Sides]:
-    """Return the keys of the machine files that are not the same in all runs."""
+    """Return the machine file settings that differ between any of the runs."""
     known = sum(bool(row.machine) for row in before)
     comparable = {
         key: _comparable_settings(key, values)
@@ -165,13 +165,13 @@ def _comparable_settings(key: str, values: list[str]) -> list[str]:
 
 
 def _shown(sides: Sides) -> list[str]:
-    """Return both cells, cut off where what is left still tells them apart."""
+    """Return both cells, truncated unless that would make them identical."""
     whole = [" and ".join(sorted(values)) or NONE for values in sides]
     cut = [text if len(text) <= LONGEST else f"{text[:LONGEST]}..." for text in whole]
     return whole if cut[0] == cut[1] else cut
 
 
 def _when(rows: Sequence[Row]) -> str:
-    """Return from when to when runs began: "2026-12-23T18:28 to 2026-12-23T18:30"."""
+    """Return the range of start times: "2026-12-23T18:28 to 2026-12-23T18:30"."""
     times = sorted({began(row)[:MINUTES] for row in rows} - {""})
     return " to ".join(dict.fromkeys((times[0], times[-1]))) if times else NONE

@@ -9,14 +9,14 @@ SPARSE_OR_SIGN = ("sign", "top", "stride")
 
 
 def divergence_advice(settings: Mapping[str, Any]) -> str:
-    """Return what to change after a run with these algorithm settings diverged."""
+    """Return advice for a diverged run, based on its algorithm settings."""
     if cause := _compression_cause(settings):
         return f"{cause} If it still diverges, lower {LOWER_LR}"
     return f"Lower {LOWER_LR}"
 
 
 def _compression_cause(settings: Mapping[str, Any]) -> str:
-    """Return how compression can make this run diverge at a safe learning rate."""
+    """Return advice if compression can explain the divergence, otherwise ``""``."""
     codec = settings.get("codec")
     if codec == "half":
         return (

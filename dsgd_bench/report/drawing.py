@@ -1,4 +1,4 @@
-"""From a figure to its files, and to the picture on the page."""
+"""Shared figure infrastructure: figure kinds, rendering to files and SVG, legends."""
 
 import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -19,10 +19,10 @@ from dsgd_bench.report.records import Record, comma_separated
 
 
 class Plan(NamedTuple):
-    """A figure that can be drawn: its kind, its file, what draws it, its data.
+    """A figure ready to be drawn: its kind, output path, drawing function and data.
 
-    `opens` names the study whose part of the page begins with this figure, if any.
-    Such a figure is also drawn by `draw_for_phone`, if it has one.
+    `opens` names the study whose section of the HTML page begins with this figure, if
+    any. Such a figure also gets a narrow-screen variant if `draw_for_phone` is set.
     """
 
     kind: str
@@ -35,7 +35,7 @@ class Plan(NamedTuple):
 
 
 Lines: TypeAlias = Sequence[Line]
-"""What a figure shows: points of a study."""
+"""The configurations of a study that a figure shows."""
 
 
 Subject = TypeVar("Subject")
@@ -43,23 +43,23 @@ Subject = TypeVar("Subject")
 
 @dataclass(frozen=True)
 class Kind(Generic[Subject]):
-    """One kind of figure: every ``*_figure.py`` declares one, called ``FIGURE``.
+    """A kind of figure; each ``*_figure.py`` module defines one as ``FIGURE``.
 
     Attributes
     ----------
     name : str
-        What its file is called, after the study's name.
+        Last part of the file name, following the study's name.
     caption : str
-        What it shows, in a sentence.
+        One-sentence description of the figure.
     draw : callable
-        From its data to the figure.
+        Takes the figure's data and returns a matplotlib figure.
     records : callable
-        From its data to a table of them, from which it can be drawn again.
+        Takes the data and returns it as records, from which the figure can be redrawn.
     data : callable
-        From what it is about (all studies, one study, or the lines of one case) to its
-        data.
+        Extracts the figure's data from its subject: all studies, one study, or the
+        configurations of one case.
     has_data : callable
-        Whether there is anything to draw.
+        Takes the data and returns whether there is anything to draw.
     draw_for_phone : callable, optional
         Like `draw`, in a layout that is readable on a narrow screen.
     """
@@ -75,17 +75,17 @@ class Kind(Generic[Subject]):
     def plan(
         self, about: Subject, folder: Path, stem: str = "", of: str = ""
     ) -> Iterator[Plan]:
-        """Yield the figure if there is data for it.
+        """Yield the `Plan` of the figure, or nothing if it has no data.
 
         Parameters
         ----------
         about : Subject
-            What it is about.
+            The subject, which is passed to `data`.
         folder : Path
-            Where it goes.
+            Output folder.
         stem, of : str
-            What it is about, as its file's name and its caption begin; nothing for all
-            studies.
+            Prefixes of the file name and the caption that identify the subject; empty
+            for a figure that covers all studies.
         """
         data = self.data(about)
         if self.has_data(data):
@@ -97,28 +97,28 @@ class Kind(Generic[Subject]):
 
 
 def lines_of(case: Lines) -> Lines:
-    """Return the data of figures that show the lines of one case, all of them."""
+    """Return `case` unchanged; the `Kind.data` of figures that show a whole case."""
     return case
 
 
 @dataclass(frozen=True)
 class Drawing:
-    """One figure, drawn.
+    """A rendered figure.
 
     Attributes
     ----------
     path : Path
-        The PNG, for light paper.
+        The PNG file, with a light background.
     others : tuple of Path
-        Its data as CSV, and the formats for papers that were asked for.
+        The CSV file of its data, and the files in any additional formats.
     caption : str
-        What it shows, in a sentence.
+        One-sentence description of the figure.
     svg : str
-        The same for the page, on light and on dark paper.
+        SVG source for the HTML page, which adapts to light and dark themes.
     phone_svg : str
         A variant of `svg` for narrow screens; empty if there is none.
     opens : str or None
-        Name of the study whose part of the page begins with this figure.
+        Name of the study whose section of the HTML page begins with this figure.
     """
 
     path: Path
@@ -130,13 +130,13 @@ class Drawing:
 
 
 def draw(plan: Plan, formats: Sequence[str] = ()) -> Drawing:
-    """Draw into a PNG, and as SVG for the page; write its data beside it.
+    """Write a figure as PNG and its data as CSV, and render SVG for the HTML page.
 
     Parameters
     ----------
     plan : Plan
     formats : sequence of str
-        What else to write it as, such as ``"pdf"``.
+        Additional file formats, such as ``"pdf"``.
 
     Raises
     ------
@@ -147,7 +147,7 @@ def draw(plan: Plan, formats: Sequence[str] = ()) -> Drawing:
     with looks.paper():
         figure = plan.draw()
         figure_file.save(figure, plan.path)
-        # Nothing has moved since: laying out again would take as long as drawing.
+        # The layout is final, and recomputing it would take as long as drawing.
         figure.set_layout_engine("none")
         svg, phone_svg = _page_svg(figure), ""
         for each in others:
@@ -168,17 +168,17 @@ def _page_svg(figure: Figure) -> str:
 
 
 def legend(figure: Figure, handles: Sequence[Any], names: Sequence[str] = ()) -> None:
-    """Name what is drawn above all panels, in as many columns as there is room for.
+    """Add a legend above all panels, with as many columns as fit.
 
     Parameters
     ----------
     figure : Figure
-        Of its final width, and as high as it is with a single row of names. It grows by
-        all other rows, so that panels keep their height.
+        Must have its final width, and the height it needs with a one-row legend. It is
+        enlarged for any further rows, so that the panels keep their height.
     handles : sequence of artists
-        One of each look.
+        One artist per legend entry.
     names : sequence of str, optional
-        What they are called; by default their own labels.
+        Legend labels; by default the labels of the artists.
     """
     called = names or [handle.get_label() for handle in handles]
     for columns in range(len(handles), 0, -1):
@@ -195,7 +195,7 @@ def legend(figure: Figure, handles: Sequence[Any], names: Sequence[str] = ()) ->
 def plain_log(axis: Axis) -> None:
     """Label a log axis with plain numbers: 0.2, 0.5, 1, 2, 5, 10."""
     low, high = axis.get_view_interval()
-    if low > 0.0 and high / low < 2e3:  # else they would not fit
+    if low > 0.0 and high / low < 2e3:  # labels would overlap on a wider range
         axis.set_major_locator(LogLocator(subs=(1.0, 2.0, 5.0)))
     axis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
     axis.set_minor_locator(NullLocator())

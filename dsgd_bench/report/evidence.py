@@ -1,4 +1,4 @@
-"""What the warnings of a report are drawn from."""
+"""Input data for the checks that produce a report's warnings."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -10,14 +10,14 @@ from dsgd_bench.report.collect import Collected
 
 @dataclass(frozen=True)
 class Evidence:
-    """What the warnings are drawn from: one study's lines and what was not readable.
+    """The data of one study that the warning checks inspect.
 
     Attributes
     ----------
     lines : sequence of Line
-        The table of the study.
+        The configurations in the study's results table.
     collected : Collected
-        The folder the lines came from.
+        The contents of the study folder, including unreadable and unfinished trials.
     """
 
     lines: Sequence[Line]

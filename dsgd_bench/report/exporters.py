@@ -1,4 +1,4 @@
-"""The tables as Markdown, CSV and JSON."""
+"""Export of a report to Markdown, CSV and JSON."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -36,7 +36,7 @@ def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> 
     ----------
     studies : sequence of Study
     command : str
-        What made the report; its last line.
+        The command that generated the report, printed as its last line.
     figures : sequence of str
         Paths of the figures, relative to the report.
     """
@@ -70,11 +70,11 @@ def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> 
 
 
 def comma_separated(studies: Sequence[Study]) -> str:
-    """Return one CSV line per point, every header with its unit."""
+    """Return CSV text with one row per configuration and units in the headers."""
     lines = [line for study in studies for line in study.lines]
     points = []
     for point, line in zip(records.points(studies), lines, strict=True):
-        # last, so that the columns of the releases keep their positions
+        # New columns go last, so that released columns keep their positions.
         details = records.added_columns(line)
         released = {name: point[name] for name in point if name not in details}
         points.append(records.with_former_columns(released) | details)
@@ -88,7 +88,7 @@ def _with_former(values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def as_json(studies: Sequence[Study], command: str) -> str:
-    """Return everything as JSON: points, the runs they stand on, and warnings."""
+    """Return the whole report as JSON, including configurations, runs and warnings."""
     content = {
         "schema": SCHEMA,
         "command": command,

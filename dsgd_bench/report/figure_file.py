@@ -1,4 +1,4 @@
-"""A figure as a file: its formats, and what ``--figure`` of a command names."""
+"""Figure file output in PNG, SVG, PDF and PGF, also for the ``--figure`` option."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -14,16 +14,16 @@ if TYPE_CHECKING:
 FORMATS = (".png", ".svg", ".pdf", ".pgf")
 
 UNDATED = {".svg": {"Date": None}, ".pdf": {"CreationDate": None}}
-"""Formats that would hold the time, so that two files of one figure would differ."""
+"""Metadata overrides that omit timestamps, so that figure files are reproducible."""
 
 
 def check(path: Path) -> None:
-    """Refuse a name that says no format, before anything is done for it.
+    """Validate the extension of a ``--figure`` path before any work is done.
 
     Raises
     ------
     ConfigError
-        If it does not.
+        If the extension is not in `FORMATS`.
     """
     if path.suffix not in FORMATS:
         raise ConfigError(
@@ -33,31 +33,31 @@ def check(path: Path) -> None:
 
 
 def write(path: Path, draw: "Callable[[], Figure]") -> None:
-    """Write what is drawn, in the format that the name ends with.
+    """Draw a figure and save it in the format given by the extension of `path`.
 
     Raises
     ------
     ConfigError
-        If it cannot be drawn or written.
+        If the figure cannot be drawn or written.
     """
     try:
         with looks.own_settings(), looks.paper():
             save(draw(), path)
-    except Exception as error:  # noqa: BLE001 (whatever a library or the disk has, the numbers are printed)
+    except Exception as error:  # noqa: BLE001 (report any matplotlib or disk error as a message)
         said = looks.said(error)
         raise ConfigError(f"--figure {path} cannot be written: {said}") from None
 
 
 def save(figure: "Figure", path: Path) -> None:
-    """Write a figure in the format that the name of its file ends with.
+    """Save a figure in the format given by the extension of `path`.
 
     Raises
     ------
     OSError
-        If it cannot be written.
+        If the file cannot be written.
     """
     if path.suffix == ".pgf":
-        from dsgd_bench.report import pgf  # loads the drawing library
+        from dsgd_bench.report import pgf  # imports matplotlib
 
         pgf.save(figure, path)
         return

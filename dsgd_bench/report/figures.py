@@ -1,4 +1,4 @@
-"""Which figures a report has, and where they are drawn; one file for each."""
+"""Registry of a report's figures, and the loop that draws each one to a file."""
 
 import warnings
 from collections.abc import Iterator, Sequence
@@ -23,14 +23,14 @@ from dsgd_bench.report.drawing import Drawing, Kind, Lines, Plan
 from dsgd_bench.report.study import Study
 
 LONGEST = 160
-"""Letters of the name of a figure's file, before what it shows."""
+"""Maximum length of a figure's file name, not counting the figure kind."""
 
 
 OF_ALL: tuple[Kind[Sequence[Study]], ...] = (
     link_figure.FIGURE,
     validation_figure.FIGURE,
 )
-"""Figures about all studies of a report together."""
+"""Figures that cover all studies of a report."""
 
 OF_STUDY: tuple[Kind[Study], ...] = (
     winners_figure.FIGURE,
@@ -38,7 +38,7 @@ OF_STUDY: tuple[Kind[Study], ...] = (
     server_figure.FIGURE,
     scaling_figure.FIGURE,
 )
-"""Figures that need all points of one study."""
+"""Figures that cover all configurations of one study."""
 
 OF_CASE: tuple[Kind[Lines], ...] = (
     loss_figure.FIGURE,
@@ -46,10 +46,10 @@ OF_CASE: tuple[Kind[Lines], ...] = (
     time_figure.FIGURE,
     blocked_figure.FIGURE,
 )
-"""Figures of the points of one case of a study."""
+"""Figures that cover the configurations of one case of a study."""
 
 ON_REQUEST = frozenset({blocked_figure.FIGURE.name})
-"""Kinds of figures that a report does without, as few need them and each takes time."""
+"""Figure kinds omitted by default, because they are rarely needed and take time."""
 
 
 def draw(
@@ -66,18 +66,18 @@ def draw(
     ----------
     studies : sequence of Study
     folder : Path
-        It is made.
+        Output folder, created if necessary.
     kind : str
-        Only figures of this kind; by default of all but those `ON_REQUEST`.
+        Draw only this kind of figure; by default all kinds not in `ON_REQUEST`.
     formats : sequence of str
-        What else to write them as, such as ``"pdf"``.
+        File formats in addition to PNG, such as ``"pdf"``.
     every : bool
-        Whether to draw also those `ON_REQUEST`.
+        Whether to also draw the kinds in `ON_REQUEST`.
 
     Returns
     -------
     list of Drawing, list of str
-        What was drawn, and a sentence for what could not be, or not well.
+        The rendered figures, and a message for each drawing error or warning.
     """
     folder.mkdir(parents=True, exist_ok=True)
     drawings: list[Drawing] = []
@@ -89,14 +89,14 @@ def draw(
         with warnings.catch_warnings(record=True) as caught:
             try:
                 drawings.append(drawing.draw(plan, formats))
-            except Exception as error:  # noqa: BLE001 (whatever it is, the other figures and all numbers do not depend on it)
+            except Exception as error:  # noqa: BLE001 (one failed figure must not prevent the rest of the report)
                 remarks.append(f"{plan.path.name} was not drawn: {looks.said(error)}.")
         remarks += [f"{plan.path.name}: {warning.message}" for warning in caught]
     return drawings, remarks
 
 
 def planned(studies: Sequence[Study], folder: Path) -> Iterator[Plan]:
-    """Yield every figure that the studies have data for, and where it goes."""
+    """Yield the `Plan` of every figure that the studies have data for."""
     for each in OF_ALL:
         yield from each.plan(studies, folder)
     for study in studies:
@@ -119,6 +119,6 @@ def _cases(study: Study) -> Iterator[tuple[str, list[Line]]]:
 
 
 def _stem(*words: str) -> str:
-    """Return the start of a file's name: the words without special characters."""
+    """Join words into a file name prefix, replacing special characters with ``_``."""
     name = "".join(c if c.isalnum() or c in "-._" else "_" for c in "-".join(words))
     return name[:LONGEST]

@@ -1,7 +1,8 @@
-"""Lines for machines: figures of merit, and a last line that says whether all is well.
+"""Machine-readable output: figure-of-merit (FOM) lines and a final status line.
 
-``FOM <name> <value> <unit>``, one blank between them and none in any, for the regular
-expressions of ReFrame, Ramble, JUBE and their like; docs/output.md describes them.
+Each line has the form ``FOM <name> <value> <unit>``. Fields are separated by one space
+and contain none, so that tools such as ReFrame, Ramble and JUBE can parse them with
+regular expressions. See docs/output.md for the reference.
 """
 
 import hashlib
@@ -27,12 +28,12 @@ COUNTED = {
     "unreadable": (Outcome.UNREADABLE,),
     "missing": (Outcome.MISSING, Outcome.STOPPED),
 }
-"""What trials are counted as, each as one of these -> what became of them."""
+"""The outcomes that each ``trials_<name>`` count includes."""
 
 RULE = "algorithm.rule"
 
 NOT_RUN = ("crashed", "unreadable")
-"""Statuses of rows that have no numbers."""
+"""Statuses of runs that have no metrics."""
 
 
 def lines(
@@ -41,19 +42,19 @@ def lines(
     states: Sequence[str],
     spelling: Spelling = "both",
 ) -> Iterator[str]:
-    """Yield the figures of merit of every trial, then those of all together.
+    """Yield the figures of merit of each trial, followed by the trial counts.
 
     Parameters
     ----------
     rows : sequence of Row
-        One per trial of which anything is known.
+        Metrics of each trial that has a row in the report.
     verified : sequence of Verification
-        Of those that finished.
+        Verification result of each finished trial.
     states : sequence of str
-        What became of every trial, see `collect.Collected`.
+        Outcome of each trial; see `collect.Collected`.
     spelling : str
         Whether a renamed setting appears under its ``"current"`` name, its ``"former"``
-        one, or, in a line each, under ``"both"``.
+        name, or ``"both"`` on separate lines.
     """
     ran = [row for row in rows if row.status not in NOT_RUN]
     formers = {"current": [False], "former": [True], "both": [False, True]}
@@ -79,12 +80,12 @@ def lines(
 
 
 def line(name: str, value: float, unit: str) -> str:
-    """Return one figure of merit; no part may have a blank."""
+    """Return one FOM line; `name` and `unit` must not contain spaces."""
     return f"FOM {name} {value:.6g} {unit}"
 
 
 def sentinel(valid: bool, ids: Iterable[str]) -> str:
-    """Return the last line: whether the results are valid, and a hash of the trials."""
+    """Return the final status line: OK or FAIL, and a hash of the trial ids."""
     digest = hashlib.sha256("\n".join(sorted(ids)).encode()).hexdigest()[:12]
     return f"{SENTINEL} {'OK' if valid else 'FAIL'} id={digest}"
 
@@ -92,13 +93,15 @@ def sentinel(valid: bool, ids: Iterable[str]) -> str:
 def names(
     rows: Sequence[Row], *, seeds: bool = True, former: bool = False, rules: bool = True
 ) -> dict[tuple[str, str], str]:
-    """Return a name without blanks for every trial, by study and id.
+    """Return a unique name without spaces for each trial, keyed by study and trial id.
 
-    Algorithm with its settings, ranks, slowdown; whatever else differs between the
-    trials; the seed, unless `seeds` are left out. The id follows where that is still
-    not enough. With `former`, renamed settings have their former names. Without
-    `rules`, an earlier rule is not named, as when it was current, unless another rule
-    is present.
+    A name consists of the algorithm and its settings, the rank count, the slowdown, any
+    other settings that differ between the trials, and the seed if `seeds` is true. The
+    trial id is appended if the name is still ambiguous.
+
+    If `former` is true, renamed settings use their former names. If `rules` is false,
+    an outdated rule version is omitted, as it was while that version was current,
+    unless the trials include several versions of the same algorithm.
     """
     different = _different(rows)
     several = len({row.trial.study for row in rows}) > 1
@@ -150,7 +153,7 @@ def _metrics(row: Row) -> Iterator[tuple[str, float, str]]:
 
 
 def _target_metrics(row: Row) -> Iterator[tuple[str, float, str]]:
-    """Yield how a time to target was obtained; the rule is part of a metric's name."""
+    """Yield the details of a time to target; the rule is encoded in a metric's name."""
     free = row.target.free_average
     yield FREE_AVERAGE.name, float("inf") if free is None else free, FREE_AVERAGE.unit
     for figure in (GAP, ALL_REDUCE):
@@ -162,6 +165,6 @@ def _target_metrics(row: Row) -> Iterator[tuple[str, float, str]]:
 
 
 def _different(rows: Sequence[Row]) -> list[str]:
-    """Return the settings that differ between rows, but for those always named."""
+    """Return the settings that differ between rows, except ranks and the definition."""
     differing = labels.differing([row.trial.factors for row in rows])
     return [name for name in differing if name not in ("ranks", definitions.FACTOR)]

@@ -1,7 +1,7 @@
-"""A small picture of when each worker was blocked, as an address that holds it whole.
+"""Small heat map of when each worker was blocked, encoded as a PNG data URI.
 
-A pixel is a slice of time of a worker, and the page enlarges it: so hundreds of them
-cost a page next to nothing, and no drawing library is needed.
+Each pixel is one time slice of one worker, and the browser scales the image up. A page
+can therefore embed hundreds of heat maps at little cost, and without matplotlib.
 """
 
 import base64
@@ -13,14 +13,14 @@ import numpy as np
 from dsgd_bench.report.looks import HEAT
 
 TALLEST = 64
-"""Rows of pixels; with more workers than these, neighbors share one."""
+"""Maximum number of pixel rows; with more workers, adjacent workers share a row."""
 LEVELS = 32
-"""Colors of the scale; one more is transparent, for workers that have ended."""
+"""Number of colors in the scale; an extra transparent one marks finished workers."""
 
 
 def address(shares: np.ndarray) -> str:
-    """Return the picture of `BlockedMap.shares`, shape (workers, slices)."""
-    if len(shares) > TALLEST:  # of each group, the mean of those that still run
+    """Return a PNG data URI for `BlockedMap.shares`, of shape (workers, slices)."""
+    if len(shares) > TALLEST:  # average each group's workers that are still running
         known = np.isfinite(shares)
         firsts = np.linspace(0, len(shares), TALLEST, endpoint=False, dtype=int)
         sums = np.add.reduceat(np.where(known, shares, 0.0), firsts)
@@ -32,9 +32,9 @@ def address(shares: np.ndarray) -> str:
 
 
 def _png(levels: np.ndarray) -> bytes:
-    """Return a PNG of pixels that are numbers of colors, of which 0 is none."""
+    """Encode an array of palette indices as a PNG; index 0 is transparent."""
     height, width = levels.shape
-    unfiltered = np.insert(levels, 0, 0, axis=1)  # every row says how it is filtered
+    unfiltered = np.insert(levels, 0, 0, axis=1)  # filter type 0 starts each scanline
     chunks = {
         b"IHDR": struct.pack(">2I5B", width, height, 8, 3, 0, 0, 0),
         b"PLTE": _palette().tobytes(),
@@ -53,7 +53,7 @@ def _checksum(content: bytes) -> bytes:
 
 
 def _palette() -> np.ndarray:
-    """Return the colors, shape (1 + LEVELS, 3): `HEAT` and what lies between."""
+    """Return the RGB palette interpolated from `HEAT`, shape (1 + LEVELS, 3)."""
     known = np.array([[*bytes.fromhex(color[1:])] for color in HEAT], dtype=float)
     places = np.linspace(0, len(known) - 1, LEVELS)
     colors = [np.interp(places, range(len(known)), part) for part in known.T]

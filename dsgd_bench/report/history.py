@@ -1,4 +1,4 @@
-"""Points over time: what each took at every commit that was archived, and changes."""
+"""Performance history of archived configurations across commits."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -19,27 +19,27 @@ from dsgd_bench.report.runs import Runs
 from dsgd_bench.report.tables import Column, Table
 
 COMMIT, SHORT = "commit.hash", 12
-"""Name of the commit in a provenance, and how many digits of it are shown."""
+"""Provenance key of the commit hash, and the number of its digits that are shown."""
 
 TO_TARGET = "s to target"
 
 FEW = 2
-"""Other differences that are named; of more it is said how many."""
+"""Maximum number of environment differences that are listed; the rest are counted."""
 
 
 @dataclass(frozen=True)
 class Entry:
-    """A point as it was measured at one time.
+    """One measurement of a configuration in its history.
 
     Attributes
     ----------
     group : Group
-        Its runs.
+        The runs of this measurement.
     time : Estimate or None
-        Their median, seconds: to the target, or per epoch.
+        Median time to target or time per epoch, in seconds.
     change : Change or None
-        Against the time before; None for the first, and where the definition of time
-        to target changes.
+        Comparison with the previous entry; None for the first entry, and where the
+        definition of time to target changes.
     """
 
     group: Group
@@ -48,18 +48,18 @@ class Entry:
 
     @property
     def began(self) -> str:
-        """When the first of the runs began."""
+        """The start time of the earliest run."""
         return min(map(began, self.group.rows))
 
     @property
     def told(self) -> bool:
-        """Whether it surely became faster or slower."""
+        """Whether the change from the previous entry is statistically significant."""
         return self.change is not None and self.change.told is not Told.OPEN
 
 
 @dataclass(frozen=True)
 class History:
-    """A point over time, as it is called in FOM lines; `unit` says which time."""
+    """A configuration's history; `name` is its FOM name, `unit` names the metric."""
 
     name: str
     unit: str
@@ -67,20 +67,20 @@ class History:
 
 
 def histories(runs: Runs, words: Sequence[str] = ()) -> list[History]:
-    """Return the points that have all of some words, by name.
+    """Return the histories of the configurations that match all filters, by name.
 
     Parameters
     ----------
     runs : Runs
-        Those of an archive.
+        The runs of an archive.
     words : sequence of str
-        Parts of names, such as ``"adpsgd"``, or settings, such as ``"ranks=4"``; or
-        several in one word with commas between them, as in FOM lines.
+        Filters: name components such as ``"adpsgd"``, or settings such as
+        ``"ranks=4"``. One string may hold several, comma-separated as in FOM names.
 
     Raises
     ------
     ConfigError
-        If there is no such point.
+        If no configuration matches.
     """
     found: dict[Point, list[Row]] = {}
     for row in sorted(runs.rows, key=began):
@@ -98,7 +98,7 @@ def histories(runs: Runs, words: Sequence[str] = ()) -> list[History]:
 
 
 def _named(points: Sequence[Sequence[Row]]) -> Iterator[tuple[str, Sequence[Row]]]:
-    """Yield the points with their names, which say what differs within a study."""
+    """Yield each configuration's name, which is unique in its study, and its runs."""
     studies: dict[str, list[Sequence[Row]]] = {}
     for rows in points:
         studies.setdefault(rows[-1].trial.study, []).append(rows)
@@ -110,16 +110,16 @@ def _named(points: Sequence[Sequence[Row]]) -> Iterator[tuple[str, Sequence[Row]
 
 
 def _parts(name: str, row: Row) -> set[str]:
-    """Return the parts of a point's name, and all of its settings, written alike."""
+    """Return the filters that match a configuration: name components and settings."""
     settings = row.trial.factors.items()
     return {*name.split(","), *(token(f"{k}={labels.brief(v)}") for k, v in settings)}
 
 
 def parted(rows: Iterable[Row]) -> list[Group]:
-    """Return the runs of a point, in the order of time, by when they were measured.
+    """Split a configuration's chronologically ordered runs into measurements.
 
-    Another measurement begins with another commit or definition of time to target, or
-    when a repeat is run again.
+    A new measurement begins when the commit or the definition of time to target
+    changes, or when a repeat is run again.
     """
     found: list[dict[tuple[int, int], Row]] = []
     last = None
@@ -161,7 +161,7 @@ def warnings(histories: Iterable[History]) -> list[str]:
 
 
 def table(history: History) -> Table:
-    """Return a line for every time at which the point was measured."""
+    """Return a table with one row per measurement of the configuration."""
     columns = (
         Column(
             "began", "UTC", lambda entry: entry.began[: differences.MINUTES], left=True
@@ -198,7 +198,7 @@ def _verdict(entry: Entry) -> str:
 
 
 def _besides(entry: Entry) -> str:
-    """Name what is not the same as before, or not in all runs, the commit aside."""
+    """List environment differences, except the commit, in this and the prior entry."""
     runs = entry.group.rows
     before = entry.change.before.rows if entry.change else runs
     names = [name for name in differences.between(before, runs) if name != COMMIT]

@@ -1,4 +1,4 @@
-"""The figure of points over time."""
+"""Chart of the performance history of archived configurations."""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -14,14 +14,14 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 DAY = 86_400.0
-"""Seconds; the drawing library counts days since 1970."""
+"""Seconds per day; matplotlib represents dates as days since 1970."""
 
 HEIGHT = 2.4
-"""Inches of one point's panel."""
+"""Height of one configuration's panel in inches."""
 
 
 def draw(histories: Sequence[History]) -> "Figure":
-    """Draw a panel per point: medians with intervals, and marks where it changed."""
+    """Draw medians and intervals per configuration, marking significant changes."""
     from matplotlib.dates import AutoDateLocator, ConciseDateFormatter
     from matplotlib.figure import Figure
 
@@ -52,7 +52,7 @@ def _panel(axes: "Axes", entries: Sequence[Entry]) -> None:
     below = [time.value - time.low for time in known]
     finite = [at for time in known for at in (time.value, time.high) if isfinite(at)]
     top = 1.2 * max(finite) if finite else 1.0
-    # An interval that missed targets leave open runs to the top of the panel.
+    # Missed targets can make an interval unbounded; clip it at the top of the panel.
     above = [min(time.high, top) - time.value for time in known]
     blue, orange = looks.SPAN_COLORS["transfer"], looks.SPAN_COLORS["waiting"]
     axes.errorbar(days, middle, yerr=(below, above), fmt="o-", color=blue, capsize=3)

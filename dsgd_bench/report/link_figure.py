@@ -1,4 +1,4 @@
-"""The figure of runs on links of known rates: every time per step beside its bound."""
+"""Figure of time per step versus its lower bound, on links of known bandwidth."""
 
 from collections.abc import Sequence
 
@@ -25,12 +25,12 @@ PANELS_PER_ROW = 2
 
 
 def has_data(lines: Sequence[Line]) -> bool:
-    """Say whether any line has a bound and a time per step."""
+    """Return whether any configuration has both a lower bound and a time per step."""
     return any(_drawn(line) for line in lines)
 
 
 def steps_beside_bounds(lines: Sequence[Line]) -> Figure:
-    """Draw one panel per condition of links and compute; one bar per algorithm."""
+    """Draw one panel per link setup and compute time, with one bar per algorithm."""
     shown = [line for line in lines if _drawn(line)]
     panels: dict[str, list[Line]] = {}
     for line in shown:
@@ -61,7 +61,7 @@ def _drawn(line: Line) -> bool:
 
 
 def _panel(axes: Axes, lines: Sequence[Line]) -> None:
-    """Draw the bars of one condition, the first on top, with their ratios."""
+    """Draw one condition's bars from top to bottom, labeled with time / bound."""
     ink = mpl.rcParams["text.color"]
     widest = 0.0
     for place, line in enumerate(lines):
@@ -85,7 +85,7 @@ def _panel(axes: Axes, lines: Sequence[Line]) -> None:
 
 
 def records(lines: Sequence[Line]) -> list[Record]:
-    """Return the time per step of every run, and its bound."""
+    """Return the time per step of every run, with its lower bound."""
     return [
         {
             Heading("links and compute"): condition(line),

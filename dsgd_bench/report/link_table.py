@@ -1,4 +1,4 @@
-"""Time per step beside its bound: the table of runs on links of known rates."""
+"""Table of time per step versus its lower bound, on links of known bandwidth."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -21,17 +21,17 @@ NOTES = (
     "counted: payload that the hosts' devices saw, over the bytes that ranks sent.",
     "kept: gradients per second, of those where all links are equal.",
 )
-"""How to read the table, a sentence each."""
+"""Explanatory notes printed below the table."""
 
 
 def lines(studies: Sequence[Study]) -> list[Line]:
-    """Return the lines that have a bound: equal links first, then by compute time."""
+    """Return configurations with a lower bound, sorted by links and compute time."""
     found = [line for study in studies for line in study.lines if bound(line)]
     return sorted(found, key=_condition)
 
 
 def condition(line: Line) -> str:
-    """Return the links and the compute time of a line in words."""
+    """Return a label for a configuration's links, compute time and any slowdown."""
     row = line.group.first
     words = [row.limits.links, f"t = {number(1e3 * _compute(line))} ms"]
     return ", ".join(
@@ -40,15 +40,15 @@ def condition(line: Line) -> str:
 
 
 def bound(line: Line) -> float | None:
-    """Return the bound in seconds, where there is one."""
+    """Return the lower bound on the time per step in seconds, or None if unknown."""
     found = line.group.first.limits.bound
     return found.seconds if found else None
 
 
 def kept(line: Line, among: Sequence[Line]) -> float | None:
-    """Return the gradients per second over those of the same point on equal links.
+    """Return the throughput relative to the same configuration on uniform links.
 
-    None for a point on equal links itself, and where there is no such point.
+    Return None if `line` itself has uniform links, or has no counterpart in `among`.
     """
     row = line.group.first
     if not _uneven(row):
@@ -63,7 +63,7 @@ def kept(line: Line, among: Sequence[Line]) -> float | None:
 
 
 def table(studies: Sequence[Study]) -> Table | None:
-    """Return the table of all studies; None if no line has a bound."""
+    """Return the table for all studies; None if no configuration has a lower bound."""
     rows = lines(studies)
     if not rows:
         return None
@@ -99,7 +99,7 @@ def _condition(line: Line) -> tuple[object, ...]:
 
 
 def _uneven(row: Row) -> bool:
-    """Say whether links differ: their label then names hosts, too."""
+    """Return whether links are heterogeneous, in which case their label lists hosts."""
     return "," in row.limits.links
 
 

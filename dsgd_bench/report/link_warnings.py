@@ -1,4 +1,4 @@
-"""Warnings about what users describe: links in a machine file, speeds and rates."""
+"""Warnings about machine file links and recorded worker speeds or bandwidths."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ from dsgd_bench.report.numbers import number
 
 
 def strange_links(evidence: Evidence) -> Iterator[str]:
-    """Name hosts that the machine file gives links of, and that no rank ran on."""
+    """Warn about hosts that have links in the machine file but ran no rank."""
     found = [links for row in evidence.rows if (links := Links.of(row.provenance))]
     strange = sorted({plain(name) for links in found for name in links.unknown})
     if strange:
@@ -23,7 +23,7 @@ def strange_links(evidence: Evidence) -> Iterator[str]:
 
 
 def short_recordings(evidence: Evidence) -> Iterator[str]:
-    """Say that runs were longer than the speeds or rates recorded for them.
+    """Warn about runs that outlasted their recording of speeds or bandwidths.
 
     Also warn about runs that ended before their recording had any effect.
     """

@@ -1,9 +1,9 @@
-"""Colors and line styles of the figures, on light and on dark paper.
+"""Figure styles: colors, line styles and matplotlib settings, in light and dark themes.
 
-A user's own settings of the drawing library are left aside: they may ask for LaTeX, for
-a font that is not there or for a window, and figures of two users would differ.
+The user's matplotlib settings are ignored. They may require LaTeX, a missing font or an
+interactive backend, and they would make figures differ between users.
 
-Colors are Okabe and Ito's (2008), told apart under the common color blindnesses.
+Colors come from the colorblind-safe palette of Okabe and Ito (2008).
 """
 
 import logging
@@ -20,17 +20,17 @@ SPAN_COLORS = {
     "update": "#56b4e9",
     "other": "#9aa0a6",
 }
-"""One color per shown span; the page uses the same ones."""
+"""Color of each time category, shared by the figures and the HTML page."""
 
 HEAT = ("#00204d", "#7c7b78", "#ffea46")
-"""From none to all; nearly the library's cividis, readable with any color vision."""
+"""Heat map colors from 0 to 100 %, close to matplotlib's colorblind-safe cividis."""
 
 SERIES = ("#d55e00", "#0072b2", "#009e73", "#cc79a7", "#e69f00", "#56b4e9")
 MARKERS = ("o", "D", "s", "^", "v", "P")
 
 BACKGROUND, INK, FAINT = "#ffffff", "#23272e", "#b8bec7"
 WHITE = "#fdfdfd"
-"""White that stays white on dark pages."""
+"""An off-white that the dark theme does not replace, unlike `BACKGROUND`."""
 _DARK = {BACKGROUND: "#1b1f26", INK: "#dfe3e9", FAINT: "#59616e"}
 _INKED = (
     "text.color",
@@ -40,8 +40,8 @@ _INKED = (
     "ytick.color",
 )
 _COMMON: dict[str, Any] = {
-    "font.family": ["DejaVu Sans"],  # comes with the library
-    "text.parse_math": False,  # a dollar in a label is a dollar
+    "font.family": ["DejaVu Sans"],  # bundled with matplotlib
+    "text.parse_math": False,  # print "$" in labels literally
     "font.size": 10.0,
     "axes.titlesize": 10.5,
     "axes.titleweight": "bold",
@@ -55,8 +55,8 @@ _COMMON: dict[str, Any] = {
     "lines.linewidth": 1.5,
     "savefig.dpi": 160,
     "svg.hashsalt": "dsgd-bench",
-    "pdf.fonttype": 42,  # journals refuse the library's own, Type 3
-    "pgf.rcfonts": False,  # the paper's font
+    "pdf.fonttype": 42,  # journals reject the default Type 3 fonts
+    "pgf.rcfonts": False,  # use the LaTeX document's font
 }
 
 
@@ -70,21 +70,21 @@ PAPER: dict[Any, Any] = {
     "grid.color": FAINT,
     "grid.alpha": 0.45,
 }
-"""Settings of the drawing library that differ from its own ones."""
+"""Overrides of matplotlib's default ``rcParams``."""
 
 UNTOUCHED = ("backend", "interactive", "timezone", "toolbar")
-"""Settings that say how to show figures in windows, which is not done here."""
+"""``rcParams`` for interactive display, which `paper` does not reset."""
 
 DASHES: tuple[Literal["-", "--", ":", "-."], ...] = ("-", "--", ":", "-.")
-"""Line styles, one per round through the colors."""
+"""Line styles, one for each cycle through the colors."""
 
 
 @contextmanager
 def own_settings() -> Iterator[None]:
-    """Let the drawing library be loaded in a ``with`` block, whatever the user has set.
+    """Force the Agg backend for imports of matplotlib inside a ``with`` block.
 
-    A backend that it does not know, such as a notebook's, keeps it from being loaded;
-    and where it cannot keep its cache it says so, which is nobody's concern here.
+    An unknown ``MPLBACKEND``, such as one set by a notebook, makes the import fail.
+    Also silence matplotlib's log warnings, such as the one about an unwritable cache.
     """
     before = os.environ.get("MPLBACKEND")
     os.environ["MPLBACKEND"] = "agg"
@@ -100,10 +100,10 @@ def own_settings() -> Iterator[None]:
 
 @contextmanager
 def paper() -> Iterator[None]:
-    """Draw in a ``with`` block with the library's own settings and `PAPER`."""
+    """Apply matplotlib's defaults, overridden by `PAPER`, inside a ``with`` block."""
     import matplotlib as mpl
 
-    # the values themselves: to ask for them one by one warns of those that are old
+    # dict.items bypasses the RcParams lookup, which warns about deprecated keys.
     own = {
         name: value
         for name, value in dict.items(mpl.rcParamsDefault)
@@ -114,25 +114,25 @@ def paper() -> Iterator[None]:
 
 
 def said(error: BaseException) -> str:
-    """Return what an error says, in a line, with its kind where that is needed."""
+    """Return an error's message on one line, with its type unless it is `OSError`."""
     words = " ".join(str(error).split()) or type(error).__name__
     return words if isinstance(error, OSError) else f"{type(error).__name__}: {words}"
 
 
 def for_both_papers(svg: str) -> str:
-    """Return a drawing that exchanges paper and ink where its reader has dark pages."""
+    """Add CSS to an SVG that switches its colors when the viewer prefers dark mode."""
     rules = "".join(
         f'[style*="{part}: {light}"]{{{part}:{dark}!important}}'
         for light, dark in _DARK.items()
         for part in ("fill", "stroke")
     )
     dark_page = f"@media (prefers-color-scheme:dark){{{rules}}}"
-    # the library's only rule is for all elements, and the first thing in braces
+    # Insert before matplotlib's only CSS rule, which has the selector "*".
     return svg.replace("*{", f"{dark_page}*{{", 1)
 
 
 class Look(NamedTuple):
-    """How one algorithm is drawn; no two of them alike."""
+    """The color, marker and line style that identify one algorithm."""
 
     color: str
     marker: str
@@ -140,13 +140,13 @@ class Look(NamedTuple):
 
 
 Series = Mapping[str, Look]
-"""The look of every algorithm."""
+"""The style of each algorithm, keyed by its label."""
 
 
 def series(labels: Sequence[str]) -> Series:
-    """Return a look for every algorithm, by order of appearance.
+    """Assign a style to each algorithm label, in order of appearance.
 
-    When the colors have been used up they begin anew, with other markers and dashes.
+    When the colors run out, they repeat with different markers and line styles.
     """
     found = {}
     for i, label in enumerate(dict.fromkeys(labels)):

@@ -15,7 +15,7 @@ BELOW_TARGET = 0.5
 """Largest range shown below a target, as a fraction of the range above it."""
 
 OVERSHOOT = 1e3
-"""Heights of the axis beyond which losses are clipped, to keep coordinates finite."""
+"""Distance, in axis heights, at which losses are clipped to keep coordinates finite."""
 
 
 class LossAxis(NamedTuple):
@@ -52,7 +52,7 @@ def fitted(
     Parameters
     ----------
     rows : sequence of Row
-        At least one of them has a loss curve.
+        The runs; at least one must have a loss curve.
     targets : sequence of float
         Target losses that are drawn.
     crossings : sequence of float, optional

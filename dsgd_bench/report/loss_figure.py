@@ -35,7 +35,7 @@ PANEL_WIDTH, SINGLE_PANEL_WIDTH, PHONE_PANEL_WIDTH = 4.8, 7.0, 3.5
 TITLE_CHARACTERS_PER_INCH = 8
 
 MANY = 4
-"""Number of runs from which their median and range are drawn instead of each run."""
+"""Minimum number of runs for drawing the median and range instead of each run."""
 
 STEPS = 200
 """Number of points of a median curve."""
@@ -44,7 +44,7 @@ SAME_TIME = 0.005
 """Relative difference below which a second marker would be hidden by the first."""
 
 CONTROL_LOOK = looks.Look("#8a919c", "o", ":")
-"""Style of the control, which is not a contender."""
+"""Style of the no-communication control, which is not ranked."""
 
 TIME_LABEL = "time to target"
 LEGACY_LABEL = "time to target (legacy)"
@@ -67,9 +67,9 @@ class Crossing(NamedTuple):
     average : float or None
         Time at which the average model met the target, if that differs from `seconds`.
     loss : float
-        Height of both markers.
+        Vertical position of both markers.
     legacy : bool
-        Whether `seconds` follows the earlier definition.
+        Whether `seconds` uses the legacy definition of time to target.
     """
 
     seconds: float
@@ -79,7 +79,7 @@ class Crossing(NamedTuple):
 
 
 def has_data(lines: Lines) -> bool:
-    """Say whether there is a loss that changes; that of messages never does."""
+    """Return whether any loss changes; the ``message`` problem's loss is constant."""
     curves = [row.quality.curve for line in lines for row in line.group.rows]
     return any(len({loss for _, loss in curve}) > 1 for curve in curves)
 
@@ -157,7 +157,7 @@ def _curves(
     scale: loss_axis.LossAxis,
     window: time_axis.TimeAxis,
 ) -> None:
-    """Draw every run; of many, the median and the range at each time."""
+    """Draw each run's loss curve, or the median and range of `MANY` or more runs."""
     color, _, dash = look
     rows = [row for row in line.group.rows if row.quality.curve]
     runs = [np.array(row.quality.curve).T for row in rows]
@@ -167,7 +167,7 @@ def _curves(
         # The curve of a diverged run ends early; afterwards it is above all others.
         ends = [row.quality.curve[-1][0] for row in rows if row.status != "diverged"]
         end = min(window.right, min(ends, default=max(run[0][-1] for run in runs)))
-        # Evenly spaced on the screen, also where the scale is logarithmic.
+        # Sample evenly in screen space, even on a logarithmic scale.
         to_screen = axes.xaxis.get_transform()
         steps = np.linspace(0.0, to_screen.transform(np.array([end]))[0], STEPS)
         times, above = to_screen.inverted().transform(steps), scale.drawable[1]
@@ -244,7 +244,7 @@ def _markers(axes: Axes, line: Line, look: looks.Look) -> None:
 
 
 def _target(axes: Axes, lines: Lines) -> None:
-    """Draw the target loss as a dashed line with its name."""
+    """Draw the target loss as a labeled dashed line."""
     wanted = lines[0].group.first.trial.factors.get("measure.target.loss")
     if wanted is None:
         return
@@ -265,7 +265,7 @@ def _target(axes: Axes, lines: Lines) -> None:
 def _time_scale(axes: Axes, lines: Lines) -> time_axis.TimeAxis:
     """Set the limit, scale and label of one panel's time axis.
 
-    A late control does not lengthen the axis, unless nothing else reaches the target.
+    The axis is fitted to the control only if no other algorithm reaches the target.
     """
     everything = _crossings(lines)
     ranked = _crossings([line for line in lines if not line.is_control]) or everything

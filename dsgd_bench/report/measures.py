@@ -1,7 +1,7 @@
-"""The numbers of a run under the names by which CSV, JSON and FOM lines call them.
+"""Names and units of the run metrics exported to CSV, JSON and FOM lines.
 
-Those names are flat and stay as they are, whatever becomes of the records behind them:
-users' scripts read them.
+Users' scripts parse these flat names, so they must stay stable even if the underlying
+records change.
 """
 
 from collections.abc import Callable, Mapping
@@ -17,14 +17,14 @@ from dsgd_bench.analysis.rows import SPANS, Row
 
 @dataclass(frozen=True)
 class Exported:
-    """One number that is exported.
+    """One exported metric.
 
     Attributes
     ----------
     name, unit : str
-        As users see them; text, and numbers that name something, have no unit.
+        Public name and unit. The unit is empty for text and for identifiers.
     of : callable
-        The number of a row, None where it has none.
+        Returns the metric's value for a `Row`, or None if it is unavailable.
     """
 
     name: str
@@ -33,7 +33,7 @@ class Exported:
 
 
 def _share(span: str, row: Row) -> float | None:
-    """Return the share of a span in the workers' time."""
+    """Return the fraction of the workers' time spent in one time category."""
     return row.times.shares.get(span)
 
 
@@ -56,7 +56,7 @@ FIGURES = (
     STALENESS,
     BYTES,
 )
-"""What FOM lines print of a run as it is, where the run has it."""
+"""Metrics that are printed unchanged as FOM lines, if the run has them."""
 
 MEDIANS = (
     Exported("epochs_to_target", "1", lambda row: row.target.epochs),
@@ -83,7 +83,7 @@ MEDIANS = (
     Exported("over_bare", "1", lambda row: row.over_bare),
     Exported("counted_bytes", "1", lambda row: row.traffic.counted),
 )
-"""Exported as medians over the runs of a point."""
+"""Metrics exported as the median over a configuration's runs."""
 
 TO_TARGET = tuple(e for e in MEDIANS if e.name in ("epochs_to_target", "energy"))
 """The medians in which a run that missed its target counts as infinite."""
@@ -95,7 +95,7 @@ MAXIMA = (
     Exported("distance_max", "1", lambda row: row.quality.widest),
     Exported("weight_max", "1", lambda row: row.weights.most),
 )
-"""Exported as the largest values over the runs of a point."""
+"""Metrics exported as the maximum over a configuration's runs."""
 
 RUN = (
     Exported("trial_id", "", lambda row: row.trial.id),
@@ -148,7 +148,7 @@ RUN = (
     RULE,
     DEFINITION,
 )
-"""What there is of one run, the settings of its trial aside."""
+"""Scalar values exported for each individual run, in addition to its settings."""
 
 PARTS: Mapping[str, Callable[[Row], Any]] = {
     "slow": lambda row: row.trial.slow,
@@ -162,4 +162,4 @@ PARTS: Mapping[str, Callable[[Row], Any]] = {
     "provenance": lambda row: row.provenance,
     "progress": lambda row: row.progress,
 }
-"""What JSON has of one run besides: lists and tables."""
+"""Lists and mappings that only the JSON export includes for each run."""

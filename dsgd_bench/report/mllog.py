@@ -1,9 +1,12 @@
 """MLPerf log lines (``:::MLLOG``) of a trial, for the parser of mlperf-logging.
 
-Own benchmark names, and own keys behind ``dsgd_``: nothing here is an MLPerf result.
-Format and keys: github.com/mlcommons/logging, rule set for training. A trial's trace
-has its own clock; it is laid on the wall clock where its provenance was taken, right
-before the ranks were set up, to the second. Setting up takes no time in these lines.
+These logs are not MLPerf results: benchmark names and custom keys have the prefix
+``dsgd_``. The format and keys follow the training rules of
+github.com/mlcommons/logging.
+
+Trace times are relative to the start of the trial. They are converted to wall-clock
+time using the provenance timestamp, which has one-second resolution and is taken just
+before the ranks are set up. Initialization therefore has zero duration in the log.
 """
 
 import calendar
@@ -30,7 +33,7 @@ POINT, START, END = "POINT_IN_TIME", "INTERVAL_START", "INTERVAL_END"
 
 
 def lines(trace: "Trace") -> Iterator[str]:
-    """Yield the log of one finished trial, by time.
+    """Yield the log lines of one finished trial in chronological order.
 
     Parameters
     ----------
@@ -59,7 +62,7 @@ def lines(trace: "Trace") -> Iterator[str]:
 
 @dataclass(frozen=True)
 class _Log:
-    """Makes lines; `zero` is the wall-clock time of the common start, in seconds."""
+    """Log line formatter; `zero` is the trial's start as Unix time in seconds."""
 
     zero: float
 
@@ -100,7 +103,7 @@ def _set_up(log: _Log, trace: "Trace") -> Iterator[str]:
         "dsgd_slowdown": labels.slowdown(trial),
         "dsgd_target": labels.target(trial.measure),
     }
-    # the key is required, its value is the truth: warm-up steps fill caches on purpose
+    # The key is required. It is false because warm-up steps deliberately fill caches.
     yield log.event(POINT, "cache_clear", 0.0, False)
     yield log.event(START, "init_start", 0.0)
     for key, value in (submission | choices).items():
@@ -115,10 +118,10 @@ def _eval_samples(trace: "Trace") -> int | None:
 
 
 def _blocks(log: _Log, trace: "Trace", points: int, end: float) -> Iterator[str]:
-    """Yield the first evaluation points, and a block from each of them to the next.
+    """Yield events for the first `points` evaluations and the blocks between them.
 
-    Evaluation takes no time: it happens after the clock has stopped. The last point is
-    dated `end` at the latest, since time to target is interpolated before it.
+    Evaluations have zero duration, because they run after the clock has stopped. Times
+    are capped at `end`, since the time to target is interpolated before the last one.
     """
     times, samples = np.minimum(trace["moment_time"], end), trace["moment_samples"]
     accuracy, losses = trace["accuracy_of_mean"], trace["loss_of_mean"]
@@ -140,7 +143,7 @@ def _blocks(log: _Log, trace: "Trace", points: int, end: float) -> Iterator[str]
 
 
 def _end(trace: "Trace") -> float:
-    """Return when the run ended: its last step, or the last models were whole."""
+    """Return the time of the last step's end or the last evaluation point, if later."""
     ends = [*trace["elapsed"], *trace["moment_time"]]
     return float(np.nanmax(ends, initial=0.0))
 
@@ -158,7 +161,7 @@ def _outcome(row: Row) -> dict[str, float]:
 
 
 def _wall_clock(trace: "Trace") -> float:
-    """Return the time of the common start in seconds since the epoch, 0 if unknown."""
+    """Return the trial's start as Unix time in seconds, or 0 if it is unknown."""
     stamp = labels.fact(trace.provenance, "time_utc")
     if not isinstance(stamp, str):
         return 0.0

@@ -1,4 +1,4 @@
-"""Names of the files of a report, and how one is told from another's file."""
+"""File names of a report, and a check that avoids overwriting unrelated files."""
 
 import re
 from pathlib import Path
@@ -23,14 +23,14 @@ BEGINNINGS = {
     SERVERS: re.compile("study,algorithm,servers,"),
     VALIDATION: re.compile("case,algorithm,slowdown,"),
 }
-"""How the texts of a report begin, in every version."""
+"""Patterns that match the start of each report file, as written by any version."""
 
 
 def is_foreign(path: Path) -> bool:
-    """Tell whether a file with one of these names is not a report's, and not empty.
+    """Return whether a file has a report file's name but unrelated, non-empty content.
 
-    Nothing else says whose it is: ``--out`` may name any folder, and a file that is not
-    there, or cannot be read, is left to the one who writes it.
+    Only the content can identify the file, because ``--out`` may name any folder. A
+    missing or unreadable file gives False, leaving any error to the subsequent write.
     """
     try:
         beginning = files.read_beginning(path)

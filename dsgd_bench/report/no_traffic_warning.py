@@ -12,7 +12,7 @@ KIND = "no-traffic"
 
 
 def no_traffic(evidence: Evidence) -> Iterator[str]:
-    """Name the algorithms that send nothing and come close to the best time."""
+    """Warn about algorithms that send nothing yet come close to the best time."""
     names = [
         line.algorithm
         for result in verdict.decide(evidence.lines)

@@ -1,7 +1,7 @@
-"""How a number looks in a table: three digits, its interval, and a dash for none.
+"""Number formatting for tables: three significant digits, intervals, missing values.
 
-A trace that fails verification is still shown, so any number may come: infinities, and
-NaN where two of them met.
+Traces that fail verification are still reported, so values may be infinite, or NaN from
+arithmetic on infinities.
 """
 
 import math
@@ -20,7 +20,7 @@ PREFIXES = (
     (1e-3, "m"),
     (1e-6, "\N{MICRO SIGN}"),
 )
-"""Of units, each with its size."""
+"""SI prefixes with their factors, largest first."""
 
 
 def number(value: float | None) -> str:
@@ -36,13 +36,13 @@ def number(value: float | None) -> str:
 
 
 def scaled(value: float, unit: str) -> str:
-    """Return a value with a unit of a fitting size: "2.5 Gbit/s" for 2.5e9."""
+    """Format a value with an SI prefix and unit: "2.5 Gbit/s" for 2.5e9."""
     size, prefix = next((each for each in PREFIXES if abs(value) >= each[0]), (1.0, ""))
     return f"{value / size:.3g} {prefix}{unit}"
 
 
 def percent(share: float | None) -> str:
-    """Return a share as whole percent; "<1" for a trace of it."""
+    """Format a fraction as a whole percentage; "<1" if it is positive but tiny."""
     if share is None or not math.isfinite(share):
         return NONE
     if 0.0 < share < 0.005:
@@ -51,9 +51,10 @@ def percent(share: float | None) -> str:
 
 
 def estimated(found: Estimate | None) -> str:
-    """Return "4.21 [4.15, 4.30]"; a range of too few runs as "4.21 (4.15 to 4.30)".
+    """Format an estimate with its confidence interval: "4.21 [4.15, 4.30]".
 
-    A value that missed targets make infinite or 0 is shown as its bound: "> 3.00".
+    With too few runs for an interval, their range is shown in parentheses. A value that
+    is infinite or 0 because of missed targets is shown as a bound: "> 3.00".
     """
     if found is None:
         return NONE
@@ -68,9 +69,9 @@ def estimated(found: Estimate | None) -> str:
 
 
 def faster(ratio: Estimate | None, *, sure: bool = True) -> str:
-    """Return a ratio of times in words: "1.39 x faster [1.33, 1.45]", "equal".
+    """Format a ratio of times: "1.39 x faster [1.33, 1.45]", or "equal".
 
-    Where the runs are not `sure` to tell, the word has a question mark.
+    If `sure` is false (not significant), "faster" or "slower" gets a question mark.
     """
     if ratio is None:
         return NONE
@@ -78,7 +79,7 @@ def faster(ratio: Estimate | None, *, sure: bool = True) -> str:
         return _bounded_ratio(ratio, sure=sure)
     word = "slower"
     if ratio.value < 1.0:
-        # Time over time below one is a speed above one, and the bounds change places.
+        # Invert the time ratio to get a speedup, which swaps the interval's ends.
         value, low, high = map(_inverse, (ratio.value, ratio.high, ratio.low))
         ratio = Estimate(value, low, high, ratio.count, ratio.confidence)
         word = "faster"
@@ -89,7 +90,7 @@ def faster(ratio: Estimate | None, *, sure: bool = True) -> str:
 
 
 def _bounded_ratio(ratio: Estimate, *, sure: bool) -> str:
-    """Return a ratio that missed targets make 0 or infinite: "> 1.54 x slower"."""
+    """Format a ratio that is 0 or infinite due to missed targets: "> 1.54 x slower"."""
     word = ("slower" if ratio.value else "faster") + ("" if sure else "?")
     if ratio.bound is not None:
         factor = ratio.bound if ratio.value else _inverse(ratio.bound)
@@ -99,5 +100,5 @@ def _bounded_ratio(ratio: Estimate, *, sure: bool) -> str:
 
 
 def _inverse(value: float) -> float:
-    """Return one over a number; of zero, what it tends to."""
+    """Return the reciprocal, or infinity for zero."""
     return 1.0 / value if value else math.inf

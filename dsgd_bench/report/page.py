@@ -23,25 +23,25 @@ SHOWN_VERDICTS = 6
 
 
 class Drawn(Protocol):
-    """A figure; `drawing.Drawing` is one."""
+    """Protocol for a rendered figure, implemented by `drawing.Drawing`."""
 
     @property
     def caption(self) -> str:
-        """What it shows, in a sentence."""
+        """A one-sentence description of the figure."""
 
     @property
     def svg(self) -> str:
-        """How it looks, on light and on dark paper."""
+        """The SVG source, which adapts to light and dark themes."""
 
 
 def render(studies: Sequence[Study], command: str, drawings: Sequence[Drawn]) -> str:
-    """Return the page.
+    """Return the HTML page of the report.
 
     Parameters
     ----------
     studies : sequence of Study
     command : str
-        What made the report; the page's last line.
+        The command that generated the report, shown as the page's last line.
     drawings : sequence of Drawn
         Figures, embedded as SVG. One whose attribute ``opens`` names a study follows
         that study's verdicts; all others follow the last study.
@@ -84,5 +84,5 @@ def _cautions(study: Study) -> list[str]:
 
 
 def _embedded(svg: str) -> str:
-    """Return a drawing as an address that holds it whole."""
+    """Return an SVG image as a base64 data URI."""
     return f"data:image/svg+xml;base64,{base64.b64encode(svg.encode()).decode()}"

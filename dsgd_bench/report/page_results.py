@@ -19,7 +19,7 @@ class RankedRow:
     point : int
         Index of its configuration in `Study.lines`.
     condition : str
-        Its case and slowdown in words; may be empty.
+        Label of its case and slowdown; may be empty.
     badge : str
         "fastest", "tied", "control", or empty.
     starts_block : bool
@@ -41,7 +41,7 @@ class RankedTable:
     table : Table
     ranking : list of RankedRow
     bars : list of dict
-        Shares of the time by category, for each row.
+        Fraction of the time in each time category, for each row.
     roles : list of str
         CSS class of each column; may be empty.
     """

@@ -72,7 +72,7 @@ def html_tables(page: str) -> list[PageTable]:
 
 
 def _columns(rows: list[list[str]]) -> PageTable:
-    """Transpose rows, of which the first holds the headers; short rows are padded."""
+    """Transpose a header row and body rows into columns, padding short rows."""
     headers, *body = [[" ".join(html.unescape(c).split()) for c in row] for row in rows]
     width = min(len(headers), 1000)
     return [

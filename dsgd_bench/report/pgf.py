@@ -1,8 +1,8 @@
-"""A figure as PGF: drawn by a paper's LaTeX, in the paper's own font.
+"""PGF export of figures, for typesetting by LaTeX in the document's own font.
 
-The drawing library asks LaTeX for the size of every text, and where results are made
-there often is none. So sizes are those of the PNG here, which is near enough: almost
-every text is set by an edge or its middle, whatever its width.
+matplotlib's PGF backend runs LaTeX to measure text, but LaTeX is often not installed
+where results are produced. This module uses the Agg (PNG) text metrics instead. They
+are close enough, since almost all text is anchored at an edge or at its center.
 """
 
 import io
@@ -27,7 +27,7 @@ ESCAPES = str.maketrans(
         **{letter: f"\\{letter}" for letter in "{}$&#_"},
     }
 )
-"""What LaTeX would not print; the library sees to the others."""
+"""Escapes for characters that LaTeX would not print; matplotlib escapes the rest."""
 
 PAGE = r"""%% To include this figure: \usepackage{pgf} and \input{%s}
 \begingroup\makeatletter\begin{pgfpicture}
@@ -41,13 +41,13 @@ IMAGE = r"""\pgftext[left,bottom,x=%fin,y=%fin]{%%
 
 
 class Renderer(RendererPgf):
-    """The library's renderer, with no need for LaTeX, and with plain text.
+    """A PGF renderer that works without LaTeX and treats all text as literal.
 
     Parameters
     ----------
     figure : Figure
     path : Path
-        Where it will be written; images in it are written beside it at once.
+        Path of the PGF file. Raster images are written next to it during drawing.
     """
 
     def __init__(self, figure: "Figure", path: Path) -> None:
@@ -56,29 +56,29 @@ class Renderer(RendererPgf):
         self._ruler: Any = RendererAgg(1, 1, figure.dpi)  # type: ignore[no-untyped-call]
 
     def get_text_width_height_descent(self, s: str, prop: Any, ismath: Any) -> Any:
-        """Return the size that a text has in the PNG, in pixels."""
+        """Return the text's width, height and descent in pixels, as measured by Agg."""
         return self._ruler.get_text_width_height_descent(s, prop, ismath)
 
     def draw_text(
         self, gc: Any, x: float, y: float, s: str, *how: Any, **more: Any
     ) -> None:
-        """Draw a text as it is written; `mtext` knows by which edge it is set."""
+        """Draw text with LaTeX characters escaped, anchored as `mtext` specifies."""
         mtext = more.get("mtext")
         if mtext is not None and mtext.get_verticalalignment() == "center_baseline":
-            more["mtext"] = copy(mtext)  # other formats still need it as it is
-            more["mtext"].set_verticalalignment("center")  # PGF lacks the other
+            more["mtext"] = copy(mtext)  # other formats need the original
+            more["mtext"].set_verticalalignment("center")  # PGF has no center_baseline
         written = s.translate(ESCAPES)
         super().draw_text(gc, x, y, written, *how, **more)  # type: ignore[no-untyped-call]
 
     def option_scale_image(self) -> bool:
-        """Say that images come in the size that they are shown in."""
+        """Return False, so that matplotlib resamples images to their displayed size."""
         return False
 
     def draw_image(
         self, gc: Any, x: float, y: float, im: Any, transform: Any = None
     ) -> None:
-        """Draw an image, shape (height, width, 4), from a file of its own."""
-        del gc, transform  # it lies within the axes
+        """Save an image of shape (height, width, 4) as a PNG file and include it."""
+        del gc, transform  # the image is inside the axes and needs no clipping
         name = f"{self._path.stem}-{self.image_counter}.png"
         self.image_counter += 1
         with files.replacing(self._path.with_name(name)) as scratch:
@@ -94,7 +94,7 @@ def save(figure: "Figure", path: Path) -> None:
     Raises
     ------
     OSError
-        If it cannot be written.
+        If the file cannot be written.
     """
     renderer = Renderer(figure, path)
     figure.draw(renderer)

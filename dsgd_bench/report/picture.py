@@ -1,4 +1,4 @@
-"""Figures of a report one by one, for notebooks and for people who change them."""
+"""Access to individual report figures, for display in notebooks and for editing."""
 
 import io
 from collections import Counter
@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
 
 class Picture:
-    """One figure, which a notebook shows.
+    """A lazily drawn figure that notebooks display inline.
 
     Parameters
     ----------
     drawn : callable
-        Draws it.
+        Function that draws and returns the matplotlib figure.
     caption : str
-        What it shows, in a sentence.
+        One-sentence description of the figure.
     """
 
     def __init__(self, drawn: Callable[[], "Figure"], caption: str) -> None:
@@ -32,12 +32,12 @@ class Picture:
 
     @cached_property
     def figure(self) -> "Figure":
-        """The figure itself, to be changed before it is shown or saved."""
+        """The matplotlib figure, which can be modified before it is shown or saved."""
         with looks.paper():
             return self._drawn()
 
     def save(self, path: str | Path, **how: object) -> None:
-        """Write it to a file: .png, .svg or .pdf; `how` goes to matplotlib."""
+        """Save the figure as .png, .svg or .pdf; `how` is passed to ``savefig``."""
         with looks.paper():
             self.figure.savefig(path, **how)  # type: ignore[arg-type]
 
@@ -52,13 +52,14 @@ class Picture:
 
 
 SCREEN = 90
-"""Dots per inch of what a notebook shows."""
+"""Resolution of figures displayed in a notebook, in dots per inch."""
 
 
 def of(studies: Sequence[Study]) -> dict[str, Callable[[], Picture]]:
-    """Return what makes every figure that the studies have data for, by its name.
+    """Return a `Picture` factory for each figure that the studies have data for.
 
-    That is its kind, such as ``"loss"``; of several of a kind, the name of its file.
+    The key is the figure's kind, such as ``"loss"``, or its file name without the
+    extension if there are several figures of that kind.
 
     Raises
     ------

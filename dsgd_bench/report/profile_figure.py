@@ -1,8 +1,8 @@
-"""The figure of who is near the fastest, and how often: a performance profile.
+"""Performance profile figure: how often each algorithm is close to the fastest.
 
-E. D. Dolan, J. J. Moré, "Benchmarking optimization software with performance profiles",
-2002: for every algorithm the share of the conditions under which it takes at most
-`tau` times as long as the first one there.
+For each algorithm, the profile shows the fraction of conditions under which it takes at
+most `tau` times as long as the fastest algorithm. See E. D. Dolan, J. J. Moré,
+"Benchmarking optimization software with performance profiles", 2002.
 """
 
 from collections.abc import Mapping, Sequence
@@ -26,19 +26,20 @@ CAPTION = (
 )
 
 FEWEST = 4
-"""Conditions, and as many steps of a curve, below which the table says it better."""
+"""Minimum number of conditions for a profile; with fewer, the table is clearer."""
 
 FARTHEST = 100.0
-"""Times the fastest, beyond which nothing is drawn."""
+"""Largest time ratio shown on the x axis."""
 
 Profile = Mapping[str, Sequence[float]]
-"""How many times as long as the fastest an algorithm takes under each condition."""
+"""For each algorithm, its time under each condition divided by the fastest time."""
 
 
 def profile(study: Study) -> Profile:
-    """Return the ratios of a study's algorithms, ascending; infinite without a target.
+    """Return each algorithm's time ratios in ascending order; a miss is infinite.
 
-    Empty where the study has too few conditions, or not every algorithm under each.
+    The result is empty if the study has too few conditions or only one algorithm, or if
+    the algorithms did not run under the same number of conditions.
     """
     conditions: dict[tuple[str, str], list[Line]] = {}
     for line in study.lines:
@@ -47,7 +48,7 @@ def profile(study: Study) -> Profile:
     ratios: dict[str, list[float]] = {}
     for lines in conditions.values():
         first = min(map(seconds, lines))
-        if 0.0 < first < inf:  # a target that the initial model meets ranks nothing
+        if 0.0 < first < inf:  # no ranking if the target is met at once or never
             for line in lines:
                 ratios.setdefault(line.algorithm, []).append(seconds(line) / first)
     counts = {len(values) for values in ratios.values()}
@@ -57,14 +58,14 @@ def profile(study: Study) -> Profile:
 
 
 def share_against_ratio(ratios: Profile) -> Figure:
-    """Draw a staircase for every algorithm."""
+    """Draw each algorithm's profile as a step function."""
     figure = Figure(figsize=(6.4, 3.8), layout="constrained")
     axes = figure.subplots()
     style = looks.series(list(ratios))
     known = [each for values in ratios.values() for each in values if each < inf]
     end = min(1.05 * max(known), FARTHEST)
     for name, values in ratios.items():
-        steps = np.minimum([1.0, *values, inf], 2 * FARTHEST)  # to beyond the border
+        steps = np.minimum([1.0, *values, inf], 2 * FARTHEST)  # past the right edge
         shares = np.append(np.arange(len(values) + 1), len(values)) / len(values)
         look = style[name]
         axes.step(steps, shares, look.dash, where="post", color=look.color)
@@ -83,7 +84,7 @@ def share_against_ratio(ratios: Profile) -> Figure:
 
 
 def records(ratios: Profile) -> list[Record]:
-    """Return where every staircase rises, and how high."""
+    """Return the time ratio and cumulative fraction at each step of each profile."""
     return [
         {
             Heading("algorithm"): name,

@@ -1,4 +1,4 @@
-"""What differs between the runs of one table: hosts, software, machine files."""
+"""Warnings about runs in one table that differ in host, software or machine file."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -15,24 +15,24 @@ VOLATILE = (
     "cpus_allowed",
     "placement",
     "clocks",
-    "kernel_id",  # another one after each boot
+    "kernel_id",  # changes with each boot
     "known_bugs",
     "transport_why",
-    "gpus",  # one entry per rank; their kind is "gpu"
+    "gpus",  # one entry per rank; the GPU model is under "gpu"
     "held_out_samples",  # a property of the problem
     "bare_traffic",  # measured before each run
-    "links",  # a condition of its own: points of other links are other points
+    "links",  # runs on different links are already separate configurations
 )
-"""Provenance that may differ between runs of one table."""
+"""Provenance keys that may differ between the runs of one table."""
 
 IDLE = ("watchdog", "stop_margin", "when_stopped", "slurm.", "local.", "links.")
-"""Beginnings of a machine file's keys that change no number of a whole run; links are
-a condition of its own."""
+"""Prefixes of machine file keys that are not compared. They do not affect the results
+of an uninterrupted run, except for links, which define separate configurations."""
 
 
 def mixed_provenance(evidence: Evidence) -> Iterator[str]:
-    """Name what differs between hosts or software of one table."""
-    # More ranks may need more hosts: that alone mixes nothing.
+    """Warn if the runs of one table differ in their hosts or software."""
+    # Compare each rank count separately, because more ranks may need more hosts.
     found: dict[tuple[str, int], set[str]] = {}
     for row in evidence.rows:
         for name, value in facts(row.provenance).items():
@@ -51,7 +51,7 @@ def mixed_provenance(evidence: Evidence) -> Iterator[str]:
 
 
 def mixed_machines(evidence: Evidence) -> Iterator[str]:
-    """Name what differs between the machine files of one table."""
+    """Warn if the runs of one table used different machine file settings."""
     each = settings(evidence.rows)
     found = {key: set(values) for key, values in each.items() if len(set(values)) > 1}
     if found:
@@ -67,9 +67,9 @@ def mixed_machines(evidence: Evidence) -> Iterator[str]:
 
 
 def settings(rows: Sequence[Row]) -> dict[str, list[str]]:
-    """Return what the machine files had, where they are known, by every key of them.
+    """Return, for each machine file key, its value in each run with a known file.
 
-    Keys that change no number are left out.
+    Keys that match `IDLE` are omitted.
     """
     files = [row.machine for row in rows if row.machine]
     return {
@@ -80,7 +80,7 @@ def settings(rows: Sequence[Row]) -> dict[str, list[str]]:
 
 
 def facts(provenance: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
-    """Return the provenance that must agree, flat: ``{"host.cpu": "...", ...}``."""
+    """Flatten the provenance, omitting `VOLATILE` keys: ``{"host.cpu": ..., ...}``."""
     flat: dict[str, str] = {}
     for name, value in provenance.items():
         if name in VOLATILE or value is None:

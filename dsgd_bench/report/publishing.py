@@ -21,7 +21,7 @@ MACHINE_KEYS = frozenset({
     "slurm.ranks_per_node", "slurm.cores_per_rank", "slurm.gpus_per_node",
     "slurm.exclusive", "slurm.array", "slurm.at_once",
 })  # fmt: skip
-"""Keys of a machine file that are published; `launcher` and `env` have own rules."""
+"""Published machine file keys; `launcher` and `env` are filtered separately."""
 
 MACHINE_NAME_KEYS = frozenset({
     "slurm.account", "slurm.partition", "slurm.qos", "slurm.constraint",
@@ -38,7 +38,7 @@ PROVENANCE_KEYS = frozenset({
     "host.memory_bytes", "host.memory_limit", "host.kernel", "host.load_average",
     "software.python", "software.packages", "software.blas",
 })  # fmt: skip
-"""Keys of the provenance that are published; `environment` has its own rule."""
+"""Published provenance keys; `environment` is filtered separately."""
 
 PROVENANCE_NAME_KEYS = frozenset(
     {"software.executable", "software.libmpi", "libmpi_path"}
@@ -94,7 +94,7 @@ _COUNT = re.compile(r"\d{1,6}")
 
 @dataclass(frozen=True)
 class Policy:
-    """The private data that the user has asked to publish; secrets are never published.
+    """The private data that the user opts in to publishing; secrets are never included.
 
     Attributes
     ----------
@@ -108,7 +108,7 @@ class Policy:
     errors: bool = False
 
     def describe(self) -> list[str]:
-        """Return lines that tell the user which metadata is published."""
+        """Return lines describing which metadata is published and which is omitted."""
         names = "paths and the names of users, accounts, partitions and modules"
         return [
             "included: study settings, host names, hardware, software versions, and "
@@ -155,7 +155,7 @@ class Policy:
         }
 
     def machine(self, machine: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the published form of a machine file, which is still a valid one."""
+        """Return the published form of a machine file, which remains valid."""
         published = _select(machine, self._machine_keys)
         published = _map_strings(published, lambda _, text: self.text(text))
         if "slurm" in published:

@@ -1,4 +1,4 @@
-"""Which algorithm is first, how surely, and where time goes, for ``recommend``."""
+"""Ranking of algorithms for ``recommend``: winner, margin and main time cost."""
 
 from collections.abc import Mapping, Sequence
 from math import inf
@@ -16,24 +16,24 @@ SENTENCES = {
     "transfer": "sends and receives {} % of the time",
     "update": "updates models {} % of the time",
 }
-"""What a worker does, by the span that it is booked on."""
+"""Description of a worker's activity for each time category."""
 
 BUSY = 0.9
-"""Share of computing above which nothing else needs to be named."""
+"""Compute fraction from which `why` reports computing rather than an overhead."""
 
 CLEARLY = 1.1
-"""How many times sooner another algorithm must be, where each ran once, to be first."""
+"""Speedup needed to report a different winner under conditions simulated only once."""
 
 
 def candidates(lines: Sequence[Line]) -> list[Line]:
-    """Return the lines that can be recommended: all but the control."""
+    """Return the configurations that can be recommended: all except the control."""
     return [line for line in lines if not line.is_control]
 
 
 def table(lines: Sequence[Line]) -> Table:
-    """Return the algorithms in their order, with what each costs, and why.
+    """Return the ranking table, with each algorithm's times, traffic and main cost.
 
-    The control comes last and has no place number.
+    The control comes last and is not numbered.
     """
     order = ranked(candidates(lines))
     places = {id(line): str(place) for place, line in enumerate(order, 1)}
@@ -67,7 +67,7 @@ def _megabytes(line: Line) -> str:
 
 
 def why(line: Line) -> str:
-    """Say where most of the time of its workers goes that is not computing."""
+    """Describe the workers' largest overhead, or their compute share if it is high."""
     shares = {span: line.group.shares.get(span, 0.0) for span in SENTENCES}
     if not any(shares.values()):
         return ""
@@ -80,7 +80,7 @@ def why(line: Line) -> str:
 
 
 def missed(lines: Sequence[Line]) -> str:
-    """Return which algorithms did not reach the target, and when they ended."""
+    """Return a sentence listing algorithms that missed the target in any run."""
     late = [
         line for line in candidates(lines) if line.group.reached < len(line.group.rows)
     ]
@@ -93,9 +93,10 @@ def missed(lines: Sequence[Line]) -> str:
 
 
 def leaders(lines: Sequence[Line]) -> list[str]:
-    """Return the first algorithm, and those over which its lead is within noise.
+    """Return the fastest algorithm, followed by those that it does not always beat.
 
-    Nothing if none reached the target in most repeats. The control never leads.
+    The list is empty if no algorithm reached the target in most repeats. The control is
+    never included.
     """
     lines = candidates(lines)
     if min(map(seconds, lines), default=inf) == inf:
@@ -106,7 +107,7 @@ def leaders(lines: Sequence[Line]) -> list[str]:
 
 
 def verdict(lines: Sequence[Line]) -> str:
-    """Return which algorithm is first, and how surely."""
+    """Return a sentence naming the fastest algorithm and how clear its lead is."""
     if not (found := leaders(lines)):
         return "No algorithm reached the target in most repeats."
     first, *others = ranked(candidates(lines))
@@ -123,16 +124,17 @@ def verdict(lines: Sequence[Line]) -> str:
 
 
 def changes(lines: Sequence[Line], beside: Mapping[str, Sequence[Line]]) -> str:
-    """Return in a sentence under which other conditions another algorithm is first.
+    """Describe whether the winner changes under alternative conditions.
 
-    It must be clearly ahead there of all that lead here.
+    A different winner is reported only if it clearly beats all the `leaders` of `lines`
+    under the alternative condition.
 
     Parameters
     ----------
     lines : sequence of Line
-        What was found here.
+        Results under the main condition.
     beside : mapping of str to sequence of Line
-        The other conditions, in words, and what was found there.
+        Results under each alternative condition, keyed by its description.
     """
     here = leaders(lines)
     unknown = [words for words, found in beside.items() if not leaders(found)]
@@ -148,7 +150,7 @@ def changes(lines: Sequence[Line], beside: Mapping[str, Sequence[Line]]) -> str:
 
 
 def _another(here: Sequence[str], lines: Sequence[Line]) -> str:
-    """Return the first algorithm, if it is clearly ahead of those `here`; or ``""``."""
+    """Return the fastest algorithm if it clearly beats all in `here`, else ``""``."""
     first = ranked(candidates(lines))[0]
     ahead = all(
         seconds(line) > CLEARLY * seconds(first) and surely(first, line)

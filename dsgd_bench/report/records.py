@@ -1,4 +1,4 @@
-"""Points and runs of studies as records, for CSV files and for Python."""
+"""Flat records of configurations and runs, for CSV files and the Python API."""
 
 import csv
 import io
@@ -30,7 +30,7 @@ from dsgd_bench.trace.variables import FORMER
 
 
 class Heading(NamedTuple):
-    """What a value of a record is called, and its unit; text has none."""
+    """The name and unit of a record field; text fields have no unit."""
 
     name: str
     unit: str = ""
@@ -40,16 +40,17 @@ class Heading(NamedTuple):
 
 
 Record = dict[Heading, Any]
-"""One line of a table, mostly a point or a run; None where a number is unknown."""
+"""One table row, usually a configuration or a run; missing numbers are None."""
 
 
 def comma_separated(records: Iterable[Record]) -> str:
-    """Return records as CSV, every header with its unit; a line for each of them.
+    """Return CSV text with one row per record and units in the headers.
 
     Parameters
     ----------
     records : iterable of Record
-        All with the same headings; thousands of workers have more than memory holds.
+        Records with identical headings. They are consumed one at a time, because the
+        records of thousands of workers may not fit in memory.
     """
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
@@ -71,7 +72,7 @@ def with_former_columns(record: Record) -> Record:
 
 
 def named(line: Line) -> Record:
-    """Return what a point of a study is called: its algorithm and slowdown."""
+    """Return the fields that identify a configuration: algorithm and slowdown."""
     return {
         Heading("algorithm"): line.algorithm,
         Heading("slowdown"): line.group.first.trial.slowdown,
@@ -79,7 +80,7 @@ def named(line: Line) -> Record:
 
 
 def points(studies: Sequence[Study]) -> list[Record]:
-    """Return a record for every point, in the order of the tables."""
+    """Return one record per configuration, in the order of the results tables."""
     rows = [line.group.first for study in studies for line in study.lines]
     differing = _settings(rows)
     return [
@@ -107,7 +108,7 @@ def target_details(group: Group) -> Record:
 
 
 def medians(group: Group) -> dict[Exported, float | None]:
-    """Return the `MEDIANS` of a configuration; in costs to the target a miss is inf."""
+    """Return a configuration's `MEDIANS`; in `TO_TARGET`, a miss counts as infinite."""
     return {
         each: (group.median_to_target if each in TO_TARGET else group.median)(each.of)
         for each in MEDIANS
@@ -115,7 +116,7 @@ def medians(group: Group) -> dict[Exported, float | None]:
 
 
 def added_columns(line: Line) -> Record:
-    """Return the columns that follow those of the releases, which keep their places."""
+    """Return the newer columns, which go last so that released ones do not move."""
     estimates = {
         Heading("time_to_target_bound", "s"): line.group.time_to_target,
         Heading("against_reference_bound", "1"): line.against_reference,
@@ -125,7 +126,7 @@ def added_columns(line: Line) -> Record:
 
 
 def runs(studies: Sequence[Study]) -> list[Record]:
-    """Return a record for every run, point by point; crashed ones are there, too."""
+    """Return one record per run, including crashed runs, grouped by configuration."""
     differing = _settings(row for study in studies for row in study.rows)
     return [
         {
@@ -146,13 +147,13 @@ def _valid(study: Study) -> set[str]:
 
 
 def _settings(rows: Iterable[Row]) -> list[str]:
-    """Return the settings that differ, and have no column of their own."""
+    """Return the settings that differ between rows and have no standard column."""
     differing = labels.differing([row.trial.factors for row in rows], but=())
     return [name for name in differing if "." in name]
 
 
 def _chosen(row: Row, names: Sequence[str]) -> Record:
-    """Return the values of some settings; lists as text."""
+    """Return the values of the named settings, with lists converted to text."""
     values: Mapping[str, Any] = row.trial.factors
     found = {name: values.get(name) for name in names}
     return {
@@ -199,7 +200,7 @@ def _point(study: Study, line: Line) -> Record:
 
 
 def bounds(name: str, unit: str, found: Estimate | None) -> Record:
-    """Return value, bounds and level of an estimate under four headings."""
+    """Return an estimate's value, interval ends and confidence level as four fields."""
     return {
         Heading(name, unit): found.value if found else None,
         Heading(f"{name}_low", unit): found.low if found else None,

@@ -1,8 +1,8 @@
-"""One `Table` as text for a terminal, as Markdown, and as HTML for the page.
+"""Rendering of a `Table` as terminal text, Markdown or HTML.
 
-What is foreign in a cell is made safe here, each time for the place where it is shown
-(`io.escape`). HTML is made by templates only (``templates/``), in which every value
-that is no markup passes through `escape.html`, so that none can be forgotten.
+Cells may contain untrusted text, which is escaped here for each output format (see
+`io.escape`). HTML is produced only by the Jinja templates in ``templates/``, which pass
+every value that is not `Markup` through `escape.html`, so no value can be overlooked.
 """
 
 import re
@@ -30,51 +30,51 @@ TEMPLATES = Path(__file__).parent / "templates"
 
 GAP = "  "
 NO_TERMINAL = 220
-"""Characters per line where the output goes to a file or pipe."""
+"""Line width used when the output is a file or a pipe."""
 
 MAX_TEXT_COLUMNS = 100
 """Longest line of a paragraph, and of the short report's table."""
 
 _UNIT = re.compile(r"(?<=\d) (?=(?:s|%|\N{MULTIPLICATION SIGN})(?!\w))")
-"""The space between a number and its unit, where no line is broken."""
+"""Matches the space between a number and its unit, where lines must not break."""
 
 
 def paragraph(content: str, columns: int, mark: str = "") -> str:
-    """Return a text wrapped with a hanging indent, its first line after `mark`."""
+    """Wrap text with a hanging indent, prefixing the first line with `mark`."""
     wrapped = textwrap.fill(
-        _UNIT.sub("\0", plain(content)),  # `plain` leaves no NUL of its own
+        _UNIT.sub("\0", plain(content)),  # the output of `plain` never contains NUL
         min(columns, MAX_TEXT_COLUMNS),
         initial_indent=mark,
         subsequent_indent="  ",
-        break_on_hyphens=False,  # file names can be copied
+        break_on_hyphens=False,  # keep file names intact for copying
         break_long_words=False,
     )
     return wrapped.replace("\0", " ")
 
 
 def table_width(table: Table) -> int:
-    """Return the number of characters per line of a table that is not folded."""
+    """Return the width in characters of a table printed as a single block."""
     table = _plain(table)
     widths = [_width(table, place) for place in range(len(table.columns))]
     return sum(widths) + len(GAP) * (len(widths) - 1)
 
 
 def width() -> int:
-    """Return the characters per line of the terminal, or `NO_TERMINAL`."""
+    """Return the terminal's width in characters, or `NO_TERMINAL` without one."""
     return shutil.get_terminal_size((NO_TERMINAL, 24)).columns
 
 
 def text(table: Table, columns: int) -> str:
     """Return the table as lines of at most `columns` characters.
 
-    Where it does not fit, the right-hand columns follow below, with the labels again.
+    A wider table is split into blocks of columns, each repeating the label columns.
     """
     table = _plain(table)
     return "\n\n".join(_block(table, chosen) for chosen in _folds(table, columns))
 
 
 def markdown(table: Table) -> str:
-    """Return the table with pipes, every head with its unit: "epoch [s]"."""
+    """Return a Markdown pipe table, with units in the headers: "epoch [s]"."""
     heads = [
         f"{column.name} [{column.unit}]" if column.unit else column.name
         for column in table.columns
@@ -87,17 +87,17 @@ def markdown(table: Table) -> str:
 def html(
     table: Table, bars: Sequence[Mapping[str, float]] = (), number: int = 0
 ) -> Markup:
-    """Return the table as an element of a page.
+    """Return the table as an HTML fragment.
 
     Parameters
     ----------
     table : Table
     bars : sequence of mappings, optional
-        Shares of the time, from 0 to 1, by span, one mapping per row: drawn as a bar
-        in a column beside the comparison with the reference.
+        For each row, the fraction of time (0 to 1) in each time category. These are
+        drawn as a stacked bar next to the comparison with the reference algorithm.
     number : int, optional
-        Which study of the page this is, from 1, if every row is a point of it and shall
-        link to its trials (``trials.html.jinja``).
+        Position of the study on the page, starting at 1. Pass it if each row is one of
+        its configurations and should link to its trials (``trials.html.jinja``).
     """
     page = template("table.html.jinja").render(table=table, bars=bars, number=number)
     return Markup(page)
@@ -105,13 +105,13 @@ def html(
 
 @cache
 def template(name: str) -> "jinja2.Template":
-    """Return one of the templates of the page; whatever it prints is escaped."""
-    import jinja2  # slow to import, and a terminal's table needs none of it
+    """Return an HTML template that escapes every value it prints."""
+    import jinja2  # slow to import, and not needed for terminal output
 
     environment = jinja2.Environment(
         loader=jinja2.FileSystemLoader(TEMPLATES),
         undefined=jinja2.StrictUndefined,
-        autoescape=True,  # what `_escaped` returns is left alone
+        autoescape=True,  # does not escape the Markup from `_escaped` again
         finalize=_escaped,
         trim_blocks=True,
         lstrip_blocks=True,
@@ -137,7 +137,7 @@ def markdown_template(name: str) -> "jinja2.Template":
 
 
 def _escaped(value: object) -> Markup:
-    """Return a value as markup; what is markup already stays as it is."""
+    """Escape a value for HTML, unless it is already `Markup`."""
     return value if isinstance(value, Markup) else Markup(escape.html(str(value)))
 
 
@@ -152,14 +152,14 @@ def _plain(table: Table) -> Table:
 
 
 def _folds(table: Table, limit: int) -> list[list[int]]:
-    """Return the columns of each block; labels, being text, open every block."""
+    """Return the column indices of each block; all begin with the label columns."""
     labels = [i for i, column in enumerate(table.columns) if column.left]
     room = limit - sum(_width(table, i) + len(GAP) for i in labels)
     blocks: list[list[int]] = []
     left = 0
     for i in (i for i in range(len(table.columns)) if i not in labels):
         need = _width(table, i) + len(GAP)
-        # The line ends without a gap.
+        # The last column needs no trailing gap.
         if not blocks or left + len(GAP) < need:
             blocks.append([*labels])
             left = room

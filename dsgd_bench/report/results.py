@@ -1,4 +1,4 @@
-"""What a study has given: its points, its trials, their traces, and figures."""
+"""Python API for the results of a study: configurations, trials, traces and figures."""
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cached_property, partial
@@ -18,18 +18,18 @@ if TYPE_CHECKING:
 Item = TypeVar("Item")
 
 SHOWN = 4
-"""Names that are printed."""
+"""Maximum number of keys that the ``repr`` of an `OnDemand` lists."""
 
 
 class OnDemand(Mapping[str, Item], Generic[Item]):
-    """Names, and what they stand for, which is made when it is asked for.
+    """A read-only mapping that creates a value each time its key is looked up.
 
     Parameters
     ----------
     what : str
-        What is found here, for messages.
+        Noun for the values, such as ``"trace"``, used in messages.
     makers : mapping of str to callable
-        Name -> what makes it.
+        Factory function for each key.
     """
 
     def __init__(self, what: str, makers: Mapping[str, Callable[[], Item]]) -> None:
@@ -56,18 +56,18 @@ class OnDemand(Mapping[str, Item], Generic[Item]):
 
 
 class Results:
-    """What the trials of one study, or of several, have given.
+    """The results of the trials of one or more studies.
 
-    Printed, it is the table that ``dsgd-bench report`` prints, with its warnings. Which
-    trials there are is known at once; they are read and verified when they are asked
-    for.
+    Printing the object shows the results table of ``dsgd-bench report`` with its
+    warnings. Trials are listed on construction, but read and verified only on first
+    access.
 
     Parameters
     ----------
     *folders : Path
-        Results folders: each of one trial, of one study, or of many.
+        Results folders, each containing one trial, one study, or several studies.
     ids : collection of str, optional
-        Only these trials.
+        Include only the trials with these ids.
 
     Raises
     ------
@@ -85,18 +85,18 @@ class Results:
         }
         ended = {Outcome.FINISHED, Outcome.FAILED}
         if not any(each.outcome in ended for each in self._trials.values()):
-            _ = self.report  # which says what there is instead
+            _ = self.report  # raises a TraceError that describes the folder's state
 
     @cached_property
     def report(self) -> Report:
-        """The same as records; `report.write(folder)` writes tables and figures."""
+        """The underlying `Report`; `report.write(folder)` writes tables and figures."""
         return read_report(*self._folders, ids=self._trials)
 
     @cached_property
     def points(self) -> Columns:
-        """One row per point: medians over its repeats, with intervals.
+        """One row per configuration: medians over its repeats, with intervals.
 
-        The columns are those of ``summary.csv``.
+        The columns are the same as in ``summary.csv``.
         """
         return Columns("point", records.points(self.report.studies))
 
@@ -107,7 +107,7 @@ class Results:
 
     @property
     def traces(self) -> OnDemand[Trace]:
-        """The traces of finished trials by their ``trial_id``, read when asked for."""
+        """The traces of finished trials, keyed by ``trial_id`` and read on access."""
         makers = {
             name: partial(open_trace, folder.trace)
             for name, folder in self._trials.items()
@@ -117,7 +117,7 @@ class Results:
 
     @cached_property
     def figures(self) -> "OnDemand[Picture]":
-        """The figures of the report by their names, drawn when asked for.
+        """The report's figures, keyed by name and drawn on demand.
 
         Raises
         ------
@@ -130,15 +130,15 @@ class Results:
 
     @property
     def verdicts(self) -> list[Verdict]:
-        """The winner of each condition, with its time and a sentence."""
+        """The winner of each condition, with its time and a one-sentence summary."""
         return [each for study in self.report.studies for each in study.verdicts]
 
     @property
     def warnings(self) -> list[str]:
-        """What to know before any number is believed, a text each."""
+        """The warnings of all studies, which should be read before using the data."""
         return [each.text for study in self.report.studies for each in study.cautions]
 
-    if not TYPE_CHECKING:  # else every misspelled name would have a type
+    if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled attributes
 
         def __getattr__(self, name: str) -> object:
             raise AttributeError(

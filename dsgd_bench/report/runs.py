@@ -1,4 +1,4 @@
-"""Runs that are set beside others or kept, all from one place: a folder of results."""
+"""Sets of valid runs from one results folder or archive, to compare or to archive."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
@@ -13,19 +13,19 @@ from dsgd_bench.report.collect import collect
 
 @dataclass(frozen=True)
 class Runs:
-    """The runs of one place.
+    """The valid runs from one source: a results folder or an archive.
 
     Attributes
     ----------
     name : str
-        The place, as the user called it.
+        The source, as the user specified it.
     rows : tuple of Row
-        Finished runs that are valid.
+        Finished runs that pass verification.
     failed, invalid, unfinished : int
-        How many others there are: that crashed; that finished, but fail verification or
-        cannot be read; that neither finished nor failed.
+        Numbers of excluded trials that crashed, that finished but fail verification or
+        are unreadable, and that neither finished nor failed, respectively.
     traces : mapping of str to Path
-        Where the trace of each trial lies, by its id; empty for an archive.
+        Trace path of each trial, keyed by trial id; empty for an archive.
     """
 
     name: str
@@ -36,7 +36,7 @@ class Runs:
     traces: Mapping[str, Path] = field(default_factory=dict)
 
     def left_out(self) -> Iterator[str]:
-        """Yield how many trials there are besides the runs, and why, in sentences."""
+        """Yield one message per reason for excluding trials, with their count."""
         for count, why in (
             (self.failed, "failed"),
             (self.invalid, "failed verification"),
@@ -51,14 +51,14 @@ def counted(count: int, what: str) -> str:
     return f"{count} {what}{'s' * (count != 1)}"
 
 
-@np.errstate(all="ignore")  # damaged traces hold infinities
+@np.errstate(all="ignore")  # damaged traces can contain infinities
 def read(folder: Path) -> Runs:
-    """Read every trial below a results folder.
+    """Read every trial under a results folder.
 
     Raises
     ------
     TraceError
-        If none has ended.
+        If there is no finished or failed trial.
     """
     rows: list[Row] = []
     states: list[Outcome] = []

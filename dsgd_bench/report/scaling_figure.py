@@ -1,4 +1,4 @@
-"""The figure of a study of scaling: excess loss against everybody's gradients."""
+"""Figure for scaling studies: excess loss versus total gradients, and speedup."""
 
 from collections.abc import Sequence
 from itertools import groupby
@@ -34,14 +34,14 @@ CAPTION = (
     " are left out."
 )
 Style = dict[int, dict[str, Any]]
-"""How the line of each number of workers is drawn."""
+"""Line properties for each worker count."""
 
 KINDS = {"average model": of_average, "own models": of_own}
-"""One row of panels each."""
+"""The excess loss metric of each row of panels, keyed by its label."""
 
 
 def excess_against_gradients(curves: Sequence[Curve]) -> Figure:
-    """Draw a column of panels per algorithm, a line per number of workers."""
+    """Draw one column of panels per algorithm, with one line per worker count."""
     columns = [list(same) for _, same in groupby(curves, lambda each: each.algorithm)]
     style = _style(curves)
     figure = Figure(figsize=(2.3 * len(columns) + 3.6, 6.0), layout="constrained")
@@ -64,9 +64,9 @@ def excess_against_gradients(curves: Sequence[Curve]) -> Figure:
 
 
 def _style(curves: Sequence[Curve]) -> Style:
-    """Return looks for the numbers of workers: the more, the darker and smaller.
+    """Return a style per worker count, darker and with smaller markers as it grows.
 
-    Points that should lie on each other are seen all the same.
+    The different sizes keep markers visible where they coincide, as theory predicts.
     """
     numbers = sorted({each.workers for each in curves})
     shades = mpl.colormaps["viridis_r"](np.linspace(0.1, 1.0, len(numbers)))
@@ -84,7 +84,7 @@ def _panel(axes: Axes, same: Sequence[Curve], of: Measure, style: Style) -> None
 
 
 def _logarithmic(axes: Axes) -> None:
-    """Scale both axes, with a number at whole powers of ten only."""
+    """Make both axes logarithmic, with labels only at powers of ten."""
     axes.set(xscale="log", yscale="log")
     for axis in (axes.xaxis, axes.yaxis):
         axis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
@@ -92,7 +92,7 @@ def _logarithmic(axes: Axes) -> None:
 
 
 def _guide(axes: Axes, curves: Sequence[Curve]) -> None:
-    """Draw 1 / sqrt(n K) through the last run of the reference: in all panels alike."""
+    """Draw a 1 / sqrt(n K) guide line through the reference curve's last run."""
     last = reference(curves).rows[-1]
     taken = [count for curve in curves for count in curve.gradients]
     ends = np.array([min(taken), max(taken)])
@@ -101,7 +101,7 @@ def _guide(axes: Axes, curves: Sequence[Curve]) -> None:
 
 
 def _speedups(panels: Sequence[Axes], columns: Sequence[Sequence[Curve]]) -> None:
-    """Draw speedup in steps above, in time below, a line per algorithm."""
+    """Draw each algorithm's speedup in steps (top panel) and in time (bottom panel)."""
     every = [curve for same in columns for curve in same]
     style = looks.series([same[0].algorithm for same in columns])
     numbers = sorted({curve.workers for curve in every})

@@ -1,4 +1,4 @@
-"""Excess loss against the gradients of all workers: the table of a study of scaling."""
+"""Table for scaling studies: excess loss versus total gradients, and speedup."""
 
 from collections.abc import Iterator, Sequence
 from itertools import groupby
@@ -19,7 +19,7 @@ from dsgd_bench.report.tables import Column, Table
 
 TITLE = "excess loss against the gradients of all workers"
 ALL = "all"
-"""Stands for the number of workers in the line of their median."""
+"""Entry in the workers column for the row with the median over all worker counts."""
 
 HEADS = (
     Column("algorithm", "", str, left=True),
@@ -46,7 +46,7 @@ def table(study: Study) -> Table | None:
 
 
 def notes(study: Study) -> list[str]:
-    """Return how to read the table, a sentence each."""
+    """Return the explanatory notes printed below the table."""
     every = curves(study.rows)
     at, base = number(target(every)), reference(every)
     return [
@@ -60,9 +60,9 @@ def notes(study: Study) -> list[str]:
 
 
 def _block(same: Sequence[Curve], every: Sequence[Curve]) -> Iterator[tuple[str, ...]]:
-    """Yield the cells of one algorithm, a line per number of workers and their median.
+    """Yield one algorithm's rows: one per worker count, then the median slopes.
 
-    The median of a single number is left out.
+    The median row is omitted if there is only one worker count.
     """
     for curve in same:
         last = curve.rows[-1]

@@ -1,4 +1,4 @@
-"""The figure of a study with servers: when more workers bring no more gradients."""
+"""Figure of parameter server saturation: throughput versus number of workers."""
 
 from collections.abc import Sequence
 from itertools import groupby
@@ -20,16 +20,16 @@ CAPTION = (
 )
 
 Lines = dict[str, list[Load]]
-"""Points by what the legend calls them: algorithm and number of servers."""
+"""Server loads keyed by legend label, which names the algorithm and server count."""
 
 
 def has_data(loads: Sequence[Load]) -> bool:
-    """Say whether servers were asked by different numbers of workers."""
+    """Return whether the loads cover more than one worker count."""
     return len({load.workers for load in loads}) > 1
 
 
 def servers_against_workers(loads: Sequence[Load]) -> Figure:
-    """Draw rate, share of waiting and bytes per second, a line per servers' number."""
+    """Draw throughput, server idle time and traffic per algorithm and server count."""
     lines = _lines(loads)
     style = looks.series(list(lines))
     figure = Figure(figsize=(11.6, 4.2), layout="constrained")
@@ -59,7 +59,7 @@ def servers_against_workers(loads: Sequence[Load]) -> Figure:
 
 
 def _lines(loads: Sequence[Load]) -> Lines:
-    """Return the points of every line, by name, fewest servers first."""
+    """Group the loads into curves by legend label, fewest servers first."""
     return {
         f"{algorithm}, {servers} server{'s' * (servers > 1)}": list(line)
         for (algorithm, servers), line in groupby(
@@ -69,7 +69,7 @@ def _lines(loads: Sequence[Load]) -> Lines:
 
 
 def _ideal(axes: Axes, lines: Lines) -> None:
-    """Draw the rate of workers that never wait, up to just above the highest rate."""
+    """Draw the ideal throughput without waiting, and limit the y axis to the data."""
     every = [point for line in lines.values() for point in line]
     pace = max(point.unhindered / point.workers for point in every)
     most = max(point.workers for point in every)
@@ -79,13 +79,13 @@ def _ideal(axes: Axes, lines: Lines) -> None:
 
 
 def _mark_knee(axes: Axes, line: Sequence[Load], color: str) -> None:
-    """Draw a ring where the line meets the workers' own pace, with its number."""
+    """Mark and label the knee, where ideal throughput equals the measured maximum."""
     found = knee(line)
     if found is None:
         return
     height = max(point.rate for point in line)
     axes.plot(found, height, "o", markersize=11, fillstyle="none", color=color)
-    lift = -10 if line[0].servers == 1 else 5  # knees may lie close together
+    lift = -10 if line[0].servers == 1 else 5  # separate the labels of nearby knees
     axes.annotate(
         f"{found:.1f}",
         (found, height),

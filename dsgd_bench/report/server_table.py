@@ -1,4 +1,4 @@
-"""What the servers did, as CSV: the numbers of the figure, headers with units."""
+"""CSV export of parameter server load, the data behind `server_figure`."""
 
 from collections.abc import Mapping, Sequence
 
@@ -12,11 +12,11 @@ UNITS = {
     "bytes_in": "byte/s",
     "bytes_out": "byte/s",
 }
-"""Units of `analysis.servers.NUMBERS`; the others are shares."""
+"""Units of `analysis.servers.NUMBERS`; metrics not listed here are fractions."""
 
 
 def records(loads: Sequence[Load]) -> list[Record]:
-    """Return a record for every point of a study."""
+    """Return one record per configuration of a study."""
     return [
         {
             Heading("algorithm"): point.algorithm,
@@ -32,7 +32,7 @@ def records(loads: Sequence[Load]) -> list[Record]:
 
 
 def comma_separated(studies: Mapping[str, Sequence[Load]]) -> str:
-    """Return one CSV line per point of every study, by the study's name."""
+    """Return CSV text with one row per configuration; `studies` is keyed by name."""
     return csv(
         [
             with_former_columns({Heading("study"): study, **record})

@@ -1,4 +1,4 @@
-"""The figure of the price of a slow rank, beside the models and the paper."""
+"""Figure of a straggler's effect on time per epoch: measured, predicted, published."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -20,14 +20,14 @@ CAPTION = (
 )
 
 TOLERANCE = 0.05
-"""Half-width of the band around the asynchronous model: the acceptance limit."""
+"""Relative half-width of the acceptance band around the asynchronous prediction."""
 
 SPREAD = 1.35
-"""Points of one slowdown lie side by side, over this factor of it at most."""
+"""Largest factor over which markers at the same slowdown are spread horizontally."""
 
 
 def has_data(lines: Lines) -> bool:
-    """Say whether a slow rank can be compared with none."""
+    """Return whether any configuration with a straggler has a baseline without one."""
     return any(
         line.against_baseline and (line.group.first.trial.slow_factor or 1.0) > 1.0
         for line in lines
@@ -35,7 +35,7 @@ def has_data(lines: Lines) -> bool:
 
 
 def epoch_against_slowdown(lines: Lines) -> Figure:
-    """Draw time per epoch over its own value without slowdown, beside the models."""
+    """Draw time per epoch relative to the no-slowdown baseline, with predictions."""
     shown = _shown(lines)
     free = [x for x in shown if x.group.first.trial.keeps_step is False]
     figure = Figure(figsize=(10 if free else 5.6, 4.6), layout="constrained")
@@ -61,7 +61,7 @@ def epoch_against_slowdown(lines: Lines) -> Figure:
 
 
 def _shown(lines: Lines) -> Lines:
-    """Return the points that can be compared with themselves without slowdown."""
+    """Return the configurations with a slowdown factor and a no-slowdown baseline."""
     return [
         line
         for line in lines
@@ -70,7 +70,7 @@ def _shown(lines: Lines) -> Lines:
 
 
 def _legend(panels: Sequence[Axes], style: looks.Series) -> list[Any]:
-    """Return one handle per name: the algorithms first, then models and paper."""
+    """Return one handle per label: algorithms, then predictions, then paper results."""
     pairs = [zip(*axes.get_legend_handles_labels(), strict=True) for axes in panels]
     named = {label: handle for pair in pairs for handle, label in pair}
     order = sorted(
@@ -82,7 +82,7 @@ def _legend(panels: Sequence[Axes], style: looks.Series) -> list[Any]:
 def _models(
     axes: Axes, lines: Lines, factors: np.ndarray, *, band: float = 0.0
 ) -> None:
-    """Draw what the models say for the synchronous and asynchronous lines."""
+    """Draw the predicted slowdown of synchronous and asynchronous algorithms."""
     row = max(
         (line.group.first for line in lines), key=lambda row: row.trial.slow_ranks
     )
@@ -112,7 +112,7 @@ def _models(
 
 
 def _points(axes: Axes, lines: Lines, style: looks.Series) -> None:
-    """Draw the measured ratios, side by side where they meet, and the paper's."""
+    """Draw the measured ratios, offset to avoid overlap, and the published ratios."""
     labels = list(dict.fromkeys(line.algorithm for line in lines))
     for line in lines:
         found, factor = line.against_baseline, line.group.first.trial.slow_factor
@@ -136,7 +136,7 @@ def _points(axes: Axes, lines: Lines, style: looks.Series) -> None:
 
 
 def _paper_points(axes: Axes, lines: Lines) -> None:
-    """Draw the paper's figures as open markers, where the setting is the paper's."""
+    """Draw the AD-PSGD paper's results as open markers, if the setup matches it."""
     ink = mpl.rcParams["text.color"]
     drawn = set()
     for line in lines:
@@ -157,7 +157,7 @@ def _paper_points(axes: Axes, lines: Lines) -> None:
 
 
 def records(lines: Lines) -> list[Record]:
-    """Return what was measured of every point, and what model and paper say."""
+    """Return each configuration's measured, predicted and published slowdown."""
     return [
         {
             **named(line),

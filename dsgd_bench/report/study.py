@@ -1,4 +1,4 @@
-"""One study as the report shows it: lines, tables, warnings and what they stand on."""
+"""Report data for one study: configurations, tables, warnings and verdicts."""
 
 from collections import Counter
 from collections.abc import Mapping
@@ -25,32 +25,32 @@ from dsgd_bench.report.warnings import Caution
 
 @dataclass(frozen=True)
 class Study:
-    """One study, ready to be shown.
+    """The analyzed results of one study, ready for rendering.
 
     Attributes
     ----------
     name : str
         Name of the study.
     lines : tuple of Line
-        One per point, in the order of the table.
+        One summary per configuration, in the order of the table.
     results, work : Table
-        The study's table, and the second one on quality, work and traffic.
+        The main results table, and the secondary table of quality, work and traffic.
     cautions : tuple of Caution
         The warnings that apply.
     loads : tuple of Load
-        What every trial with parameter servers asked of them.
+        Server load of each trial that has parameter servers.
     answers : tuple of Answer
-        What became of the papers' expectations.
+        Results of the checks against the papers' expectations.
     verified : tuple of Verification
-        Whether each finished trial is valid.
+        Verification result of each finished trial.
     folder : Path
-        Where its results lie.
+        The study's results folder.
     states : mapping of TrialFolder to Outcome
-        Every trial's folder, and what became of the trial, see `Collected`.
+        Outcome of each trial; see `Collected`.
     ids : mapping of TrialFolder to str
-        The trial of each of these folders.
+        Trial id of each folder in `states`.
     traces : mapping of str to Path
-        Where the trace of each finished trial lies, by its id.
+        Trace path of each finished trial, keyed by trial id.
     verdicts : tuple of Verdict
         The winner of each condition, in the order of the table.
     """
@@ -71,7 +71,7 @@ class Study:
 
     @classmethod
     def of(cls, collected: Collected) -> "Study":
-        """Return the study that lies in one folder."""
+        """Analyze the trials collected from one study folder."""
         lines = tuple(compare(combine(collected.rows)))
         cautions = tuple(warnings.cautions(Evidence(lines, collected)))
         invalid = {trial.trial_id for trial in collected.verified if trial.failed}
@@ -103,12 +103,12 @@ class Study:
 
     @property
     def verdict_note(self) -> str:
-        """The limits that all verdicts share, such as the lack of tuning, or ``""``."""
+        """The caveats that apply to all verdicts, such as no tuning, or ``""``."""
         return verdict.note(self.verdicts)
 
     @property
     def notes(self) -> list[str]:
-        """How to read the table of results, and what it holds for, a sentence each."""
+        """Notes on how to read the results table, and on the intra-node transport."""
         found = [row.provenance for row in self.rows if "transport" in row.provenance]
         ways = dict.fromkeys(
             (each["transport"], each["transport_why"]) for each in found
@@ -118,22 +118,22 @@ class Study:
 
     @property
     def groups(self) -> list[Group]:
-        """The points of the study."""
+        """The runs of the study, as one group per configuration."""
         return [line.group for line in self.lines]
 
     @property
     def rows(self) -> list[Row]:
-        """The trials of the study, point by point."""
+        """All runs of the study, ordered by configuration."""
         return [row for group in self.groups for row in group.rows]
 
     @property
     def simulated(self) -> bool:
-        """Whether its trials ran in virtual time: all or none did."""
+        """Whether the trials were simulated; a `Study` never mixes fabrics."""
         return any(row.fabric == "virtual" for row in self.rows)
 
     @property
     def heading(self) -> str:
-        """What all points have in common: "smoke: digits, 4 ranks, batch 32, ..."."""
+        """The name and the shared settings: "smoke: digits, 4 ranks, batch 32, ..."."""
         words = []
         for name, say in _COMMON.items():
             values = {group.first.trial.factors.get(name) for group in self.groups}
@@ -149,7 +149,7 @@ class Study:
 
     @property
     def provenance(self) -> dict[str, str]:
-        """Every provenance value of the runs; several where they differ."""
+        """The provenance of the runs; values that differ are joined by ``|``."""
         found: dict[str, Counter[str]] = {}
         for group in self.groups:
             for row in group.rows:
@@ -165,7 +165,7 @@ TRANSPORTS = {
     "shared": "Ranks of one node exchanged vectors in shared memory.",
     "mpi": "The MPI library carried all vectors, also those within a node: {}.",
 }
-"""What the table says of each way between ranks of a node."""
+"""Table note for each intra-node transport."""
 
 _COMMON = {
     "problem.kind": "{}",
@@ -177,4 +177,4 @@ _COMMON = {
     "budget.samples": "budget {} samples",
     "budget.epochs": "budget {} epochs",
 }
-"""Settings of the heading, where all points share them."""
+"""Formats of the settings that the heading shows if all configurations share them."""

@@ -1,4 +1,4 @@
-"""The study's table as text cells: one definition for terminal, Markdown and page."""
+"""Results tables of a study as text cells, shared by terminal, Markdown and HTML."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -22,31 +22,31 @@ from dsgd_bench.report.numbers import (
 )
 
 AGAINST = f"against {REFERENCE}"
-"""Name of the column that compares with the reference."""
+"""Name of the column that compares each algorithm with the reference algorithm."""
 FREE_AVERAGE = "free average"
 """Name of the column with the papers' convention of time to target."""
 TIME_COLUMNS = ("compute", "injected", "waiting", "transfer", "update", "other")
-"""Spans as the table shows them; a snapshot is counted under other."""
+"""Time categories shown in the table; snapshot time is included in "other"."""
 BARS = tuple(span for span in TIME_COLUMNS if span != "waiting")
-"""Columns that a page shows as a bar only."""
+"""Time categories that the HTML page shows only in a stacked bar, not as columns."""
 
 
 @dataclass(frozen=True)
 class Column:
-    """One column: a header of name and unit, and how a line becomes a cell.
+    """A table column: its header, and the function that formats its cells.
 
     Attributes
     ----------
     name, unit : str
-        Header; `unit` says "s", "%" or what is counted.
+        The header. `unit` is a unit such as "s" or "%", or names the counted quantity.
     cell : callable
-        What a row stands for, a `Line` mostly, to text.
+        Takes the object behind a row, usually a `Line`, and returns the cell's text.
     left : bool
-        Whether cells are text, set to the left.
+        Whether the cells are text and therefore left-aligned.
     wide : bool
-        Whether cells are sentences, which a page may break into lines.
+        Whether the cells are sentences, which the HTML page may wrap.
     key : callable, optional
-        The number of a line by which a page sorts it, where no cell begins with it.
+        Numeric sort key for the HTML page, for cells that do not begin with that value.
     """
 
     name: str
@@ -59,16 +59,17 @@ class Column:
 
 @dataclass(frozen=True)
 class Table:
-    """Headers and cells; `rules` are the rows that begin a new block.
+    """A table of formatted text cells, independent of the output format.
 
     Attributes
     ----------
     columns : tuple of Column
     cells : tuple of tuple of str
-        One tuple per line, in the order of the columns.
+        One tuple per row, in the order of the columns.
     rules : tuple of int
+        Indices of the rows that begin a new block.
     keys : mapping of str to tuple of float or None
-        For columns by name, what a page sorts the lines by instead of their cells.
+        Sort keys by column name, which the HTML page uses instead of the cell text.
     """
 
     columns: tuple[Column, ...]
@@ -83,7 +84,7 @@ class Table:
 
 
 def results(lines: Sequence[Line]) -> Table:
-    """Return the study's one table: who reached the target when, and why."""
+    """Return the main results table: times, speedups, staleness and time breakdown."""
     columns = [*_labels(lines), Column("reached", "runs", reached)]
     if _any_target(lines):
         columns.append(Column("time to target", "s", time_to_target))
@@ -125,7 +126,7 @@ def work(lines: Sequence[Line]) -> Table:
 
 
 def notes(table: Table, lines: Sequence[Line]) -> list[str]:
-    """Return how to read the bounds, and what staleness counts, in a table of lines."""
+    """Return notes explaining a table's intervals, question marks and columns."""
     found = _bounds(table)
     if any(column.name == AGAINST for column in table.columns):
         found += _untold(lines)
@@ -140,7 +141,7 @@ def notes(table: Table, lines: Sequence[Line]) -> list[str]:
 
 
 def brief_notes(table: Table, lines: Sequence[Line]) -> list[str]:
-    """Return the notes on bounds and question marks for the short report's table."""
+    """Return the notes on intervals and question marks for the short report's table."""
     if not any("?" in cell for row in table.cells for cell in row[1:]):
         return _bounds(table)
     note = "?: not statistically significant"
@@ -163,7 +164,7 @@ def _bounds(table: Table) -> list[str]:
 
 
 def _more_repeats(lines: Sequence[Line]) -> str:
-    """Return "6" or "6 to 9": the repeats that would decide the open comparisons."""
+    """Return "6" or "6 to 9": extra repeats needed for the inconclusive comparisons."""
     more = [line.more for line in lines if line.more]
     if not more:
         return ""
@@ -171,7 +172,7 @@ def _more_repeats(lines: Sequence[Line]) -> str:
 
 
 def _untold(lines: Sequence[Line]) -> list[str]:
-    """Return how many more repeats would tell what has a question mark."""
+    """Return the notes on comparisons that are not statistically significant."""
     found = []
     if repeats := _more_repeats(lines):
         found.append(
@@ -187,7 +188,7 @@ def _untold(lines: Sequence[Line]) -> list[str]:
 
 
 def without(table: Table, names: Sequence[str]) -> Table:
-    """Return the table without some columns."""
+    """Return the table without the named columns."""
     kept = [i for i, column in enumerate(table.columns) if column.name not in names]
     columns = tuple(table.columns[i] for i in kept)
     cells = tuple(tuple(row[i] for i in kept) for row in table.cells)
@@ -195,7 +196,7 @@ def without(table: Table, names: Sequence[str]) -> Table:
 
 
 def reached(line: Line) -> str:
-    """Return "9/10", and how many failed otherwise: "1/3, 1 crashed"."""
+    """Return the count of runs at the target, plus any failures: "1/3, 1 crashed"."""
     group = line.group
     count = len(group.rows)
     words = [
@@ -228,7 +229,7 @@ def time_per_epoch(line: Line) -> str:
 
 
 def against(line: Line) -> str:
-    """Return how much faster or slower than the reference."""
+    """Return the speedup or slowdown relative to the reference algorithm, as text."""
     if line.is_reference:
         return "reference"
     if line.reference_failed and line.group.reached:
@@ -237,23 +238,23 @@ def against(line: Line) -> str:
 
 
 def _times_reference(line: Line) -> float | None:
-    """Return how many times as long as the reference a line takes."""
+    """Return the ratio of a configuration's time to the reference algorithm's time."""
     found = line.against_reference
     return 1.0 if line.is_reference else found.value if found else None
 
 
 def staleness(line: Line) -> str:
-    """Return "1.24/7", the mean and the largest; a dash where there is none."""
+    """Return the mean and maximum staleness as "1.24/7", or a dash if unavailable."""
     return _extent(lambda row: row.staleness.mean, lambda row: row.staleness.largest)(
         line
     )
 
 
 def _points(line: Line) -> str:
-    """Return how many percent of the samples more are right than by the reference."""
+    """Return the accuracy gain over the reference algorithm in percentage points."""
     if (found := line.more_accurate) is None:
         return NONE
-    value, low, high = (  # and never "-0.0"
+    value, low, high = (  # adding 0.0 turns -0.0 into 0.0
         round(100.0 * each, 1) + 0.0 for each in (found.value, found.low, found.high)
     )
     bounds = f" [{low:+.1f}, {high:+.1f}]" if found.confidence else ""
@@ -261,7 +262,7 @@ def _points(line: Line) -> str:
 
 
 def steps(line: Line) -> str:
-    """Return the fewest and the most steps of a rank over all runs."""
+    """Return the range of step counts over all ranks and runs."""
     done = [count for row in line.group.rows for count in row.times.steps_per_rank]
     if not done:
         return NONE
@@ -270,7 +271,7 @@ def steps(line: Line) -> str:
 
 
 def shown_shares(group: Group) -> dict[str, float]:
-    """Return the shares of `TIME_COLUMNS`; empty where no step was taken."""
+    """Return the time fraction of each of `TIME_COLUMNS`; empty if no step ran."""
     shares = dict(group.shares)
     if shares:
         shares["other"] += shares.pop("snapshot")
@@ -316,7 +317,7 @@ def _median(of: Measure) -> Callable[[Line], str]:
 
 
 def _cost(of: Measure) -> Callable[[Line], str]:
-    """Return the cell of a median cost to the target; a dash if misses dominate."""
+    """Return a formatter for a median cost to target; a dash if it is infinite."""
 
     def cell(line: Line) -> str:
         cost = line.group.median_to_target(of)
@@ -326,14 +327,14 @@ def _cost(of: Measure) -> Callable[[Line], str]:
 
 
 def final_loss(line: Line) -> str:
-    """Return "0.528 ± 0.0071", with its standard error where it is of a sample."""
+    """Return the final loss, with its standard error if sampled: "0.528 ± 0.007"."""
     loss = number(line.group.median(lambda row: row.quality.loss))
     error = line.group.maximum(lambda row: row.quality.loss_error)
     return f"{loss} ± {error:.1g}" if error else loss
 
 
 def _extent(mean: Measure, most: Measure) -> Callable[[Line], str]:
-    """Return "1.24/7", the median of means and the largest of all runs."""
+    """Return a formatter for the median of run means and the maximum: "1.24/7"."""
 
     def cell(line: Line) -> str:
         average, largest = line.group.median(mean), line.group.maximum(most)
@@ -353,7 +354,7 @@ def _kilobytes(of: Measure) -> Callable[[Line], str]:
 
 
 def _weights(line: Line) -> str:
-    """Return the least and the largest push-sum weight of any run."""
+    """Return the range of push-sum weights over all runs."""
     least = min(line.group.values(lambda row: row.weights.least), default=None)
     most = line.group.maximum(lambda row: row.weights.most)
     if least is None:
@@ -384,18 +385,18 @@ _EXTRA = (
     ),
     Column("weights", f"least{DASH}most", _weights),
 )
-"""Columns that only some algorithms have something to say in."""
+"""Optional columns, for metrics that only some runs have."""
 
 
 def _present(lines: Sequence[Line], columns: Sequence[Column]) -> list[Column]:
-    """Return the columns that say anything about any of the lines."""
+    """Return the columns that have a value for at least one configuration."""
     return [
         column for column in columns if any(column.cell(line) != NONE for line in lines)
     ]
 
 
 def _families(lines: Sequence[Line]) -> list[str]:
-    """Return what staleness counts, family by family."""
+    """Return one note per staleness definition, naming the algorithms that use it."""
     found: dict[str, list[str]] = {}
     for line in lines:
         row = line.group.first
@@ -408,7 +409,7 @@ def _families(lines: Sequence[Line]) -> list[str]:
 
 
 def _common(of: Measure) -> Callable[[Line], str]:
-    """Return the value most runs have."""
+    """Return a formatter for the most common value among a configuration's runs."""
 
     def cell(line: Line) -> str:
         values = [int(value) for value in line.group.values(of)]

@@ -1,4 +1,4 @@
-"""The figure of where the time went, and how evenly ranks worked."""
+"""Figure of the time breakdown by category and the load balance across ranks."""
 
 from collections.abc import Iterator, Sequence
 
@@ -13,19 +13,19 @@ from dsgd_bench.report.records import Heading, Record, named
 from dsgd_bench.report.tables import TIME_COLUMNS, shown_shares
 
 DOTS = 200
-"""Most dots of a run. Of more ranks, in the order of their steps, evenly spaced ones
-are drawn, from the first to the last: 100,000 dots would make a page of 20 MB."""
+"""Maximum number of dots per run. With more ranks, evenly spaced quantiles of the step
+count are drawn, including both extremes; 100,000 dots would make a 20 MB page."""
 
 CAPTION = "where the ranks' time went, and how evenly they worked; all runs together."
 
 
 def has_data(lines: Lines) -> bool:
-    """Say whether it is known where time went."""
+    """Return whether any configuration has a time breakdown."""
     return any(line.group.shares for line in lines)
 
 
 def where_time_went(lines: Lines) -> Figure:
-    """Draw the shares of every point's time as bars, and the steps of its ranks."""
+    """Draw each configuration's time breakdown as a bar, and its steps per rank."""
     shown = [line for line in lines if line.group.shares]
     places, heads = _places(shown)
     height = 0.34 * (max(places) + 2) + 1.3
@@ -56,7 +56,7 @@ def where_time_went(lines: Lines) -> Figure:
 
 
 def _places(lines: Lines) -> tuple[list[float], list[tuple[float, str]]]:
-    """Return the height of every bar, and of a heading above each slowdown."""
+    """Return the y positions of the bars, and of the heading above each slowdown."""
     places: list[float] = []
     heads: list[tuple[float, str]] = []
     height, last = 0.0, None
@@ -72,7 +72,7 @@ def _places(lines: Lines) -> tuple[list[float], list[tuple[float, str]]]:
 
 
 def _work_shares(axes: Axes, lines: Lines, places: Sequence[float]) -> None:
-    """Draw the steps of at most `DOTS` ranks of each run over the mean of all ranks."""
+    """Draw step counts relative to the run's mean, for at most `DOTS` ranks per run."""
     ink = mpl.rcParams["text.color"]
     most = 1.0
     for line, place in zip(lines, places, strict=True):
@@ -92,7 +92,7 @@ def _work_shares(axes: Axes, lines: Lines, places: Sequence[float]) -> None:
 
 
 def records(lines: Lines) -> Iterator[Record]:
-    """Yield the steps of every rank of every run, with the shares of its point."""
+    """Yield each rank's step count per run, with its configuration's time breakdown."""
     return (
         {
             **named(line),

@@ -1,7 +1,7 @@
-"""A run as a timeline for Perfetto and Chrome: every rank, step by step.
+"""Timeline export of a run in the Chrome trace event format, for Perfetto and Chrome.
 
-The format is Chrome's *trace event format*, which https://ui.perfetto.dev opens, too:
-slices of microseconds on a track per rank, arrows between them, and numbers over time.
+The file can be opened at https://ui.perfetto.dev. It contains one track of slices per
+rank, flow events (arrows) between ranks, and counters. Times are in microseconds.
 """
 
 import json
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 MICROSECONDS, NANOSECONDS = 1e6, 1e9
 NOTES = ("loss", "staleness", "bytes_out", "age", "weight")
-"""What a click on a step shows."""
+"""Trace variables shown when a step is selected in the viewer."""
 
 Event = dict[str, Any]
 
@@ -34,13 +34,13 @@ def text(trace: "Trace", steps: int) -> str:
 
 
 def _end(trace: "Trace", steps: int) -> float:
-    """Return when the last of the steps that are shown ends, in seconds."""
+    """Return the latest end time of the exported steps, in seconds."""
     ends = (trace["start"] + trace["duration"])[:, :steps]
     return float(np.nanmax(ends, initial=0.0))
 
 
 def _tracks(trace: "Trace") -> Iterator[Event]:
-    """Yield the names of nodes and ranks."""
+    """Yield the metadata events that name nodes (processes) and ranks (threads)."""
     for rank, node in enumerate(_nodes(trace)):
         what = "server" if trace["serves"][rank] == 1 else "rank"
         for kind, name in (
@@ -61,9 +61,10 @@ def _nodes(trace: "Trace") -> list[int]:
 
 
 def _slices(trace: "Trace", steps: int) -> Iterator[Event]:
-    """Yield every step, and in it what its time was spent on.
+    """Yield a slice for each step, with a nested slice for each time category.
 
-    How often it went from one to another is not recorded, only how long each took.
+    The trace records only each category's total per step, not how they alternated, so
+    the nested slices appear in a fixed order.
     """
     starts, durations = trace["start"], trace["duration"]
     parts = [trace[name] for name in SPANS]
@@ -107,7 +108,7 @@ def _slice(name: str, begin: int, end: int) -> Event:
 
 
 def _arrows(trace: "Trace", steps: int) -> Iterator[Event]:
-    """Yield an arrow from each rank that was waited for to the end of the waiting."""
+    """Yield a flow event from each awaited rank to the end of the wait for it."""
     waits, nodes = trace["waited_for"][:, :steps], _nodes(trace)
     before = sum(trace[name] for name in SPANS[: SPANS.index("waiting") + 1])
     ends = trace["start"] + before
@@ -122,7 +123,7 @@ def _arrows(trace: "Trace", steps: int) -> Iterator[Event]:
 
 
 def _curves(trace: "Trace", end: float) -> Iterator[Event]:
-    """Yield loss and consensus distance of the models at the evaluation points."""
+    """Yield counter events for loss and consensus distance at each evaluation point."""
     for name in ("loss_of_mean", "consensus_distance"):
         for time, value in zip(trace["moment_time"], trace[name], strict=True):
             if time <= end and np.isfinite(value):

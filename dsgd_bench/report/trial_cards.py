@@ -1,4 +1,4 @@
-"""What the page has of every single trial: how to repeat it, and how it went."""
+"""Per-trial cards of the HTML page: outcome, details and commands to reproduce."""
 
 import shlex
 from collections.abc import Iterator
@@ -17,9 +17,9 @@ from dsgd_bench.report.numbers import number
 from dsgd_bench.report.study import Study
 
 BARS = 50
-"""Bars of staleness at most; where more values occur, neighbors share one."""
+"""Maximum number of staleness histogram bins; a wider range gets wider bins."""
 LOWEST = 0.02
-"""Height of the bar of a rare staleness, over that of the most frequent: still seen."""
+"""Minimum height of a non-empty bin relative to the tallest, to keep it visible."""
 
 RULES = {
     "all-workers": "all workers held the model that met the target",
@@ -39,29 +39,29 @@ LEGACY = (
 
 @dataclass(frozen=True)
 class Card:
-    """One trial.
+    """The values displayed for one trial.
 
     Attributes
     ----------
     point : int
-        Row of the table of results that it belongs to, from 0.
+        Zero-based index of the trial's configuration in `Study.lines`.
     id, name, outcome : str
-        Its folder; which one it is, and how it ended, in words.
+        The trial id, a readable label, and a description of how the trial ended.
     settings : str
-        As a study file.
+        The trial's settings, formatted as a study file.
     commands : str
-        What repeats it, and what shows its steps; empty without a trace.
+        Commands that rerun the trial and export its timeline; empty without a trace.
     until : str
-        When the last worker ended, seconds; empty if no step was taken.
+        Time at which the last worker finished, in seconds; empty if no step was taken.
     blocked : str
-        The address of a picture of that time.
+        Data URI of the heat map of blocked time up to `until`.
     staleness, bars : str
-        Its extent in words, and the shares of its values as an SVG path within 1 x 1;
-        empty without any.
+        The range and mean of the staleness as text, and its histogram as an SVG path
+        in the unit square; both empty if no staleness was recorded.
     checks : str
-        How many checks pass or fail; empty if it has not finished.
+        Number of verification checks that pass or fail; empty for an unfinished trial.
     failures : tuple of str
-        Those that fail, a sentence each.
+        One message per failed check.
     timing : tuple of (str, str)
         Labels and values that explain the time to target; empty without a target.
     """
@@ -82,7 +82,7 @@ class Card:
 
 
 def of(study: Study) -> Iterator[Card]:
-    """Yield a card for every trial, point by point."""
+    """Yield a card for every trial, ordered by configuration."""
     verified = {each.trial_id: each for each in study.verified}
     for point, line in enumerate(study.lines):
         for row in line.group.rows:
@@ -173,11 +173,11 @@ def _extent(staleness: Staleness) -> str:
 
 
 def _bars(staleness: Staleness) -> str:
-    """Return a path of bars, the highest of height 1, that begins with staleness 0."""
+    """Return the staleness histogram as an SVG path, from 0 and scaled to height 1."""
     if not staleness.counts:
         return ""
     values, counts = np.array(staleness.counts).T
-    values = np.maximum(values, 0)  # a damaged trace may have others
+    values = np.maximum(values, 0)  # a damaged trace may have negative values
     width = -(-(int(values[-1]) + 1) // BARS)
     heights = np.bincount(values // width, counts) / counts.sum()
     heights = np.maximum(heights / heights.max(), LOWEST * (heights > 0.0))

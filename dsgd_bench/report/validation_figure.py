@@ -1,4 +1,4 @@
-"""The figure of what was measured and simulated: errors, and staleness of both."""
+"""Simulator validation figure: error in time per epoch, and staleness distributions."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -20,18 +20,18 @@ CAPTION = (
     " gradients that are at most so stale."
 )
 BANDS = (5.0, 15.0)
-"""Per cent: what half of the points, and all of them, are to stay within."""
+"""Accuracy goals in percent, for half of the configurations and for all of them."""
 BROAD: dict[str, Any] = {"linewidth": 5.0, "alpha": 0.35}
-"""How measured shares are drawn: the simulated ones lie upon them."""
+"""Wide, translucent line style of measured CDFs; simulated ones are drawn on top."""
 
 
 def has_data(pairs: Sequence[Pair]) -> bool:
-    """Say whether any pair has an error to draw."""
+    """Return whether the simulation error is known for any pair."""
     return any(pair.error is not None for pair in pairs)
 
 
 def simulated_beside_measured(pairs: Sequence[Pair]) -> Figure:
-    """Draw the errors against the number of ranks, then a panel per stale algorithm."""
+    """Draw error versus rank count, and a panel for each algorithm with staleness."""
     stale = _stale(pairs)
     figure = Figure(figsize=(5.6 + 3.4 * len(stale), 4.2), layout="constrained")
     widths = (1.5, *(1.0 for _ in stale))
@@ -54,7 +54,7 @@ def simulated_beside_measured(pairs: Sequence[Pair]) -> Figure:
 
 
 def _errors(axes: Axes, pairs: Sequence[Pair], look: looks.Series) -> None:
-    """Draw every error; algorithms side by side where they have the same ranks."""
+    """Draw each pair's error, offsetting algorithms that have the same rank count."""
     ink = mpl.rcParams["text.color"]
     sizes = sorted({pair.measured.group.first.trial.ranks for pair in pairs})
     places = {size: place for place, size in enumerate(sizes)}
@@ -91,9 +91,9 @@ def _errors(axes: Axes, pairs: Sequence[Pair], look: looks.Series) -> None:
 
 
 def _stale(pairs: Sequence[Pair]) -> dict[str, list[Pair]]:
-    """Return the pairs with staleness, by algorithm, of a middle number of ranks.
+    """Return each algorithm's pairs with varying staleness, at its median rank count.
 
-    With few ranks there is little of it, and with many a slow one is one of many.
+    With few ranks there is little staleness, and with many a straggler matters little.
     """
     found: dict[str, list[Pair]] = {}
     for pair in pairs:
@@ -111,7 +111,7 @@ def _varies(pair: Pair) -> bool:
 
 
 def _staleness(axes: Axes, pairs: Sequence[Pair], colors: dict[str, str]) -> None:
-    """Draw both shares of every slowdown, on a scale that shows small and large."""
+    """Draw the measured and simulated staleness CDFs per slowdown, on a log axis."""
     for pair in pairs:
         values, measured, simulated = shares(pair.measured.group, pair.simulated.group)
         color = colors[_slowdown(pair)]
@@ -146,7 +146,7 @@ def _names(look: looks.Series) -> list[Line2D]:
 
 
 def records(pairs: Sequence[Pair]) -> list[Record]:
-    """Return the error of every pair, and its shares of every staleness."""
+    """Return each pair's error and its measured and simulated staleness CDFs."""
     return [
         {
             **named(pair.measured),
@@ -162,7 +162,7 @@ def records(pairs: Sequence[Pair]) -> list[Record]:
 
 
 def _stairs(pair: Pair) -> list[tuple[float | None, ...]]:
-    """Return every staleness and both shares of it; one of None where there is none."""
+    """Return (staleness, measured CDF, simulated CDF) rows, or one row of None."""
     found = shares(pair.measured.group, pair.simulated.group)
     return [*zip(*(each.tolist() for each in found), strict=True)] or [(None,) * 3]
 

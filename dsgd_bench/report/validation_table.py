@@ -1,4 +1,4 @@
-"""Simulated beside measured: how far a simulation may be trusted, as a table."""
+"""Simulator validation table: simulated versus measured results."""
 
 import csv
 import io
@@ -18,23 +18,23 @@ NOTES = (
     "distance: Kolmogorov and Smirnov's, the largest difference between the shares of"
     " gradients that are at most so stale; 0 if all are equal, 1 at most.",
 )
-"""How to read the table, a sentence each."""
+"""Explanatory notes printed below the table."""
 STEADY = (
     "where gradients always take the same time, ranks keep step in virtual time, and"
     " staleness can be far off: set compute.distribution and compute.variation."
 )
-"""What else to know where staleness was simulated with constant gradient times."""
+"""Additional note for staleness that was simulated with constant gradient times."""
 
 
 def pairs(studies: Sequence[Study]) -> list[Pair]:
-    """Return the points that were both measured and simulated."""
+    """Return the configurations that were both measured and simulated."""
     return validation.pairs(
         (study.folder.resolve(), line) for study in studies for line in study.lines
     )
 
 
 def table(studies: Sequence[Study]) -> Table | None:
-    """Return the table of all studies; None if nothing was measured and simulated."""
+    """Return the table for all studies; None if there is no measured/simulated pair."""
     found = pairs(studies)
     if not found:
         return None
@@ -57,7 +57,7 @@ def table(studies: Sequence[Study]) -> Table | None:
 
 
 def notes(studies: Sequence[Study]) -> list[str]:
-    """Return the errors of all pairs in a sentence, and how to read the table."""
+    """Return a summary of the median and worst error, and the explanatory notes."""
     found = pairs(studies)
     off = validation.errors(found)
     how = [*NOTES, *([STEADY] if any(map(_steady, found)) else [])]
@@ -74,7 +74,7 @@ def notes(studies: Sequence[Study]) -> list[str]:
 
 
 def comma_separated(studies: Sequence[Study]) -> str:
-    """Return one CSV line per pair, headers with units."""
+    """Return CSV text with one row per pair and units in the headers."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(

@@ -46,8 +46,8 @@ class Verdict:
     Attributes
     ----------
     condition : str
-        Case and slowdown in words; empty for a study's only condition, if that has no
-        slowdown.
+        Label of the case and slowdown; empty if the study has only one condition and
+        no slowdown.
     lines : tuple of Line
         All configurations of the condition, the control included, best first.
     sentence : str
@@ -164,7 +164,7 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
 
 
 def note(verdicts: Sequence[Verdict]) -> str:
-    """Return the limits that all rankings of a study share, or ``""``."""
+    """Return the caveats that apply to all rankings of a study, or ``""``."""
     decided = [v for v in verdicts if v.winner]
     rows = [row for v in decided for line in v.lines for row in line.group.rows]
     parts = []
@@ -308,7 +308,7 @@ def _speedup(winner: Line, other: Line) -> str:
 
 
 def _failure(line: Line) -> str:
-    """Return the predicate that explains why a configuration has no finite time."""
+    """Return a verb phrase explaining why a configuration has no finite time."""
     group, runs = line.group, len(line.group.rows)
     if group.statuses["diverged"] == runs:
         return "diverges"
@@ -321,7 +321,7 @@ def _failure(line: Line) -> str:
 def _certainty(
     winner: Line, rivals: Sequence[Line], tied: Sequence[Line]
 ) -> tuple[Certainty, str]:
-    """Return the certainty of the winner's lead, and the same in words."""
+    """Return the certainty of the winner's lead, and a phrase describing it."""
     counts = sorted({len(line.group.rows) for line in (winner, *rivals)})
     if counts == [1]:
         certainty = Certainty.TIE if tied else Certainty.SINGLE_RUN
@@ -355,7 +355,7 @@ def _is_tied(winner: Line, other: Line) -> bool:
     lead = leader.runner_up if leader else None
     if lead and lead.significant:
         return False
-    equal = isclose(seconds(winner), seconds(other))  # simulated times, to rounding
+    equal = isclose(seconds(winner), seconds(other))  # simulated times can be equal
     return equal or bool(lead and lead.below_resolution and seconds(other) < inf)
 
 
@@ -411,7 +411,7 @@ def _has_target(line: Line) -> bool:
 
 
 def _has_result(line: Line) -> bool:
-    """Return whether no run crashed or is unreadable, which leaves its time unknown."""
+    """Return False if any run crashed or is unreadable, so that its time is unknown."""
     return not any(row.status in ("crashed", "unreadable") for row in line.group.rows)
 
 

@@ -87,7 +87,7 @@ def _charge(row: Row) -> float | None:
 
 
 def _ratio(one: float | None, other: float | None) -> float:
-    """Return `one` over `other`; 1 if either is unknown or not positive."""
+    """Return ``one / other``, or 1 if either is unknown, infinite or not positive."""
     if one is None or other is None or not (0.0 < one < inf and 0.0 < other < inf):
         return 1.0
     return one / other

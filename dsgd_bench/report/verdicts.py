@@ -1,4 +1,4 @@
-"""What became of the papers' expectations, for terminal, Markdown and page."""
+"""Checks against the papers' expectations, rendered for terminal, Markdown and HTML."""
 
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
@@ -11,13 +11,13 @@ from dsgd_bench.report.tables import Column, Table
 
 TITLE = "What the papers expect"
 MARKS = {HOLDS: "+", FAILS: "!", FEW: "?", OPEN: "?"}
-"""What a line of the terminal begins with, by verdict."""
+"""Prefix of a terminal line, by verdict."""
 WIDEST = 100
-"""Characters up to which a line of text is easy to read."""
+"""Maximum line width in characters, for readability."""
 
 
 def terminal(answers: Sequence[Answer], columns: int) -> list[str]:
-    """Return a line per expectation, and one per finding that does not hold."""
+    """Return terminal text for each expectation and each failed or open finding."""
     if not answers:
         return []
     lines = [f"{TITLE}: {total(answers)}"]
@@ -36,7 +36,7 @@ def terminal(answers: Sequence[Answer], columns: int) -> list[str]:
 
 
 def markdown(answers: Sequence[Answer]) -> str:
-    """Return the same as a list, with all sources; empty without any."""
+    """Return the expectations and their sources as a Markdown list, or ``""``."""
     if not answers:
         return ""
     lines = [f"### {TITLE}", "", f"{total(answers)}.", ""]
@@ -56,7 +56,7 @@ def markdown(answers: Sequence[Answer]) -> str:
 
 
 def table(answer: Answer) -> Table:
-    """Return a line per finding, for the page: what was measured, expected, and why."""
+    """Return the HTML page's table of findings: measured, expected, verdict, reason."""
     unit = answer.expectation.unit
     columns = (
         Column("case", "", str, left=True),
@@ -86,7 +86,7 @@ def count(answer: Answer) -> str:
 
 
 def measured(finding: Finding, answer: Answer) -> str:
-    """Return "1.32 x own epoch, expected 0.85 to 1.41: why"; only why if unmeasured."""
+    """Return "1.32 x own epoch, expected 0.85 to 1.41: reason", or only the reason."""
     if finding.measured is None:
         return finding.why
     unit = answer.expectation.unit
@@ -95,7 +95,7 @@ def measured(finding: Finding, answer: Answer) -> str:
 
 
 def expected(finding: Finding) -> str:
-    """Return the range in words: "0.85 to 1.41", "at most 5", "at least 1"."""
+    """Format the expected range: "0.85 to 1.41", "at most 5" or "at least 1"."""
     if finding.low is None and finding.high is None:
         return NONE
     if finding.low is None:
@@ -108,7 +108,7 @@ def expected(finding: Finding) -> str:
 
 
 def total(answers: Sequence[Answer]) -> str:
-    """Return how many findings there are of each verdict."""
+    """Return a summary of the number of findings with each verdict."""
     words = {HOLDS: "hold", FAILS: "do not", FEW: FEW, OPEN: OPEN}
     counts = {
         verdict: sum(len(answer.having(verdict)) for answer in answers)
@@ -123,7 +123,7 @@ def total(answers: Sequence[Answer]) -> str:
 
 
 def _reasons(answers: Iterable[Answer]) -> Iterator[tuple[str, str]]:
-    """Yield every reason why something could not be judged, once per expectation."""
+    """Yield each distinct reason why an expectation could not be checked."""
     for answer in answers:
         reasons: dict[str, list[str]] = {}
         for finding in answer.having(OPEN):
@@ -135,7 +135,7 @@ def _reasons(answers: Iterable[Answer]) -> Iterator[tuple[str, str]]:
 
 
 def _range(answer: Answer) -> str:
-    """Return the least and the largest number measured."""
+    """Return a sentence giving the range of the measured values, or ``""``."""
     values = [f.measured for f in answer.findings if f.measured is not None]
     if not values:
         return ""

@@ -1,4 +1,4 @@
-"""What verification found, for terminal, Markdown and page."""
+"""Results of trace verification, rendered for terminal, Markdown and HTML."""
 
 import textwrap
 from collections.abc import Iterator, Sequence
@@ -10,7 +10,7 @@ from dsgd_bench.report.tables import Column, Table
 
 TITLE = "Verification"
 WIDEST = 100
-"""Characters up to which a line of text is easy to read."""
+"""Maximum line width in characters, for readability."""
 HEADS = tuple(
     Column(name, "", str, left=True)
     for name in ("trial", "check", "found", "expected", "because")
@@ -18,7 +18,7 @@ HEADS = tuple(
 
 
 def terminal(verified: Sequence[Verification], columns: int) -> list[str]:
-    """Return one line, and one more per check that does not hold."""
+    """Return a summary line, followed by one entry per failed check."""
     if not verified:
         return []
     lines = [f"{TITLE}: {summary(verified)}"]
@@ -35,7 +35,7 @@ def terminal(verified: Sequence[Verification], columns: int) -> list[str]:
 
 
 def markdown(verified: Sequence[Verification]) -> str:
-    """Return the same as a sentence, or a table; empty without finished trials."""
+    """Return a Markdown summary and table of failures; empty if no trial finished."""
     if not verified:
         return ""
     parts = [f"### {TITLE}", f"{summary(verified)}."]
@@ -46,7 +46,7 @@ def markdown(verified: Sequence[Verification]) -> str:
 
 
 def table(verified: Sequence[Verification]) -> Table | None:
-    """Return a line per check that fails; None if all pass."""
+    """Return a table with one row per failed check; None if all checks pass."""
     cells = tuple(
         (f"{trial.label} ({trial.trial_id})", *_cells(check))
         for trial, check in _failures(verified)
@@ -55,7 +55,7 @@ def table(verified: Sequence[Verification]) -> Table | None:
 
 
 def summary(verified: Sequence[Verification]) -> str:
-    """Return "412 checks of 20 finished trials, all pass", or how many do not."""
+    """Return "412 checks of 20 finished trials, all pass", or the failure counts."""
     checks = sum(len(trial.checks) for trial in verified)
     trials = f"{len(verified)} finished trial{'s' * (len(verified) != 1)}"
     broken = [trial for trial in verified if trial.failed]
@@ -66,7 +66,7 @@ def summary(verified: Sequence[Verification]) -> str:
 
 
 def told(check: Check) -> str:
-    """Return what a check has found: "steps: found 3, expected 4 (the budget)"."""
+    """Format the result of a check: "steps: found 3, expected 4 (the budget)"."""
     return f"{check.name}: found {check.found}, expected {check.expected} ({check.why})"
 
 

@@ -1,6 +1,7 @@
-"""What a reader must know before believing a table: one closed list of warnings.
+"""Report warnings: checks for conditions that make a study's results unreliable.
 
-Each is a sentence or two with a cause, an effect on the numbers, and a remedy.
+`CHECKS` lists them all. Each message states the cause, its effect on the results, and a
+remedy.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -21,25 +22,25 @@ from dsgd_bench.report.numbers import number
 from dsgd_bench.report.provenance_warnings import mixed_machines, mixed_provenance
 
 PASSIVE = "passive"
-"""The progress verdict under which one-sided operations need no help."""
+"""Preflight verdict meaning that passive-target RMA needs no progress thread."""
 SHORT_RECORDINGS = "short-recordings"
-"""The kind of warning that a recommendation prints, too."""
+"""Kind of the warning about recordings, which ``recommend`` also prints."""
 DOUBT = 2.0
-"""Standard errors of a loss within which it may as well be on a target's other side."""
+"""Number of standard errors within which a loss may be on either side of the target."""
 COARSE = 0.1
 """Resolution, as a fraction of the time to target, above which a report warns."""
 
 
 @dataclass(frozen=True)
 class Caution:
-    """One warning: its kind, a name from `CHECKS`, and what it says."""
+    """A report warning: its kind, such as a key of `CHECKS`, and its message."""
 
     kind: str
     text: str
 
 
 def crashed(evidence: Evidence) -> Iterator[str]:
-    """Name runs that ended by a crash."""
+    """Warn about runs that crashed."""
     for line, rows in _with_status(evidence, "crashed"):
         reason = next((row.reason for row in rows if row.reason), "")
         yield (
@@ -51,7 +52,7 @@ def crashed(evidence: Evidence) -> Iterator[str]:
 
 
 def nameless(evidence: Evidence) -> Iterator[str]:
-    """Name failed trials whose settings cannot be read."""
+    """Warn about failed trials whose settings cannot be read."""
     for folder, reason in evidence.collected.nameless:
         yield (
             f"{folder} failed{_because(reason)}, and its {JOB} cannot be read: the"
@@ -60,7 +61,7 @@ def nameless(evidence: Evidence) -> Iterator[str]:
 
 
 def copied(evidence: Evidence) -> Iterator[str]:
-    """Name copies of trials, which are not counted."""
+    """Warn about duplicate trial folders, which are not counted."""
     for folder in evidence.collected.copies:
         yield (
             f"{folder} is a copy of a trial that lies beside it, and is not counted."
@@ -69,7 +70,7 @@ def copied(evidence: Evidence) -> Iterator[str]:
 
 
 def unreadable(evidence: Evidence) -> Iterator[str]:
-    """Name trials whose trace is missing or damaged."""
+    """Warn about trials whose trace is missing or damaged."""
     for path, problem in evidence.collected.unreadable:
         yield (
             f"{path} cannot be read ({problem}). The run counts as failed. Delete its"
@@ -78,7 +79,7 @@ def unreadable(evidence: Evidence) -> Iterator[str]:
 
 
 def unfinished(evidence: Evidence) -> Iterator[str]:
-    """Count trials that are still running or were interrupted."""
+    """Warn about trials that are still running or were interrupted."""
     count = len(evidence.collected.unfinished)
     if count:
         yield (
@@ -89,7 +90,7 @@ def unfinished(evidence: Evidence) -> Iterator[str]:
 
 
 def diverged(evidence: Evidence) -> Iterator[str]:
-    """Name runs whose loss left the finite numbers."""
+    """Warn about runs whose loss became infinite or NaN."""
     for line, rows in _with_status(evidence, "diverged"):
         advice = divergence_advice(rows[0].trial.settings)
         yield (
@@ -99,7 +100,7 @@ def diverged(evidence: Evidence) -> Iterator[str]:
 
 
 def unreached(evidence: Evidence) -> Iterator[str]:
-    """Name points where no run reached the target, in one sentence per target."""
+    """Warn, once per target, about configurations in which no run reached it."""
     found: dict[str, list[str]] = {}
     for line in evidence.lines:
         target = line.group.first.trial.target
@@ -115,7 +116,7 @@ def unreached(evidence: Evidence) -> Iterator[str]:
 
 
 def flatters(evidence: Evidence) -> Iterator[str]:
-    """Name configurations in which only some runs reached the target."""
+    """Warn about configurations in which only some runs reached the target."""
     for line in evidence.lines:
         group = line.group
         misses = sum(map(missed, group.rows))
@@ -128,7 +129,7 @@ def flatters(evidence: Evidence) -> Iterator[str]:
 
 
 def doubtful(evidence: Evidence) -> Iterator[str]:
-    """Say where all training samples might have told otherwise of the target."""
+    """Warn if sampling error in the loss may decide whether the target was reached."""
     groups = [line.group for line in evidence.lines if not line.is_control]
     rows = [row for group in groups for row in group.rows if _in_doubt(row)]
     if rows:
@@ -142,7 +143,7 @@ def doubtful(evidence: Evidence) -> Iterator[str]:
 
 
 def mixed_evaluation(evidence: Evidence) -> Iterator[str]:
-    """Say where losses of a sample stand beside losses of all training samples."""
+    """Warn if some runs were evaluated on a sample and others on all training data."""
     errors = [row.quality.loss_error for row in evidence.rows]
     sampled = sum(1 for error in errors if error)
     if sampled and 0.0 in errors:
@@ -155,7 +156,7 @@ def mixed_evaluation(evidence: Evidence) -> Iterator[str]:
 
 
 def few_repeats(evidence: Evidence) -> Iterator[str]:
-    """Say where there are too few runs for a confidence interval."""
+    """Warn if a configuration has too few runs for a confidence interval."""
     runs = [len(line.group.rows) for line in evidence.lines]
     fewest = min(runs, default=MIN_RUNS)
     if fewest < MIN_RUNS:
@@ -167,7 +168,7 @@ def few_repeats(evidence: Evidence) -> Iterator[str]:
 
 
 def oversubscribed(evidence: Evidence) -> Iterator[str]:
-    """Say where there are more ranks than cores."""
+    """Warn if ranks had to share CPU cores."""
     rows = [row for row in evidence.rows if row.origin.oversubscribed]
     if not rows:
         return
@@ -191,7 +192,7 @@ def oversubscribed(evidence: Evidence) -> Iterator[str]:
 
 
 def shared_gpus(evidence: Evidence) -> Iterator[str]:
-    """Say where ranks took turns on a GPU."""
+    """Warn if ranks shared a GPU without NVIDIA's Multi-Process Service (MPS)."""
     gpus = [gpu for row in evidence.rows for gpu in row.origin.gpus]
     most = max((gpu.ranks for gpu in gpus if not gpu.mps), default=1)
     if most > 1:
@@ -204,7 +205,7 @@ def shared_gpus(evidence: Evidence) -> Iterator[str]:
 
 
 def _shared_cores(row: Row) -> str:
-    """Say in a few words which cores the ranks of a run shared."""
+    """Return a short phrase describing how the ranks of a run shared cores."""
     places = row.origin.placement
     cores = row.origin.cores or row.origin.cores_allowed
     if places and not all(place.shares for place in places):
@@ -215,7 +216,7 @@ def _shared_cores(row: Row) -> str:
 
 
 def known_bugs(evidence: Evidence) -> Iterator[str]:
-    """Name bugs of the MPI library that the runs could have met."""
+    """Warn about known MPI library bugs that could have affected the runs."""
     found: dict[str, int] = {}
     for row in evidence.rows:
         for sentence in row.origin.known_bugs:
@@ -228,7 +229,7 @@ def known_bugs(evidence: Evidence) -> Iterator[str]:
 
 
 def needs_help(evidence: Evidence) -> Iterator[str]:
-    """Say whether a target that computes needed help to answer."""
+    """Warn if the MPI library lacked asynchronous passive-target RMA progress."""
     rows = [
         row
         for row in evidence.rows
@@ -255,7 +256,7 @@ def needs_help(evidence: Evidence) -> Iterator[str]:
 
 
 def interrupted(evidence: Evidence) -> Iterator[str]:
-    """Say which runs were stopped and went on later."""
+    """Warn about runs that were stopped and resumed from a checkpoint."""
     rows = [row for row in evidence.rows if row.interruptions]
     if rows:
         most = max(row.interruptions for row in rows)
@@ -269,7 +270,7 @@ def interrupted(evidence: Evidence) -> Iterator[str]:
 
 
 def unsaid(evidence: Evidence) -> Iterator[str]:
-    """Name algorithms that say less of themselves than is asked."""
+    """Warn about algorithms whose declared `Facts` are incomplete or not stored."""
     facts = {row.trial.algorithm: row.trial.facts for row in evidence.rows}
     for kind, known in facts.items():
         if known is None or (isinstance(known, StoredAlgorithm) and not known.complete):
@@ -286,7 +287,7 @@ def unsaid(evidence: Evidence) -> Iterator[str]:
 
 
 def coarse_copies(evidence: Evidence) -> Iterator[str]:
-    """Name the run whose time to target has the coarsest resolution."""
+    """Warn about the coarsest time to target if its resolution exceeds `COARSE`."""
     gaps = {
         row.target.gap / row.target.seconds: row
         for row in evidence.rows
@@ -329,7 +330,7 @@ CHECKS: dict[str, Callable[[Evidence], Iterator[str]]] = {
     "mixed-evaluation": mixed_evaluation,
     "few-repeats": few_repeats,
 }
-"""All warnings there are, gravest first."""
+"""Registry of warning checks by kind, most severe first."""
 
 
 def cautions(evidence: Evidence) -> list[Caution]:
@@ -353,7 +354,7 @@ def _active(progress: Mapping[str, Any]) -> set[str]:
 
 
 def _in_doubt(row: Row) -> bool:
-    """Tell whether a run's lowest loss is as near to the target as its error."""
+    """Return whether the lowest loss is within `DOUBT` standard errors of target."""
     target = row.trial.factors.get("measure.target.loss")
     losses = [loss for _, loss in row.quality.curve]
     error = row.quality.loss_error
@@ -378,7 +379,7 @@ def _runs(rows: Sequence[Row], line: Line) -> str:
 
 
 def _name(line: Line) -> str:
-    """Return how the table names the line."""
+    """Return a configuration's label: its case, algorithm and slowdown."""
     words = [line.case, line.algorithm]
     if line.group.first.trial.slowdown != "none":
         words.append(line.group.first.trial.slowdown)

@@ -1,4 +1,4 @@
-"""The figure of the winners: a cell for every pair of conditions, by who is first."""
+"""Winner map figure: the fastest algorithm on a grid of two swept settings."""
 
 import textwrap
 from collections import Counter
@@ -23,23 +23,23 @@ CAPTION = (
     f" sooner than {REFERENCE}: the more, the stronger the color."
 )
 LETTERS = 13
-"""Of an algorithm's name on one line of a cell."""
+"""Maximum number of characters per line of an algorithm's name in a cell."""
 
 PAPER, PALE, FULL = "#ffffff", 0.3, 3.0
-"""A cell has no color where no algorithm reached the target, so much of its winner's
-where that gains nothing, and all of it where it gains so many times."""
+"""Color of a cell without a winner, strength of the winner's color at a speedup of 1,
+and the speedup at which the color reaches full strength."""
 
 Edge = tuple[tuple[float, float], tuple[float, float]]
-"""A line from x to x and from y to y."""
+"""A line segment as ``((x0, x1), (y0, y1))``."""
 
 
 def winners(found: WinnerMap) -> Figure:
-    """Draw a colored cell per pair of conditions, with the winner's name in it."""
+    """Draw one colored cell per pair of values, labeled with the winner's name."""
     across, down = found.values(0), found.values(1)
     size = (1.4 + 1.25 * len(across), 1.1 + 0.75 * len(down))
     figure = Figure(figsize=size, layout="constrained")
     axes = figure.subplots()
-    # those with most cells first: their colors are the most different
+    # The most frequent winners get the first, most distinguishable colors.
     cells = Counter(cell.winner for cell in found.cells.values())
     style = looks.series([name for name, _ in cells.most_common() if name])
     for (x, y), cell in found.cells.items():
@@ -60,7 +60,7 @@ def winners(found: WinnerMap) -> Figure:
 
 
 def _tint(color: str, cell: Cell) -> str:
-    """Return the color of a winner, the paler the less it gains."""
+    """Return the winner's color, paler for a smaller speedup."""
     gained = FULL if cell.gain is None else max(cell.gain, 1.0)
     share = PALE + (1 - PALE) * min(1.0, log(gained) / log(FULL))
     full, paper = np.array(to_rgb(color)), np.array(to_rgb(PAPER))
@@ -68,7 +68,7 @@ def _tint(color: str, cell: Cell) -> str:
 
 
 def _words(cell: Cell) -> str:
-    """Return the name of a winner, in lines that fit into a cell, and its gain."""
+    """Return a cell's label: the winner's name, wrapped to fit, and its speedup."""
     lines = textwrap.wrap(cell.winner or "not reached", LETTERS)
     return "\n".join(filter(None, (*lines, winners_table.gain(cell))))
 
@@ -95,7 +95,7 @@ def _edges(found: WinnerMap) -> Iterator[Edge]:
 
 
 def records(found: WinnerMap) -> list[Record]:
-    """Return the winner of every cell, and how many times sooner it is."""
+    """Return each cell's winner and its speedup over the reference algorithm."""
     across, down = found.keys
     return [
         {

@@ -1,4 +1,4 @@
-"""The map of winners as a table, and the names and units of what it varies."""
+"""Winner map table: the fastest algorithm on a grid of two swept settings."""
 
 from functools import partial
 
@@ -18,28 +18,28 @@ NAMES = {
     "network.wire_bytes": ("model", "B"),
     "slowdown.factor": ("slowdown", TIMES),
 }
-"""What settings are called, and their units; others have the names of studies."""
+"""Display name and unit of common settings; others are shown by their study key."""
 
 
 def name(key: str) -> str:
-    """Return what a setting is called."""
+    """Return the display name of a setting."""
     return NAMES[key][0] if key in NAMES else key
 
 
 def value(key: str, found: float) -> str:
-    """Return a value of a setting with its unit."""
+    """Format the value of a setting with its unit."""
     unit = NAMES[key][1] if key in NAMES else ""
     return scaled(found, unit) if unit else f"{found:.6g}"
 
 
 def gain(cell: Cell) -> str:
-    """Return "2.1 x"; nothing where the reference itself is first, or has no time."""
+    """Return the speedup as "2.1 x"; empty if the reference wins or has no time."""
     found = None if cell.lines[0].is_reference else cell.gain
     return "" if found is None else f"{number(found)} {TIMES}"
 
 
 def table(found: WinnerMap) -> Table:
-    """Return the first algorithm under all conditions, the largest values on top."""
+    """Return the table of winners, with the rows in descending order of value."""
     across, down = found.keys
     columns = [Column(name(down), "", partial(value, down), left=True)]
     columns += [
@@ -56,27 +56,27 @@ def _cell(found: WinnerMap, across: float, down: float) -> str:
 
 
 def notes(found: WinnerMap) -> list[str]:
-    """Return how to read the table."""
+    """Return the explanatory note printed below the table."""
     target = next(iter(found.cells.values())).lines[0].group.first.trial.target
     goal = "at the target" if target else "through an epoch"
     return [f"Who is {goal} first, and how many times sooner than {REFERENCE}."]
 
 
 def of(study: Study) -> WinnerMap | None:
-    """Return the map of a study, if it has one."""
+    """Return a study's winner map, or None if it does not sweep two settings."""
     return winner_map(study.lines)
 
 
 def _setting(key: str, found: float) -> str:
-    """Return a setting with its value, as a sentence has it."""
+    """Return a setting and its value as a phrase, such as "a latency of 1 ms"."""
     amount = value(key, found)
     return f"{amount} ranks" if key == "ranks" else f"a {name(key)} of {amount}"
 
 
 def border(found: WinnerMap, place: Place) -> list[str]:
-    """Return who is first at a place of the map, and the nearest change of that.
+    """Describe the winner at `place` and the nearest setting with a different winner.
 
-    Nothing if it is not on the map.
+    Return an empty list if `place` is not on the map.
     """
     if place not in found.cells:
         return []
