@@ -1,4 +1,4 @@
-"""The table of algorithms, written by hand; each file is one of them."""
+"""Registry of the built-in algorithms, maintained by hand; one module per algorithm."""
 
 from dsgd_bench.algorithms.base import Algorithm, adopted
 from dsgd_bench.spec.offers import Offers
@@ -52,4 +52,4 @@ ALGORITHMS = Offers[Algorithm](
     },
     adopted,
 )
-"""Name -> module and function; it is imported when it is asked for."""
+"""Algorithm name -> "module.function". A module is imported on first lookup."""

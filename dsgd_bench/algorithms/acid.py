@@ -1,31 +1,31 @@
-"""A2CiD2: AD-PSGD whose models flow into momentum copies and back, and agree sooner.
+"""A2CiD2: AD-PSGD with a continuous local momentum that accelerates consensus.
 
 A. Nabli, E. Belilovsky and E. Oyallon, "A2CiD2: Accelerating asynchronous communication
 in decentralized deep learning", NeurIPS 2023 (arXiv:2306.08289), Algorithm 1. Worker i
-has a copy y_i = x_i at the start; D is the time since its last event, in gradients
-per worker:
+keeps a momentum variable y_i, initially x_i. D is the time since the worker's last
+event, measured in gradients per worker:
 
     before any event, with c = (1 - exp(-2 kappa D)) / 2 and the old values
         x_i  <-  x_i + c (y_i - x_i);      y_i  <-  y_i + c (x_i - y_i)
-    one gradient
-        g     =  gradient of F at x_i, as it is now
-    an exchange with a uniformly random neighbor j, both mixed up to the same time
+    gradient computation
+        g     =  gradient of F at the current x_i
+    exchange with a uniformly random neighbor j, after mixing both to the same time
         d     =  x_i - x_j
         x_i  <-  x_i - d / 2;              y_i  <-  y_i - alpha d;     j with -d
-    the gradient, after the exchange, on i alone
+    gradient step, after the exchange, on worker i only
         x_i  <-  x_i - lr g;               y_i  <-  y_i - lr g
 
-kappa = 1 / (2 sqrt(chi1 chi2)) and alpha = sqrt(chi1 / chi2) / 2: `constants`. With
-kappa = 0 this is `adpsgd`, and on a complete graph too, where alpha is 1/2: it pays on
-poorly connected ones. It takes all workers for equally fast: where one is far faster
-than all others, alpha is too large for the rest of the graph. With the optimizer's
-momentum x_i and y_i move alike, by the one buffer.
+`constants` computes kappa = 1 / (2 sqrt(chi1 chi2)) and alpha = sqrt(chi1 / chi2) / 2.
+The method reduces to `adpsgd` with kappa = 0, and also on a complete graph, where alpha
+is 1/2. It pays off on poorly connected graphs. It assumes equally fast workers: if one
+is much faster than all others, alpha is too large for the rest of the graph. If the
+optimizer has momentum, x_i and y_i take the same step, from a single momentum buffer.
 
-Traffic      two models each way per gradient, all moved by the worker that starts: it
-             moves the partner's copy, too, which a two-sided exchange need not
-Memory       six vectors (replica, copy, model read, gradient, replica before, copy
-             at the end)
-Fixed point  as `adpsgd`
+Traffic      two models in each direction per gradient. The initiator transfers both,
+             including the partner's y, which a two-sided exchange would not need
+Memory       six vectors (replica, y, model copy, gradient, replica before the update,
+             final y)
+Fixed point  same as `adpsgd`
 """
 
 import math
@@ -43,9 +43,9 @@ from dsgd_bench.graphs import Graph
 from dsgd_bench.spec.ranges import GraphName, NotNegative
 
 
-@lru_cache(maxsize=2)  # simulated, thousands of workers ask for the same ones
+@lru_cache(maxsize=2)  # thousands of simulated workers request the same constants
 def constants(graph: Graph) -> tuple[float, float]:
-    """Return kappa and alpha for a graph: the paper's, of its weighted Laplacian.
+    """Return the paper's kappa and alpha, computed from the weighted graph Laplacian.
 
     Every worker starts one exchange per gradient, so an edge is used at the rate
     1/deg i + 1/deg j per unit of time. chi1 is 1 / (second smallest eigenvalue), chi2
@@ -76,7 +76,7 @@ IN_THE_PAPER = OtherTraffic(
 
 
 def least_time(case: Case) -> Bound:
-    """Move, as `adpsgd`, a model and its momentum copy each way."""
+    """Return the `adpsgd` bound for two vectors: the model and its momentum."""
     seconds = bounds.pairwise(case, 2, overlapped=False)
     return Bound(seconds, "max(t + 2M/B, 4M/B)")
 
@@ -104,18 +104,18 @@ def acid(
     graph: GraphName = "ring",
     kappa: NotNegative | None = None,
 ) -> Steps:
-    """Yield this worker's model as it was read for each gradient.
+    """Yield the copy of this worker's model at which each gradient is computed.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer, random stream and fabric.
+        Provides this rank's gradients, optimizer, random stream and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`.
     kappa : float, optional
-        Rate of mixing per gradient, by default the one that follows from the graph.
+        Mixing rate per gradient; by default it is computed from the graph.
     """
     g = np.zeros_like(x)
     neighbors = worker.neighbors(graph)

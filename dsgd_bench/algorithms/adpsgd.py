@@ -1,22 +1,23 @@
-"""AD-PSGD, inline: gradient, then one atomic pairwise averaging, then the update.
+"""AD-PSGD, inline: a gradient, an atomic pairwise averaging, then the update.
 
 X. Lian, W. Zhang, C. Zhang and J. Liu, "Asynchronous decentralized parallel stochastic
-gradient descent", ICML 2018, Algorithm 1 (arXiv:1710.06952). Worker i, whenever it is
-ready, with a uniformly random neighbor j in the graph:
+gradient descent", ICML 2018, Algorithm 1 (arXiv:1710.06952). Each worker i repeats the
+following at its own pace, with a uniformly random neighbor j in the graph:
 
-    g         =  gradient of F at x_i, as it is now
-    x_i, x_j <-  (x_i + x_j) / 2              atomic at both ends
-    x_i      <-  x_i - lr g                   after averaging, on i alone
+    g         =  gradient of F at the current x_i
+    x_i, x_j <-  (x_i + x_j) / 2              atomic on both workers
+    x_i      <-  x_i - lr g                   after averaging, on worker i only
 
-Gradient and averaging follow each other, so the time of an exchange is exposed:
-`adpsgd-overlapped` runs them side by side, `adpsgd-waitfree` is the paper's own form
-with two threads. The exchange is one-sided: the partner takes no part, and any graph
-is free of deadlocks, where the paper's two-sided exchange needs a bipartite one.
+Gradient and averaging run sequentially, so communication time is not hidden.
+`adpsgd-overlapped` overlaps them, and `adpsgd-waitfree` is the paper's two-thread
+implementation. The exchange uses one-sided RMA and does not involve the partner. It is
+deadlock-free on any graph, whereas the paper's two-sided exchange needs a bipartite
+graph.
 
-Traffic      one model each way per gradient, both moved by the worker that starts
-Memory       three vectors (replica, the model that was read, gradient)
+Traffic      one model in each direction per gradient, both transferred by the initiator
+Memory       three vectors (replica, model copy, gradient)
 Fixed point  sum_i r_i g_i(x_i) = 0, with r_i the gradients per second of worker i: the
-             optimum if all sample the same data, else drawn toward fast workers' shards
+             optimum for IID data, otherwise biased toward the fast workers' shards
 """
 
 import numpy as np
@@ -48,14 +49,14 @@ PAPER_TIMES = PaperTimes("adpsgd", {1.0: 1.22, 2.0: 1.28, 10.0: 1.33, 100.0: 1.3
     ),
 )
 def adpsgd(x: Array, worker: Worker, *, graph: GraphName = "complete") -> Steps:
-    """Yield this worker's model as it was read for each gradient.
+    """Yield the copy of this worker's model at which each gradient is computed.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer, random stream and fabric.
+        Provides this rank's gradients, optimizer, random stream and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`.
     """

@@ -1,29 +1,29 @@
-"""Moniqua on AD-PSGD: models are averaged by their remainders, one or two bytes each.
+"""Moniqua on AD-PSGD: modulo-quantized averaging, one or two bytes per element.
 
 Y. Lu and C. De Sa, "Moniqua: modulo quantized communication in decentralized SGD", ICML
-2020 (arXiv:2002.11787). The modulo rule follows public code (epfml/powergossip). That
-it holds for AD-PSGD is said in the abstract; the paper's text was not at hand. As
-`adpsgd`, with a neighbor j that is drawn at random and a grid of 2^b steps d, as wide
-as 2 theta:
+2020 (arXiv:2002.11787). The modulo rule follows public code (epfml/powergossip). The
+abstract states that it applies to AD-PSGD; the full paper was not available. As in
+`adpsgd`, j is a random neighbor. The quantization grid has 2^b levels with spacing d,
+and spans 2 theta:
 
-    g          =  gradient of F at x_i, as it is now
-    q_i, q_j   =  round(x_i / d), round(x_j / d)          modulo 2^b: all that is sent
-    h          =  ((q_j - q_i) modulo 2^b, around 0) / 2, rounded down
-    x_i        <- x_i + d h,   x_j <- x_j - d h           atomic at both ends
-    x_i        <- x_i - lr g                              after averaging, on i alone
+    g          =  gradient of F at the current x_i
+    q_i, q_j   =  round(x_i / d), round(x_j / d)          modulo 2^b; the only data sent
+    h          =  ((q_j - q_i) modulo 2^b, centered on 0) / 2, rounded down
+    x_i        <- x_i + d h,   x_j <- x_j - d h           atomic on both workers
+    x_i        <- x_i - lr g                              after averaging, on i only
 
-No state per neighbor is needed, and nothing is lost for good: what rounding leaves is
-still in the difference of the next time. But models that meet must differ by less than
-theta in every element, or they are driven apart.
+The method needs no per-neighbor state, and rounding errors are not lost: they remain in
+the difference of the next exchange. However, two models must differ by less than theta
+in every element, or averaging drives them apart.
 
-In the public code both ends code and compute. Here exchanges are one-sided: worker i
-reads q_j and writes q_j - h, and j takes h in before it applies its next gradient. If j
-is so slow that others could move its model by more than b bits tell, one of them takes
-in for j what there is, and so reads and writes the whole model once.
+In the public code, both workers encode and compute. Here the exchange is one-sided:
+worker i reads q_j and writes back q_j - h, and j applies h to its model before its next
+update. If j is so slow that the pending changes could overflow b bits, another worker
+applies them on its behalf, which takes one read and one write of j's full model.
 
-Traffic      one model each way per gradient, in short integers; seldom a whole one
-Memory       three vectors (model, the one that was read, gradient), two of integers
-Fixed point  as `adpsgd`, up to d
+Traffic      one quantized model in each direction per gradient; rarely a full model
+Memory       three vectors (model, model copy, gradient) and two integer vectors
+Fixed point  same as `adpsgd`, up to d
 """
 
 import numpy as np
@@ -37,10 +37,10 @@ from dsgd_bench.spec.ranges import GraphName, Positive
 
 
 def sent(setup: Setup) -> tuple[float, float]:
-    """Return the least and the most: of a model in double and in single precision.
+    """Return the range of models sent, from a float64 model to a float32 model.
 
-    At most every other time the model of a slow neighbor is sent as well, with another
-    vector of integers.
+    In at most every second exchange, a slow neighbor's full model and a second integer
+    vector are transferred as well.
     """
     word = setup.settings["word"]
     least = 1.0 if word == "whole" else np.dtype(word).itemsize / 8
@@ -49,12 +49,12 @@ def sent(setup: Setup) -> tuple[float, float]:
 
 
 def held(setup: Setup) -> int:
-    """Return the vectors of a worker: three, and three of integers."""
+    """Return a worker's memory in models: three, plus three integer vectors."""
     return {"whole": 6, "int16": 5, "int8": 4}[setup.settings["word"]]
 
 
 def least_time(case: Case) -> Bound:
-    """Compute, then move short integers from and to a random neighbor."""
+    """Return the bound for a gradient followed by a quantized pairwise exchange."""
     word = case.setup.settings["word"]
     share = 1.0
     if word != "whole":
@@ -87,19 +87,19 @@ def adpsgd_coded(
     theta: Positive = 1.0,
     graph: GraphName = "complete",
 ) -> Steps:
-    """Yield this worker's model as it was read for each gradient.
+    """Yield the copy of this worker's model at which each gradient is computed.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer, random stream and fabric.
+        Provides this rank's gradients, optimizer, random stream and fabric.
     word : str
-        What an element is on the wire; `whole` is an integer of its own length.
+        Integer type of a transmitted element; `whole` is as wide as a model element.
     theta : float
-        By which models that meet may differ in an element; the smaller, the finer is
-        the grid.
+        Bound on the elementwise difference between two models that are averaged. A
+        smaller value gives a finer grid.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`.
     """

@@ -1,23 +1,24 @@
-"""AD-PSGD in difference form: lock-free, half differences added at both ends.
+"""AD-PSGD in difference form: lock-free averaging by accumulating half differences.
 
-A relative of `adpsgd` (arXiv:1710.06952), not the paper's algorithm: the pairwise
-averaging is taken apart into two sums, so it needs no lock and no order. Worker i, with
-a random neighbor j:
+This is a variant of `adpsgd` (arXiv:1710.06952), not the paper's algorithm. The
+pairwise averaging is split into two additions, so it needs neither locks nor ordering.
+Worker i, with a random neighbor j, computes
 
-    g     =  gradient of F at x_i, as it is now
+    g     =  gradient of F at the current x_i
     d     =  (x_j - x_i) / 2                  from two reads, element by element
-    x_i  <-  x_i + d;   x_j  <-  x_j - d      two sums
-    x_i  <-  x_i - lr g                       a sum as well
+    x_i  <-  x_i + d;   x_j  <-  x_j - d      two accumulate operations
+    x_i  <-  x_i - lr g                       also an accumulate
 
-The sum over all replicas is conserved under any interleaving. Where two exchanges
-overlap on one rank, both act on what they read, so the pair does not end up equal: two
-workers that start one with each other at the same moment swap their models, again and
-again if they keep in step, so it does not promise to agree. A worker in many exchanges
-at once is moved by all: in step, the hub of a star leaves its leaves without bound.
+The sum of all replicas is conserved under any interleaving, but consensus is not
+guaranteed. If two exchanges overlap on one rank, each acts on the values it read, so
+the pair does not end up equal. Two workers that pick each other at the same time swap
+their models, and keep doing so if they run in lock step. A worker in many concurrent
+exchanges receives all their updates: in lock step, the hub of a star diverges from its
+leaves.
 
-Traffic      one model each way per gradient, plus one read of the own replica
-Memory       five vectors (replica, the model that was read, gradient, two for the sum)
-Fixed point  as `adpsgd`
+Traffic      one model in each direction per gradient, plus a read of the local replica
+Memory       five vectors (replica, model copy, gradient, two for the accumulate)
+Fixed point  same as `adpsgd`
 """
 
 import numpy as np
@@ -32,7 +33,7 @@ from dsgd_bench.spec.ranges import GraphName
 
 
 def least_time(case: Case) -> Bound | None:
-    """Be as `adpsgd` without locks: equal links are as busy; for others, no bound."""
+    """Return the `adpsgd` bound, which without locks holds only for equal links."""
     return None if case.links.uneven else bounds.after_pair(case)
 
 
@@ -53,14 +54,14 @@ def least_time(case: Case) -> Bound | None:
     ),
 )
 def adpsgd_delta(x: Array, worker: Worker, *, graph: GraphName = "complete") -> Steps:
-    """Yield this worker's model as it was read for each gradient.
+    """Yield the copy of this worker's model at which each gradient is computed.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer, random stream and fabric.
+        Provides this rank's gradients, optimizer, random stream and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`.
     """

@@ -1,17 +1,17 @@
 """AD-PSGD, overlapped: one pairwise averaging while each gradient is computed.
 
 X. Lian, W. Zhang, C. Zhang and J. Liu, ICML 2018, Algorithm 1 (arXiv:1710.06952), whose
-steps 2 and 3 may run in parallel. Worker i, with a random neighbor j:
+steps 2 and 3 may run in parallel. Worker i, with a random neighbor j, computes
 
-    g         =  gradient of F at x_i, read before  |  x_i, x_j <- (x_i + x_j) / 2
-    x_i      <-  x_i - lr g                   after both
+    g         =  gradient of F at a copy of x_i     |  x_i, x_j <- (x_i + x_j) / 2
+    x_i      <-  x_i - lr g                   once both have finished
 
 At most one averaging is started per gradient. An exchange that takes longer than the
-gradient holds the computation up; that time is in the trace as waiting.
+gradient stalls the computation, and the trace records that time as waiting.
 
-Traffic      one model each way per gradient, both moved by the worker that starts
-Memory       three vectors (replica, the model that was read, gradient)
-Fixed point  as `adpsgd`
+Traffic      one model in each direction per gradient, both transferred by the initiator
+Memory       three vectors (replica, model copy, gradient)
+Fixed point  same as `adpsgd`
 """
 
 import numpy as np
@@ -44,14 +44,14 @@ from dsgd_bench.spec.ranges import GraphName
 def adpsgd_overlapped(
     x: Array, worker: Worker, *, graph: GraphName = "complete"
 ) -> Steps:
-    """Yield this worker's model as it was read for each gradient.
+    """Yield the copy of this worker's model at which each gradient is computed.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer, random stream and fabric.
+        Provides this rank's gradients, optimizer, random stream and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`.
     """

@@ -1,21 +1,22 @@
-"""AD-PSGD, wait-free: the paper's two threads; computing never waits for the network.
+"""AD-PSGD, wait-free: the paper's two threads; computation never waits for the network.
 
 X. Lian, W. Zhang, C. Zhang and J. Liu, ICML 2018, Appendix, Algorithms 2 to 4
 (arXiv:1710.06952). Worker i runs two threads that share an accumulator G:
 
-    training thread                          communication thread, forever
-    y   =  copy of x_i, moved by the last    x_i      <-  x_i - lr G;  G <- 0
-           gradient if x_i lacks it still    x_i, x_j <-  (x_i + x_j) / 2
+    training thread                          communication thread, in a loop
+    y   =  copy of x_i, plus the last        x_i      <-  x_i - lr G;  G <- 0
+           update if x_i still lacks it      x_i, x_j <-  (x_i + x_j) / 2
     g   =  gradient of F at y
     G  <-  G + g
 
 Several averagings may happen per gradient, or several gradients per averaging on a slow
 network. The exchange is one-sided and atomic, so no worker is passive and the graph
-need not be bipartite. With momentum, G is what enters the momentum buffer.
+need not be bipartite. With momentum, G is the input of the momentum buffer.
 
-Traffic      one model each way per averaging; their number per gradient is a result
-Memory       eight vectors (replica, accumulator twice, copies thrice, gradient, start)
-Fixed point  as `adpsgd`
+Traffic      one model in each direction per averaging; averagings per gradient vary
+Memory       eight vectors (replica, two accumulators, three model copies, gradient,
+             initial model)
+Fixed point  same as `adpsgd`
 """
 
 from math import inf
@@ -54,19 +55,19 @@ def adpsgd_waitfree(
     graph: GraphName = "complete",
     interval: Seconds = 0.001,
 ) -> Steps:
-    """Yield the copy of this worker's model that the next gradient is taken at.
+    """Yield the copy of this worker's model at which the next gradient is computed.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer, random stream and fabric.
+        Provides this rank's gradients, optimizer, random stream and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`.
     interval : float
-        Seconds the communication thread rests between two averagings; 0 averages
-        without a pause, which takes a core of its own.
+        Seconds that the communication thread sleeps between two averagings. With 0 it
+        averages continuously and needs a dedicated core.
     """
     g = np.zeros_like(x)
     neighbors = worker.neighbors(graph)

@@ -1,13 +1,14 @@
 """AllReduce-SGD: all workers average gradients, then take the same step.
 
-The synchronous baseline of all four papers (P. Goyal et al., "Accurate, large minibatch
-SGD", arXiv:1706.02677, section 3, describes the practice). With n workers, gradient
-g_i over worker i's mini-batch and learning rate lr, in every step
+This is the synchronous baseline of the AD-PSGD, SGP, OD-SGD and DASGD papers. P. Goyal
+et al., "Accurate, large minibatch SGD", arXiv:1706.02677, section 3, describes the
+practice. With n workers, the gradient g_i of worker i's mini-batch and the learning
+rate lr, every step computes
 
     x  <-  x - lr (1/n) sum_i g_i(x)
 
 Traffic      one all-reduce of the gradient in every step
-Memory       three vectors (model, gradient, start), one more with momentum
+Memory       three vectors (model, gradient, initial model), one more with momentum
 Fixed point  sum_i g_i(x) = 0: the optimum of the mean loss, for any shards
 """
 
@@ -41,9 +42,9 @@ def allreduce(x: Array, worker: Worker) -> Steps:
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     """
     g = worker.fabric.zeros_like(x)
     while True:

@@ -1,22 +1,22 @@
-"""AllReduce-SGD, overlapped: parts of the gradient are averaged once they are ready.
+"""AllReduce-SGD, overlapped: gradient buckets are all-reduced during the backward pass.
 
-The same steps as `allreduce`, at another time: backpropagation computes the gradient of
-the last layer first, and its all-reduce runs while the layers before it are still at
-work (S. Li et al., "PyTorch Distributed: experiences on accelerating data parallel
-training", VLDB 2020, section 3.2, arXiv:2006.15704). Small layers wait until together
-they fill a bucket, because every all-reduce has a latency. With gradient g_i = (g_i1,
-..., g_ib) in b buckets, last first, in every step
+The updates equal those of `allreduce`; only the timing differs. Backpropagation
+computes the last layer's gradient first, and its all-reduce runs while the gradients of
+earlier layers are computed (S. Li et al., "PyTorch Distributed: experiences on
+accelerating data parallel training", VLDB 2020, section 3.2, arXiv:2006.15704). Small
+layers are grouped into buckets to amortize the all-reduce latency. With the gradient
+g_i = (g_i1, ..., g_ib) split into b buckets, every step computes
 
     g_k  <-  (1/n) sum_i g_ik        for k = b, ..., 1, overlapped with the rest
     x    <-  x - lr (g_1, ..., g_b)
 
-This is what data-parallel training does in practice, so it is the baseline that an
-asynchronous or decentralized algorithm has to beat. Nothing overlaps where a gradient
-comes in one piece, as that of the problems quadratic and logistic does.
+Data-parallel training works this way in practice, so this is the baseline that an
+asynchronous or decentralized algorithm has to beat. There is no overlap if the gradient
+is produced in one piece, as in the quadratic and logistic problems.
 
 Traffic      one all-reduce of the gradient in every step, in b messages
-Memory       as `allreduce`
-Fixed point  as `allreduce`
+Memory       same as `allreduce`
+Fixed point  same as `allreduce`
 """
 
 import numpy as np
@@ -54,12 +54,12 @@ def allreduce_bucketed(
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     bucket_bytes : int
-        Bytes from which on a bucket is full. PyTorch has 25 MiB, for models of 100 MiB
-        and more; the default gives ResNet-20 four buckets.
+        Size in bytes at which a bucket is full. PyTorch uses 25 MiB, for models of
+        100 MiB and more. The default here gives ResNet-20 four buckets.
     """
     g = np.zeros_like(x)
     averaging = Buckets(worker.fabric, g, bucket_bytes)

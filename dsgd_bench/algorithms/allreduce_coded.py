@@ -1,29 +1,29 @@
-"""AllReduce-SGD whose gradients are compressed on the wire, with error feedback.
+"""Compressed AllReduce-SGD: gradient compression with error feedback.
 
 H. Tang et al., "DoubleSqueeze: parallel stochastic gradient descent with double-pass
 error-compensated compression", ICML 2019, Algorithm 1 (arXiv:1905.05957). With a codec
-C, worker i keeps what its own coding lost, e_i, and who adds up what that of the mean
-lost, e:
+(compression operator) C, worker i keeps its own compression error e_i, and the
+aggregator keeps the compression error e of the mean:
 
     p_i  =   g_i(x) + e_i;           e_i  <-  p_i - C(p_i)
     p    =   (1/n) sum_i C(p_i) + e;  e   <-  p - C(p)
     x    <-  x - lr C(p)
 
-So nothing is lost for good: x is where the sum of all gradients led, but for what is
-still in e and the e_i. `codec` is one of
+No information is lost permanently: x reflects the sum of all gradients, except for the
+residuals in e and the e_i. `codec` is one of
 
-    bfloat16, half    16 bits per element: the baseline of every compression
-    sign              1 bit per element, and their mean size (1-bit SGD, F. Seide 2014)
-    top               the largest `share` of all elements, with their places
-    stride            every m-th element for a share of 1/m, in each step others
-    whole             all as it is: the steps of `allreduce`
+    bfloat16, half    16 bits per element, the baseline for any compression
+    sign              1 bit per element and the mean magnitude (1-bit SGD, Seide 2014)
+    top               top-k: the fraction `share` of largest elements, with indices
+    stride            every m-th element for `share` = 1/m, with a rotating offset
+    whole             no compression: the same updates as `allreduce`
 
-Without `feedback` what is lost is gone; with `sign` and `top` that need not converge.
+Without `feedback` the errors are discarded, and `sign` and `top` may fail to converge.
 
-Traffic      2 (n - 1)/n coded gradients in every step
-Memory       seven vectors (model, gradient, e_i, parts that are added up, what is sent
-             and what arrives, start); less where the codec makes it small
-Fixed point  as `allreduce`, within what e and the e_i hold
+Traffic      2 (n - 1)/n compressed gradients in every step
+Memory       seven vectors (model, gradient, e_i, chunks to be summed, send buffer,
+             receive buffer, initial model); the codec may shrink the two buffers
+Fixed point  same as `allreduce`, up to the residuals in e and the e_i
 """
 
 from dsgd_bench.algorithms import bounds
@@ -36,7 +36,7 @@ from dsgd_bench.spec.ranges import Share
 
 
 def least_time(case: Case) -> Bound:
-    """Compute, then send to each other rank its part, coded, and the mean back."""
+    """Return the bound for a gradient followed by a compressed all-reduce."""
     settings = case.setup.settings
     share = share_of_bytes(settings["codec"], settings["share"], case.dtype)
     seconds = case.compute.max() + share * bounds.ring(case).max()
@@ -52,7 +52,7 @@ def least_time(case: Case) -> Bound:
         peer_bytes=1000,
         waits_for="all",
         max_skew=1,
-        models_sent=(0.0, 2.0),  # as many bytes as the codec makes of two
+        models_sent=(0.0, 2.0),  # up to two models, depending on the codec
         traffic="all-reduce",
         bound=least_time,
         checked_with={"codec": "whole"},
@@ -71,15 +71,15 @@ def allreduce_coded(
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     codec : str
-        What a gradient is on the wire; see above.
+        Gradient compression method; see the module docstring.
     share : float
-        Of the elements, for the codecs that send only some.
+        Fraction of the elements that the sparsifying codecs `top` and `stride` send.
     feedback : bool
-        Whether what coding loses is added to the next gradient.
+        Whether to add the compression error to the next gradient (error feedback).
     """
     g = x.copy()
     state = worker.state

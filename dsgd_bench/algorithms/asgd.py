@@ -1,19 +1,20 @@
 """ASGD: an asynchronous parameter server that applies every gradient on arrival.
 
 J. Dean et al., "Large scale distributed deep networks", NIPS 2012 (Downpour SGD without
-local steps); as the baseline A-PSGD in arXiv:1710.06952, section 1. Worker i, forever,
-waiting for the servers only:
+local steps); it is the baseline A-PSGD in arXiv:1710.06952, section 1. Worker i repeats
+the following, and waits only for the servers:
 
-    g  =   gradient of F at x, as received last
+    g  =   gradient of F at the last received x
     x  <-  x - eta g                      at the servers, when g arrives
-    x  is received
+    receive x
 
-Every gradient is applied alone, so eta = lr / n with n workers: then a round of
-n gradients moves it as far as a step of AllReduce-SGD. Gradients are about n - 1
-versions old when they arrive.
+Each gradient is applied individually, so eta = lr / n for n workers. A round of n
+gradients then moves the model as far as one step of AllReduce-SGD. The staleness of a
+gradient is about n - 1 versions.
 
 Traffic      one gradient to and one model from the servers per gradient
-Memory       three vectors at a worker (model, gradient, start), three at a server
+Memory       three vectors at a worker (model, gradient, initial model), three at a
+             server
 Fixed point  sum_i r_i g_i(x) = 0, with r_i the gradients per second of worker i
 """
 
@@ -41,16 +42,16 @@ from dsgd_bench.spec.ranges import Servers
     ),
 )
 def asgd(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
-    """Yield the model as this worker received it last.
+    """Yield the model that this worker last received.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the model and compute no gradients.
+        Number of server ranks. They are the last ranks and compute no gradients.
     """
     g = np.zeros_like(x)
 

@@ -1,17 +1,17 @@
-"""Delay-adaptive ASGD: the later a gradient comes, the less the server moves by it.
+"""Delay-adaptive ASGD: the server reduces the step size for stale gradients.
 
 K. Mishchenko, F. Bach, M. Even and B. Woodworth, "Asynchronous SGD beats minibatch SGD
-under arbitrary delays", NeurIPS 2022 (arXiv:2206.07638). With n workers and tau updates
-of the model since it was read
+under arbitrary delays", NeurIPS 2022 (arXiv:2206.07638). With n workers and a delay of
+tau updates since the worker read the model, the server computes
 
     x  <-  x - lr a n / max(a n, tau) g_i
 
-where a = 1 in the authors' code. No gradient is dropped, and none that comes very late
-can throw the model off.
+where a = 1 in the authors' code. No gradient is dropped, and a very stale gradient
+cannot destabilize the model.
 
-Traffic      one gradient to, one model from the servers per gradient
-Memory       three vectors at a worker (model, gradient, start)
-Fixed point  as `asgd`, drawn even more to the fast workers' shards
+Traffic      one gradient to and one model from the servers per gradient
+Memory       three vectors at a worker (model, gradient, initial model)
+Fixed point  same as `asgd`, with a stronger bias toward the fast workers' shards
 """
 
 import numpy as np
@@ -41,18 +41,18 @@ from dsgd_bench.spec.ranges import Ratio, Servers
 def asgd_adaptive(
     x: Array, worker: Worker, *, servers: Servers = 1, allowed: Ratio = 1.0
 ) -> Steps:
-    """Yield the model as this worker received it last.
+    """Yield the model that this worker last received.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the model and compute no gradients.
+        Number of server ranks. They are the last ranks and compute no gradients.
     allowed : float
-        a: the delay, over the number of workers, up to which a gradient counts in full.
+        a: gradients with a delay of up to a times the number of workers are not scaled.
     """
     usual = allowed * worker.workers
     g = np.zeros_like(x)

@@ -1,26 +1,27 @@
-"""Asynchronous Local SGD: a server that workers meet every H steps, on their own.
+"""Asynchronous Local SGD: workers send a pseudo-gradient to a server every H steps.
 
 B. Liu et al., "Asynchronous Local-SGD training for language modeling", 2024
-(arXiv:2401.09135). The rule is that of published code (utnslab/halos) with c = 0, its
-default. A worker goes on from the model z that it has received, and sends how far it
-went. The servers move by that at once, and by the momentum only after every N-th
-arrival, the delayed Nesterov update:
+(arXiv:2401.09135). The rule follows published code (utnslab/halos) with its default
+c = 0. A worker takes H local steps from the model z that it last received, and sends
+its pseudo-gradient d. The servers apply d on arrival, but apply the momentum only after
+every N-th arrival (the delayed Nesterov update):
 
     x_i  <-  x_i - lr g_i(x_i)                       H times, by the study's optimizer
     d    =   z - x_i
     x    <-  x - a d / N                             at the servers, when d arrives
     m    <-  mu m + mean of the last N d             after every N-th
-    x    <-  x - a mu m                              the same
+    x    <-  x - a mu m                              after every N-th
     z, x_i  <-  x
 
-With N = 1 the outer step is Nesterov's at every arrival; the paper found that it takes
-more steps to learn, as the ways are stale. The paper also lets slow workers take fewer
-steps; here all take H. The inner optimizer's momentum stays with each worker.
+With N = 1, every arrival triggers a Nesterov step. The paper found that this converges
+more slowly because the pseudo-gradients are stale. The paper also lets slow workers
+take fewer local steps; here all take H. The inner optimizer's momentum stays local.
 
-Traffic      one way to and one model from the servers every H steps
-Memory       four vectors at a worker (model, gradient, z, start), one more with inner
-             momentum; five at a server
-Fixed point  as `asgd` if H = 1 or all curvatures are equal, else off by O(lr (H - 1))
+Traffic      one pseudo-gradient to and one model from the servers every H steps
+Memory       four vectors at a worker (model, gradient, z, initial model), one more with
+             inner momentum; five at a server
+Fixed point  same as `asgd` if H = 1 or all curvatures are equal, otherwise biased by
+             O(lr (H - 1))
 """
 
 from itertools import count
@@ -68,18 +69,18 @@ def async_localsgd(  # noqa: PLR0913 (every setting is an argument)
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the model and compute no gradients.
+        Number of server ranks. They are the last ranks and compute no gradients.
     every : int
         Steps H between two exchanges with the servers.
     outer_lr, outer_momentum : float
-        Rate a and momentum mu of the servers.
+        Learning rate a and momentum mu of the servers' outer optimizer.
     delay : int, optional
-        N: arrivals from one use of the momentum to the next; by default as many as
-        there are workers.
+        Number N of arrivals between two momentum updates; by default the number of
+        workers.
     """
     g, z = np.zeros_like(x), worker.state.keep("model received", x.copy())
     n = delay or worker.workers

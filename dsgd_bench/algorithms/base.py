@@ -1,19 +1,21 @@
-"""What an algorithm is: a short generator, and the facts that tests and tables need.
+"""The algorithm interface: generator functions, the `Worker` protocol and metadata.
 
 1. An algorithm is a generator function ``name(x, worker, *, settings...)``.
-2. Above the first ``yield`` it makes its buffers and windows; that is not timed.
-3. It yields the model to be evaluated: first the initial one, then one per step; every
-   worker of a synchronous algorithm yields equally often. A server yields its part of
-   the center in an array of zeros, once per message served, and ends by itself when
-   the last worker has left.
-4. It reads gradients only through ``worker.gradient(x, out=g)``, moves models only
-   through ``worker.update``, and reaches the others only through ``worker.fabric``;
-   they keep the time and count the bytes.
-5. At a ``yield`` the yielded array is whole; it is the algorithm's again afterwards.
-6. When closed it leaves its ``with`` blocks and receives what is in flight; then the
-   array it was given holds this worker's final model.
-7. It can be stopped between two steps and go on later: it is started with the model it
-   ended with, counts from ``worker.state.step``, and finds what else it needs in
+2. It allocates its buffers and RMA windows before the first ``yield``. This setup is
+   not timed.
+3. It yields the model to be evaluated: first the initial model, then one per step. All
+   workers of a synchronous algorithm yield the same number of times. A server yields
+   once per message served, and its array is zero outside its own shard of the model. It
+   returns when the last worker has left.
+4. It computes gradients only through ``worker.gradient(x, out=g)``, updates models only
+   through ``worker.update``, and communicates only through ``worker.fabric``. These
+   calls do the timing and count the bytes.
+5. The yielded array is consistent (not partly written) at the ``yield``. The algorithm
+   may modify it again once it is resumed.
+6. When the generator is closed, it exits its ``with`` blocks and receives any data in
+   flight. The array that was passed in then holds this worker's final model.
+7. It can be checkpointed between two steps. On resume it is called with its last model,
+   counts steps from ``worker.state.step``, and restores any other state through
    ``worker.state.keep``.
 """
 
@@ -37,29 +39,29 @@ from dsgd_bench.spec.ranges import GraphName, Servers
 
 
 class Worker(Protocol):
-    """What an algorithm may ask of its rank.
+    """The services that a rank provides to an algorithm.
 
     Attributes
     ----------
     rank, size : int
-        Who this is and how many ranks there are, servers included.
+        This rank's number, and the number of ranks including servers.
     workers : int
-        Ranks that compute gradients: the first ones; servers are the last.
+        Number of ranks that compute gradients. Workers come first, servers last.
     serves : bool
         Whether this rank is a server.
     epochs : float
-        Epochs done by all workers together, as far as this rank knows; for a
-        synchronous algorithm the same on every rank in the same step.
+        Epochs completed by all workers together, as far as this rank knows. In a
+        synchronous algorithm, all ranks see the same value in the same step.
     lr : float
-        The learning rate now; for algorithms with the trait ``per-gradient-lr``
-        divided by the workers.
+        Current learning rate. For algorithms with the trait ``per-gradient-lr``, it is
+        divided by the number of workers.
     state : State
-        What must survive a stop, and the steps taken before.
+        Checkpointed arrays, and the number of steps taken before the run was resumed.
     updating : context manager
-        Arithmetic on models in its ``with`` block is booked as `update`, as that of
-        `update` and `descend` is; on the training thread only.
+        Attributes the time of its ``with`` block to the `update` category, like calls
+        to `update` and `descend`. Use it for model arithmetic on the training thread.
     optimizer : Optimizer
-        For what updates on a thread of its own and books that itself.
+        Untimed optimizer, for code that updates on another thread and times itself.
     """
 
     rank: int
@@ -71,31 +73,31 @@ class Worker(Protocol):
 
     @property
     def shapes(self) -> Sequence[tuple[int, ...]]:
-        """Those of the parameters that lie in a model one after the other."""
+        """Shapes of the parameter tensors, in their order in the flat model."""
 
     @property
     def lr(self) -> float:
-        """The learning rate now, see above."""
+        """Current learning rate; see the class docstring."""
 
     @property
     def optimizer(self) -> "Optimizer":
-        """The update without its account, for a thread of one's own that books it."""
+        """Untimed optimizer, for a helper thread that records its own time."""
 
     @property
     def updating(self) -> AbstractContextManager[None]:
-        """A ``with`` block of arithmetic on models; see above."""
+        """Context manager that times model arithmetic; see the class docstring."""
 
     @property
     def fabric(self) -> Fabric:
-        """The way of this rank to the others."""
+        """The communication layer of this rank."""
 
     def gradient(
         self, x: Array, out: Array, ready: Callable[[slice], None] | None = None
     ) -> float:
         """Compute the mean gradient of the next mini-batch at `x` into `out`.
 
-        `ready` is called with every part of `out`, from its end to its start, once it
-        is final; where computing is emulated or slowed down, as late as that has it.
+        `ready` is called with each slice of `out` as soon as that slice is final, last
+        slice first. Emulated compute time and injected slowdowns delay these calls.
         """
 
     def interruptible_gradient(
@@ -109,27 +111,27 @@ class Worker(Protocol):
         """
 
     def update(self, x: Array, g: Array) -> None:
-        """Move `x` by the gradient `g` as the optimizer says, in place."""
+        """Apply the optimizer's update for the gradient `g` to `x`, in place."""
 
     def descend(self, x: Array, g: Array, scale: float = 1.0) -> None:
-        """Move `x` by -`scale` lr `g`, in place; the optimizer's state stays."""
+        """Subtract ``scale * lr * g`` from `x` in place, bypassing optimizer state."""
 
     def graph(self, name: str) -> Graph:
-        """Return a graph over the workers."""
+        """Return the named communication graph over the workers."""
 
     def neighbors(self, graph: str) -> "Neighbors":
-        """Return this rank's random neighbors in `graph`."""
+        """Return a random sampler of this rank's neighbors in `graph`."""
 
 
 class Optimizer(Protocol):
-    """How a gradient moves a model, without any account."""
+    """The optimizer's update rule, without timing."""
 
     def update(self, x: Array, g: Array) -> None:
-        """Move `x` by the gradient `g`, in place."""
+        """Apply the update for the gradient `g` to `x`, in place."""
 
 
 class Neighbors(Protocol):
-    """An endless random choice among the neighbors of one rank."""
+    """A random sampler of one rank's neighbors."""
 
     def draw(self) -> int | None:
         """Return a uniformly random neighbor, or None if there is none."""
@@ -140,12 +142,12 @@ Steps = Generator[Array, None, None]
 
 @dataclass(frozen=True, kw_only=True)
 class Algorithm(Facts):
-    """One entry of the table: the generator function and what is known about it.
+    """A registry entry: an algorithm's generator function and its metadata.
 
     Attributes
     ----------
     name : str
-        What configurations call it.
+        The algorithm's name in study files.
     steps : callable
         The generator function.
     """
@@ -166,15 +168,16 @@ class Algorithm(Facts):
 
     @property
     def elastic(self) -> bool:
-        """Whether gradients move the workers' models, which a center only follows.
+        """Whether gradients update worker models that a center variable only follows.
 
-        Without waiting for others, no gradient is late there, and none is dropped.
+        This holds for asynchronous server algorithms, such as EASGD, whose gradients
+        are never stale and never dropped.
         """
         own = self.traits >= {"center", "asynchronous"}
         return own and self.staleness == "none" and "drops" not in self.traits
 
     def today(self, settings: Mapping[str, Any]) -> dict[str, Any]:
-        """Return settings that an earlier version wrote in those of this one."""
+        """Translate legacy settings of earlier versions into current ones."""
         found = dict(settings)
         for name, convert in self.former_settings.items():
             if name in found:
@@ -182,7 +185,7 @@ class Algorithm(Facts):
         return found
 
     def servers(self, settings: Mapping[str, Any], ranks: int) -> int:
-        """Return how many of the `ranks` are servers; a single rank is none."""
+        """Return how many of the `ranks` are servers; 0 if there is only one rank."""
         given = next(
             (
                 settings.get(key, default)
@@ -194,13 +197,13 @@ class Algorithm(Facts):
         return 0 if ranks == 1 else int(given)
 
     def graphs(self, settings: Mapping[str, Any], ranks: int) -> dict[str, Graph]:
-        """Build the graphs over the workers that the settings name, by setting.
+        """Build the worker graphs that the settings name, keyed by setting.
 
         Raises
         ------
         ConfigError
-            If there is no such graph over so many workers, or the algorithm cannot run
-            on it; the sentence names the setting.
+            If a graph does not exist for this number of workers, or the algorithm
+            cannot run on it. The message names the setting.
         """
         found = {}
         workers = ranks - self.servers(settings, ranks)
@@ -227,12 +230,12 @@ class Algorithm(Facts):
         return graph
 
     def setup(self, settings: Mapping[str, Any], ranks: int) -> Setup:
-        """Return what a trial of so many ranks asks for, defaults filled in.
+        """Return the `Setup` of a trial with `ranks` ranks, with defaults filled in.
 
         Raises
         ------
         ConfigError
-            As `graphs`.
+            See `graphs`.
         """
         defaults = {name: default for name, (_, default) in self.settings.items()}
         servers = self.servers(settings, ranks)
@@ -240,25 +243,25 @@ class Algorithm(Facts):
         return Setup({**defaults, **settings}, graphs, ranks - servers, servers)
 
     def sent(self, settings: Mapping[str, Any], ranks: int) -> float | None:
-        """Return the models that a rank sends per gradient on average; None: a result.
+        """Return the mean number of models sent per gradient, or None if it varies.
 
         Raises
         ------
         ConfigError
-            As `graphs`.
+            See `graphs`.
         """
         least, most = self.models(self.setup(settings, ranks))
         return most if least == most else None
 
 
 def algorithm(name: str, facts: Facts) -> Callable[[Callable[..., Steps]], Algorithm]:
-    """Make a generator function an entry of the table; see `Facts`."""
+    """Return a decorator that makes a generator function an `Algorithm`."""
     known = {field.name: getattr(facts, field.name) for field in fields(facts)}
     return lambda steps: Algorithm(name=name, steps=steps, **known)
 
 
 def silent(name: str) -> Algorithm:
-    """Return what is known of an algorithm whose code is not at hand: nothing."""
+    """Return a placeholder without metadata for an algorithm whose code is missing."""
 
     def steps(x: Array) -> Steps:
         yield x
@@ -267,19 +270,19 @@ def silent(name: str) -> Algorithm:
 
 
 def adopted(name: str, found: Any) -> Algorithm:
-    """Return a user's own algorithm under the name that trials have for it.
+    """Return a plug-in algorithm as an `Algorithm` with the given name.
 
     Parameters
     ----------
     name : str
-        What trials call it.
+        The name by which trials refer to it.
     found : Algorithm or generator function
-        With its facts, or without any.
+        The plug-in. A plain generator function gets the default `Facts`.
 
     Raises
     ------
     ConfigError
-        If it is neither.
+        If `found` is neither an `Algorithm` nor a generator function.
     """
     if isinstance(found, Algorithm):
         return replace(found, name=name)

@@ -1,13 +1,14 @@
-"""The least time per step that a rule allows on links of known rates.
+"""Lower bounds on the step time of algorithms, for links of known bandwidth.
 
-With t seconds of emulated compute, a model of M bytes and links of B bytes per second,
-as fast out as in, both ways at once. What the rule puts after each other adds up, what
-it overlaps is as long as the longer of the two; nothing but transfers takes time.
-No implementation can be faster; how much slower one is, is what it loses.
+The bounds assume t seconds of emulated compute, a model of M bytes, and full-duplex
+links of B bytes per second in each direction. Sequential phases add up, and overlapped
+phases take as long as the longer one. Apart from compute, only transfers take time.
+No implementation can beat a bound, so the gap to it is the implementation's overhead.
 
-Where links differ, workers that keep step wait for the slowest link of a step. Others
-go at their own pace, as far as the links, locks or servers they share allow; their
-"time per step" is n over the gradients per second of all n workers.
+If links differ, synchronous workers wait for the slowest link of each step.
+Asynchronous workers run at their own pace, limited by the links, locks or servers that
+they share. Their "time per step" is n divided by the total throughput of the n workers,
+in gradients per second.
 """
 
 import numpy as np
@@ -19,59 +20,61 @@ SYMBOLS = (
     " differ that of the slowest a step waits for; n workers, k servers; deg: messages"
     " of a rank per step; H: steps from one exchange to the next"
 )
-"""What the formulas mean, for the report."""
+"""Legend of the symbols in the formulas, for reports."""
 
 
-# ------------------------------------------------------------------ all in one step
+# ------------------------------------------------------------------ synchronous
 
 
 def after_all_reduce(case: Case) -> Bound:
-    """Compute, then sum in a ring: each rank sends the next one 2(n - 1)/n models.
+    """Return the bound for a gradient followed by a ring all-reduce.
 
-    It is the least for equal links; one slow link alone could do with one model.
+    Each rank sends 2(n - 1)/n models to the next, which is optimal for equal links. If
+    only one link is slow, another schedule could send just one model over it.
     """
     seconds = case.compute.max() + ring(case).max()
     return Bound(seconds, "t + 2(n-1)/n·M/B")
 
 
 def overlapped_all_reduce(case: Case) -> Bound:
-    """Sum in a ring, overlapped with the backward pass, which makes what is summed.
+    """Return the bound for a ring all-reduce overlapped with the backward pass.
 
-    How much overlaps depends on the layers: the least is that all but an instant does.
+    The achievable overlap depends on the layers, so the bound assumes perfect overlap.
     """
     seconds = max(case.compute.max(), ring(case).max())
     return Bound(seconds, "max(t, 2(n-1)/n·M/B)")
 
 
 def periodic_all_reduce(case: Case) -> Bound:
-    """Reduce every H-th step only."""
+    """Return the bound for a blocking all-reduce every H steps."""
     seconds = case.compute.max() + ring(case).max() / case.every
     return Bound(seconds, "t + 2(n-1)/n·M/(H·B)")
 
 
 def late_all_reduce(case: Case) -> Bound:
-    """Reduce every H-th step, overlapped with the steps until the next one."""
+    """Return the bound for an all-reduce every H steps, overlapped with the next H."""
     seconds = max(case.compute.max(), ring(case).max() / case.every)
     return Bound(seconds, "max(t, 2(n-1)/n·M/(H·B))")
 
 
 def overlapped_neighbors(case: Case) -> Bound:
-    """Send the model to all neighbors, overlapped with the gradient."""
+    """Return the bound for a neighbor exchange overlapped with the gradient."""
     seconds = max(case.compute.max(), averaging(case).max())
     return Bound(seconds, f"max(t, {degree(case)}M/B)")
 
 
 def after_neighbors(case: Case) -> Bound:
-    """Compute, then send to all out-neighbors and wait for all in-neighbors."""
+    """Return the bound for a gradient followed by a blocking neighbor exchange."""
     seconds = (case.compute + averaging(case)).max()
     return Bound(seconds, f"t + {degree(case)}M/B")
 
 
 def after_round(case: Case) -> Bound:
-    """Send all gradients in, then, the last being there, n/k models out of a server.
+    """Return the bound for a synchronous parameter server.
 
-    The worker that is answered last computes and sends its gradient after that. (A
-    server that answers all at the same time, at equal shares, needs 2 n/k M/B.)
+    Once the last gradient has arrived, each server sends n/k models. The worker that is
+    answered last then computes and sends its next gradient. (A server that answers all
+    workers concurrently, sharing its bandwidth equally, needs 2 n/k M/B.)
     """
     out, own = served(case), own_link(case)
     seconds = max(out + (case.compute + own).min(), (case.compute + 2 * own).max())
@@ -79,19 +82,20 @@ def after_round(case: Case) -> Bound:
 
 
 def overlapped_round(case: Case) -> Bound:
-    """Overlap the same round with the next gradient."""
+    """Return the bound for a synchronous server round overlapped with a gradient."""
     out, own = served(case), own_link(case)
     seconds = max(case.compute.max(), out + own.min(), 2 * own.max())
     return Bound(seconds, "max(t, (n/k + 1)·M/B)")
 
 
-# ------------------------------------------------------------------ each on its own
+# ------------------------------------------------------------------ asynchronous
 
 
 def after_server(case: Case) -> Bound:
-    """Send a gradient in, then a model out, or what H steps add up to after every H-th.
+    """Return the bound for an asynchronous parameter server.
 
-    The servers' links carry what all workers send.
+    Every H steps, a worker sends a gradient or pseudo-gradient and then receives a
+    model. All workers share the servers' links.
     """
     h = case.every
     rates = 1 / (case.compute + 2 * own_link(case) / h)
@@ -103,7 +107,7 @@ def after_server(case: Case) -> Bound:
 
 
 def restarting_server(case: Case) -> Bound:
-    """Send every gradient in; with `restart`, a model goes out only after an update."""
+    """Return the server bound if, with `restart`, only updates trigger a model send."""
     if not case.setup.settings["restart"]:
         return after_server(case)
     rates = 1 / (case.compute + own_link(case))
@@ -113,7 +117,7 @@ def restarting_server(case: Case) -> Bound:
 
 
 def overlapped_server(case: Case) -> Bound:
-    """Send a model in, then a difference out, overlapped with every H-th gradient."""
+    """Return the bound for a server round trip overlapped with every H-th gradient."""
     t, h = case.compute, case.every
     rates = h / ((h - 1) * t + np.maximum(t, 2 * own_link(case)))
     shared = served(case) / case.workers / h
@@ -124,22 +128,22 @@ def overlapped_server(case: Case) -> Bound:
 
 
 def after_pair(case: Case) -> Bound:
-    """Compute, then move a model from and to a random neighbor, both ways at once.
+    """Return the bound for a gradient followed by a full-duplex pairwise exchange.
 
-    A replica is in one exchange at a time: per gradient in its own and, on average, in
-    one that another worker starts.
+    A replica takes part in one exchange at a time. Per gradient, it is in its own
+    exchange and, on average, in one that another worker initiates.
     """
     seconds = pairwise(case, 1, overlapped=False)
     return Bound(seconds, "max(t + M/B, 2M/B)")
 
 
 def overlapped_pair(case: Case) -> Bound:
-    """Exchange overlapped with the gradient."""
+    """Return the bound for a pairwise exchange overlapped with the gradient."""
     return Bound(pairwise(case, 1, overlapped=True), "max(t, 2M/B)")
 
 
 def alone(case: Case) -> Bound:
-    """Compute on: on a slow network less is exchanged, and no worker waits."""
+    """Return the compute-only bound, for workers that never wait for the network."""
     return Bound(case.workers / float((1 / case.compute).sum()), "t")
 
 
@@ -147,14 +151,14 @@ def alone(case: Case) -> Bound:
 
 
 def ring(case: Case) -> Floats:
-    """Return the seconds of every rank's link in a ring all-reduce."""
+    """Return the busy time of each rank's link in a ring all-reduce, in seconds."""
     n = case.ranks
     traffic = np.roll(np.eye(n), 1, axis=1) * 2 * (n - 1) / n
     return case.links.busy(traffic * case.model)
 
 
 def averaging(case: Case) -> Floats:
-    """Return the seconds of every rank's link per step, mean over the graph's cycle."""
+    """Return each link's busy seconds per step, averaged over the graph's period."""
     traffic = np.zeros((case.ranks, case.ranks))
     if case.graph is not None:
         for phase in case.graph.phases:
@@ -164,9 +168,9 @@ def averaging(case: Case) -> Floats:
 
 
 def served(case: Case) -> float:
-    """Return the seconds of the servers' links if every worker sends a model.
+    """Return the busy seconds of the busiest server link if each worker sends a model.
 
-    The way back takes the same.
+    The replies take the same time.
     """
     traffic = np.zeros((case.ranks, case.ranks))
     traffic[: case.workers, case.workers :] = case.model / case.servers
@@ -174,7 +178,7 @@ def served(case: Case) -> float:
 
 
 def own_link(case: Case) -> Floats:
-    """Return the seconds that every worker, alone, needs to send to the servers."""
+    """Return each worker's seconds to send a model to the servers, uncontended."""
     seconds = np.zeros(case.workers)
     for worker in range(case.workers):
         traffic = np.zeros((case.ranks, case.ranks))
@@ -186,11 +190,11 @@ def own_link(case: Case) -> Floats:
 def pairwise(case: Case, models: float, *, overlapped: bool) -> float:
     """Return the time per step of workers that exchange with random neighbors.
 
-    A replica is held for as long as the slower link of the two needs, and by one
-    exchange at a time.
+    A replica is locked by one exchange at a time, for the transfer time on the slower
+    of the two workers' links.
     """
     n, graph = case.workers, case.graph
-    drawn = np.zeros((n, n))  # by the rank of the row
+    drawn = np.zeros((n, n))  # probability that the row's rank picks the column's
     for rank, near in enumerate(graph.neighbors if graph is not None else ()):
         drawn[rank, list(near)] = 1 / max(len(near), 1)
     held = drawn * case.links.apart(models * case.model)
@@ -201,18 +205,18 @@ def pairwise(case: Case, models: float, *, overlapped: bool) -> float:
 
 
 def together(rates: Floats, costs: Floats) -> float:
-    """Return n over the most gradients per second of n workers.
+    """Return n divided by the maximum throughput of n workers that share resources.
 
     Parameters
     ----------
     rates : array of shape (workers,)
-        Gradients per second of each one alone.
+        Gradients per second of each worker without contention.
     costs : array of shape (resources, workers)
-        Seconds that one gradient of each takes of what they share: each resource has
-        one second per second, and serves the cheapest best.
+        Seconds for which one gradient of a worker occupies a shared resource. Each
+        resource can be busy all the time, and serves the cheapest workers first.
     """
     most = float(rates.sum())
-    for cost in (*costs, costs.mean(axis=0)):  # each resource, and all together
+    for cost in (*costs, costs.mean(axis=0)):  # each resource, then all pooled
         left, total = 1.0, 0.0
         for worker in np.argsort(cost):
             used = min(float(rates[worker] * cost[worker]), left)
@@ -223,6 +227,6 @@ def together(rates: Floats, costs: Floats) -> float:
 
 
 def degree(case: Case) -> str:
-    """Return "deg·", or nothing where a rank sends one message per step."""
+    """Return "deg·" for a formula, or "" if a rank sends one message per step."""
     once = case.graph is not None and case.graph.messages_per_step() == 1
     return "" if once else "deg·"

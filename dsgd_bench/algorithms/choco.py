@@ -1,23 +1,23 @@
-"""CHOCO-SGD: D-PSGD whose neighbors are sent coded differences instead of models.
+"""CHOCO-SGD: D-PSGD that sends compressed model differences instead of models.
 
 A. Koloskova, S. Stich and M. Jaggi, "Decentralized stochastic optimization and gossip
-algorithms with compressed communication", ICML 2019 (arXiv:1902.00340), in the form of
-the authors' code (epfml/powergossip), which keeps two vectors for any number of
-neighbors. With a codec C, averaging weights w_ij of a graph, and xh_j for what the
-neighbors of j know of x_j, in every step
+algorithms with compressed communication", ICML 2019 (arXiv:1902.00340). This is the
+memory-efficient form of the authors' code (epfml/powergossip), which keeps two vectors
+for any number of neighbors. With a codec C, the mixing matrix w_ij of a graph, and the
+neighbors' estimate xh_j of x_j, every step computes
 
     x_i   <-  x_i - lr g_i(x_i)
     q_i    =  C(x_i - xh_i)                        is sent to the neighbors
     xh_i  <-  xh_i + q_i,   s_i  <-  s_i + sum_j w_ij q_j
     x_i   <-  x_i + gamma (s_i - xh_i)
 
-What coding loses is still in the next difference, so nothing is lost for good. The
-codecs are those of `allreduce_coded`; with `whole` and gamma = 1 it is `dpsgd-atc`.
+The compression error remains in the next difference, so it is not lost. The codecs are
+the same as in `allreduce-coded`. With `whole` and gamma = 1 this is `dpsgd-atc`.
 
-Traffic      one coded difference to every neighbor in every step
-Memory       six vectors (model, gradient, xh_i, s_i, difference, start), one coded
-             difference, one more per neighbor
-Fixed point  as `dpsgd-atc`; the models differ more, the smaller gamma is
+Traffic      one compressed difference to every neighbor in every step
+Memory       six vectors (model, gradient, xh_i, s_i, difference, initial model), one
+             compressed difference, and one more per neighbor
+Fixed point  same as `dpsgd-atc`; the consensus distance grows as gamma decreases
 """
 
 import numpy as np
@@ -39,24 +39,24 @@ from dsgd_bench.spec.ranges import GraphName, Share
 
 
 def careful(codec: CodecName, share: float) -> float:
-    """Return a gamma with which models meet: 1 where all elements are sent.
+    """Return a consensus step size gamma that converges; 1 for dense codecs.
 
-    With `stride` an element is sent in one of m steps and drawn to the same sum in all
-    of them, so gamma = 1/m makes that one averaging. With `top` twice the share brought
-    8 ranks together on a ring, a star and a complete graph; with five times the share
-    they ran apart on some of these.
+    With `stride`, an element is sent once in m steps but is pulled toward the same sum
+    in each of them, so gamma = 1/m amounts to one averaging. With `top`, gamma = 2 *
+    `share` reached consensus for 8 ranks on a ring, a star and a complete graph, while
+    5 * `share` diverged on some of them.
     """
     return min(1.0, {"top": 2 * share, "stride": share}.get(codec, 1.0))
 
 
 def sent(setup: Setup) -> float | tuple[float, float]:
-    """Return one model to each neighbor, or as many bytes as the codec makes of it."""
+    """Return the models sent per step: one per neighbor, or a range if compressed."""
     models = to_neighbors(setup)
     return models if setup.settings["codec"] == "whole" else (0.0, 2 * models)
 
 
 def least_time(case: Case) -> Bound:
-    """Compute, then send a coded difference to each neighbor."""
+    """Return the bound for a gradient followed by a compressed neighbor exchange."""
     settings = case.setup.settings
     share = share_of_bytes(settings["codec"], settings["share"], case.dtype)
     seconds = (case.compute + share * bounds.averaging(case)).max()
@@ -91,16 +91,16 @@ def choco(
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     codec : str
-        What a difference is on the wire; see `allreduce_coded`.
+        Compression method for the differences; see `allreduce_coded`.
     share : float
-        Of the elements, for the codecs that send only some.
+        Fraction of the elements that the sparsifying codecs `top` and `stride` send.
     gamma : float, optional
-        How far a model goes towards those around it; by default 1, with `stride` the
-        share, and with `top` twice the share. With too large a one models run apart.
+        Consensus step size. The default is `share` for `stride`, twice `share` for
+        `top`, and 1 otherwise. Too large a value makes the models diverge.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`; weights are Metropolis-Hastings.
     """

@@ -1,12 +1,12 @@
-"""Delay compensation: what a gradient would be at a model that has moved on.
+"""Delay compensation: an estimate of a stale gradient at the current model.
 
 S. Zheng et al., "Asynchronous stochastic gradient descent with delay compensation",
-ICML 2017, equations 10 and 11 (arXiv:1609.08326). A gradient g taken at `before` is
-brought to x by an estimate of the diagonal of the Hessian:
+ICML 2017, equations 10 and 11 (arXiv:1609.08326). A gradient g computed at `before` is
+extrapolated to x with a diagonal approximation of the Hessian:
 
     g  <-  g + lambda g * g * (x - before)
 
-elementwise, with lambda constant or, adaptively,
+The products are elementwise. lambda is either constant or adaptive:
 
     M       <-  m M + (1 - m) g * g
     lambda  =   lambda_0 / sqrt(M + 1e-7)
@@ -24,20 +24,20 @@ Kind = Literal["none", "constant", "adaptive"]
 
 
 class Compensation:
-    """Brings gradients to another model, in place and in one pass over memory.
+    """Delay compensation of gradients, in place and in one pass over memory.
 
     Parameters
     ----------
     like : array of shape (dim,)
-        A gradient, for shape and type.
+        Template for the shape and dtype of a gradient.
     kind : str
         ``"none"``, ``"constant"`` or ``"adaptive"``.
     strength : float
-        lambda, or lambda_0 where adaptive; 0 changes nothing.
+        lambda, or lambda_0 in the adaptive variant; 0 disables compensation.
     memory : float
-        m, the weight of the past in the mean square M; 0 takes g's own square.
+        Decay rate m of the running mean square M; 0 uses only the current g * g.
     state : State, optional
-        Of this rank, if it may be stopped and go on.
+        This rank's checkpoint state.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class Compensation:
         self._scratch = Pair.like(like)
 
     def __call__(self, g: Array, x: Array, before: Array) -> None:
-        """Bring `g`, taken at `before`, to `x`; arrays of shape (dim,)."""
+        """Extrapolate the gradient `g` from `before` to `x`; all of shape (dim,)."""
         if not self._strength:
             return
         if self._mean_square is None:

@@ -1,23 +1,24 @@
-"""DASGD: every gradient goes to all others, in sums; no averaging, no waiting.
+"""DASGD: workers broadcast accumulated updates, without model averaging or waiting.
 
 E. Tosi and M. Theobald, "Fully decentralized asynchronous SGD" (arXiv:2309.03754); the
-system is TensAIR (arXiv:2211.10280). Worker i, forever, with lr = lr_round / n since
-every gradient is applied alone:
+system is TensAIR (arXiv:2211.10280). Each gradient is applied individually, so
+lr = lr_round / n. Worker i repeats
 
     x_i  <-  x_i + d   for all sums d that have arrived      before computing
     g     =  gradient of F at x_i
-    x_i  <-  x_i - lr g;   D_i <- D_i - lr g                 at once
-    after K gradients:  D_i goes to all others;  D_i <- 0
+    x_i  <-  x_i - lr g;   D_i <- D_i - lr g                 immediately
+    after K gradients:  send D_i to all others;  D_i <- 0
 
-The model lies in a window and takes the sums itself, so what has arrived is in it. A
-sum goes out during the next gradients; if the network is slower than they are, it waits
-for the last one to arrive and grows meanwhile. Only plain SGD makes sense: a stateful
-optimizer fed with different sums would drive the models apart for good.
+The model is stored in an RMA window into which the other workers accumulate, so it
+includes every sum that has arrived. Sending overlaps with the next gradients. If the
+previous sum is still in flight, the next one is held back and keeps growing. Only plain
+SGD is supported: a stateful optimizer fed with different sums would make the models
+diverge permanently.
 
-Traffic      (n-1)/K models each way per gradient, fewer if the network is slower
-Memory       six vectors (replica, model read, gradient, movement, two sums)
-Fixed point  sum_i r_i g_i(x) = 0, with r_i the gradients per second of worker i; when
-             all has arrived, x_i = x_0 - lr * sum of all gradients for every i
+Traffic      (n-1)/K models in each direction per gradient, fewer on a slow network
+Memory       six vectors (replica, model copy, gradient, update, two sums)
+Fixed point  sum_i r_i g_i(x) = 0, with r_i the gradients per second of worker i; once
+             all sums have arrived, x_i = x_0 - lr * sum of all gradients for every i
 """
 
 import numpy as np
@@ -31,12 +32,12 @@ from dsgd_bench.spec.ranges import Index
 
 
 def in_one_sum(setup: Setup) -> int:
-    """Return K."""
+    """Return K, the number of gradients in one sum."""
     return int(setup.settings["every"]) or setup.workers
 
 
 def fewer_if_slow(setup: Setup) -> tuple[float, float]:
-    """Return no model, where no sum ever arrives, to (n-1)/K."""
+    """Return the range of models sent: 0 if no sum ever arrives, at most (n-1)/K."""
     return 0.0, (setup.workers - 1) / in_one_sum(setup)
 
 
@@ -64,17 +65,17 @@ def fewer_if_slow(setup: Setup) -> tuple[float, float]:
     ),
 )
 def dasgd(x: Array, worker: Worker, *, every: Index = 1) -> Steps:
-    """Yield this worker's model as it was read for each gradient.
+    """Yield the copy of this worker's model at which each gradient is computed.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer, random stream and fabric.
+        Provides this rank's gradients, optimizer, random stream and fabric.
     every : int
-        Gradients between two sums sent, K; 0 is the number of workers, as TensAIR
-        recommends: then a worker sends about one model per gradient.
+        Number K of gradients per sum. 0 selects the number of workers, as TensAIR
+        recommends; a worker then sends about one model per gradient.
     """
     g, movement = np.zeros_like(x), np.zeros_like(x)
     with SumReplicas(worker.fabric, x, worker.state) as replicas:

@@ -1,17 +1,18 @@
-"""DC-ASGD: ASGD whose server compensates every gradient for the delay.
+"""DC-ASGD: ASGD with delay compensation of every gradient at the server.
 
-S. Zheng et al., ICML 2017, Algorithms 1 and 2 (arXiv:1609.08326). The server keeps what
-it sent to each worker i last, b_i, and on the arrival of its gradient g
+S. Zheng et al., ICML 2017, Algorithms 1 and 2 (arXiv:1609.08326). The server keeps a
+backup b_i of the model that it last sent to worker i. When that worker's gradient g
+arrives, the server computes
 
     g    <-  g + lambda g * g * (x - b_i)       elementwise
     x    <-  x - eta g;    b_i <- x;    x is sent to i
 
-with lambda constant (DC-ASGD-c) or lambda_0 / sqrt(M), M a running mean of g * g
-(DC-ASGD-a). eta = lr / n, as in `asgd`; lambda = 0 is `asgd`.
+lambda is either constant (DC-ASGD-c) or lambda_0 / sqrt(M), where M is a running mean
+of g * g (DC-ASGD-a). As in `asgd`, eta = lr / n. With lambda = 0 this is `asgd`.
 
 Traffic      one gradient to and one model from the servers per gradient
 Memory       three vectors at a worker, n + 4 at a server, one more if adaptive
-Fixed point  as `asgd`
+Fixed point  same as `asgd`
 """
 
 from typing import Literal
@@ -50,22 +51,22 @@ def dcasgd(
     strength: NotNegative = 2.0,
     memory: ShareBelowOne = 0.95,
 ) -> Steps:
-    """Yield the model as this worker received it last.
+    """Yield the model that this worker last received.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the model and compute no gradients.
+        Number of server ranks. They are the last ranks and compute no gradients.
     variant : str
         ``"constant"`` (DC-ASGD-c) or ``"adaptive"`` (DC-ASGD-a).
     strength : float
-        lambda of DC-ASGD-c (the paper: 0.04), lambda_0 of DC-ASGD-a (2).
+        lambda of DC-ASGD-c (0.04 in the paper) or lambda_0 of DC-ASGD-a (2).
     memory : float
-        m of the running mean of squares: 0.95 for CIFAR-10, 0 for ImageNet.
+        Decay rate m of the running mean square: 0.95 for CIFAR-10, 0 for ImageNet.
     """
     g = np.zeros_like(x)
 

@@ -1,12 +1,12 @@
-"""DiLoCo, SlowMo, BMUF: local steps, and an outer optimizer for what they add up to.
+"""DiLoCo, SlowMo, BMUF: local steps and an outer optimizer on the pseudo-gradient.
 
-Workers take H steps on their own from a common model z. The mean of how far they went
-is the gradient of an outer step with momentum, and all go on from its result:
+Workers take H local steps from a common model z. Their mean pseudo-gradient d drives an
+outer step with momentum, and all workers continue from the result:
 
     x_i  <-  x_i - lr g_i(x_i)                      H times, by the study's optimizer
     d    =   (1/n) sum_i (z - x_i)
     u    <-  mu u + d
-    z    <-  z - a (d + mu u)                       Nesterov; a u without
+    z    <-  z - a (d + mu u)                       with Nesterov; otherwise z - a u
     x_i  <-  z
 
     DiLoCo      every 50 to 500, outer_lr 0.7, outer_momentum 0.9, Nesterov
@@ -17,19 +17,20 @@ is the gradient of an outer step with momentum, and all go on from its result:
 A. Douillard et al., "DiLoCo", Algorithm 1 (arXiv:2311.08105); J. Wang et al., "SlowMo",
 ICLR 2020, Algorithm 1 (arXiv:1910.00643); K. Chen and Q. Huo, "Scalable training of
 deep learning machines by incremental block training", ICASSP 2016. SlowMo divides d by
-the learning rate and multiplies u by it: the same while that stays.
+the learning rate and multiplies u by it, which is equivalent for a constant rate.
 
-Streaming DiLoCo (A. Douillard et al., arXiv:2501.18512, Algorithm 2) divides the model
-into `fragments` that take their outer steps in turn, each every H steps, and awaits a
-mean `tau` steps after it was begun. A worker then keeps the share `alpha` of its own:
+Streaming DiLoCo (A. Douillard et al., arXiv:2501.18512, Algorithm 2) splits the model
+into `fragments` whose outer steps are staggered, and completes each all-reduce `tau`
+steps after starting it. A worker then keeps a fraction `alpha` of its local model:
 
     x_i  <-  (1 - alpha) z + alpha x_i
 
-The inner optimizer's momentum stays with each worker, over outer steps too.
+The inner optimizer's momentum stays local and persists across outer steps.
 
-Traffic      one all-reduce of the model every H steps, in as many parts as fragments
-Memory       six vectors (model, gradient, z, u, d, start), one more with inner momentum
-Fixed point  as `localsgd`
+Traffic      one all-reduce of the model every H steps, split into the fragments
+Memory       six vectors (model, gradient, z, u, d, initial model), one more with inner
+             momentum
+Fixed point  same as `localsgd`
 """
 
 from collections.abc import Callable
@@ -47,7 +48,7 @@ from dsgd_bench.spec.ranges import Count, Few, Index, Positive, Share, ShareBelo
 
 
 def least_time(case: Case) -> Bound:
-    """Reduce every H-th step, overlapped with the next ones if that is awaited late."""
+    """Return the bound for an all-reduce every H steps, overlapped if `tau` > 0."""
     if case.setup.settings["tau"]:
         return bounds.late_all_reduce(case)
     return bounds.periodic_all_reduce(case)
@@ -87,21 +88,21 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     every : int
         Steps H between two outer steps.
     outer_lr, outer_momentum : float
-        Rate a and momentum mu of the outer optimizer.
+        Learning rate a and momentum mu of the outer optimizer.
     nesterov : bool
-        Whether its momentum is Nesterov's, or else heavy ball.
+        Whether the outer optimizer uses Nesterov instead of heavy-ball momentum.
     fragments : int
-        Parts of the model that take their outer steps in turn.
+        Number of model fragments, each with an outer step every H steps.
     tau : int
-        Steps after which the mean of a part is awaited; fewer than H.
+        Steps that overlap with a fragment's all-reduce; capped at H - 1.
     alpha : float
-        Share of its own model that a worker keeps in an outer step.
+        Fraction of its local model that a worker keeps in an outer step.
     """
     g, d = np.zeros_like(x), worker.fabric.zeros_like(x)
     z = worker.state.keep("outer model", x.copy())
@@ -129,9 +130,9 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
 
 
 def in_turn(size: int, fragments: int, every: int) -> Callable[[int], list[slice]]:
-    """Return which fragments of a model take their outer step after a step, from 1 on.
+    """Return a function from a step number (from 1) to the fragments that are due.
 
-    Each does every so many steps, the last one when all would if there were one.
+    Each fragment is due once per `every` steps, the last one at multiples of `every`.
     """
     count = min(fragments, size)
     ends = [size * number // count for number in range(count + 1)]

@@ -1,17 +1,17 @@
-"""D-PSGD: average with the neighbors, overlapped with the gradient.
+"""D-PSGD: gossip averaging with all neighbors, overlapped with the gradient.
 
 X. Lian et al., "Can decentralized algorithms outperform centralized algorithms?",
-NeurIPS 2017, Algorithm 1 (arXiv:1705.09056). With averaging weights w_ij of a graph,
-in every step all workers together
+NeurIPS 2017, Algorithm 1 (arXiv:1705.09056). With the mixing matrix w_ij of a graph,
+all workers synchronously compute in every step
 
     x_i  <-  sum_j w_ij x_j  -  lr g_i(x_i)
 
-The gradient is taken at the model that is being sent: exchange and gradient overlap,
-and a neighbor learns of a gradient one step later than in `dpsgd-atc`. Weight decay
-acts on the averaged model, which moves the mean alike.
+The gradient is computed at the model that is being sent, so the exchange overlaps with
+it, and a gradient reaches the neighbors one step later than in `dpsgd-atc`. Weight
+decay is applied to the averaged model, which has the same effect on the global mean.
 
 Traffic      one model to every neighbor in every step
-Memory       three vectors (model, gradient, start), one more per neighbor
+Memory       three vectors (model, gradient, initial model), one more per neighbor
 Fixed point  sum_i g_i(x_i) = 0 for the mean of the models, which differ by O(lr)
 """
 
@@ -47,9 +47,9 @@ def dpsgd(x: Array, worker: Worker, *, graph: GraphName = "ring") -> Steps:
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`; weights are Metropolis-Hastings.
     """

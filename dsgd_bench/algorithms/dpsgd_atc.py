@@ -1,18 +1,18 @@
 """D-PSGD, adapt-then-combine: take the gradient step, then average.
 
-The form in which D-PSGD is mostly implemented (F. Cattivelli and A. Sayed name it;
-X. Lian et al., NeurIPS 2017, arXiv:1705.09056 is the paper). In every step all workers
-together, with averaging weights w_ij of a graph
+This is the most common implementation of D-PSGD (X. Lian et al., NeurIPS 2017,
+arXiv:1705.09056); the name is due to F. Cattivelli and A. Sayed. With the mixing matrix
+w_ij of a graph, all workers synchronously compute in every step
 
     x_i  <-  x_i - lr g_i(x_i)
     x_i  <-  sum_j w_ij x_j
 
-The fresh gradient is in what is averaged, so nothing overlaps: the exchange adds to the
-step.
+The averaged models include the new gradient, so the exchange cannot overlap with the
+gradient and adds to the step time.
 
 Traffic      one model to every neighbor in every step
-Memory       three vectors (model, gradient, start), one more per neighbor
-Fixed point  sum_i g_i(x_i) = 0; the models differ less than in `dpsgd`
+Memory       three vectors (model, gradient, initial model), one more per neighbor
+Fixed point  sum_i g_i(x_i) = 0; the consensus distance is smaller than in `dpsgd`
 """
 
 import numpy as np
@@ -46,9 +46,9 @@ def dpsgd_atc(x: Array, worker: Worker, *, graph: GraphName = "ring") -> Steps:
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`; weights are Metropolis-Hastings.
     """

@@ -1,20 +1,22 @@
-"""DSGT: D-PSGD that follows the mean gradient of all workers, not its own.
+"""DSGT: D-PSGD with gradient tracking, which estimates the global mean gradient.
 
 S. Pu and A. Nedic, "Distributed stochastic gradient tracking methods", Mathematical
-Programming 187, 2021 (arXiv:1805.11454). Next to its model every worker has
-a tracker y_i. With averaging weights w_ij of a graph, in every step
+Programming 187, 2021 (arXiv:1805.11454). Each worker keeps a gradient tracker y_i in
+addition to its model. With the mixing matrix w_ij of a graph, every step computes
 
-    y_i  <-  y_i + g_i(x_i) - the last g_i
+    y_i  <-  y_i + g_i(x_i) - previous g_i
     x_i  <-  sum_j w_ij (x_j - lr y_j)
     y_i  <-  sum_j w_ij y_j
 
-The sum of all y_i is always that of all g_i. So a worker stands still where the mean
-gradient is zero, not its own: the models meet at the optimum on uneven shards, too,
-where those of D-PSGD stay O(lr) apart and, with uneven curvatures, away from it.
+The sum of all y_i always equals the sum of all g_i, so a worker is stationary where the
+mean gradient, rather than its local gradient, is zero. The models therefore converge to
+the optimum even on non-IID data. In D-PSGD they stay O(lr) apart and, if curvatures
+differ, away from the optimum.
 
 Traffic      two models to every neighbor in every step
-Memory       four vectors (model, tracker, gradient, start), two more per neighbor
-Fixed point  sum_i g_i(x) = 0 at one x for all
+Memory       four vectors (model, tracker, gradient, initial model), two more per
+             neighbor
+Fixed point  sum_i g_i(x) = 0, with the same x on all workers
 """
 
 import numpy as np
@@ -34,7 +36,7 @@ from dsgd_bench.spec.ranges import GraphName
 
 
 def least_time(case: Case) -> Bound:
-    """Send, as `dpsgd_atc`, a model, and the tracker with it."""
+    """Return the `dpsgd-atc` bound for two vectors: the model and the tracker."""
     seconds = (case.compute + 2 * bounds.averaging(case)).max()
     return Bound(seconds, f"t + 2·{bounds.degree(case)}M/B")
 
@@ -59,9 +61,9 @@ def dsgt(x: Array, worker: Worker, *, graph: GraphName = "ring") -> Steps:
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`; weights are Metropolis-Hastings.
     """

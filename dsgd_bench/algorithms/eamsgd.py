@@ -1,17 +1,18 @@
-"""EAMSGD: elastic averaging with Nesterov's momentum at every worker.
+"""EAMSGD: elastic averaging SGD with Nesterov momentum on each worker.
 
-S. Zhang, A. Choromanska and Y. LeCun, NIPS 2015, Algorithm 2 (arXiv:1412.6651). As
-`easgd`, but the local step of worker i, with velocity v_i, is
+S. Zhang, A. Choromanska and Y. LeCun, NIPS 2015, Algorithm 2 (arXiv:1412.6651). It
+differs from `easgd` in the local step of worker i, which has a velocity v_i:
 
     v_i  <-  mu v_i - lr g_i(x_i + mu v_i)
     x_i  <-  x_i + v_i - d
 
-Its momentum is a setting of its own, since the gradient is taken ahead of the model;
-the optimizer's must be off.
+The momentum is a setting of the algorithm, because the gradient is computed at a
+look-ahead point. The optimizer's momentum must be disabled.
 
-Traffic      as `easgd`
-Memory       six vectors at a worker (model, look-ahead, velocity, gradient, d, start)
-Fixed point  as `easgd`
+Traffic      same as `easgd`
+Memory       six vectors at a worker (model, look-ahead, velocity, gradient, d, initial
+             model)
+Fixed point  same as `easgd`
 """
 
 from itertools import count
@@ -54,15 +55,15 @@ def eamsgd(
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the center and compute no gradients.
+        Number of server ranks (the last ranks), which hold the center variable.
     every : int
         Steps H between two exchanges with the center.
     beta : float
-        Strength of the force: alpha is `beta` over the number of workers.
+        Strength of the elastic force: the moving rate alpha is `beta` / n.
     mu : float
         Momentum.
     """

@@ -1,18 +1,20 @@
-"""EASGD: workers on their own, tied to a center by an elastic force.
+"""EASGD: elastic averaging SGD; an elastic force links workers to a center variable.
 
 S. Zhang, A. Choromanska and Y. LeCun, "Deep learning with elastic averaging SGD", NIPS
-2015, Algorithm 1 (arXiv:1412.6651). With n workers and alpha = beta / n, worker i
+2015, Algorithm 1 (arXiv:1412.6651). With n workers, the center variable c and
+alpha = beta / n, the updates for worker i are
 
     d    <-  alpha (x_i - c);   c <- c + d     every H-th step, at the servers
     x_i  <-  x_i - lr g_i(x_i) - d             d = 0 in the other steps
 
-One d moves both, computed by the server that holds c from the x_i it was sent: nothing
-is lost whatever the order of arrival. The gradient is taken at x_i while d travels.
+The server that holds c computes the elastic difference d from the x_i it received. The
+same d updates both c and x_i, so it conserves their sum for any arrival order. The
+gradient at x_i is computed while the exchange is in flight.
 
 Traffic      one model to and one difference from the servers every H steps
-Memory       four vectors at a worker (model, gradient, difference, start)
-Fixed point  c = x_i = the optimum up to O(lr) if no worker is faster; else drawn to
-             the fast ones
+Memory       four vectors at a worker (model, gradient, difference, initial model)
+Fixed point  c = x_i = the optimum up to O(lr) for equally fast workers; otherwise
+             biased toward the fast workers' shards
 """
 
 from itertools import count
@@ -54,15 +56,15 @@ def easgd(
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the center and compute no gradients.
+        Number of server ranks (the last ranks), which hold the center variable.
     every : int
         Steps H between two exchanges with the center.
     beta : float
-        Strength of the force: alpha is `beta` over the number of workers.
+        Strength of the elastic force: the moving rate alpha is `beta` / n.
     """
     g, d = np.zeros_like(x), np.zeros_like(x)
     alpha = beta / worker.workers

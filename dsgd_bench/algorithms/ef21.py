@@ -1,25 +1,28 @@
-"""EF21: AllReduce-SGD whose workers send what is new in their gradients, compressed.
+"""EF21: AllReduce-SGD with error feedback on compressed gradient differences.
 
 P. Richtarik, I. Sokolov and I. Fatkhullin, "EF21: a new, simpler, theoretically better,
 and practically faster error feedback", NeurIPS 2021 (arXiv:2106.05203). With a codec C,
-worker i keeps h_i, the sum of what it has sent, and sends what its gradient has beyond:
+worker i keeps a gradient estimate h_i, the sum of its messages so far, and sends the
+compressed difference between its gradient and that estimate:
 
     c_i  =   C(g_i(x) - h_i);        h_i  <-  h_i + c_i
     h   <-   h + (1/n) sum_i c_i     which is the mean of all h_i
     x   <-   x - lr h
 
-Where the gradients come to rest, h becomes their mean. So the optimum is exact on
-uneven shards, too, where `allreduce-coded` goes on sending large gradients in turns.
+As the gradients converge, h converges to their mean. The method therefore reaches the
+exact optimum even on non-IID data, where `allreduce-coded` keeps sending alternating
+parts of large local gradients.
 
-The mean of the c_i is coded on its way back as well, and what that loses is added to
-the next one (EF21-BC, arXiv:2110.03294).
+The mean of the c_i is also compressed for the broadcast, and its compression error is
+added to the next mean (EF21-BC, arXiv:2110.03294).
 
-With e_i = g_i - h_i after a step, the next one codes g_i - (last g_i) + e_i. That is
-the feedback of `allreduce-coded`, given differences of gradients: so it is done here.
+With e_i = g_i - h_i after a step, the next step compresses g_i - (previous g_i) + e_i.
+This is the error feedback of `allreduce-coded` applied to gradient differences, and it
+is implemented that way.
 
-Traffic      2 (n - 1)/n coded differences in every step
-Memory       nine vectors: those of `allreduce-coded`, the last gradient, and h
-Fixed point  as `allreduce`
+Traffic      2 (n - 1)/n compressed differences in every step
+Memory       nine vectors: seven as in `allreduce-coded`, the previous gradient, and h
+Fixed point  same as `allreduce`
 """
 
 import numpy as np
@@ -42,7 +45,7 @@ from dsgd_bench.spec.ranges import Share
         peer_bytes=1000,
         waits_for="all",
         max_skew=1,
-        models_sent=(0.0, 2.0),  # as many bytes as the codec makes of two
+        models_sent=(0.0, 2.0),  # up to two models, depending on the codec
         traffic="all-reduce",
         bound=least_time,
         checked_with={"codec": "whole"},
@@ -56,13 +59,13 @@ def ef21(
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     codec : str
-        What a difference is on the wire; see `allreduce_coded`.
+        Compression method for the differences; see `allreduce_coded`.
     share : float
-        Of the elements, for the codecs that send only some.
+        Fraction of the elements that the sparsifying codecs `top` and `stride` send.
     """
     state, new = worker.state, np.zeros_like(x)
     g = state.keep("last gradient", np.zeros_like(x))

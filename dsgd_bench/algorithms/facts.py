@@ -1,8 +1,8 @@
-"""What is known about an algorithm besides its rule: everything that others ask of it.
+"""Algorithm metadata: traits, traffic, memory, staleness and lower bounds.
 
-Checks, expectations, bounds and tables ask here and know no algorithm by its name, so
-that an algorithm is its own file and a line of the table. A fact that depends on what a
-trial asks for is a function of its `Setup`; one that does not is a value.
+Checks, expectations, bounds and tables read this metadata and never test an algorithm's
+name, so adding an algorithm takes only a module and a registry entry. A field that
+depends on the trial is a function of the trial's `Setup`; any other field is a value.
 """
 
 from collections.abc import Callable, Mapping
@@ -38,7 +38,7 @@ TRAITS = {
     "own-momentum": "has a momentum of its own: the optimizer's must be off",
     "lossy": "compresses or alters gradients, so a single worker is not plain SGD",
 }
-"""Promises; each has a contract test that every algorithm claiming it must pass."""
+"""Traits. Each has a contract test that every algorithm declaring it must pass."""
 
 STALENESS = {
     "none": "every gradient is applied to the model that it was taken at",
@@ -47,7 +47,7 @@ STALENESS = {
     "steps": "own step minus the step stamp of the oldest message averaged in",
     "sets": "gradients that exist but that the model read lacked (S_t)",
 }
-"""What the staleness of a gradient means, by family of algorithms."""
+"""Definitions of gradient staleness, by algorithm family."""
 
 WAITS_FOR = {
     "all": "every other worker, in every step or in every so many",
@@ -57,30 +57,30 @@ WAITS_FOR = {
     "servers": "the answer of its servers, and no other worker",
     "none": "no rank: on a slow network less is exchanged, or it waits for a link",
 }
-"""Whom a worker waits for."""
+"""Allowed values of `Facts.waits_for`: the ranks that a worker blocks on."""
 
 KEEP_STEP = dict.fromkeys(("all", "neighbors", "neighbors, late"), True)
 KEEP_STEP |= {"servers": False, "none": False}
-"""Whether one worker that is always slow slows all; with "most", a few may be slow."""
+"""Whether a permanent straggler slows all workers. "most" tolerates a few of them."""
 
 CLAIMS = {
     "absorbs-delays": "random delays cost it no more than waiting for all does",
     "slow-network": "a paper compares it with all-reduce on a slow network",
 }
-"""What papers say of an algorithm that a study can look at."""
+"""Claims from the papers that a study can test."""
 
 
 class Setup(Struct, frozen=True):
-    """An algorithm as one trial asks for it.
+    """An algorithm's configuration in one trial.
 
     Attributes
     ----------
     settings : mapping
-        Of the algorithm, defaults filled in.
+        The algorithm's settings, with defaults filled in.
     graphs : mapping of str to Graph
-        Over the workers, by the setting that names it.
+        Graphs over the workers, keyed by the setting that names each one.
     workers, servers : int
-        Ranks that compute gradients, and ranks that serve.
+        Numbers of worker ranks and of server ranks.
     """
 
     settings: Mapping[str, Any]
@@ -100,32 +100,32 @@ class Setup(Struct, frozen=True):
 
 
 class Links(Protocol):
-    """The links between the hosts of a run, as far as a bound asks."""
+    """The view of the links between a run's hosts that lower bounds need."""
 
     @property
     def uneven(self) -> bool:
-        """Whether the hosts of the ranks have links of different rates."""
+        """Whether the hosts' links differ in bandwidth."""
 
     def busy(self, traffic: Floats) -> Floats:
-        """Return the seconds of every rank's link, given bytes of (sender, target)."""
+        """Return each rank's link busy seconds for a (sender, target) byte matrix."""
 
     def apart(self, nbytes: float) -> Floats:
-        """Return the seconds of a message between each two ranks."""
+        """Return the transfer time in seconds of `nbytes` for each pair of ranks."""
 
 
 class Case(Struct, frozen=True):
-    """One trial on known links.
+    """The input of a lower bound: one trial on links of known bandwidth.
 
     Attributes
     ----------
     setup : Setup
-        What the trial asks of the algorithm.
+        The algorithm's configuration.
     compute : array of shape (workers,)
-        Seconds of a worker's gradient.
+        Gradient time of each worker, in seconds.
     model, dtype : float, str
-        Bytes of a model, and the type of its elements.
+        Model size in bytes, and the element type.
     links : Links
-        Of all ranks; servers are the last ones.
+        Links of all ranks; the servers are the last ranks.
     """
 
     setup: Setup
@@ -136,22 +136,22 @@ class Case(Struct, frozen=True):
 
     @property
     def workers(self) -> int:
-        """How many ranks compute gradients."""
+        """Number of ranks that compute gradients."""
         return self.setup.workers
 
     @property
     def servers(self) -> int:
-        """How many ranks serve."""
+        """Number of server ranks."""
         return self.setup.servers
 
     @property
     def ranks(self) -> int:
-        """How many ranks there are."""
+        """Total number of ranks."""
         return self.workers + self.servers
 
     @property
     def graph(self) -> Graph | None:
-        """Who sends to whom, where the algorithm says."""
+        """The communication graph, or None if the algorithm has none."""
         return self.setup.graph
 
     @property
@@ -161,14 +161,14 @@ class Case(Struct, frozen=True):
 
 
 class Bound(Struct, frozen=True):
-    """The least time per step.
+    """A lower bound on the time per step.
 
     Attributes
     ----------
     seconds : float
         The bound.
     formula : str
-        How it comes about where all links are equal.
+        The bound's formula for the case of equal links.
     """
 
     seconds: float
@@ -176,14 +176,14 @@ class Bound(Struct, frozen=True):
 
 
 class PaperTimes(Struct, frozen=True):
-    """What the slow-worker table of the AD-PSGD paper says of a family of algorithms.
+    """An algorithm family's results in the straggler table of the AD-PSGD paper.
 
     Attributes
     ----------
     name : str
-        The family, as legends call it.
+        The family's name in legends.
     seconds : mapping of float to float
-        Seconds per epoch on the paper's machine, by slowdown of the one slow worker.
+        Seconds per epoch on the paper's machine, by slowdown of the single straggler.
     """
 
     name: str
@@ -191,14 +191,14 @@ class PaperTimes(Struct, frozen=True):
 
 
 class OtherTraffic(Struct, frozen=True):
-    """Where the paper's exchange sends another number of models than the one here.
+    """The paper's communication volume, if this implementation's volume differs.
 
     Attributes
     ----------
     models : float
         Models per gradient in the paper.
     why : str
-        Why ours sends another number.
+        The reason for the difference.
     """
 
     models: float
@@ -206,94 +206,97 @@ class OtherTraffic(Struct, frozen=True):
 
 
 Amount = float | Callable[[Setup], float]
-"""A number, or how it follows from what a trial asks for."""
+"""A constant, or a function that computes the number from a trial's `Setup`."""
 
 Range = tuple[float, float]
-"""The least and the most."""
+"""A (minimum, maximum) pair."""
 
 Former = Callable[[Any], Mapping[str, Any]]
-"""From the value of a setting that earlier versions had to settings of today."""
+"""A function that maps the value of a legacy setting to current settings."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Facts:
-    """What an algorithm says of itself.
+    """The metadata that an algorithm declares.
 
-    What is not said is safe: it is then neither checked nor expected, and all workers
-    end after the same step, which no algorithm minds.
+    Every field is optional. An undeclared property is neither checked nor expected, and
+    by default all workers stop after the same step, which is safe for any algorithm.
 
     Attributes
     ----------
     paper : str
-        Where the rule stands.
+        Reference for the update rule.
     traits : set of str
-        Promises out of `TRAITS`.
+        Guaranteed properties, from `TRAITS`.
     vectors : int or callable
-        Vectors of the model's size that a worker holds.
+        Number of model-sized vectors that a worker holds.
     server_vectors : int or callable
-        Vectors of the size of its part that a server holds, if they are more.
+        Number of shard-sized vectors that a server holds, if more than `vectors`.
     peer_bytes : int
-        What a worker holds for every other one besides, roughly: views and counters.
+        Approximate extra bytes (views, counters) that a worker holds per other worker.
     waits_for : str
-        Out of `WAITS_FOR`; empty if nothing is said.
+        A key of `WAITS_FOR`; empty if undeclared.
     models_sent : float, pair or callable, optional
-        Models that a worker hands over to be sent per gradient, if there are others;
-        the least and the most where their number is a result, with no end where it is
-        that of its exchanges.
+        Models that a worker sends per gradient, given more than one rank. Use a
+        (minimum, maximum) pair if the number varies at run time, with an infinite
+        maximum if the number of exchanges per gradient is unbounded.
     staleness : str
-        What the staleness of its gradients means, out of `STALENESS`.
+        The definition of staleness that applies, a key of `STALENESS`.
     staleness_limits : pair or callable
-        The least and the most that staleness can be after the warm-up.
+        Minimum and maximum staleness after the warm-up.
     max_skew : int or callable
-        Steps by which a worker may be ahead of another where all end after the same;
-        as many as there are workers is safe for every graph.
+        Maximum lead of one worker over another, in steps, if all workers stop after
+        the same step. The number of workers is safe for every graph.
     bound : callable, optional
-        Case to the least time per step; None where none is known.
+        Maps a `Case` to a lower bound on the step time, or to None if none is known.
     traffic : str
-        The form in `dsgd_bench.fabric.traffic.FORMS` nearest to its exchanges, if any.
+        The closest communication pattern in `dsgd_bench.fabric.traffic.FORMS`, if any.
     all_reduced : float or callable
-        Share of the models sent that an all-reduce sums; links carry 2(n - 1)/n of it.
+        Fraction of the sent models that goes into an all-reduce. Links carry
+        2(n - 1)/n times that volume.
     warm_up : int or callable
-        Steps at the start that are those of another algorithm.
+        Number of initial steps that run a different algorithm.
     summed : int or callable
-        Gradients that travel in one message as their sum.
+        Number of gradients that are summed into one message.
     weighted : bool or callable
-        Whether push-sum divides by weights that it records.
+        Whether push-sum divides by its weights, and records them.
     one_sided : bool
-        Whether exchanges are booked, both ways, by the worker that starts them alone.
+        Whether the worker that initiates an exchange records both of its directions.
     local_steps : bool
-        Whether workers move whole models of their own although servers have one, too.
+        Whether workers update full local models in addition to the servers' model.
     loses_messages : bool
-        Whether messages may be lost unread, which then no receiver has in its account.
+        Whether messages may be lost unread, so that no receiver counts them.
     changing_graphs : bool
-        Whether an undirected graph may change from step to step; any other one may.
+        Whether an algorithm with the trait ``undirected`` accepts time-varying graphs.
+        Algorithms without that trait always do.
     in_turn : bool
-        Whether a one-sided exchange has the thread that computes wait for a replica.
+        Whether a one-sided exchange makes the training thread wait for a replica.
     overlapped_form_of : str
-        The algorithm that exchanges after the gradient, or in every step, where this
-        one overlaps the same exchange with it, or exchanges more rarely.
+        The algorithm that performs the same exchange after the gradient, or in every
+        step, while this one overlaps it with the gradient or performs it less often.
     other_traffic : OtherTraffic, optional
-        Where the paper sends another number of models.
+        The paper's communication volume, if it differs.
     claims : set of str
-        Out of `CLAIMS`.
+        Keys of `CLAIMS`.
     paper_times : PaperTimes, optional
-        What the AD-PSGD paper measured with a slow worker.
+        The AD-PSGD paper's measurements with a straggler.
     reference : bool
-        Whether other algorithms are compared with this one.
+        Whether this is the baseline that other algorithms are compared with.
     control : bool
         Whether it is a control: its workers never communicate, so its time to target
         shows whether a workload needs communication. It may miss the target, and it is
         never recommended.
     former_settings : mapping
-        Settings that earlier versions had: name -> what returns today's for a value.
+        Legacy settings: name -> function that maps the old value to current settings.
     free_running : bool
-        Whether exchanges go on without end on a thread of their own, so that which
-        gradients are in a model depends on how the threads run.
+        Whether a background thread exchanges continuously, so that thread scheduling
+        determines which gradients a model contains.
     checked_with : mapping
-        Settings of the contracts: one worker is plain SGD, and a few steps do it all.
+        Settings for the contract tests. They must reduce a single worker to plain SGD
+        and exercise every phase of the algorithm within a few steps.
     rule : int
-        Version of the rule. A change that gives the same trial other numbers raises it:
-        earlier results are then neither taken for new ones nor pooled with them.
+        Version of the update rule. Increment it for any change that alters a trial's
+        results, so that older results are neither reused nor pooled with new ones.
     earlier_rules : mapping
         For each lower `rule`, the settings that select the same method in this version.
     """
@@ -352,17 +355,17 @@ class Facts:
 
     @property
     def end_together(self) -> bool:
-        """Whether all workers end after the same step; those that say nothing do."""
+        """Whether all workers stop after the same step, which is the default."""
         return "asynchronous" not in self.traits
 
     @property
     def keeps_step(self) -> bool | None:
-        """Whether one slow worker slows all in the end; None if nothing is said."""
+        """Whether one straggler eventually slows all workers; None if unknown."""
         return KEEP_STEP.get(self.waits_for)
 
     @property
     def unsaid(self) -> tuple[str, ...]:
-        """What would be checked or expected, and is not, as nothing is said of it."""
+        """Names of the undeclared fields whose checks and expectations are skipped."""
         said = {
             "traits": self.traits,
             "waits_for": self.waits_for,
@@ -372,7 +375,7 @@ class Facts:
         return tuple(name for name, value in said.items() if not value)
 
     def models(self, setup: Setup) -> Range:
-        """Return the fewest and the most models that a worker sends per gradient."""
+        """Return the minimum and maximum models that a worker sends per gradient."""
         if setup.workers + setup.servers == 1:
             return 0.0, 0.0
         sent = (0.0, inf) if self.models_sent is None else self.models_sent
@@ -380,31 +383,31 @@ class Facts:
         return found if isinstance(found, tuple) else (float(found), float(found))
 
     def stale(self, setup: Setup) -> Range:
-        """Return the least and the most that staleness can be after the warm-up."""
+        """Return the minimum and maximum staleness after the warm-up."""
         limits = self.staleness_limits
         return limits(setup) if callable(limits) else limits
 
 
 def amount(fact: Amount, setup: Setup) -> float:
-    """Return what a fact is for a setup."""
+    """Evaluate an `Amount` for `setup`."""
     return fact(setup) if callable(fact) else fact
 
 
 def to_neighbors(setup: Setup) -> float:
-    """Return the models of a worker that sends one to each of its neighbors."""
+    """Return the models sent per step by a worker that sends one to each neighbor."""
     return 0.0 if setup.graph is None else setup.graph.messages_per_step()
 
 
 def one_per_period(setup: Setup) -> float:
-    """Return the models sent by an algorithm that sends one every so many steps."""
+    """Return the models sent per step by a worker that sends one every H steps."""
     return 1.0 / setup.every
 
 
 def dissemination_time(setup: Setup) -> int:
-    """Return after how many steps something of every worker has come to all others."""
+    """Return the steps until information from every worker has reached all others."""
     return max([1, *(graph.reach() for graph in setup.graphs.values())])
 
 
 def period(setup: Setup) -> int:
-    """Return the max skew of workers that meet every so many steps."""
+    """Return the maximum skew of workers that synchronize every H steps."""
     return setup.every

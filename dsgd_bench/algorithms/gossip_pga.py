@@ -1,19 +1,19 @@
-"""Gossip-PGA: D-PSGD, and every H-th time a mean over all instead of the neighbors.
+"""Gossip-PGA: D-PSGD with periodic global averaging every H steps.
 
 Y. Chen, K. Yuan, Y. Zhang, P. Pan, Y. Xu and W. Yin, "Accelerating gossip SGD with
-periodic global averaging", ICML 2021, Algorithm 1 (arXiv:2105.09080). With
-averaging weights w_ij of a graph, in every step all workers together
+periodic global averaging", ICML 2021, Algorithm 1 (arXiv:2105.09080). With the mixing
+matrix w_ij of a graph, all workers synchronously compute in every step
 
     x_i  <-  x_i - lr g_i(x_i)
     x_i  <-  (1/n) sum_j x_j         after every H-th step
-    x_i  <-  sum_j w_ij x_j          after all others
+    x_i  <-  sum_j w_ij x_j          after all other steps
 
-H = 1 is AllReduce-SGD if there is no momentum; without an end of H it is `dpsgd-atc`,
-and without a graph's edges it would be `localsgd`. Momentum buffers stay local.
+H = 1 without momentum gives AllReduce-SGD, an infinite H gives `dpsgd-atc`, and a graph
+without edges would give `localsgd`. Momentum buffers stay local.
 
 Traffic      one model to every neighbor, every H-th step one all-reduce instead
-Memory       three vectors (model, gradient, start), one more per neighbor
-Fixed point  as `dpsgd-atc`; the models differ less, the smaller H is
+Memory       three vectors (model, gradient, initial model), one more per neighbor
+Fixed point  same as `dpsgd-atc`; the consensus distance shrinks as H decreases
 """
 
 from itertools import count
@@ -36,12 +36,12 @@ from dsgd_bench.spec.ranges import Count, GraphName
 
 
 def sent(setup: Setup) -> float:
-    """Return the mean over H steps: H - 1 to the neighbors, one to be summed."""
+    """Return the mean models sent per step: H - 1 gossip steps and one all-reduce."""
     return ((setup.every - 1) * to_neighbors(setup) + 1.0) / setup.every
 
 
 def least_time(case: Case) -> Bound:
-    """Exchange after the gradient, in one of two ways."""
+    """Return the bound averaged over H - 1 gossip steps and one all-reduce step."""
     h, t = case.every, case.compute
     mean = t.max() + bounds.ring(case).max()
     gossip = (t + bounds.averaging(case)).max()
@@ -71,13 +71,13 @@ def gossip_pga(
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`; weights are Metropolis-Hastings.
     every : int
-        Steps H from one mean over all workers to the next.
+        Steps H between two global averages.
     """
     g = np.zeros_like(x)
     with mixing(worker.fabric, x, worker.graph(graph)) as mixer:

@@ -1,4 +1,4 @@
-"""The mean gradient of every worker and the mean of these, collected by a server."""
+"""Server-side table of per-worker mean gradients, for Malenia and Ringleader."""
 
 import numpy as np
 
@@ -7,24 +7,24 @@ from dsgd_bench.exchanges.resumable import State
 
 
 class GradientTable:
-    """A mean gradient per worker, however many gradients each has sent.
+    """The running mean of each worker's gradients, and the mean over all workers.
 
     Parameters
     ----------
     like : array of shape (dim,)
-        A gradient, for shape and type.
+        Template for the shape and dtype of a gradient.
     workers : int
-        Rows of the table.
+        Number of rows in the table.
     state : State
-        Of this rank: what was collected outlasts a stop.
+        This rank's checkpoint state, in which the table is saved.
     name : str
-        Of this table in the state, where there are several.
+        Key prefix in `state`, to distinguish several tables.
 
     Attributes
     ----------
     mean : array of shape (dim,)
-        The mean of all rows, each of equal weight; those of workers that have sent none
-        are zero.
+        The unweighted mean of all rows. The row of a worker that has not sent a
+        gradient is zero.
     """
 
     def __init__(
@@ -41,7 +41,7 @@ class GradientTable:
         return bool(self._counts.all())
 
     def add(self, gradient: Array, worker: int) -> None:
-        """Take a gradient into the mean of its worker; `gradient` is used up."""
+        """Add a gradient to its worker's running mean; `gradient` is overwritten."""
         row = self._rows[worker]
         self._counts[worker] += 1
         gradient -= row
@@ -51,7 +51,7 @@ class GradientTable:
         self.mean += gradient
 
     def clear(self) -> None:
-        """Forget all gradients."""
+        """Discard all gradients."""
         self._rows.fill(0.0)
         self._counts.fill(0)
         self.mean.fill(0.0)

@@ -1,4 +1,4 @@
-"""Independent workers that never communicate: the control of a comparison.
+"""Independent workers: a control that never communicates.
 
 This is Local SGD (arXiv:1805.09767) without any averaging. Worker i trains on its own
 shard, at its own pace:
@@ -10,7 +10,7 @@ covers both a single worker's model and one-shot averaging. If it is about as fa
 the winner, the workload does not need communication and the ranking has no meaning.
 
 Traffic      none
-Memory       three vectors (model, gradient, start), one more with momentum
+Memory       three vectors (model, gradient, initial model), one more with momentum
 Fixed point  g_i(x_i) = 0: each worker reaches the optimum of its own shard
 """
 

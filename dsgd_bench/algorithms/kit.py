@@ -1,11 +1,11 @@
-"""All that the file of an algorithm needs, in one import, for files that lie elsewhere.
+"""Public API for algorithm plug-ins, available from a single import.
 
     from dsgd_bench.algorithms.kit import Facts, GraphName, algorithm, mixing
 
-What a file says of itself (`algorithm`, `Facts` and what they are made of), what
-exchanges are built from (`mixing` to `SynchronousCenter`), and the types of settings
-(`Count` to `Share`). An algorithm of ours imports each from where it stands, so that a
-rank loads no more than it needs.
+It re-exports the metadata types (`algorithm`, `Facts` and their helpers), the
+communication building blocks (such as `mixing` and `SynchronousCenter`), and the types
+of settings (such as `Count` and `Share`). Built-in algorithms import each name from its
+defining module instead, so that a rank loads only the modules it needs.
 """
 
 from dsgd_bench.algorithms import bounds

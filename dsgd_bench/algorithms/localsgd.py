@@ -1,16 +1,16 @@
-"""Local SGD: every worker on its own, all models averaged every H steps.
+"""Local SGD: independent local steps, with model averaging every H steps.
 
 S. Stich, "Local SGD converges fast and communicates little", ICLR 2019, Algorithm 1
-(arXiv:1805.09767). Worker i in every step
+(arXiv:1805.09767). In every step, worker i computes
 
     x_i  <-  x_i - lr g_i(x_i)
     x_i  <-  (1/n) sum_j x_j         after every H-th step
 
-Momentum buffers stay local and are kept over an averaging.
+Momentum buffers stay local and persist across averagings.
 
 Traffic      one all-reduce of the model every H steps
-Memory       three vectors (model, gradient, start), one more with momentum
-Fixed point  the optimum if all curvatures are equal, else off by O(lr (H - 1))
+Memory       three vectors (model, gradient, initial model), one more with momentum
+Fixed point  the optimum if all curvatures are equal, otherwise biased by O(lr (H - 1))
 """
 
 from itertools import count
@@ -47,9 +47,9 @@ def localsgd(x: Array, worker: Worker, *, every: Count = 8) -> Steps:
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     every : int
         Steps H between two averagings; 1 is AllReduce-SGD if there is no momentum.
     """

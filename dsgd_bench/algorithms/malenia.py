@@ -1,22 +1,22 @@
-"""Malenia SGD: a server that waits for a gradient of every worker, and takes more.
+"""Malenia SGD: the server collects at least one fresh gradient from every worker.
 
 A. Tyurin and P. Richtarik, "Optimal time complexities of parallel stochastic
 optimization methods under a fixed computation model", NeurIPS 2023 (arXiv:2305.12387).
-With B_i the gradients of worker i that were taken at the newest model x
+Let B_i be the number of gradients that worker i has computed at the current model x:
 
     x  <-  x - lr (1/n) sum_i (1/B_i) sum_b g_ib(x)      once every B_i is 1 or more
 
-So no gradient in a step is stale, and every worker counts alike, however fast it is:
-what a fast one sends beside its first gradient makes its mean more exact.
+No stale gradient is applied, and all workers have equal weight regardless of speed. The
+additional gradients of a fast worker reduce the variance of its mean.
 
 The condition for an update, and the restart of all workers at each new model, follow
 public simulation code for this method. Only emulated compute time and injected
-slowdowns can be interrupted; real arithmetic runs to its end first.
+slowdowns can be interrupted; real computation runs to completion first.
 
 Traffic      one model to the servers per gradient, and one from them per update
              (per gradient without `restart`)
-Memory       three vectors at a worker (model, gradient, start); at a server one for
-             every worker, and five
+Memory       three vectors at a worker (model, gradient, initial model); five at a
+             server, plus one per worker
 Fixed point  sum_i g_i(x) = 0: the optimum of the mean loss, for any shards and speeds
 """
 
@@ -50,16 +50,16 @@ from dsgd_bench.spec.ranges import Servers
 def malenia(
     x: Array, worker: Worker, *, servers: Servers = 1, restart: bool = True
 ) -> Steps:
-    """Yield the model as this worker received it last.
+    """Yield the model that this worker last received.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the model and compute no gradients.
+        Number of server ranks. They are the last ranks and compute no gradients.
     restart : bool
         Whether workers abandon their gradient when the model changes. If false, they
         complete it and the server drops it.

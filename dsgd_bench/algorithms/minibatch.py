@@ -1,4 +1,4 @@
-"""The mean of so many gradients, which a server collects one after the other."""
+"""Server-side accumulation of a fixed number of gradients into one mini-batch."""
 
 import numpy as np
 
@@ -9,16 +9,16 @@ from dsgd_bench.exchanges.resumable import State
 
 
 class Minibatch:
-    """Adds up gradients until there are enough of them, in the order of arrival.
+    """An accumulator that averages `wanted` gradients, summed in arrival order.
 
     Parameters
     ----------
     like : array of shape (dim,)
-        A gradient, for shape and type.
+        Template for the shape and dtype of a gradient.
     wanted : int
-        How many gradients make a mean.
+        Number of gradients per mean.
     state : State
-        Of this rank: what was collected outlasts a stop.
+        This rank's checkpoint state, in which the partial sum is saved.
     """
 
     def __init__(self, like: Array, wanted: int, state: State) -> None:
@@ -27,9 +27,9 @@ class Minibatch:
         self._collected = state.keep("collected", np.zeros(1, np.int64))
 
     def add(self, gradient: Array) -> Array | None:
-        """Add a gradient; return the mean once there are enough, and begin anew.
+        """Add a gradient; if it completes the batch, return the mean and reset.
 
-        The mean is there until the next call, and may be changed.
+        The mean is valid until the next call, and the caller may modify it.
         """
         if self._collected.item(0) == 0:
             np.copyto(self._sum, gradient)
@@ -43,9 +43,9 @@ class Minibatch:
         return self._sum
 
     def answer(self, center: Center, gradient: Array, worker: Worker) -> Array:
-        """Add a gradient of the newest model, drop any other; return the model.
+        """Accumulate a fresh gradient or drop a stale one; return the server's shard.
 
-        Once there are enough of them, their mean moves it.
+        When the batch is complete, its mean is applied to the shard.
         """
         if center.delay:
             center.drop()

@@ -1,27 +1,27 @@
-"""NoLoCo: DiLoCo whose outer steps average with one random worker, not with all.
+"""NoLoCo: DiLoCo whose outer steps average with one random peer, without all-reduce.
 
 J. Kolehmainen et al., "NoLoCo: No-all-reduce low communication training method for
-large models" (arXiv:2506.10911). The rule is that of the authors' code
-(gensyn-ai/noloco, `SparseOptimizerC`). Each worker has an outer model z_i of its own;
-the neighbors in a graph that changes, pairs by default, average the models that they
-reached:
+large models" (arXiv:2506.10911). The rule follows the authors' code (gensyn-ai/noloco,
+`SparseOptimizerC`). Each worker has its own outer model z_i. After H local steps, it
+averages its model with its neighbors in a time-varying graph, by default random pairs:
 
     x_i  <-  x_i - lr g_i(x_i)                  H times, by the study's optimizer
     d_i  =   z_i - sum_j w_ij x_j
     u_i  <-  mu u_i + d_i;   z_i <- z_i - a u_i
     x_i  <-  z_i
 
-The code sends the outer model and the way from it, and adds their means. Only the sum
-counts, so here the model alone is sent. That d_i begins at the own z_i is what brings
-the outer models together; means of the ways alone would leave them apart.
+The authors' code sends the outer model and the displacement from it, and adds their
+means. Only the sum matters, so this implementation sends just the model. The outer
+models converge to each other because d_i is measured from the worker's own z_i;
+averaging only the displacements would leave them apart.
 
-On a complete graph it is `diloco` with heavy ball; with a = 1, mu = 0 and H = 1 it is
-`dpsgd-atc`. The inner optimizer's momentum stays with each worker.
+On a complete graph this is `diloco` with heavy-ball momentum. With a = 1, mu = 0 and
+H = 1 it is `dpsgd-atc`. The inner optimizer's momentum stays local.
 
-Traffic      one model to every neighbor, with pairs to one, every H steps
-Memory       five vectors (model, gradient, z, u, start), one more per neighbor,
-             and one with inner momentum
-Fixed point  as `localsgd`; the models differ after outer steps, too
+Traffic      one model to every neighbor (one peer by default) every H steps
+Memory       five vectors (model, gradient, z, u, initial model), one more per neighbor,
+             and one more with inner momentum
+Fixed point  same as `localsgd`, but the models also differ after outer steps
 """
 
 from itertools import count
@@ -44,14 +44,14 @@ from dsgd_bench.spec.ranges import Count, GraphName, Positive, ShareBelowOne
 
 
 def sent(setup: Setup) -> tuple[float, float]:
-    """Return the least and the most per step; of an odd number one has no peer."""
+    """Return the range of models sent per step; with odd n, one worker is unpaired."""
     phases = setup.graph.phases if setup.graph else ()
     numbers = [len(targets) for phase in phases for targets in phase] or [0]
     return min(numbers) / setup.every, max(numbers) / setup.every
 
 
 def least_time(case: Case) -> Bound:
-    """Exchange with the neighbors after every H-th gradient."""
+    """Return the bound for a neighbor exchange after every H-th gradient."""
     seconds = (case.compute + bounds.averaging(case) / case.every).max()
     return Bound(seconds, f"t + {bounds.degree(case)}M/(H·B)")
 
@@ -87,16 +87,16 @@ def noloco(
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     graph : str
-        Name in `dsgd_bench.graphs.GRAPHS`; one that changes does so from one
-        outer step to the next.
+        Name in `dsgd_bench.graphs.GRAPHS`. A time-varying graph advances once per
+        outer step.
     every : int
         Steps H between two outer steps.
     outer_lr, outer_momentum : float
-        Rate a and momentum mu of the outer steps.
+        Learning rate a and momentum mu of the outer optimizer.
     """
     g = np.zeros_like(x)
     z = worker.state.keep("outer model", x.copy())

@@ -1,21 +1,21 @@
-"""OD-SGD: a synchronous server whose answer is awaited one step later.
+"""OD-SGD: one-step delay SGD, a synchronous server overlapped with the next gradient.
 
 Y. Xu, D. Dong, Y. Xu and X. Liao, "OD-SGD: one-step delay stochastic gradient descent
 for distributed training", 2020, Algorithms 1 and 2 (arXiv:2005.06728). In step k of
-worker i, with y_i^k its own model and x^k the global one:
+worker i, with local model y_i^k and global model x^k:
 
-    g_i^k    =   gradient of F at y_i^k        while x^k travels
+    g_i^k    =   gradient of F at y_i^k        while x^k is in flight
     y_i^k+1  <-  x^k - lr_loc (g_i^k + lambda g_i^k * g_i^k * (x^k - x^k-1))
-    x^k+1    <-  x^k - lr (1/n) sum_j g_j^k    at the servers, once all g_j^k are there
+    x^k+1    <-  x^k - lr (1/n) sum_j g_j^k    at the servers, once all g_j^k arrive
 
-so push, sum and pull overlap with the next gradient: the delay is one step, and no
-worker is more than one step ahead. The first `warmup` steps are `ssgd`. lambda = 0 is
-the plain local update; the others are those of DC-ASGD (see `compensation`), with the
-previous global model as what the gradient is compensated from.
+Push, aggregation and pull thus overlap with the next gradient. The delay is one step,
+and no worker is more than one step ahead. The first `warmup` steps run `ssgd`. With
+lambda = 0 the local update is plain SGD. Otherwise it uses the delay compensation of
+DC-ASGD (see `compensation`), from the previous global model to the current one.
 
 Traffic      one gradient to and one model from the servers per worker and step
 Memory       seven vectors at a worker (two models, two gradients, two global models,
-             start)
+             initial model)
 Fixed point  sum_i g_i(x) = 0, up to O(lr) from the local updates
 """
 
@@ -45,7 +45,7 @@ from dsgd_bench.spec.ranges import Index, NotNegative, Servers, ShareBelowOne
         staleness="versions",
         bound=bounds.overlapped_round,
         staleness_limits=(1.0, 1.0),
-        max_skew=2,  # the first step after the warm-up awaits no rank
+        max_skew=2,  # the first step after the warm-up does not wait for any rank
         warm_up=lambda setup: setup.settings["warmup"],
         overlapped_form_of="ssgd",
         claims={"slow-network"},
@@ -68,24 +68,24 @@ def odsgd(  # noqa: PLR0913 (every setting is an argument)
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the model and compute no gradients.
+        Number of server ranks. They are the last ranks and compute no gradients.
     warmup : int
-        Steps of SSGD at the start; 200 in the authors' code.
+        Number of initial SSGD steps; 200 in the authors' code.
     local : str
         Compensation of the local update: ``"none"`` (plain), ``"constant"`` (DC-ASGD-c)
         or ``"adaptive"`` (DC-ASGD-a, the choice of the authors' scripts).
     local_lr : float
-        lr_loc as a multiple of lr, for the mean gradient; 0 leaves the local update
-        out. The authors' rates are for sums over n workers: their 0.5 beside lr = 0.1
-        and n = 8 is 0.625 here.
+        lr_loc as a multiple of lr, which applies to the mean gradient; 0 disables the
+        local update. The authors' rates apply to the sum over n workers, so their 0.5
+        with lr = 0.1 and n = 8 corresponds to 0.625 here.
     strength : float
-        lambda, or lambda_0 where adaptive (0.04 and 2 in the authors' code).
+        lambda, or lambda_0 if adaptive (0.04 and 2 in the authors' code).
     memory : float
-        m of the running mean of squares.
+        Decay rate m of the running mean square.
     """
     y = worker.state.keep("local", x.copy())
     latest_two = worker.state.keep("global", np.stack([x, x]))

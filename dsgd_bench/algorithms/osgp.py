@@ -1,38 +1,39 @@
-"""OSGP: overlap stochastic gradient push; messages travel during up to tau gradients.
+"""OSGP: overlap stochastic gradient push; messages overlap with up to tau gradients.
 
 M. Assran, N. Loizou, N. Ballas and M. Rabbat, ICML 2019, Algorithm 2
-(arXiv:1811.10792), one-sided. Worker i, in its step k, with numerator x_i and weight
-w_i as in `sgp`:
+(arXiv:1811.10792), implemented with one-sided RMA. With the numerator x_i and weight
+w_i of `sgp`, step k of worker i is
 
     g_i  =  gradient of F at z_i
     x_i  <-  x_i - lr g_i
     wait for the messages of step k - tau     if k mod tau = 0
     x_i  <-  x_i + x',   w_i <- w_i + w'      for every arrived message of a step < k
     z_i  <-  x_i / w_i
-    start sending p_ji (x_i, w_i) to each out-neighbor j; at once
+    start sending p_ji (x_i, w_i) to each out-neighbor j, and immediately set
     x_i  <-  p_ii x_i,   w_i <- p_ii w_i      both if k mod tau = 0
 
-Adding before splitting is the order of the authors' `GossipDataParallel`; a share then
-forwards the messages that have just arrived. With tau = 1 a message is added exactly
-one step later, so the models do not depend on the network. With `split_first` the
-shares are split off before the wait, and every message is added as soon as it arrives.
+Adding before splitting is the order of the authors' `GossipDataParallel`; an outgoing
+share then forwards the messages that have just arrived. With tau = 1, a message is
+added exactly one step after it was sent, so the models do not depend on the network.
+With `split_first`, the shares are split off before the wait, and every message is added
+as soon as it arrives.
 
-Between the share's leaving and another one's arrival w_i is below 1, so the weights are
-needed on regular graphs too, unless tau = 1 and messages are added first. With tau = 1
-a message overlaps with one gradient. tau = 0 is SGP, in the same order of operations. A
-worker that comes to its end takes in what is still under way: all mass is back when the
-run is over.
+w_i is below 1 from the time a share leaves until another one arrives. The weights are
+therefore needed even on regular graphs, unless tau = 1 and messages are added first.
+With tau = 1, a message overlaps with one gradient. tau = 0 is SGP, with the same order
+of operations. A worker that finishes receives the messages still in flight, so the
+total push-sum mass is restored at the end of the run.
 
-What is sent in step k leaves its worker once the messages of step k - tau are in: so
-messages of one step travel together, and no two of them share a link.
+The messages of step k are sent once the messages of step k - tau have arrived. All
+messages of a step are thus in flight together, and no two of them share a link.
 
 With tau > 1 or `split_first`, a message that arrives early is added early, so the
-result depends on the network. Workers may be some steps apart: none waits for all.
+result depends on the network. There is no barrier, and workers may be some steps apart.
 
 Traffic      one model and weight to every out-neighbor in every max(tau, 1)-th step
-Memory       five vectors (model, numerator, gradient, sent, arrived) and two slots per
-             worker that is ever heard from
-Fixed point  as `sgp`: sum_i g_i(z_i) = 0 if messages keep time
+Memory       five vectors (model, numerator, gradient, send buffer, receive buffer) and
+             two slots per in-neighbor of any step
+Fixed point  same as `sgp`: sum_i g_i(z_i) = 0 if messages arrive on schedule
 """
 
 from itertools import count
@@ -54,7 +55,7 @@ from dsgd_bench.spec.ranges import GraphName, Index
 
 
 def least_time(case: Case) -> Bound:
-    """Send every tau-th step, overlapped with tau gradients; tau = 0 is SGP."""
+    """Return the bound for an exchange overlapped with tau gradients; 0 gives SGP's."""
     tau = int(case.setup.settings["tau"])
     if tau == 0:
         return bounds.after_neighbors(case)
@@ -93,20 +94,20 @@ def osgp(
     weights: bool = True,
     split_first: bool = False,
 ) -> Steps:
-    """Yield this worker's model z, at which its next gradient is taken.
+    """Yield this worker's model z, at which its next gradient is computed.
 
     Parameters
     ----------
     z : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`.
     tau : int
-        Gradient steps that a message may take before it is waited for.
+        Number of gradient steps after which the receiver blocks on a message.
     weights : bool
-        Whether z is x / w; else it is x itself: an ablation of the paper.
+        Whether z is de-biased as x / w. If false, z = x, as in the paper's ablation.
         ``biased = true`` is accepted for ``weights = false``.
     split_first : bool
         Whether shares are split off before arrived messages are added. It has no

@@ -1,15 +1,15 @@
 """Post-local SGD: AllReduce-SGD at first, Local SGD from a given epoch on.
 
 T. Lin et al., "Don't use large mini-batches, use local SGD", ICLR 2020, section 3
-(arXiv:1808.07217). Until `after` epochs of all workers together, with n workers,
+(arXiv:1808.07217). For the first `after` epochs, counted over all n workers, a step is
 
     x    <-  x - lr (1/n) sum_i g_i(x)
 
-and from then on `localsgd`: the paper switches at the first decay of the learning rate.
+Afterwards it runs `localsgd`. The paper switches at the first learning rate decay.
 
 Traffic      one all-reduce per step, later one every H steps
-Memory       three vectors (model, gradient, start), one more with momentum
-Fixed point  as `localsgd`
+Memory       three vectors (model, gradient, initial model), one more with momentum
+Fixed point  same as `localsgd`
 """
 
 import numpy as np
@@ -30,7 +30,7 @@ from dsgd_bench.spec.ranges import Count, NotNegative
         waits_for="all",
         models_sent=lambda setup: (1.0 / setup.every, 1.0),
         traffic="all-reduce",
-        bound=bounds.periodic_all_reduce,  # of the second phase: the first takes longer
+        bound=bounds.periodic_all_reduce,  # for the second phase; the first is slower
         all_reduced=1.0,
         max_skew=period,
         checked_with={"after": 0.01, "every": 2},
@@ -44,13 +44,13 @@ def postlocal(
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     every : int
         Steps H between two averagings of the second phase.
     after : float
-        Epochs of all workers together in the first phase.
+        Length of the first phase in epochs, counted over all workers.
     """
     g = np.zeros_like(x)
     local = worker.state.keep("local steps", np.zeros(1, np.int64))

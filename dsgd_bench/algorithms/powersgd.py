@@ -1,25 +1,25 @@
-"""PowerSGD: AllReduce-SGD whose gradients are two thin matrices on the wire.
+"""PowerSGD: AllReduce-SGD with low-rank gradient compression.
 
 T. Vogels, S. P. Karimireddy and M. Jaggi, "PowerSGD: practical low-rank gradient
 compression for distributed optimization", NeurIPS 2019, Algorithms 1 and 2
-(arXiv:1905.13727). The gradient and what was lost before, e_i, are a matrix M_i; Q is
-that of the last step. In every step
+(arXiv:1905.13727). The matrix M_i is the gradient plus the error feedback e_i, and Q is
+reused from the previous step (warm start). Every step computes
 
     P    <-  orthonormal columns of (1/n) sum_i M_i Q
     Q_i  =   M_i^T P;           Q  <-  (1/n) sum_i Q_i
     e_i  <-  M_i - P Q_i^T
     x    <-  x - lr P Q^T
 
-The whole model is one square matrix, as in PyTorch's batched form, or with `by_layer`
-each weight is one of its own, as in the paper. Biases, and weights that factors would
-not make smaller, are then sent as they are, in the all-reduce of P. PyTorch takes e_i
-against P Q^T. The sum of all e_i is the same then, and so is x; but on uneven shards
-each e_i grows without end.
+By default the whole model is one square matrix, as in PyTorch's batched PowerSGD. With
+`by_layer`, each weight tensor is a separate matrix, as in the paper. Biases, and
+weights whose factors would be no smaller, are then sent uncompressed in the all-reduce
+of P. PyTorch computes e_i against P Q^T. That gives the same sum of all e_i and the
+same x, but on non-IID data each e_i grows without bound.
 
-Traffic      two all-reduces of r times the root of the model's size in every step; by
-             layer of r times the rows, and r times the columns, of all weights
-Memory       five vectors (model, gradient, M with e in it, product, start)
-Fixed point  as `allreduce`, within what the e_i hold
+Traffic      two all-reduces of r sqrt(dim) elements in every step; with `by_layer`, of
+             r times the rows and r times the columns of all weight matrices
+Memory       five vectors (model, gradient, M including e, product, initial model)
+Fixed point  same as `allreduce`, up to the residuals in the e_i
 """
 
 from math import sqrt
@@ -34,13 +34,13 @@ from dsgd_bench.exchanges.low_rank_mean import LowRankMean
 from dsgd_bench.spec.ranges import Few
 
 SINGLE = 4
-"""Bytes of an element, which a bound has to assume."""
+"""Bytes per model element that the lower bound assumes (float32)."""
 
 
 def least_time(case: Case) -> Bound | None:
-    """Compute, then sum two factors in rings, each of r times the root of the model.
+    """Return the bound for a gradient and two all-reduces of r sqrt(dim) elements.
 
-    By layer their size depends on the shapes of the weights, which no case has.
+    With `by_layer` there is none: sizes depend on layer shapes, which a `Case` lacks.
     """
     if case.setup.settings["by_layer"]:
         return None
@@ -58,7 +58,7 @@ def least_time(case: Case) -> Bound | None:
         vectors=5,
         waits_for="all",
         max_skew=1,
-        models_sent=(0.0, 4.0),  # of two elements the factors have four each
+        models_sent=(0.0, 4.0),  # worst case: 2 model elements, 4 per factor
         traffic="all-reduce",
         all_reduced=1.0,
         bound=least_time,
@@ -70,14 +70,14 @@ def powersgd(x: Array, worker: Worker, *, r: Few = 4, by_layer: bool = False) ->
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     r : int
-        Columns of the two factors. With as many as the matrix has it is `allreduce`.
+        Rank of the approximation. At full rank this is `allreduce`.
     by_layer : bool
-        Whether every weight is a matrix of its own, or else the whole model one. Of a
-        problem that knows no weights, the model is then sent as it is.
+        Whether to compress each weight matrix separately instead of the whole model.
+        If the problem has no weight matrices, the gradient is then sent uncompressed.
     """
     g = np.zeros_like(x)
     parameters = worker.shapes if by_layer else ()

@@ -1,16 +1,18 @@
-"""D-PSGD with quasi-global momentum: that of the way all took, not of own gradients.
+"""QGM: D-PSGD with quasi-global momentum, estimated from successive models.
 
 T. Lin, S. P. Karimireddy, S. Stich and M. Jaggi, "Quasi-global momentum: accelerating
 decentralized deep learning on heterogeneous data", ICML 2021, Algorithm 1
-(arXiv:2102.04761). With momentum mu and averaging weights w_ij of a graph, every step
+(arXiv:2102.04761). With momentum mu and the mixing matrix w_ij of a graph, every step
+computes
 
     x'_i  =   x_i - lr (g_i(x_i) + mu m_i)
     x_i  <-   sum_j w_ij x'_j
     m_i  <-   mu m_i + (1 - mu) (x_i before - x_i after) / lr
 
-A momentum of own gradients leads each worker toward its own shard; how far a model
-moved in a step has the gradients of all neighbors in it. It comes to multiply lr by
-1 / (1 - mu), as any momentum does, but only after 1 / (1 - mu)^2 steps: a hundred here.
+Momentum built from local gradients pulls each worker toward its own shard's optimum,
+whereas the change of a model over one step includes all neighbors' gradients. Like any
+momentum, it eventually scales lr by 1 / (1 - mu), but only after 1 / (1 - mu)^2 steps,
+which is 100 for the default mu.
 
 With `nesterov` the first line is
 
@@ -20,9 +22,9 @@ with weight decay included in g_i. The example runs of the authors' code
 (epfml/quasi-global-momentum) use this form.
 
 Traffic      one model to every neighbor in every step
-Memory       five vectors (model, gradient, momentum, model before, start), one more per
-             neighbor
-Fixed point  as `dpsgd_atc`
+Memory       five vectors (model, gradient, momentum, previous model, initial model),
+             one more per neighbor
+Fixed point  same as `dpsgd-atc`
 """
 
 from math import inf
@@ -65,15 +67,15 @@ def qgm(
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`; weights are Metropolis-Hastings.
     mu : float
         Momentum; 0 is D-PSGD, adapt-then-combine.
     nesterov : bool
-        Whether the momentum is Nesterov's instead of heavy-ball.
+        Whether to use Nesterov instead of heavy-ball momentum.
     """
     g, before, scratch = np.zeros_like(x), np.zeros_like(x), Scratch(x)
     m = worker.state.keep("momentum", np.zeros_like(x))
@@ -93,5 +95,5 @@ def qgm(
             with worker.updating:
                 before -= mixer.x
                 m *= mu
-                # a schedule may end at a rate of 0, which leaves the way of averaging
+                # a schedule may end at lr = 0; the change is then only from averaging
                 axpy((1 - mu) / (worker.lr or inf), before, m, scratch)

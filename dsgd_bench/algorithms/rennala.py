@@ -1,22 +1,22 @@
-"""Rennala SGD: a server that waits for S gradients of the same model, from any worker.
+"""Rennala SGD: the server collects S fresh gradients per step, from any workers.
 
 A. Tyurin and P. Richtarik, "Optimal time complexities of parallel stochastic
 optimization methods under a fixed computation model", NeurIPS 2023 (arXiv:2305.12387).
-A gradient counts if it was taken at the newest model, by any worker, and a fast one may
-send several:
+A gradient is accepted only if it was computed at the current model. A fast worker may
+contribute several:
 
-    s  <-  s + g_i          if g_i was taken at x, else it is dropped
-    x  <-  x - lr s / S,    s <- 0,          once S of them are in s
+    s  <-  s + g_i          if g_i was computed at x; otherwise it is dropped
+    x  <-  x - lr s / S,    s <- 0,          once s holds S gradients
 
-So no gradient in a step is stale, and no worker is waited for. After each update all
-workers restart at the new model, as in public simulation code for this method. Only
-emulated compute time and injected slowdowns can be interrupted; real arithmetic runs to
-its end first.
+No stale gradient is applied, and the server waits for no particular worker. After each
+update all workers restart at the new model, as in public simulation code for this
+method. Only emulated compute time and injected slowdowns can be interrupted; real
+computation runs to completion first.
 
 Traffic      one model to the servers per gradient, and one from them per update
              (per gradient without `restart`)
-Memory       three vectors at a worker (model, gradient, start), two at a server
-Fixed point  as `asgd`: the optimum if all sample the same data
+Memory       three vectors at a worker (model, gradient, initial model), two at a server
+Fixed point  same as `asgd`: the optimum for IID data
 """
 
 import numpy as np
@@ -53,18 +53,18 @@ def rennala(
     batch: Count | None = None,
     restart: bool = True,
 ) -> Steps:
-    """Yield the model as this worker received it last.
+    """Yield the model that this worker last received.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the model and compute no gradients.
+        Number of server ranks. They are the last ranks and compute no gradients.
     batch : int, optional
-        S: gradients of a step; by default as many as there are workers.
+        Number S of gradients per step; by default the number of workers.
     restart : bool
         Whether workers abandon their gradient when the model changes. If false, they
         complete it and the server drops it.

@@ -1,24 +1,24 @@
-"""Ringleader ASGD: every worker moves the model once a round, by the mean of all.
+"""Ringleader ASGD: one update per worker and round, from a table of mean gradients.
 
 A. Maranjyan and P. Richtarik, "Ringleader ASGD: the first asynchronous SGD with optimal
-time complexity under data heterogeneity", 2025 (arXiv:2509.22860), as published code
-has it. The servers hold a mean gradient G_i of every worker, of all that it has sent in
-this round, and answer every message at once with the newest model. A round has two
-phases:
+time complexity under data heterogeneity", 2025 (arXiv:2509.22860); the rule follows
+published code. The servers keep the mean G_i of all gradients that worker i has sent in
+the current round, and answer every message immediately with the current model. A round
+has two phases:
 
     G_i  <-  mean of G_i and g_i                 until every worker has sent one
     G_i  <-  mean of G_i and g_i
     x    <-  x - lr/n (1/n) sum_j G_j            n times, once for every worker
 
-The message that ends the first phase is the first of the second. What a worker sends
-after its turn is kept for the next round. So all workers count alike in every update,
-however fast they are, no gradient is lost, and none is more than 2n - 2 updates old.
-The paper's rate is of the order of 1/n, too: a round moves x as far as one step of
-AllReduce-SGD.
+The message that ends the first phase also starts the second. Gradients that a worker
+sends after its update are buffered for the next round. All workers thus have equal
+weight in every update regardless of speed, no gradient is discarded, and staleness is
+at most 2n - 2 updates. The paper's step size is also of order 1/n: a round moves x as
+far as one step of AllReduce-SGD.
 
-Traffic      one gradient to, one model from the servers per gradient
-Memory       three vectors at a worker (model, gradient, start); at a server two for
-             every worker, and six
+Traffic      one gradient to and one model from the servers per gradient
+Memory       three vectors at a worker (model, gradient, initial model); six at a
+             server, plus two per worker
 Fixed point  sum_i g_i(x) = 0: the optimum of the mean loss, for any shards and speeds
 """
 
@@ -49,17 +49,17 @@ from dsgd_bench.spec.ranges import Servers
     ),
 )
 def ringleader(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
-    """Yield the model as this worker received it last.
+    """Yield the model that this worker last received.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the model and compute no gradients. Each has
-        rounds of its own.
+        Number of server ranks. They are the last ranks and compute no gradients. Each
+        server runs its own rounds.
     """
     g, n, state = np.zeros_like(x), worker.workers, worker.state
     rounds = state.keep("rounds", np.zeros(1, np.int64))

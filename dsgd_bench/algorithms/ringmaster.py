@@ -1,19 +1,21 @@
-"""Ringmaster ASGD: a parameter server that drops gradients which come too late.
+"""Ringmaster ASGD: a parameter server that drops gradients above a delay threshold.
 
 A. Maranjyan, A. Tyurin and P. Richtarik, "Ringmaster ASGD: the first asynchronous SGD
-with optimal time complexity", ICML 2025 (arXiv:2501.16168), in the form that stops no
-gradient on the way. One whose delay, the updates of the model since it was read, is R
-or more changes nothing. Its worker gets the newest model either way:
+with optimal time complexity", ICML 2025 (arXiv:2501.16168), in the variant that does
+not stop gradient computations. The delay of a gradient is the number of updates since
+its worker read the model. A gradient with a delay of R or more is dropped, and the
+worker receives the current model in either case:
 
     x  <-  x - lr g_i        if the delay is below R
     x_i <- x
 
-So a slow worker cannot hold back the learning rate. The theory has R = max(1, ceil(
-sigma^2 / eps)), which no study knows; by default it is twice the number of workers.
+A straggler therefore cannot force a smaller learning rate. The theory sets
+R = max(1, ceil(sigma^2 / eps)), which is unknown in practice. The default here is twice
+the number of workers.
 
-Traffic      one gradient to, one model from the servers per gradient
-Memory       three vectors at a worker (model, gradient, start)
-Fixed point  as `asgd`; workers that are always later than R count for nothing
+Traffic      one gradient to and one model from the servers per gradient
+Memory       three vectors at a worker (model, gradient, initial model)
+Fixed point  same as `asgd`; workers whose delay always reaches R contribute nothing
 """
 
 import numpy as np
@@ -43,19 +45,19 @@ from dsgd_bench.spec.ranges import Count, Servers
 def ringmaster(
     x: Array, worker: Worker, *, servers: Servers = 1, limit: Count | None = None
 ) -> Steps:
-    """Yield the model as this worker received it last.
+    """Yield the model that this worker last received.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the model and compute no gradients. Each goes by
-        the delay of its own part.
+        Number of server ranks. They are the last ranks and compute no gradients. Each
+        server uses the delay of its own model shard.
     limit : int, optional
-        R: updates after which a gradient is dropped; by default twice the workers.
+        Delay threshold R, in updates; by default twice the number of workers.
     """
     g = np.zeros_like(x)
     most = limit or 2 * worker.workers

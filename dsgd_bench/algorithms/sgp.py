@@ -1,25 +1,27 @@
-"""SGP: stochastic gradient push; push-sum on directed graphs, one message one way.
+"""SGP: stochastic gradient push; push-sum gossip on directed graphs.
 
 M. Assran, N. Loizou, N. Ballas and M. Rabbat, "Stochastic gradient push for distributed
 deep learning", ICML 2019, Algorithm 1 (arXiv:1811.10792). Worker i holds a numerator
-x_i and a weight w_i = 1; P is column-stochastic, every worker splitting its own mass:
+x_i and a weight w_i, initially 1. The mixing matrix P is column-stochastic, so each
+worker decides how to split its own mass:
 
     g_i  =  gradient of F at z_i
     x_i  <-  x_i - lr g_i                     on the numerator
     x_i  <-  sum_j p_ij x_j,   w_i <- sum_j p_ij w_j
     z_i  <-  x_i / w_i
 
-The weight that is sent is the one that was split off, so any graph will do: irregular,
-with a P of its own, changing. On the default graph, as in the official runs, all
-weights stay 1, and the mean of the z_i is conserved by push-sum; elsewhere only that of
-the x_i is, and the z_i meet at it. Momentum is local. Hybrids use another graph, or
-AllReduce-SGD, in the first epochs, when models differ most (AR/1P-SGP, 2P/1P-SGP).
+The weight is split and sent along with the numerator, so the graph may be irregular or
+time-varying, or have a custom P. On the default graph, which the authors' runs also
+use, all weights stay 1 and push-sum conserves the mean of the z_i. On other graphs it
+conserves only the mean of the x_i, and the z_i converge to it. Momentum is local. The
+hybrid schemes (AR/1P-SGP, 2P/1P-SGP) use AllReduce-SGD or another graph in the first
+epochs, when the models differ most.
 
-Traffic      one model and weight to every out-neighbor of the step
-Memory       five vectors (model, numerator, gradient, sent, received), more where a
-             worker sends or receives several
-Fixed point  sum_i g_i(z_i) = 0 on any graph that does not change; the models differ by
-             O(lr). Not so without the weights.
+Traffic      one model and weight to each of the step's out-neighbors
+Memory       five vectors (model, numerator, gradient, send buffer, receive buffer),
+             more if a worker sends or receives several messages
+Fixed point  sum_i g_i(z_i) = 0 on any static graph, and the models differ by O(lr);
+             this does not hold without the weights
 """
 
 from itertools import count
@@ -40,7 +42,7 @@ from dsgd_bench.spec.ranges import GraphName, NotNegative
 
 
 def sent(setup: Setup) -> float | tuple[float, float]:
-    """Return the out-neighbors, or these and what the first epochs send instead."""
+    """Return the models sent per step, as a range if the first epochs differ."""
     later = to_neighbors(setup)
     if not setup.settings["early_epochs"]:
         return later
@@ -51,7 +53,7 @@ def sent(setup: Setup) -> float | tuple[float, float]:
 
 
 def least_time(case: Case) -> Bound | None:
-    """Send after each gradient; none is known where the first epochs differ."""
+    """Return the bound for a gradient and a neighbor exchange; None for hybrids."""
     if case.setup.settings["early_epochs"]:
         return None
     return bounds.after_neighbors(case)
@@ -82,25 +84,25 @@ def sgp(  # noqa: PLR0913 (every setting is an argument)
     early_epochs: NotNegative = 0.0,
     weights: bool = True,
 ) -> Steps:
-    """Yield this worker's model z, at which its next gradient is taken.
+    """Yield this worker's model z, at which its next gradient is computed.
 
     Parameters
     ----------
     z : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`.
     early_graph : str
-        Graph of the first epochs (2P/1P-SGP); by default the same.
+        Graph for the first epochs (2P/1P-SGP); by default `graph`.
     early_all_reduce : bool
         Whether the first epochs are AllReduce-SGD (AR/1P-SGP).
     early_epochs : float
-        Epochs that these are.
+        Number of epochs that use `early_graph` or `early_all_reduce`.
     weights : bool
-        Whether z is x / w; else it is x, which does not reach the true average on
-        graphs that are not balanced: an ablation.
+        Whether z is de-biased as x / w. If false, z = x: an ablation that does not
+        reach the true average on unbalanced graphs.
     """
     g = worker.fabric.zeros_like(z)
     later = worker.graph(graph)

@@ -1,10 +1,11 @@
-"""Quantized push-sum: SGP whose out-neighbors are sent coded differences.
+"""Quantized push-sum: SGP that sends compressed differences to its out-neighbors.
 
 H. Taheri, A. Mokhtari, H. Hassani and R. Pedarsani, "Quantized decentralized stochastic
-learning over directed graphs", ICML 2020 (arXiv:2002.09964). The rule was written down
-from memory and from the abstract; the paper's text was not at hand. It agrees with
-public code for such graphs (aparna-aketi/Low_Precision_DL). With numerators x_i and
-weights w_i as in `sgp`, a codec C, and xh_j for what others know of x_j, in every step
+learning over directed graphs", ICML 2020 (arXiv:2002.09964). The rule was reconstructed
+from memory and the abstract; the full paper was not available. It agrees with public
+code for directed graphs (aparna-aketi/Low_Precision_DL). With the numerators x_i and
+weights w_i of `sgp`, a codec C, and the receivers' estimate xh_j of x_j, every step
+computes
 
     g_i    =  gradient of F at z_i
     x_i   <-  x_i - lr g_i
@@ -14,16 +15,17 @@ weights w_i as in `sgp`, a codec C, and xh_j for what others know of x_j, in eve
     w_i   <-  w_i + gamma (sum_j p_ij w_j - w_i)
     z_i   <-  x_i / w_i
 
-The paper has gamma = 1 and a codec that loses little; a smaller one allows those that
-send a few elements, as in `choco`. `sign` is not offered: models that gradients leave
-alone ran apart on directed graphs with every gamma tried. The graph of the paper does
-not change. Here it may, as that of `sgp` does: each step of its cycle then has an xh_i
-of its own, since others have heard q_i. With `whole` and gamma = 1 it is `sgp`.
+The paper uses gamma = 1 and a codec with a small error. As in `choco`, a smaller gamma
+allows sparsifying codecs. `sign` is not offered because, even without gradients, the
+models diverged on directed graphs for every gamma tested. The paper's graph is static.
+Here it may be time-varying, as in `sgp`; each step of its cycle then has a separate
+xh_i, because different workers receive q_i. With `whole` and gamma = 1 this is `sgp`.
 
-Traffic      one coded difference and a weight to every out-neighbor of the step
-Memory       five vectors (model, numerator, gradient, difference, start), two more per
-             step of the graph's cycle, one coded difference, one more per in-neighbor
-Fixed point  as `sgp`; the models differ more, the less is sent
+Traffic      one compressed difference and a weight to each of the step's out-neighbors
+Memory       five vectors (model, numerator, gradient, difference, initial model), two
+             more per step of the graph's cycle, one compressed difference, and one more
+             per in-neighbor
+Fixed point  same as `sgp`; the consensus distance grows with the compression
 """
 
 from typing import Literal
@@ -39,17 +41,17 @@ Codec = Literal["whole", "bfloat16", "half", "top", "stride"]
 
 
 def careful(codec: Codec, share: float, period: int) -> float:
-    """Return a gamma with which models meet: 1 where all elements are sent.
+    """Return a consensus step size gamma that converges; 1 for dense codecs.
 
-    Half of what `choco` takes for `top`: with that, 16 ranks ran apart on a directed
-    graph. With `stride` an element is drawn to the sums of all steps of the graph's
-    cycle until it is sent again, so to each of them the less.
+    For `top` it is half the default of `choco`, with which 16 ranks diverged on a
+    directed graph. With `stride`, an element is pulled toward the sums of every step of
+    the graph's cycle until it is sent again, so gamma is divided by the period.
     """
     return {"top": share, "stride": share / period}.get(codec, 1.0)
 
 
 def held(setup: Setup) -> int:
-    """Return the vectors of a worker: two for every step of the graph's cycle."""
+    """Return a worker's vectors: five, plus two per step of the graph's cycle."""
     return 5 + 2 * setup.graphs["graph"].period
 
 
@@ -76,22 +78,22 @@ def sgp_coded(
     gamma: Share | None = None,
     graph: GraphName = "one-peer-exponential",
 ) -> Steps:
-    """Yield this worker's model z, at which its next gradient is taken.
+    """Yield this worker's model z, at which its next gradient is computed.
 
     Parameters
     ----------
     z : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     codec : str
-        What a difference is on the wire; see `allreduce_coded`.
+        Compression method for the differences; see `allreduce_coded`.
     share : float
-        Of the elements, for the codecs that send only some.
+        Fraction of the elements that the sparsifying codecs `top` and `stride` send.
     gamma : float, optional
-        How far numerators and weights go towards those around them; by default 1, with
-        `top` the share, with `stride` that over the steps of the graph's cycle. With
-        too large a one models run apart.
+        Consensus step size for numerators and weights. The default is `share` for
+        `top`, `share` divided by the graph's period for `stride`, and 1 otherwise. Too
+        large a value makes the models diverge.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`.
     """

@@ -1,17 +1,17 @@
-"""SPARTA: local steps, and in each of them the mean of a few elements of all models.
+"""SPARTA: local steps that each average a small fraction of the parameters.
 
-Sparse parameter averaging, a strategy of EXO Gym (exo-explore/gym). It draws elements
-at random; here they are strides, so that each has its turn equally often. With a share
-of 1/m, in step k
+Sparse parameter averaging is a strategy of EXO Gym (exo-explore/gym), which selects the
+elements at random. This implementation uses strided slices, so that all elements are
+averaged equally often. With `share` = 1/m, step k computes
 
     x_i      <-  x_i - lr g_i(x_i)
     x_i[e]   <-  (1/n) sum_j x_j[e]      for every element e = k mod m
 
-With all elements in every step it is Local SGD (arXiv:1805.09767) with H = 1.
+Averaging all elements in every step gives Local SGD (arXiv:1805.09767) with H = 1.
 
-Traffic      an all-reduce of the share of a model in every step
-Memory       three vectors (model, gradient, start), and the share
-Fixed point  as `localsgd` with H = m
+Traffic      one all-reduce of 1/m of a model in every step
+Memory       three vectors (model, gradient, initial model), and 1/m of a vector
+Fixed point  same as `localsgd` with H = m
 """
 
 from itertools import count
@@ -26,17 +26,17 @@ from dsgd_bench.spec.ranges import Share
 
 
 def sent(setup: Setup) -> float:
-    """Return the share of a model that goes out in each step."""
+    """Return the fraction of a model that is sent in each step."""
     return 1.0 / stride(setup.settings["share"])
 
 
 def stride(share: float) -> int:
-    """Return m, from one element to the next that is averaged with it."""
+    """Return the stride m between the elements that are averaged in one step."""
     return max(1, round(1 / max(share, 1e-9)))
 
 
 def least_time(case: Case) -> Bound:
-    """Compute, then sum a share of the model in a ring."""
+    """Return the bound for a gradient and a ring all-reduce of 1/m of the model."""
     seconds = case.compute.max() + sent(case.setup) * bounds.ring(case).max()
     return Bound(seconds, "t + 2(n-1)/n·M/(m·B)")
 
@@ -49,7 +49,7 @@ def least_time(case: Case) -> Bound:
         vectors=3,
         waits_for="all",
         max_skew=1,
-        models_sent=(0.0, 1.0),  # whole elements, of a short model up to one each
+        models_sent=(0.0, 1.0),  # rounded up to whole elements, at most a full model
         traffic="all-reduce",
         bound=least_time,
         all_reduced=1.0,
@@ -62,11 +62,11 @@ def sparta(x: Array, worker: Worker, *, share: Share = 0.01) -> Steps:
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     share : float
-        Of the elements, to be averaged in a step; 1 is `localsgd` with H = 1.
+        Fraction of the elements averaged per step; 1 is `localsgd` with H = 1.
     """
     g, m = np.zeros_like(x), stride(share)
     few = worker.fabric.zeros_like(np.zeros_like(x, shape=-(-x.size // m)))

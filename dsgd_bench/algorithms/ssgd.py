@@ -1,16 +1,17 @@
-"""SSGD: a synchronous parameter server; the model lies in parts on server ranks.
+"""SSGD: a synchronous parameter server, with the model sharded over server ranks.
 
 M. Li et al., "Scaling distributed machine learning with the parameter server", OSDI
-2014; as the baseline S-PSGD in arXiv:1710.06952, section 1. With n workers, in every
-step
+2014; it is the baseline S-PSGD in arXiv:1710.06952, section 1. With n workers, every
+step computes
 
-    x  <-  x - lr (1/n) sum_i g_i(x)      at the servers, once all g_i are there
+    x  <-  x - lr (1/n) sum_i g_i(x)      at the servers, once all g_i have arrived
 
-and every worker receives x. Each server holds an equal part of the model, momentum
-included; the sum is taken in the order of the ranks.
+and every worker receives x. Each server holds an equal shard of the model and of its
+momentum. Gradients are summed in rank order.
 
 Traffic      one gradient to and one model from the servers per worker and step
-Memory       three vectors at a worker (model, gradient, start), four at a server
+Memory       three vectors at a worker (model, gradient, initial model), four at a
+             server
 Fixed point  sum_i g_i(x) = 0: the optimum of the mean loss, for any shards
 """
 
@@ -43,11 +44,11 @@ def ssgd(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the model and compute no gradients.
+        Number of server ranks. They are the last ranks and compute no gradients.
     """
     g = np.zeros_like(x)
 

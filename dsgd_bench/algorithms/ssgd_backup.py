@@ -1,18 +1,20 @@
 """SSGD with backup workers: the servers wait for all but the b slowest of n workers.
 
 J. Chen, X. Pan, R. Monga, S. Bengio and R. Jozefowicz, "Revisiting distributed
-synchronous SGD", 2016 (arXiv:1604.00981); the rule is from memory. In every step
+synchronous SGD", 2016 (arXiv:1604.00981); the rule was reconstructed from memory. Every
+step computes
 
     x  <-  x - lr/(n - b) sum_i g_i(x)      over the first n - b gradients that arrive
 
-and their workers receive x. The gradients of the b others come too late: they are
-dropped, and their workers receive the newest model at once. With b = 0 it is `ssgd`,
-but for the order in which gradients are added up.
+and the workers that sent them receive x. The other b gradients are dropped, and their
+workers immediately receive the current model. With b = 0 this is `ssgd`, except for the
+summation order.
 
 Traffic      one gradient to and one model from the servers per gradient
-Memory       three vectors at a worker (model, gradient, start), five at a server
-Fixed point  the optimum if all sample the same data; workers that are always among the
-             last b count for nothing
+Memory       three vectors at a worker (model, gradient, initial model), five at a
+             server
+Fixed point  the optimum for IID data; workers that are always among the last b
+             contribute nothing
 """
 
 import numpy as np
@@ -41,19 +43,19 @@ from dsgd_bench.spec.ranges import Index, Servers
 def ssgd_backup(
     x: Array, worker: Worker, *, servers: Servers = 1, backups: Index = 1
 ) -> Steps:
-    """Yield the model as this worker received it last.
+    """Yield the model that this worker last received.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the model and compute no gradients. Each takes
-        the first gradients that arrive there.
+        Number of server ranks. They are the last ranks and compute no gradients. Each
+        server uses the first gradients that it receives.
     backups : int
-        b: workers that no step waits for. One worker at least is waited for.
+        Number b of backup workers. A step always waits for at least one worker.
     """
     g = np.zeros_like(x)
 

@@ -1,19 +1,20 @@
 """SSP, stale synchronous parallel: no worker is more than s steps ahead of another.
 
 Q. Ho et al., "More effective distributed ML via a stale synchronous parallel parameter
-server", NIPS 2013; studied further by W. Dai et al. (arXiv:1410.8043). The rule is from
-memory and from the abstracts. A worker's clock c_i counts the gradients that it has
-sent. The servers apply each on arrival, as `asgd` does,
+server", NIPS 2013; studied further by W. Dai et al. (arXiv:1410.8043). The rule was
+reconstructed from memory and the abstracts. A worker's clock c_i counts the gradients
+that it has sent. As in `asgd`, the servers apply each gradient on arrival,
 
     x    <-  x - lr g_i,     c_i <- c_i + 1
 
-and answer worker i with x as soon as c_i <= min_j c_j + s. With s = 0 all take their
-gradients at the same models, as in `ssgd`; without a limit it is `asgd`. The papers let
-workers read an older copy of the model of their own; here it is always the newest.
+and answer worker i with x as soon as c_i <= min_j c_j + s. With s = 0, all workers
+compute their gradients at the same models, as in `ssgd`. An infinite s gives `asgd`.
+The papers let workers read an older cached model; here they always get the current one.
 
 Traffic      one gradient to and one model from the servers per gradient
-Memory       three vectors at a worker (model, gradient, start), four at a server
-Fixed point  sum_i g_i(x) = 0, up to O(lr s), as all take equally many steps in the end
+Memory       three vectors at a worker (model, gradient, initial model), four at a
+             server
+Fixed point  sum_i g_i(x) = 0 up to O(lr s), since all workers advance at the same rate
 """
 
 import numpy as np
@@ -27,10 +28,10 @@ from dsgd_bench.spec.ranges import Index, Servers
 
 
 def versions_between(setup: Setup) -> Range:
-    """Return the least and the most updates between a worker's read and its update.
+    """Return the minimum and maximum staleness, in updates.
 
-    Another worker was at most s steps behind when it read, and is at most s + 1 ahead
-    once it sends.
+    Any other worker is at most s steps behind when this worker reads the model, and at
+    most s + 1 steps ahead when this worker sends its gradient.
     """
     return 0.0, (setup.workers - 1) * (2 * setup.settings["slack"] + 1)
 
@@ -50,19 +51,19 @@ def versions_between(setup: Setup) -> Range:
     ),
 )
 def ssp(x: Array, worker: Worker, *, servers: Servers = 1, slack: Index = 3) -> Steps:
-    """Yield the model as this worker received it last.
+    """Yield the model that this worker last received.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model, equal on every rank. The algorithm owns it from now on.
+        Initial model, equal on all ranks. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     servers : int
-        Ranks, the last ones, that hold the model and compute no gradients. A worker
-        goes on when all of them let it.
+        Number of server ranks. They are the last ranks and compute no gradients. A
+        worker continues once all servers have answered.
     slack : int
-        s: steps by which a worker may be ahead of the slowest.
+        Staleness threshold s: the steps by which a worker may lead the slowest one.
     """
     g = np.zeros_like(x)
     clocks = worker.state.keep("clocks", np.zeros(worker.workers, np.int64))

@@ -1,15 +1,15 @@
-"""SWIFT: every worker averages with the newest models that have arrived.
+"""SWIFT: wait-free gossip that averages with each neighbor's latest received model.
 
 M. Bornstein, T. Rabbani, E. Wang, A. S. Bedi and F. Huang, "SWIFT: Rapid decentralized
 federated learning via wait-free model communication", ICLR 2023 (arXiv:2210.14026),
-Algorithm 1. Worker i, in its step k, never waiting for others:
+Algorithm 1. Worker i never waits for other workers. Its step k is
 
     g    =  gradient of F at x_i
     send x_i to the neighbors                 without waiting
-    x_i  <-  w_ii x_i + sum_j w_ij x_j        every C_s-th step; x_j the newest arrived
+    x_i  <-  w_ii x_i + sum_j w_ij x_j        every C_s-th step, with the latest x_j
     x_i  <-  x_i - lr g
 
-Until a model of j arrives, x_j is its initial one. A single step is not doubly
+Until a model from j arrives, x_j is j's initial model. A single step is not doubly
 stochastic, so the mean model is not conserved.
 
 This is the order of the authors' training loop (marcobornstein/SWIFT). With
@@ -19,21 +19,22 @@ effective learning rate. On a ring of workers that are not in lock step, a neigh
 model is about half a step behind by default, and half a step ahead with `send_first`:
 the mean model moves by about 0.75 lr and 1.5 lr per round.
 
-The weights. The paper's selection (CCS) takes each worker's share p_i of all steps as
-given and asks for p_i w_ij = p_j w_ji, so that the expected weight matrix is symmetric
-and doubly stochastic; it assigns them from the highest degree downward, beginning with
-1 / (degree + 1). Here the shares are taken as equal, since speeds are a result, and the
-weights are those of Metropolis and Hastings: the same on regular graphs; on others they
-fulfill the same condition but are another solution of it than the paper's.
+The paper chooses the weights by Communication Coefficient Selection (CCS). It takes
+each worker's fraction p_i of all steps as given and requires p_i w_ij = p_j w_ji, so
+that the expected mixing matrix is symmetric and doubly stochastic. It assigns weights
+in order of decreasing degree, starting with 1 / (degree + 1). This implementation
+assumes equal p_i, because speeds are not known in advance, and uses Metropolis-Hastings
+weights. They equal the paper's on regular graphs; on other graphs they are a different
+solution of the same condition.
 
-A model is sent in every step unless the one before is still under way: then the network
-is slower than the gradients, and sends would pile up without end.
+A model is sent in every step unless the previous one is still in flight. Otherwise,
+sends would queue up without bound on a network that is slower than the gradients.
 
 Traffic      one model to every neighbor per gradient
-Memory       four vectors (model, gradient, copy to send, copy of a neighbor's) and
+Memory       four vectors (model, gradient, send buffer, copy of a neighbor's model) and
              three slots per neighbor
-Fixed point  near the optimum, drawn toward the shards of fast workers; the models
-             disagree in proportion to lr
+Fixed point  near the optimum, biased toward the fast workers' shards; the consensus
+             distance is proportional to lr
 """
 
 from itertools import count
@@ -72,14 +73,14 @@ def swift(
     every: Count = 1,
     send_first: bool = False,
 ) -> Steps:
-    """Yield this worker's model, at which its next gradient is taken.
+    """Yield this worker's model, at which its next gradient is computed.
 
     Parameters
     ----------
     x : array of shape (dim,)
-        Initial model. The algorithm owns it from now on.
+        Initial model. The algorithm takes ownership of the array.
     worker : Worker
-        This rank's gradient, optimizer and fabric.
+        Provides this rank's gradients, optimizer and fabric.
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`.
     every : int
