@@ -1,1 +1,1 @@
-"""What ranks do with each other, built once on `fabric.base` for every transport."""
+"""Communication patterns of the algorithms, built on `fabric.base` for all fabrics."""

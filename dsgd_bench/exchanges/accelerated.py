@@ -1,14 +1,14 @@
-"""Replicas with a momentum copy that flows into them: what A2CiD2 averages.
+"""Pairwise averaging of replicas with a momentum variable, for A2CiD2.
 
-The window holds, beside each model x, its copy y; beside the lock word of `Replicas`
-lies the time up to which the two have been mixed.
+The RMA window holds each model x and its momentum variable y. The control words extend
+those of `Replicas` by the time up to which x and y have been mixed.
 
-Time is counted in gradients per worker and needs no clock: every worker keeps a tally
-of its gradients, and an exchange averages the two tallies as it does the models, so all
-of them grow at the mean pace, whichever rank is slow. A tally proposes a time; both
-ends of an exchange are mixed up to the latest that either has proposed or been mixed up
-to, then they exchange. So all replicas flow through one time at one rate, whatever the
-speeds and clocks of the hosts: the sums of x and of y are conserved to rounding.
+Time is logical and measured in gradients per worker. Each worker keeps a tally of its
+gradients, and an exchange averages the two tallies along with the models, so all
+tallies grow at the mean rate even with stragglers. Before an exchange, both replicas
+are mixed up to the maximum of the averaged tally and their two mixing times. All
+replicas thus share one time axis and one mixing rate, regardless of the hosts' speeds
+and clocks, and the sums of x and of y are conserved up to rounding.
 """
 
 import math
@@ -22,25 +22,26 @@ from dsgd_bench.exchanges.resumable import State
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import Spans
 
-TIME, TALLY = 2, 3  # words beside those of `Replicas`, floating-point numbers both
+TIME, TALLY = 2, 3  # extra control words after those of `Replicas`; both hold floats
 RECORD = slice(HISTORY, TALLY + 1)
 
 Pair = tuple[Array, Array]
-"""A part of a model, and the same part of its copy."""
+"""A block of a model, and the matching block of its momentum variable."""
 
 
 class AcceleratedReplicas(Replicas):
-    """`Replicas` whose averaging moves a momentum copy, too.
+    """`Replicas` whose averaging also updates a momentum variable.
 
     Parameters
     ----------
     fabric, x, update, state
-        As for `Replicas`; the copy starts at `x` and moves as `x` does by a gradient.
+        See `Replicas`. The momentum variable starts at `x` and takes the same gradient
+        steps.
     kappa : float
-        Rate at which a model and its copy are mixed, per gradient; 0 is `Replicas`.
+        Rate per gradient at which model and momentum are mixed; 0 gives `Replicas`.
     alpha : float
-        Share of the difference by which an exchange moves the copies; models move by
-        one half.
+        Fraction of the model difference by which an exchange moves the momentum
+        variables. The models move by one half of it.
     """
 
     WORDS = 4
@@ -65,7 +66,7 @@ class AcceleratedReplicas(Replicas):
         self._record = np.zeros(3, np.int64)
         self._theirs = self._record.view(float)
         own, size, self._pairs = self._models.memory, x.size, []
-        # whole, since each block is put back from there, and lent until the flush
+        # full size: each block is the source of a put, and is in use until the flush
         their_copy, self._copy_blocks = np.empty_like(self._own), []
         for part in blocks(self._own):
             second = slice(size + part.start, size + part.stop)
@@ -79,7 +80,7 @@ class AcceleratedReplicas(Replicas):
         self._words.memory.view(float)[TIME : TALLY + 1] = self._times
 
     def _move(self, x: Array, g: Array) -> None:
-        """Mix up to now, then move model and copy alike by the gradient `g`."""
+        """Mix up to the current time, then apply the same step to x and y."""
         ours = self._ours
         ours[TALLY] += 1
         self._mix_own(max(ours.item(TALLY), ours.item(TIME)))
@@ -89,7 +90,7 @@ class AcceleratedReplicas(Replicas):
         own_copy += np.subtract(x, self._before, out=self._before)
 
     def _mix_own(self, time: float) -> None:
-        """Let this rank's model and copy flow until `time`."""
+        """Mix this rank's model and momentum variable up to `time`."""
         share = self._share(time - self._ours.item(TIME))
         self._ours[TIME] = time
         if share:
@@ -101,7 +102,7 @@ class AcceleratedReplicas(Replicas):
         return -0.5 * math.expm1(-2 * self._kappa * elapsed)
 
     def _average_held(self, neighbor: int, account: Spans) -> int:
-        """Mix both ends up to the same time, then exchange: models and copies."""
+        """Mix both replicas up to the same time, then exchange x and y."""
         models, words, now = self._models, self._words, self._fabric.now
         record, ours, theirs = self._record, self._ours, self._theirs
         started = now()
@@ -127,16 +128,16 @@ class AcceleratedReplicas(Replicas):
 
     def _exchanged(self, neighbor: int, history: int) -> None:
         self._ledger.exchanged(self._before.nbytes, neighbor)
-        self._ledger.traffic.sent(self._before.nbytes)  # the copy
+        self._ledger.traffic.sent(self._before.nbytes)  # the momentum variable
         self._ledger.traffic.received(self._before.nbytes)
         self._note_age(history)
 
     def _exchange_parts(
         self, neighbor: int, our_share: float, their_share: float
     ) -> float:
-        """Mix both ends, then exchange, block by block; return seconds of arithmetic.
+        """Mix and exchange block by block; return the seconds spent on arithmetic.
 
-        What is in reach is changed where it lies: then all of it is transfer.
+        A neighbor in shared memory is updated in place, which all counts as transfer.
         """
         models, now = self._models, self._fabric.now
         reached, arithmetic = models.within_reach(neighbor), 0.0
@@ -148,7 +149,7 @@ class AcceleratedReplicas(Replicas):
             mix(theirs, their_share, scratch)
             exchange(ours, theirs, self._alpha, scratch)
             if reached is not None:
-                theirs[0][:] = ours[0]  # the same at both ends
+                theirs[0][:] = ours[0]  # both ranks hold the average
                 continue
             arithmetic += now() - started
             models.put(ours[0], neighbor, part)
@@ -156,7 +157,7 @@ class AcceleratedReplicas(Replicas):
         return arithmetic
 
     def _their_pairs(self, neighbor: int, reached: Array | None) -> Iterator[Pair]:
-        """Return a neighbor's model and copy in blocks: in place, or as they arrive."""
+        """Return the neighbor's (x, y) blocks, in shared memory or as they arrive."""
         if reached is not None:
             return ((reached[part], reached[second]) for part, second, _ in self._pairs)
         ahead = self._ahead(neighbor)
@@ -165,7 +166,7 @@ class AcceleratedReplicas(Replicas):
         return ((x, y) for (_, x), (_, y) in zip(xs, ys, strict=True))
 
     def _settle(self) -> None:
-        """Mix on all ranks up to one time: only then are the sums what they were."""
+        """Mix all ranks up to one common time, which restores the sums of x and y."""
         self._mix_own(self._fabric.agree(self._ours.item(TIME), max))
         copy(self._models.local[self._x.size :], self._copy)
         self._times[:] = self._ours[TIME : TALLY + 1]
@@ -174,7 +175,7 @@ class AcceleratedReplicas(Replicas):
 
 
 def mix(pair: Pair, share: float, scratch: Array) -> None:
-    """Move model and copy towards each other by `share` of their difference."""
+    """Move x and y toward each other by the fraction `share` of their difference."""
     if share:
         x, y = pair
         np.subtract(y, x, out=scratch)
@@ -184,7 +185,7 @@ def mix(pair: Pair, share: float, scratch: Array) -> None:
 
 
 def exchange(ours: Pair, theirs: Pair, alpha: float, scratch: Array) -> None:
-    """Average the models into `ours`; move copies by `alpha` of their difference."""
+    """Average the models into `ours`; shift each y by `alpha` times the model gap."""
     np.subtract(ours[0], theirs[0], out=scratch)
     average(theirs[0], ours[0])
     scratch *= alpha

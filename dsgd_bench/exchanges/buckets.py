@@ -1,4 +1,4 @@
-"""All-reduce in buckets, begun while the gradient is still being computed."""
+"""Bucketed all-reduce, overlapped with the backward pass."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -10,20 +10,20 @@ from dsgd_bench.fabric.base import Fabric
 
 
 class Buckets:
-    """Averages one vector over all ranks, bucket by bucket from its end to its start.
+    """Context manager that averages a vector over all ranks in buckets, last first.
 
-    A bucket is started as soon as so many bytes are ready, and what is left when the
-    block ends; then all of them are awaited. Every rank must report the same parts in
-    the same order.
+    A non-blocking all-reduce starts whenever `nbytes` bytes are ready. On exit, the
+    remainder is started and all buckets are awaited. Every rank must report the same
+    slices in the same order.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     x : Array
-        The vector; each part is lent from when it is ready until the block ends.
+        The vector. Do not access a slice from when it is reported until the block ends.
     nbytes : int
-        Bytes from which on a bucket is full.
+        Size in bytes at which a bucket is full.
     """
 
     def __init__(self, fabric: Fabric, x: Array, nbytes: int) -> None:
@@ -32,7 +32,7 @@ class Buckets:
         self._ready_from = self._begun_from = x.size
 
     def __enter__(self) -> Callable[[slice], None]:
-        """Return what is to be called with each part that is ready."""
+        """Return the callback that reports a slice as ready."""
         self._ready_from = self._begun_from = self._x.size
         return self._ready
 

@@ -1,15 +1,16 @@
-"""Codecs: how few bytes a vector is on the wire, and what is left of it.
+"""Compression codecs: fp16, bfloat16, sign (1-bit), top-k and strided sparsification.
 
-Each writes vectors of one length into a buffer of bytes and reads them again. What it
-loses, the sender can add to the next vector (error feedback). Nothing of a vector's
-size is made on the way: what lies between goes through blocks.
+A codec encodes vectors of a fixed length into a byte buffer and decodes them again. The
+sender can add the compression error to the next vector (error feedback). Codecs work
+block by block and allocate no vector-sized temporaries.
 
-A vector on a GPU is coded there, and its bytes lie there, too: they alone cross the
-bus. They are the same ones, but for the scale of `Sign`, a sum in another order. Where
-a codec only copies, CuPy does so by the same lines; the others have kernels.
+A GPU vector is encoded on the GPU into a GPU buffer, so only compressed bytes cross the
+bus. The bytes match the host encoding, except for the scale of `Sign`, which is summed
+in a different order. Codecs that only copy run the same code through CuPy; the others
+have CUDA kernels.
 
-A sum is formed of vectors that were read again, in their own precision: what most
-codecs write cannot be added up, and 16-bit numbers not by every MPI library alike.
+Vectors are decoded and summed in their original precision, because most encodings
+cannot be added, and MPI libraries differ in how they reduce 16-bit floats.
 """
 
 from collections.abc import Callable
@@ -27,7 +28,7 @@ Bytes = NDArray[np.uint8]
 CodecName = Literal["whole", "bfloat16", "half", "sign", "top", "stride"]
 
 PAIR = 8
-"""Bytes of an element that is sent with its place."""
+"""Bytes of one (index, value) pair."""
 
 SINGLE = 4
 """Bytes of a number in single precision."""
@@ -40,43 +41,43 @@ BITS = np.unpackbits(np.arange(256, dtype=np.uint8)).reshape(256, 8)
 
 
 class Codec(Protocol):
-    """Writes vectors into bytes and reads them.
+    """An encoder and decoder for vectors of a fixed length.
 
     Attributes
     ----------
     nbytes : int
-        Bytes of a vector that is written.
+        Size of an encoded vector in bytes.
     """
 
     nbytes: int
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
-        """Write `values` into `out`; `turn` counts the vectors of all ranks."""
+        """Encode `values` into `out`; `turn` is a round number common to all ranks."""
 
     def decode(self, coded: Bytes, out: Array, turn: int) -> None:
-        """Read a whole vector into `out`."""
+        """Decode `coded`, overwriting all of `out`."""
 
 
 class Whole:
-    """Every element as it is."""
+    """The identity codec: no compression."""
 
     def __init__(self, like: Array, share: float) -> None:
         del share
         self.nbytes = like.nbytes
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
-        """Copy."""
+        """Copy `values` into the byte buffer."""
         del turn
         out.view(values.dtype)[:] = values
 
     def decode(self, coded: Bytes, out: Array, turn: int) -> None:
-        """Copy back."""
+        """Copy the byte buffer into `out`."""
         del turn
         out[:] = coded.view(out.dtype)
 
 
 class Half:
-    """IEEE half precision: 11 significant bits, nothing above 65,504."""
+    """IEEE half precision (fp16): 11 significant bits, largest value 65,504."""
 
     def __init__(self, like: Array, share: float) -> None:
         del share
@@ -84,7 +85,7 @@ class Half:
 
     @np.errstate(over="ignore")
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
-        """Round; what is too large becomes infinite."""
+        """Round to fp16; values that overflow become infinite."""
         del turn
         if on_gpu(values):
             gpu().write_half(values, out)
@@ -92,7 +93,7 @@ class Half:
         np.copyto(out.view(np.float16), values, casting="same_kind")
 
     def decode(self, coded: Bytes, out: Array, turn: int) -> None:
-        """Copy back."""
+        """Convert from fp16 to the dtype of `out`."""
         del turn
         if on_gpu(out):
             gpu().read_half(coded, out)
@@ -101,7 +102,7 @@ class Half:
 
 
 class BFloat16:
-    """The upper half of single precision: 8 significant bits, of any size."""
+    """The upper 16 bits of a float32: 8 significant bits, with the full range."""
 
     def __init__(self, like: Array, share: float) -> None:
         del share
@@ -110,7 +111,7 @@ class BFloat16:
         self._words = np.empty(0 if on_gpu(like) else self._parts[0].stop, np.uint32)
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
-        """Round to the nearest; NumPy has no such type, so by its bits."""
+        """Round to nearest with bit operations, since NumPy has no bfloat16."""
         del turn
         if on_gpu(values):
             gpu().write_bfloat16(values, out)
@@ -124,7 +125,7 @@ class BFloat16:
             np.copyto(upper[part], words, casting="same_kind")
 
     def decode(self, coded: Bytes, out: Array, turn: int) -> None:
-        """Put the bits back; those that were cut off are zero."""
+        """Expand to float32 by filling the lower 16 bits with zeros."""
         del turn
         if on_gpu(out):
             gpu().read_bfloat16(coded, out)
@@ -138,15 +139,15 @@ class BFloat16:
 
 
 class Sign:
-    """One bit per element, and the mean absolute value of all."""
+    """Scaled sign compression: one bit per element, plus the mean absolute value."""
 
     def __init__(self, like: Array, share: float) -> None:
         del share
         self.nbytes = SINGLE + -(-like.size // 8)
-        self._parts = blocks(like)  # of whole bytes each, but the last one
+        self._parts = blocks(like)  # all but the last block pack into whole bytes
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
-        """Pack the signs after the scale, the mean of all absolute values."""
+        """Write the scale (the mean absolute value), followed by the packed signs."""
         del turn
         if on_gpu(values):
             gpu().write_signs(values, out)
@@ -160,10 +161,10 @@ class Sign:
         out[:SINGLE].view(np.float32)[0] = total / max(values.size, 1)
 
     def decode(self, coded: Bytes, out: Array, turn: int) -> None:
-        """Give every element the scale, with its sign.
+        """Set each element to plus or minus the scale.
 
-        Eight at a time, looked up by their byte: three times as fast as to unpack the
-        bits and compute with them.
+        A lookup table decodes eight elements per byte, which is three times as fast as
+        unpacking the bits and multiplying.
         """
         del turn
         if on_gpu(out):
@@ -177,7 +178,7 @@ class Sign:
         for part in self._parts:
             start, end = part.start // 8, part.stop // 8
             rows = out[8 * start : 8 * end].reshape(-1, 8)
-            # unless told to clip, NumPy writes to a copy of the rows first
+            # without mode="clip", NumPy first writes to a temporary copy of `rows`
             np.take(eights, signs[start:end], axis=0, out=rows, mode="clip")
         rest = out.size % 8
         if rest:
@@ -185,10 +186,10 @@ class Sign:
 
 
 class Top:
-    """The largest elements, a given share of all, each with its place.
+    """Top-k sparsification: the largest-magnitude elements, with their indices.
 
-    Sizes are compared by their bits, which are in the order of the numbers; NaN comes
-    after infinity, and so is sent.
+    k is the fraction `share` of all elements. Magnitudes are compared as bit patterns,
+    which preserves their order. NaN sorts above infinity and is therefore sent.
     """
 
     def __init__(self, like: Array, share: float) -> None:
@@ -205,7 +206,7 @@ class Top:
         self._but_sign = np.iinfo(f"i{like.itemsize}").max
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
-        """Find the least of the largest, then all above it, and the first as large."""
+        """Write all elements above the k-th largest magnitude, and the first ties."""
         del turn
         if on_gpu(values):
             gpu().write_largest(values, out, self._count)
@@ -229,11 +230,11 @@ class Top:
             done = end
 
     def _least(self, bits: NDArray[np.unsignedinteger]) -> tuple[int, int]:
-        """Return the least size that is sent, and how many of that size are sent.
+        """Return the smallest magnitude that is sent, and how many ties are sent.
 
-        Sizes are inverted, so that zeros come last. NumPy's vectorized selection takes
-        ten times as long where most keys equal the first, and a mean of sparse vectors
-        consists mostly of zeros.
+        The keys are inverted so that zeros sort last. NumPy's vectorized selection is
+        ten times slower if most keys equal the smallest one, and a mean of sparse
+        vectors consists mostly of zeros.
         """
         count, keys = self._count, self._keys
         for part in self._parts:
@@ -244,7 +245,7 @@ class Top:
         return int(~last), int(np.count_nonzero(keys[:count] == last))
 
     def decode(self, coded: Bytes, out: Array, turn: int) -> None:
-        """Put them in their places; all others are zero."""
+        """Scatter the values to their indices, and zero all other elements."""
         del turn
         if on_gpu(out):
             gpu().read_largest(coded, out, self._count)
@@ -259,9 +260,9 @@ class Top:
 
 
 class Stride:
-    """Every m-th element, in each turn others, where a share of 1/m is sent.
+    """Strided sparsification: every m-th element for `share` = 1/m.
 
-    All ranks count alike, so no place is sent.
+    The offset rotates with `turn`, which all ranks know, so no indices are sent.
     """
 
     def __init__(self, like: Array, share: float) -> None:
@@ -269,14 +270,14 @@ class Stride:
         self.nbytes = SINGLE * -(-like.size // self._every)
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
-        """Take those of this turn."""
+        """Write the elements selected by `turn`."""
         taken = values[turn % self._every :: self._every]
         numbers = out.view(np.float32)
         numbers[: taken.size] = taken
         numbers[taken.size :] = 0.0
 
     def decode(self, coded: Bytes, out: Array, turn: int) -> None:
-        """Put them back; all others are zero."""
+        """Restore the elements selected by `turn`, and zero all others."""
         out.fill(0.0)
         places = out[turn % self._every :: self._every]
         places[:] = coded.view(np.float32)[: places.size]
@@ -290,11 +291,11 @@ CODECS: dict[CodecName, Callable[[Array, float], Codec]] = {
     "top": Top,
     "stride": Stride,
 }
-"""Name -> what makes one for vectors like a given one, and the share to be sent."""
+"""Codec name -> constructor, which takes a template vector and the fraction to send."""
 
 
 class Priced:
-    """A codec that tells a simulated network what it does, so that it takes time."""
+    """A codec wrapper that reports its work to the simulator's cost model."""
 
     def __init__(
         self, codec: Codec, name: CodecName, coded: Callable[[str, int, int], None]
@@ -303,27 +304,27 @@ class Priced:
         self.nbytes = codec.nbytes
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
-        """Write, and report the bytes of the vector."""
+        """Encode, and report the uncompressed size."""
         self._codec.encode(values, out, turn)
         self._coded(self._name, values.nbytes, 0)
 
     def decode(self, coded: Bytes, out: Array, turn: int) -> None:
-        """Read, and report the bytes of the vector."""
+        """Decode, and report the uncompressed size."""
         self._codec.decode(coded, out, turn)
         self._coded(self._name, 0, out.nbytes)
 
 
 def priced(codec: Codec, name: CodecName, ledger: Ledger) -> Codec:
-    """Return a codec for a rank's blocks of `Ledger.updating`; on MPI it is `codec`."""
+    """Return `codec`, wrapped in `Priced` if simulated; use it in `Ledger.updating`."""
     return codec if ledger.coded is None else Priced(codec, name, ledger.coded)
 
 
 def share_of_bytes(name: CodecName, share: float, dtype: str = "float32") -> float:
-    """Return the bytes of a long vector on the wire over those that it has."""
+    """Return the ratio of compressed to uncompressed size for a long vector."""
     like = np.empty(1 << 16, dtype)
     return CODECS[name](like, share).nbytes / like.nbytes
 
 
 def buffer(codec: Codec, like: Array) -> Bytes:
-    """Make room for one vector on the wire, in the memory of `like`."""
+    """Allocate a buffer for one encoded vector, on the same device as `like`."""
     return np.zeros_like(like, np.uint8, shape=codec.nbytes)

@@ -1,9 +1,9 @@
-"""Models drawn to those of the neighbors, of which only coded differences are sent.
+"""Compressed gossip (CHOCO-style): neighbors exchange compressed model differences.
 
-No rank has the model x_j of another one, but all add up what was sent of it, xh_j. Two
-sums are enough for any number of neighbors: xh_i, of what this rank has sent, and s_i =
-sum_j w_ij xh_j. Where a graph changes, each step of its cycle has two sums of its own,
-since in each step other ranks receive the differences, with other weights.
+A rank never sees a neighbor's model x_j, only an estimate xh_j: the sum of all messages
+from j. Two vectors suffice for any number of neighbors: the rank's own estimate xh_i,
+and s_i = sum_j w_ij xh_j. On a time-varying graph, each step of the cycle has its own
+pair of vectors, because the receivers and weights differ between steps.
 """
 
 from collections.abc import Sequence
@@ -21,16 +21,16 @@ from dsgd_bench.fabric.base import Fabric, Resource
 
 @dataclass(frozen=True)
 class Known:
-    """What was sent in one step of a graph's cycle, and who hears whom in it.
+    """The estimates, weights and message buffers of one step of a graph's cycle.
 
     Attributes
     ----------
     sent, around : arrays of shape (dim,)
         xh_i and s_i.
     weights : mapping of int to float
-        By which s_i adds up what ranks send, this one included.
+        Mixing weights in s_i, by sending rank, including this rank.
     sends, arrivals : list of Parcel
-        Buffers of what goes out and comes in.
+        Send and receive buffers.
     """
 
     sent: Array
@@ -41,21 +41,21 @@ class Known:
 
 
 class Differences(Resource):
-    """Sends coded differences along a cycle of steps; collective to make.
+    """Compressed difference exchange on a periodic graph; construction is collective.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     like : array of shape (dim,)
-        A vector, for length, type and memory. One on a GPU is coded there.
+        Template for length, dtype and device. GPU vectors are encoded on the GPU.
     cycle : sequence of (mapping of int to float, sequence of int)
-        In each step the weights of what this rank hears, itself included, and whom it
-        sends to. Those of what one rank sends add up to 1 over all that hear it.
+        For each step, the weights of this rank's sources (including itself) and its
+        targets. Each sender's weights must sum to 1 over all of its receivers.
     codec : Codec
-        For such vectors.
+        Codec for vectors shaped like `like`.
     state : State
-        Of this rank: what was sent so far survives a stop.
+        This rank's checkpoint state, in which the estimates are saved.
     """
 
     def __init__(
@@ -87,7 +87,7 @@ class Differences(Resource):
 
     def mix(self, x: Array, gamma: float) -> None:
         """Exchange differences, then compute ``x_i <- x_i + gamma (s_i - xh_i)``."""
-        # codecs count the turns of one step of the cycle: each shall send all elements
+        # `turn` counts whole cycles, so each step of the cycle covers all elements
         turn, number = divmod(self._step, len(self._cycle))
         known, difference = self._cycle[number], self._difference
         self._step += 1
@@ -106,7 +106,7 @@ class Differences(Resource):
             finish(x)
 
     def _add_up(self, known: Known, turn: int) -> None:
-        """Add all messages to the sums; the own one as the others read it."""
+        """Add all decoded messages to the estimates, including this rank's own."""
         sent, read = known.sent, self._difference
         for coded, rank in (self._own, *known.arrivals):
             self._codec.decode(coded, read, turn)
@@ -115,27 +115,27 @@ class Differences(Resource):
             axpy(known.weights[rank], read, known.around, self._scratch)
 
     def close(self) -> None:
-        """Give the channel back; collective."""
+        """Free the message channel; collective."""
         self._exchange.close()
 
 
 class CodedGossip(Differences):
-    """Averages with the neighbors as far as what they sent allows; collective to make.
+    """Compressed gossip averaging on a static graph; construction is collective.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     like : array of shape (dim,)
-        A model, for length, type and memory. One on a GPU is coded there.
+        Template for length, dtype and device. GPU vectors are encoded on the GPU.
     weights : mapping of int to float
-        This rank's row of W, the same in every step.
+        This rank's row of the mixing matrix W.
     codec : str
         Name in `dsgd_bench.exchanges.codecs.CODECS`.
     share : float
-        Of the elements, where a codec sends only some.
+        Fraction of the elements that a sparsifying codec sends.
     state : State
-        Of this rank: what was sent so far survives a stop.
+        This rank's checkpoint state, in which the estimates are saved.
     """
 
     def __init__(

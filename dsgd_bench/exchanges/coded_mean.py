@@ -1,11 +1,11 @@
-"""A mean over all ranks whose vectors are coded on the wire, both ways.
+"""Compressed all-reduce with error feedback, as an all-to-all and an all-gather.
 
-Each rank is responsible for one part of the vector. It is sent that part by all others,
-coded, adds up what it reads, and sends the mean back, coded too. So a vector crosses
-each link 2 (n - 1)/n times, as in any good all-reduce, whatever the codec does; and all
-ranks read the same mean, bit by bit.
+Each rank owns one chunk of the vector. It receives that chunk in compressed form from
+every other rank, decodes and averages the copies, and sends the compressed mean back.
+For any codec, each link thus carries 2 (n - 1)/n compressed vectors, as in a
+bandwidth-optimal all-reduce, and all ranks decode the same mean, bit for bit.
 
-Parts differ by one element at most. On the wire each has the bytes of the longest one.
+Chunk lengths differ by at most one element. Messages are padded to the longest chunk.
 """
 
 import numpy as np
@@ -18,22 +18,22 @@ from dsgd_bench.fabric.base import Fabric
 
 
 class CodedMean:
-    """Averages vectors over all ranks; what coding loses is added to the next ones.
+    """Compressed averaging of vectors over all ranks, with optional error feedback.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     like : array of shape (dim,)
-        A vector, for length, type and memory. One on a GPU is coded there.
+        Template for length, dtype and device. GPU vectors are encoded on the GPU.
     codec : str
         Name in `dsgd_bench.exchanges.codecs.CODECS`.
     share : float
-        Of the elements, where a codec sends only some.
+        Fraction of the elements that a sparsifying codec sends.
     feedback : bool
-        Whether what was lost is added to the next vector.
+        Whether to add the compression error to the next vector.
     state : State
-        Of this rank: what was lost so far survives a stop.
+        This rank's checkpoint state, in which the compression errors are saved.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class CodedMean:
         self._lost_of_mean = state.keep("lost of mean", np.zeros_like(mine))
         self._rows = [np.zeros_like(mine) for _ in range(n)]
         length = max(each.nbytes for each in self._codecs)
-        if on_gpu(like):  # which reads no number that begins between two
+        if on_gpu(like):  # GPUs require aligned reads
             length += -length % SINGLE
         self._out, self._into = (
             np.zeros_like(like, np.uint8, shape=n * length) for _ in range(2)
@@ -73,7 +73,7 @@ class CodedMean:
         self._turn = state.step
 
     def average(self, x: Array) -> None:
-        """Replace `x` by its mean over all ranks, as far as the codec keeps it."""
+        """Replace `x` by its mean over all ranks, up to compression error."""
         if self._fabric.size == 1:
             return
         updating = self._fabric.ledger.updating
@@ -94,7 +94,7 @@ class CodedMean:
         self._turn += 1
 
     def _encode(self, x: Array) -> None:
-        """Write every part for its rank; keep what that loses."""
+        """Encode each chunk for its owner, and store the compression error."""
         lost = self._lost
         if self._feedback:
             x += lost
@@ -106,7 +106,7 @@ class CodedMean:
         np.subtract(x, lost, out=lost)
 
     def _add_up(self) -> None:
-        """Write the mean of this rank's part; keep what that loses."""
+        """Average and encode this rank's chunk, and store the compression error."""
         rank, turn = self._fabric.rank, self._turn
         codec = self._codecs[rank]
         for coded, row in zip(self._arrived, self._rows, strict=True):

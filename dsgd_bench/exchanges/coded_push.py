@@ -1,7 +1,7 @@
-"""Push-sum whose numerators travel as coded differences, and weights as they are.
+"""Compressed push-sum: compressed numerator differences and uncompressed weights.
 
-Numerator and weight go through the same sums. These conserve both whatever a codec
-loses: what a rank gives up is what the others read of it.
+Numerator and weight go through the same linear operations. Both totals are conserved
+for any codec, because a sender subtracts exactly the values that its receivers decode.
 """
 
 from dsgd_bench.arrays import Array
@@ -14,7 +14,7 @@ from dsgd_bench.graphs import Graph
 
 
 class BesideWeight:
-    """Codes a numerator and sends the weight after it as it is, first on the wire."""
+    """A codec for push-sum packets: the uncompressed weight, then the numerator."""
 
     def __init__(self, packet: Array, codec: CodecName, share: float) -> None:
         self._codec = CODECS[codec](packet[:-1], share)
@@ -22,38 +22,38 @@ class BesideWeight:
         self.nbytes = self._start + self._codec.nbytes
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
-        """Copy the weight and code the rest."""
+        """Copy the weight (the last element), and encode the numerator."""
         out[: self._start].view(values.dtype)[:] = values[-1:]
         self._codec.encode(values[:-1], out[self._start :], turn)
 
     def decode(self, coded: Bytes, out: Array, turn: int) -> None:
-        """Read both."""
+        """Decode the weight and the numerator."""
         out[-1:] = coded[: self._start].view(out.dtype)
         self._codec.decode(coded[self._start :], out[:-1], turn)
 
 
 class CodedPush(PushSum):
-    """Push-sum in step, as far as what was sent allows; collective to make.
+    """Synchronous push-sum with compressed messages; construction is collective.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     z : array of shape (dim,)
-        First numerator; holds the model x / w from then on.
+        Initial numerator; afterwards it holds the de-biased model x / w.
     graph : Graph
-        Who sends to whom, and which shares.
+        Communication graph, with its column-stochastic weights.
     codec : str
         Name in `dsgd_bench.exchanges.codecs.CODECS`.
     share : float
-        Of the elements, where a codec sends only some.
+        Fraction of the elements that a sparsifying codec sends.
     state : State
-        Of this rank, if it may be stopped and go on.
+        This rank's checkpoint state.
 
     Attributes
     ----------
     x : array of shape (dim,)
-        The numerator; a gradient moves it.
+        The numerator, to which the caller applies gradients.
     """
 
     def __init__(
@@ -77,5 +77,5 @@ class CodedPush(PushSum):
         self._debias()
 
     def close(self) -> None:
-        """Give the channel back; z holds the final model. Collective."""
+        """Free the message channel; z holds the final model. Collective."""
         self._differences.close()

@@ -1,16 +1,17 @@
-"""Replicas that are averaged by their remainders: few bytes, and no coding partner.
+"""Modulo-quantized pairwise averaging (Moniqua) over one-sided RMA.
 
-A rank shows q = round(x / d) of its model x, of which only the last b bits: one short
-integer per element. Two models that differ by less than theta = 2^b d / 2 in every
-element have the same difference as their remainders have, modulo 2^b. The rank that
-starts adds half of it to its own model and takes it from the other's remainders, where
-the owner finds it: as the difference from those that it has shown. Integers add up
-without rounding, so the sum of all models is conserved.
+Each rank publishes the lowest b bits of q = round(x / d) for its model x: one short
+integer per element, called a remainder. If two models differ by less than
+theta = 2^b d / 2 in every element, their difference in grid steps equals the difference
+of their remainders modulo 2^b. The initiator adds half of this difference to its own
+model and subtracts it from the partner's remainders. The partner does not take part; it
+later recovers the change by comparing its remainders with those it published. Integer
+addition is exact, so the sum of all models is conserved.
 
-What is found there is a remainder, too. So a word beside the lock counts by how many
-steps of d others may have moved a model since its owner, or another rank in its place,
-took that in. Before that can be more than b bits tell, the rank that averages does the
-owner's work: it reads the whole model, moves it, and writes it back.
+The pending change is also known only modulo 2^b. A control word therefore bounds the
+grid steps by which other ranks have moved a model since its pending changes were last
+applied. Before they could overflow b bits, the initiator applies them on the owner's
+behalf: it reads the full model, updates it, and writes it back.
 """
 
 from typing import Any, Literal, NamedTuple
@@ -25,8 +26,8 @@ from dsgd_bench.fabric.base import Fabric, VectorWindow
 from dsgd_bench.fabric.columns import Spans
 
 MOVED = 2
-"""A word beside those of `Replicas`: steps of the grid by which others have moved a
-model at most. Counted below zero, where a word has room for one more."""
+"""Index of an extra control word: a bound on a model's pending change, in grid steps.
+It is stored negated, because signed integers have one more negative value."""
 
 RECORD = slice(HISTORY, MOVED + 1)
 
@@ -36,7 +37,7 @@ Integers = NDArray[np.signedinteger[Any]]
 
 
 class Part(NamedTuple):
-    """A part of a model, and its remainders: as the owner has shown them, and now."""
+    """A block of a model, with its remainders as last published and as they are now."""
 
     model: Array
     shown: Integers
@@ -44,17 +45,17 @@ class Part(NamedTuple):
 
 
 class CodedReplicas(Replicas):
-    """`Replicas` of which others read and write remainders, and seldom more.
+    """`Replicas` that exchange quantized remainders, and only rarely full models.
 
     Parameters
     ----------
     fabric, x, update, state
-        As for `Replicas`. A model on a GPU is coded on the host.
+        See `Replicas`. A GPU model is quantized on the host.
     word : str
-        Type of a remainder; `whole` is an integer as long as an element of the model.
+        Integer type of a remainder; `whole` is as wide as a model element.
     theta : float
-        By which models may differ in an element when they meet. Where they differ by
-        more, an averaging moves them apart.
+        Bound on the elementwise difference between two models that are averaged. If it
+        is exceeded, averaging moves the models apart.
     """
 
     WORDS = 3
@@ -72,7 +73,7 @@ class CodedReplicas(Replicas):
         self._word = np.dtype(f"i{x.itemsize}" if word == "whole" else word)
         bits = 8 * self._word.itemsize
         self._width, self._grid = 2.0 * theta, theta * 2.0 ** (1 - bits)
-        # an averaging moves a model by a quarter of what a word tells at most
+        # one averaging moves a model by at most a quarter of the integer range
         self._room = -(2 ** (bits - 2))
         self._record = np.zeros(2, np.int64)
         super().__init__(fabric, x, self._move, state)
@@ -80,7 +81,7 @@ class CodedReplicas(Replicas):
         self._move_model = update
 
     def _open(self, x: Array) -> VectorWindow:
-        """Open the window of the remainders, and two that others seldom need."""
+        """Open the remainder window, and two windows that other ranks rarely access."""
         values, word = np.empty(0, x.dtype), np.empty(0, self._word)
         now, self._whole, self._shown = (
             self._fabric.vectors(x.size, like) for like in (word, values, word)
@@ -96,7 +97,7 @@ class CodedReplicas(Replicas):
         self._scaled = np.empty(longest, x.dtype)
         self._integers = np.empty(longest, np.promote_types(self._word, np.int32))
         self._half = np.empty(longest, self._word)
-        # whole, since each block is put back from there, and lent until the flush
+        # full size: each block is the source of a put, and is in use until the flush
         theirs = np.empty(x.size, self._word)
         self._theirs = [(part, theirs[part]) for part in slices]
         self._model_there = np.empty(longest, x.dtype)
@@ -112,7 +113,7 @@ class CodedReplicas(Replicas):
         self._shown.free()
 
     def _sync(self) -> None:
-        """See what others have written to the model, or let them see it."""
+        """Synchronize the windows of the full model and the published remainders."""
         self._whole.sync()
         self._shown.sync()
 
@@ -123,7 +124,7 @@ class CodedReplicas(Replicas):
             self._changes_read = self._words.memory.item(HISTORY) % STEP
 
     def _move(self, x: Array, g: Array) -> None:
-        """Move the model, which is held, by `g`, and let others see it."""
+        """Apply `g` to the locked model, and publish the new remainders."""
         self._settle()
         self._move_model(x, g)
         if x is not self._values:
@@ -131,7 +132,7 @@ class CodedReplicas(Replicas):
         self._show()
 
     def _settle(self) -> None:
-        """Take into the model what others have taken from its remainders."""
+        """Apply the changes that other ranks made to the remainders to the model."""
         self._take_in_all()
         if self._model is not self._values:
             copy(self._values, self._model)
@@ -149,7 +150,7 @@ class CodedReplicas(Replicas):
         part.shown[:] = part.now
 
     def _average_held(self, neighbor: int, account: Spans) -> int:
-        """Average two replicas that are held; return the history of the neighbor's."""
+        """Average two locked replicas; return the neighbor's history word."""
         models, words, now = self._models, self._words, self._fabric.now
         record, started = self._record, now()
         words.get(neighbor, RECORD, out=record)
@@ -176,9 +177,10 @@ class CodedReplicas(Replicas):
         self._note_age(history)
 
     def _average_parts(self, neighbor: int, full: bool) -> tuple[float, int]:
-        """Average block by block; return the seconds of arithmetic, and the most steps.
+        """Average block by block; return arithmetic seconds and the negated max shift.
 
-        If the neighbor's remainders are `full`, its model is moved by them before.
+        If `full` is true, the neighbor's pending changes are first applied to its
+        model.
         """
         models, now = self._models, self._fabric.now
         reached, arithmetic, most = models.within_reach(neighbor), 0.0, 0
@@ -186,7 +188,7 @@ class CodedReplicas(Replicas):
         self._take_in_all()
         if reached is None:
             arithmetic = now() - started
-            # as many bytes under way as of a model that is not coded
+            # keep as many bytes in flight as for an unquantized model
             ahead = self._ahead(neighbor) * self._values.itemsize // self._word.itemsize
             theirs = arriving(models, neighbor, self._theirs, ahead)
         else:
@@ -203,7 +205,7 @@ class CodedReplicas(Replicas):
         return arithmetic, most
 
     def _average_part(self, part: Part, there: Integers) -> int:
-        """Move both ends half way; return by how many steps at most."""
+        """Move both blocks to their midpoint; return minus the largest grid shift."""
         half = self._half[: there.size]
         np.subtract(there, part.now, out=half)  # modulo 2^b
         half >>= 1
@@ -214,7 +216,7 @@ class CodedReplicas(Replicas):
         return min(int(half.min(initial=0)), -int(half.max(initial=0)))
 
     def _take_in_for(self, neighbor: int, part: slice, there: Integers) -> None:
-        """Move a part of a neighbor's model by what was taken from its remainders."""
+        """Apply the pending changes to one block of a neighbor's model, remotely."""
         model = self._model_there[: there.size]
         shown = self._shown_there[: there.size]
         self._whole.get(neighbor, part, model)
@@ -228,17 +230,17 @@ class CodedReplicas(Replicas):
         self._shown.flush(neighbor)
 
     def _add(self, steps: Integers, grid: float, model: Array) -> None:
-        """Move a part of a model by so many steps of a grid."""
+        """Add ``steps * grid`` to a block of a model."""
         way = self._scaled[: steps.size]
         np.multiply(steps, grid, out=way, casting="same_kind")
         model += way
 
     @np.errstate(invalid="ignore")
     def _show(self) -> None:
-        """Code the model for others to see."""
+        """Quantize the model and publish its remainders."""
         for _, (model, shown, now) in self._parts:
             scaled, integers = self._scaled[: now.size], self._integers[: now.size]
-            # first between -theta and theta: no integer is long enough for any model
+            # reduce to [-theta, theta] first, or large values would overflow the cast
             np.multiply(model, 1 / self._width, out=scaled)
             np.rint(scaled, out=scaled)
             scaled *= -self._width
@@ -246,6 +248,6 @@ class CodedReplicas(Replicas):
             scaled *= 1 / self._grid
             np.rint(scaled, out=scaled)
             np.copyto(integers, scaled, casting="unsafe")
-            np.copyto(now, integers, casting="unsafe")  # the last bits
+            np.copyto(now, integers, casting="unsafe")  # keeps the lowest b bits
             shown[:] = now
         self._sync()

@@ -1,7 +1,8 @@
-"""Parameter servers that let a worker wait: it is answered once a rule lets it go on.
+"""Gated parameter server that delays replies, for SSP and SSGD with backup workers.
 
-What `Center` answers at once and `SynchronousCenter` to all together, this one answers
-to each worker when `ready` says so. Messages are taken in the order of arrival.
+`Center` replies immediately, and `SynchronousCenter` once all workers have sent. This
+server replies to each worker as soon as the predicate `ready` holds for it. Messages
+are processed in arrival order.
 """
 
 from collections import deque
@@ -17,23 +18,23 @@ from dsgd_bench.fabric.columns import Spans
 
 
 class HoldingCenter(Center):
-    """A center that holds answers back; the other parameters are as for `Center`.
+    """A parameter server that delays replies; see `Center` for the other parameters.
 
-    `answer` returns the servers' part: every worker gets that as it is when it may go
-    on.
+    `answer` must return the server's shard. A worker receives the shard as it is at the
+    time the worker is released.
 
     Parameters
     ----------
     ready : callable, optional
-        ``ready(worker)`` tells a server whether this worker, whose message it has
-        taken, may go on. It is asked again after every message, and when a worker has
-        left: no worker may wait for that one. By default a worker may go on as soon as
-        the model is newer than the one that it has, or a worker has left.
+        ``ready(worker)`` returns whether a waiting worker may be released. It is
+        evaluated again after every message and whenever a worker leaves, and it must
+        not make workers wait for one that has left. By default, a worker is released
+        once the model is newer than its own copy, or once any worker has left.
 
     Attributes
     ----------
     present : array of bool, shape (workers,)
-        On a server, the workers that have not left.
+        On a server, a mask of the workers that have not left.
     """
 
     def __init__(
@@ -49,14 +50,14 @@ class HoldingCenter(Center):
         super().__init__(fabric, x, answer, servers, state)
         self._ready = ready or self._is_behind
         self.present = np.ones(self.workers, np.bool_)
-        self._held: dict[int, int] = {}  # worker -> staleness of what it sent
-        # answers leave one after the other, while the next messages come
-        self._sending, self._copied = np.empty_like(self.part), -1  # its version
+        self._held: dict[int, int] = {}  # worker -> staleness of its message
+        # replies are sent one at a time from a copy, while further messages arrive
+        self._sending, self._copied = np.empty_like(self.part), -1  # copy, its version
         self._mutex, self._answers_now = fabric.mutex(), False
         self._due = deque[tuple[int, int, int]]()
 
     def serve(self) -> Iterator[Array]:
-        """Answer until the last worker has left; yield the model after each message."""
+        """Serve until the last worker has left; yield the model after each message."""
         yield self._x
         while (sender := self._next()) is not None:
             self._receive(sender, self._message)
@@ -76,16 +77,16 @@ class HoldingCenter(Center):
         self._let_go(worker)
 
     def _let_go(self, last: int) -> None:
-        """Answer all that may go on, now that `last` has sent a message or left.
+        """Reply to all ready workers, after `last` has sent a message or left.
 
-        They get a copy of the model, as that may change before all are answered.
+        The replies use a copy of the model, which may change before all are sent.
         """
         ready = [worker for worker in self._held if self._ready(worker)]
         if not ready:
             return
         version = self._versions.item(0)
         if self._copied != version:
-            self._overlapped.join()  # until then the copy is lent
+            self._overlapped.join()  # the helper thread may still be sending the copy
             np.copyto(self._sending, self.part)
             self._copied = version
         with self._mutex:
@@ -96,10 +97,10 @@ class HoldingCenter(Center):
             self._overlapped.begin(self._answer_in_turn)
 
     def _answer_in_turn(self, account: Spans) -> None:
-        """Answer one worker after the other, on the thread that only does this.
+        """Send the queued replies one at a time, on the helper thread.
 
-        All at once they would arrive together, and this rank's link stand idle the
-        other way until then.
+        Concurrent replies would all arrive together, and the inbound direction of this
+        rank's link would be idle until then.
         """
         started = self._fabric.now()
         while True:

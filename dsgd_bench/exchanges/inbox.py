@@ -1,8 +1,8 @@
-"""Lossless one-sided messages: first in, first out on every edge of a graph.
+"""Lossless FIFO message queues on the edges of a graph, using one-sided RMA.
 
-The receiver acknowledges what it has copied by a sum onto a word at the sender, and a
-sender whose slots are all unread may not send. So no message is lost, as gradients and
-the weights of push-sum need it.
+The receiver acknowledges each message by accumulating into a counter at the sender. A
+sender cannot send while all its slots are unread. No message is lost, which gradients
+and push-sum weights require.
 """
 
 from collections.abc import Sequence
@@ -15,26 +15,26 @@ from dsgd_bench.fabric.base import ANY, Fabric
 from dsgd_bench.fabric.columns import Spans
 
 LEFT = 1 << 62
-"""Added to a version word by a sender that will send no more."""
+"""Flag that a sender adds to its version counter when it will send no more messages."""
 
 
 class Inbox(Slots):
-    """Lossless messages along directed edges, on each edge in the order sent.
+    """Lossless message queues on directed edges, each in FIFO order.
 
-    A receiver takes messages until `exhausted`, before it closes: what is unread then
-    is lost.
+    A receiver must take messages until `exhausted` is true before it closes the inbox;
+    otherwise unread messages are lost.
 
     Parameters
     ----------
     fabric, like, sources, targets
-        As for `Slots`.
+        See `Slots`.
     slots : int
-        Messages of one edge that may be unread.
+        Maximum number of unread messages per edge.
 
     Raises
     ------
     FabricError
-        As for `Slots`.
+        See `Slots`.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class Inbox(Slots):
         slots: int = 3,
     ) -> None:
         super().__init__(fabric, like, sources, targets, slots)
-        # a window of its own: the sending thread alone reads it
+        # a separate window, because only the sending thread reads it
         self._acknowledged = fabric.words(max(1, len(self.targets)))
         self._word = {target: word for word, target in enumerate(self.targets)}
         self._word_at = [
@@ -59,23 +59,23 @@ class Inbox(Slots):
     def push(
         self, rank: int, values: Array, stamp: int, *, account: Spans | None = None
     ) -> bool:
-        """Send `values` to `rank`, or nothing at all if its slots are full.
+        """Send `values` to `rank`, unless all slots of that edge are full.
 
         Parameters
         ----------
         rank : int
             One of the targets.
         values : array of shape (dim,)
-            The message; the caller's again when this returns.
+            The message. The buffer can be reused as soon as the call returns.
         stamp : int
-            Travels with it: the step it belongs to.
+            The step number, which is sent with the message.
         account : Spans
-            Where the time is booked; by default on the training thread's account.
+            Timers to which the time is added; by default the training thread's.
 
         Returns
         -------
         bool
-            Whether it was sent.
+            Whether the message was sent.
         """
         started = self._fabric.now()
         if self._sent[rank] - self._read[rank] >= self._slots:
@@ -92,14 +92,14 @@ class Inbox(Slots):
         Parameters
         ----------
         out : array of shape (dim,)
-            Filled with the whole message, or left alone.
+            Receives the complete message; unchanged if there is none.
         source : int
-            Rank whose message is taken; by default all sources in turn.
+            Rank to receive from; by default all sources, round-robin.
 
         Returns
         -------
         tuple of int or None
-            Source and stamp; None if no message is there, and no time is booked then.
+            Source and stamp, or None if there is no message. No time is recorded then.
         """
         if not self.sources:
             return None
@@ -124,11 +124,11 @@ class Inbox(Slots):
         return rank, stamp
 
     def rest(self, seconds: float) -> None:
-        """Wait between two tries of `take`, `seconds` by polling."""
+        """Wait between two calls of `take`; `seconds` is the polling interval."""
         self._versions.rest(self._rank, ANY, 0, seconds)
 
     def _unread(self, source: int | None) -> int | None:
-        """Return the place of a source with a message seen but not taken, in turn."""
+        """Return the index of a source with a known unread message, round-robin."""
         if source is not None:
             place = self._place[source]
             return place if self._waiting(place) else None
@@ -143,7 +143,7 @@ class Inbox(Slots):
         return self._arrived.item(place) % LEFT - self._taken[place]
 
     def leave(self) -> None:
-        """Announce to every target that no message follows; nothing may be pushed."""
+        """Notify all targets that no more messages follow; `push` is then forbidden."""
         farewell = np.full(1, LEFT, np.int64)
         for target in self.targets:
             place = self._place_at[target]
@@ -151,7 +151,7 @@ class Inbox(Slots):
             self._versions.flush(target)
 
     def left(self, source: int) -> bool:
-        """Return whether `source` had left when `take` last found no message of it."""
+        """Return whether `source` had left when `take` last polled for messages."""
         return self._arrived.item(self._place[source]) >= LEFT
 
     def drained(self, source: int) -> bool:
@@ -160,10 +160,10 @@ class Inbox(Slots):
 
     @property
     def exhausted(self) -> bool:
-        """Whether all sources have left and all they sent has been taken."""
+        """Whether all sources have left and all their messages have been taken."""
         return all(self.drained(source) for source in self.sources)
 
     def close(self) -> None:
-        """Free the windows; what is unread is lost. Collective."""
+        """Free the windows and discard unread messages; collective."""
         super().close()
         self._acknowledged.free()

@@ -1,4 +1,4 @@
-"""Means over all ranks that may be awaited some steps after they were begun."""
+"""Deferred all-reduce: non-blocking averages that complete several steps later."""
 
 from contextlib import AbstractContextManager
 
@@ -7,20 +7,20 @@ from dsgd_bench.fabric.base import Fabric, Resource
 
 
 class LateMeans(Resource):
-    """Replaces parts of a vector by their means over all ranks, while steps go on.
+    """Averaging of slices of a vector over all ranks, overlapped with training steps.
 
-    Every rank begins and finishes the same parts in the same order. What is under way
-    when this is closed is awaited, so that a run that was stopped finds it finished.
+    Every rank must begin and finish the same slices in the same order. Closing waits
+    for pending all-reduces, so that a resumed run finds them completed.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     x : array of shape (dim,)
-        The vector; a part is lent from `begin` to `finish`.
+        The vector. Do not access a slice between `begin` and `finish`.
     late : bool
-        Whether anything happens between the two. If not, a mean is begun and awaited by
-        `finish`, which is quicker where `x` was made by `Fabric.zeros_like`.
+        Whether work is done between `begin` and `finish`. If false, `finish` runs a
+        blocking all-reduce, which is faster if `x` came from `Fabric.zeros_like`.
     """
 
     def __init__(self, fabric: Fabric, x: Array, *, late: bool) -> None:
@@ -28,14 +28,14 @@ class LateMeans(Resource):
         self._begun: dict[int, AbstractContextManager[None]] = {}
 
     def begin(self, part: slice) -> None:
-        """Begin the mean of a part."""
+        """Start averaging the slice `part`."""
         if self._late:
             averaging = self._fabric.averaging(self._x[part])
             averaging.__enter__()
             self._begun[part.start] = averaging
 
     def finish(self, part: slice) -> None:
-        """Wait for the mean of a part that was begun, also before a stop."""
+        """Complete the average of `part`, which may have begun before a checkpoint."""
         if part.start in self._begun:
             self._begun.pop(part.start).__exit__(None, None, None)
         elif not self._late and part.stop - part.start == self._x.size:
@@ -45,7 +45,7 @@ class LateMeans(Resource):
                 pass
 
     def close(self) -> None:
-        """Wait for all that is under way."""
+        """Wait for all pending all-reduces."""
         for averaging in self._begun.values():
             averaging.__exit__(None, None, None)
         self._begun.clear()

@@ -1,9 +1,9 @@
-"""Replicas that are averaged without locks: half differences, added at both ends.
+"""Lock-free pairwise averaging of replicas, by accumulating half differences.
 
-A variant of `replicas.Replicas`. An averaging adds half the difference of two models to
-the one and subtracts it from the other, by accumulate; reads are fetches. Only sums
-meet fetches, so the sum over all replicas is conserved under every interleaving. A read
-that mixes two versions is detected, repeated and counted.
+This is a variant of `replicas.Replicas`. An averaging uses RMA accumulate to add half
+the difference of two models to one of them and subtract it from the other. Reads are
+atomic fetches, and all writes are additions, so the sum of all replicas is conserved
+under any interleaving. A torn read is detected, counted and retried.
 """
 
 import numpy as np
@@ -14,20 +14,19 @@ from dsgd_bench.exchanges.resumable import State
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import Spans
 
-BEGUN, ENDED = 0, 1  # words at every rank: histories, both of them
+BEGUN, ENDED = 0, 1  # per-rank history words: changes begun, and changes completed
 
 READ_TRIES = 3
-"""Reads of a replica before a mixed one is taken as it is, and counted."""
+"""Number of attempts to read a replica before a torn read is accepted."""
 
 
 class DifferenceReplicas(SharedModels):
     """Replicas that exchange half differences without any lock.
 
-    Parameters are those of `Replicas`. Where two averagings overlap the result is not
-    an exact pair average, so an algorithm on top of this one has a name of its own. A
-    rank that is in several at once moves by the sum of their half differences: two
-    ranks that choose each other swap models, and the hub of a star can be driven away
-    from its leaves, further each time.
+    See `Replicas` for the parameters. Overlapping averagings do not give exact pairwise
+    averages, so an algorithm built on this class has its own name. A rank in several
+    concurrent averagings moves by the sum of their half differences: two ranks that
+    pick each other swap models, and the hub of a star can diverge from its leaves.
     """
 
     HISTORIES = (BEGUN, ENDED)
@@ -38,12 +37,12 @@ class DifferenceReplicas(SharedModels):
         self._before = np.empty_like(x)
         self._after = np.empty_like(x)
         super().__init__(fabric, x, update, state)
-        # Two, since a difference leaves while the next block comes. No block is fetched
-        # further ahead: the older it is, the more averagings have changed it unseen.
+        # Two buffers: one difference is sent while the next block arrives. There is no
+        # deeper prefetch, because an older block misses more concurrent averagings.
         self._differences = Scratch(self._own), Scratch(self._own)
 
     def read(self, out: Array) -> None:
-        """Copy this rank's replica to `out`, again if it was changed meanwhile."""
+        """Copy this rank's replica to `out`, retrying if it changes during the copy."""
         with self._ledger.updating:
             for _ in range(READ_TRIES):
                 ended = self._words.read(self._rank, ENDED)
@@ -55,7 +54,7 @@ class DifferenceReplicas(SharedModels):
             self._changes_read = ended % STEP
 
     def apply(self, g: Array, out: Array) -> None:
-        """Add this rank's movement for `g` to its replica as one sum; read to `out`."""
+        """Accumulate the update for `g` into the replica, then copy it to `out`."""
         whole = slice(0, self._after.size)
         with self._ledger.updating:
             self._fetch_own(self._before)

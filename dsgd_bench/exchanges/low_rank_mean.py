@@ -1,4 +1,4 @@
-"""A mean over all ranks of the best that two thin matrices can say of another one."""
+"""Low-rank all-reduce with error feedback, for PowerSGD."""
 
 from collections.abc import Sequence
 from itertools import accumulate, pairwise
@@ -16,14 +16,14 @@ Shape = tuple[int, ...]
 
 
 class Part(NamedTuple):
-    """A part of the vector, and what of it is on the wire.
+    """The buffers of one matrix, or of one uncompressed vector, within the model.
 
     Attributes
     ----------
     lost, found : array of shape (n, m) or (n,)
-        What was not sent yet, and the mean of what was.
+        The residual that has not been sent yet, and the reconstructed mean.
     p, q : array of shape (n, r) and (m, r)
-        The factors of a matrix; of a vector p is all of it, and q empty.
+        The factors of a matrix. For a vector, p holds all of it and q is empty.
     """
 
     lost: Array
@@ -33,24 +33,24 @@ class Part(NamedTuple):
 
 
 class LowRankMean:
-    """Averages vectors over all ranks as matrices of low rank, by one power iteration.
+    """Low-rank averaging of vectors over all ranks, with one power iteration per call.
 
-    What the product of the two factors lacks of a matrix is added to the next one.
+    The approximation error of each matrix is added to the next one (error feedback).
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     like : array of shape (dim,)
-        A vector, for length and type. One on a GPU is factored on the host.
+        Template for length and dtype. GPU vectors are factorized on the host.
     columns : int
-        Of the two factors P and Q: the rank r of their product.
+        Number of columns of the factors P and Q: the rank r of the approximation.
     state : State
-        Of this rank: what was lost so far, and Q, survive a stop.
+        This rank's checkpoint state, in which the residual and Q are saved.
     parameters : sequence of tuple of int, optional
-        Shapes of what lies in the vector one after the other. Each is a matrix, whose
-        rows are what its first index counts, or is sent whole where factors would be no
-        smaller. By default the vector, and zeros after it, are one square matrix.
+        Shapes of the parameter tensors, in their order in the vector. Each becomes a
+        matrix whose rows are its first axis, or is sent uncompressed if the factors
+        would be no smaller. By default the vector is zero-padded to one square matrix.
     """
 
     def __init__(
@@ -69,9 +69,9 @@ class LowRankMean:
         product = np.zeros_like(self._lost)
         self._found = product[: like.size]
         self._p = fabric.zeros_like(np.zeros(_size(left), dtype))
-        # not every library shares memory of no size, where there is no matrix
+        # at least one element: some MPI libraries cannot share a zero-size segment
         self._q = fabric.zeros_like(np.zeros(max(_size(right), 1), dtype))
-        # the same on all ranks, or their products would be of different matrices
+        # Q must be identical on all ranks, or the products could not be averaged
         self._q[:] = generator(0, "low rank").standard_normal(self._q.size)
         state.keep("right factor", self._q)
         views = zip(
@@ -84,11 +84,11 @@ class LowRankMean:
         parts = [Part(*each) for each in views]
         self._matrices = [part for part in parts if part.lost.ndim == 2]
         self._vectors = [part for part in parts if part.lost.ndim == 1]
-        # the sides of matrices grow with the root of the model, and vectors beside them
+        # traffic grows with the square root of the model size if there are matrices
         self._growth = 0.5 if self._matrices else 1.0
 
     def average(self, x: Array) -> None:
-        """Replace `x` by its mean over all ranks, as far as the factors hold it."""
+        """Replace `x` by a low-rank approximation of its mean over all ranks."""
         fabric, updating = self._fabric, self._fabric.ledger.updating
         with updating:
             if self._host is not None:
@@ -105,7 +105,7 @@ class LowRankMean:
             for lost, found, p, q in self._matrices:
                 p[:] = np.linalg.qr(p)[0]
                 np.matmul(lost.T, p, out=q)
-                # what this rank's own factors lose, before the others' come in
+                # the residual uses this rank's own Q, before it is averaged
                 np.matmul(p, q.T, out=found)
                 np.subtract(lost, found, out=lost)
         if self._matrices:
@@ -120,19 +120,19 @@ class LowRankMean:
 
 
 def _square(size: int) -> list[Shape]:
-    """Return the least square matrix that has room for a vector."""
+    """Return the shape of the smallest square matrix that holds `size` elements."""
     side = isqrt(max(size - 1, 0)) + 1
     return [(side, side)]
 
 
 def _layers(parameters: Sequence[Shape], r: int) -> list[Shape]:
-    """Return parameters as matrices, or as vectors where factors would save nothing."""
+    """Return a matrix shape per parameter, or a flat one if factors save nothing."""
     sizes = [(prod(shape[:1]), prod(shape[1:])) for shape in parameters]
     return [(n, m) if r * (n + m) < n * m else (n * m,) for n, m in sizes]
 
 
 def _factors(shape: Shape, r: int) -> tuple[Shape, Shape]:
-    """Return the shapes of P and Q; for a vector P is all of it."""
+    """Return the shapes of P and Q; for a vector, P holds all of it."""
     if len(shape) == 1:
         return shape, (0,)
     r = min(r, *shape)
@@ -140,12 +140,12 @@ def _factors(shape: Shape, r: int) -> tuple[Shape, Shape]:
 
 
 def _size(shapes: Sequence[Shape]) -> int:
-    """Return how many elements arrays of these shapes have together."""
+    """Return the total number of elements in arrays of these shapes."""
     return sum(map(prod, shapes))
 
 
 def _split(flat: Array, shapes: Sequence[Shape]) -> list[Array]:
-    """Return a vector as arrays of these shapes, one after the other."""
+    """Split a flat vector into consecutive views with these shapes."""
     ends = accumulate(map(prod, shapes), initial=0)
     parts = [flat[start:end] for start, end in pairwise(ends)]
     return [part.reshape(shape) for part, shape in zip(parts, shapes, strict=True)]

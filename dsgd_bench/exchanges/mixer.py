@@ -1,4 +1,4 @@
-"""Models averaged with those of all neighbors: x_i <- sum_j w_ij x_j, step by step."""
+"""Synchronous gossip averaging with a mixing matrix: x_i <- sum_j w_ij x_j."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -12,7 +12,7 @@ from dsgd_bench.fabric.base import Fabric, Resource, check_vector
 from dsgd_bench.graphs import Graph
 
 Weights = Mapping[int, float]
-"""A row of the matrix W: the weight of every model that a rank averages, by rank."""
+"""A row of the mixing matrix W: the weight of each averaged model, by rank."""
 
 
 def mixing(
@@ -22,23 +22,22 @@ def mixing(
     weights: Weights | None = None,
     step: int = 0,
 ) -> "Mixer | MemoryMixer":
-    """Return what averages `x` with the models of all neighbors.
+    """Return a mixer that averages `x` with the models of all neighbors.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     x : array of shape (dim,)
-        First model; holds the last one after `close`.
+        Initial model; holds the final one after `close`.
     graph : Graph
-        Who the neighbors are; undirected.
+        An undirected communication graph.
     weights : mapping of int to float, optional
-        This rank's row of the matrix W, if the graph does not change: the weight of its
-        own model and of that of every neighbor, by rank. By default the
-        Metropolis-Hastings weights.
+        This rank's row of the mixing matrix W, for a static graph: the weights of its
+        own model and of each neighbor's, by rank. The default is Metropolis-Hastings.
     step : int
-        Averagings that were done before a stop: where the cycle of a graph that changes
-        goes on.
+        Number of averagings done before the run was resumed. It sets the position in
+        the cycle of a time-varying graph.
     """
     if weights is not None:
         rows = [weights]
@@ -50,21 +49,21 @@ def mixing(
 
 
 class Mixer(Resource):
-    """Averages with models that are sent.
+    """Gossip averaging over two-sided messages.
 
-    As many buffers are kept as a step has neighbors.
+    It keeps one receive buffer per neighbor, for the step with the most neighbors.
 
     Parameters
     ----------
     fabric, x, step
-        As for `mixing`.
+        See `mixing`.
     rows : sequence of mappings
-        The weights of each step of a cycle.
+        This rank's row of W for each step of the graph's cycle.
 
     Attributes
     ----------
     x : array of shape (dim,)
-        This rank's model; a gradient moves it.
+        This rank's model, to which the caller applies gradients.
     """
 
     def __init__(
@@ -105,12 +104,12 @@ class Mixer(Resource):
         self._step += 1
 
     def close(self) -> None:
-        """Give the channel back; collective."""
+        """Free the message channel; collective."""
         self._exchange.close()
 
 
 class MemoryMixer(Resource):
-    """`Mixer` on one node: every rank reads the models of its neighbors in memory."""
+    """A `Mixer` for a single node, which reads neighbors' models in shared memory."""
 
     def __init__(
         self, fabric: Fabric, x: Array, rows: Sequence[Weights], step: int
@@ -126,7 +125,7 @@ class MemoryMixer(Resource):
 
     @property
     def x(self) -> Array:
-        """The model of this rank, another array after each averaging."""
+        """The model of this rank; a different array after each averaging."""
         return self._models.own
 
     def mix(self) -> None:
@@ -136,7 +135,7 @@ class MemoryMixer(Resource):
 
     @contextmanager
     def overlapped(self) -> Iterator[None]:
-        """Offer the model on entry, average it on exit; the block may read it."""
+        """Publish the model on entry, average it on exit; the block may read it."""
         self._models.offer()
         yield
         self._form()
@@ -146,7 +145,7 @@ class MemoryMixer(Resource):
         self._step += 1
 
     def close(self) -> None:
-        """Hand the last model back; collective."""
+        """Copy the final model to the array that was passed in; collective."""
         self._models.close()
 
 

@@ -1,8 +1,9 @@
-"""Vectors exchanged with several ranks at once, waiting separated from transfer.
+"""Neighbor exchange over two-sided messages, timing waiting and transfer separately.
 
-Every vector is preceded by the time at which it was sent. So the receiver knows, on its
-own clock, until when it waited and for which rank; the rest was transfer. A rank whose
-own message is taken late, once all others have arrived, waits for the receiver.
+Each vector is preceded by its send timestamp. The receiver converts it to its own clock
+to find how long it waited, and for which rank; the remaining time is transfer. If a
+rank's sends are still pending after all its receives have completed, that time counts
+as waiting for the receivers.
 """
 
 from collections import defaultdict
@@ -19,11 +20,11 @@ from dsgd_bench.fabric.base import Fabric, Resource
 from dsgd_bench.fabric.columns import Spans
 
 Parcel = tuple[NDArray[Any], int]
-"""A vector, or its bytes, and the rank it goes to or comes from."""
+"""A vector or byte buffer, and its destination or source rank."""
 
 
 class Exchange(Resource):
-    """Sends vectors and receives as many as are announced; collective to make.
+    """Concurrent sends and receives with several ranks; construction is collective.
 
     Parameters
     ----------
@@ -41,7 +42,7 @@ class Exchange(Resource):
         self._not_taken = 0.0
 
     def run(self, sends: Sequence[Parcel], receives: Sequence[Parcel]) -> None:
-        """Exchange now; returns when all has been sent and received."""
+        """Run the exchange, blocking until all sends and receives are complete."""
         started = self._fabric.now()
         self._transfer(sends, receives)
         self._book(started)
@@ -49,9 +50,9 @@ class Exchange(Resource):
     def overlapped(
         self, sends: Sequence[Parcel], receives: Sequence[Parcel]
     ) -> AbstractContextManager[None]:
-        """Exchange while the ``with`` block runs; the vectors are lent until its end.
+        """Return a context manager that runs the exchange during its ``with`` block.
 
-        Those that are sent may be read meanwhile.
+        The block may read the send buffers, but must not otherwise access any buffer.
         """
 
         def work(account: Spans) -> None:
@@ -62,7 +63,7 @@ class Exchange(Resource):
         return self._overlapped.during(work, self._book)
 
     def _transfer(self, sends: Sequence[Parcel], receives: Sequence[Parcel]) -> None:
-        """Transfer all; note which rank sent last, and when on this rank's clock."""
+        """Transfer all vectors; record the last sender and its send time (local)."""
         fabric, messages, stamps = self._fabric, self._messages, self._stamps
         own = fabric.offsets[fabric.rank]
         for out, rank in receives:
@@ -86,7 +87,7 @@ class Exchange(Resource):
             self._ledger.traffic.sent(values.nbytes)
 
     def _book(self, started: float) -> None:
-        """Book the training thread's time since `started`: waiting, then transfer."""
+        """Split the training thread's time since `started` into wait and transfer."""
         self._ledger.free_since = now = self._fabric.now()
         blocked = now - started
         late = max(self._latest - started, 0.0)
@@ -97,6 +98,6 @@ class Exchange(Resource):
             self._ledger.waited(self._last, late)
 
     def close(self) -> None:
-        """Give the channel back; collective."""
+        """Free the message channel; collective."""
         self._overlapped.close()
         self._messages.close()

@@ -1,8 +1,8 @@
-"""The newest model of every neighbor, in slots that the sender overwrites.
+"""Latest-value mailboxes that hold the newest model of each neighbor, for SWIFT.
 
-The sender never waits; the receiver copies the newest model and checks afterwards that
-no part of it was overwritten meanwhile. Models are lost by design, which is right for
-models and wrong for gradients and for the weights of push-sum: those go through an
+The sender overwrites old slots and never waits. The receiver copies the newest model
+and then checks that it was not overwritten during the copy. Messages are lost by
+design. That is acceptable for models, but gradients and push-sum weights must use an
 `inbox.Inbox`.
 """
 
@@ -20,31 +20,32 @@ from dsgd_bench.fabric.columns import Spans
 
 
 class Newest(Slots):
-    """The newest model of every neighbor; older ones are overwritten, no rank waits.
+    """Non-blocking mailboxes in which each neighbor overwrites its older models.
 
-    A version v is read whole if at most v + slots - 2 were published once it has been
-    copied: the writer has not begun on its slot then. Otherwise the newest one is
-    copied again, which is counted as ``slot_retries``. Messages that were never read
-    are counted as ``overwritten``. Never for gradients or push-sum weights.
+    A copy of version v is consistent if the latest published version after the copy is
+    at most v + slots - 2, because the writer has then not reached that slot again.
+    Otherwise the copy is retried with the newest version and counted in
+    ``slot_retries``. Messages that are never read are counted in ``overwritten``. Do
+    not use this class for gradients or push-sum weights.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     x : array of shape (dim,)
-        This rank's initial model, which its targets have, with its first step as
-        stamp, until the first one is published.
+        This rank's initial model. The targets see it, stamped with this rank's first
+        step, until another model is published.
     sources, targets
-        As for `Slots`.
+        See `Slots`.
     slots : int
-        Versions kept; with two a reader must be done before the next one comes.
+        Versions kept per edge. With two, a read must end before the next one arrives.
     state : State, optional
-        Of this rank, if it may be stopped and go on.
+        This rank's checkpoint state.
 
     Raises
     ------
     FabricError
-        As for `Slots`.
+        See `Slots`.
     """
 
     def __init__(
@@ -63,19 +64,19 @@ class Newest(Slots):
         self._overlapped = Overlapped(fabric)
         for target in self.targets:
             self._send(target, x, (state or State()).step)
-        fabric.barrier()  # every rank has the first model of all its sources
+        fabric.barrier()  # every rank now has the initial models of all its sources
         self._taken = self._look().tolist()
 
     def publish(
         self, rank: int, values: Array, stamp: int, *, account: Spans | None = None
     ) -> None:
-        """Put `values` where `rank` finds its newest message; see `Inbox.push`."""
+        """Write `values` to the mailbox at `rank`; see `Inbox.push` for parameters."""
         started = self._fabric.now()
         self._send(rank, values, stamp)
         self._sent_to(rank, started, account)
 
     def newest(self, source: int, out: Array) -> int:
-        """Copy the newest whole model of `source` to `out`; return its stamp."""
+        """Copy the newest complete model of `source` to `out`; return its stamp."""
         with self._ledger.copying:
             return self._newest(self._place[source], out)
 
@@ -97,8 +98,8 @@ class Newest(Slots):
     def broadcast(self, x: Array, stamp: int) -> None:
         """Publish a copy of `x` to all targets, overlapped with the next steps.
 
-        If the last one is still in flight this one is left out, and counted as
-        ``unpublished``: on a slow network models would pile up.
+        If the previous broadcast is still in flight, this one is skipped and counted in
+        ``unpublished``. Otherwise models would queue up on a slow network.
         """
         if self._overlapped.running:
             self._ledger.counts["unpublished"] += 1
@@ -114,10 +115,10 @@ class Newest(Slots):
             self.publish(target, self._outgoing, stamp, account=account)
 
     def mix(self, x: Array, weights: Mapping[int, float], step: int) -> None:
-        """Compute ``x <- w_ii x + sum_j w_ij x_j``, x_j the newest of each source.
+        """Compute ``x <- w_ii x + sum_j w_ij x_j`` with each source's newest x_j.
 
-        The ledger notes as the age of each x_j the `step` minus its stamp, and as
-        staleness the largest, that of the own model, 0, included.
+        The ledger records `step` minus the stamp as the age of each x_j. The staleness
+        is the largest age, and at least 0, the age of this rank's own model.
         """
         ledger = self._ledger
         with ledger.copying:

@@ -1,4 +1,4 @@
-"""Work of a helper thread, overlapped with what the training thread computes."""
+"""Communication on a helper thread, overlapped with the training thread's compute."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -8,15 +8,15 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import Spans
 
 Work = Callable[[Spans], None]
-"""Communicates, and books its time on the account that it is called with."""
+"""A communication task, which adds its time to the timers that it is passed."""
 
 
 class Overlapped:
-    """One helper thread and its account; it does one piece of work after the other.
+    """A helper thread that runs one task at a time, with its own timers.
 
-    Its time is booked on `Ledger.overlapped`, which is no part of the step. The time
-    that the training thread waits for it is part of the step; the exchange that waits
-    books it.
+    The thread's time goes to `Ledger.overlapped` and is not part of the step time. Time
+    that the training thread spends waiting for it is part of the step, and the exchange
+    that waits must record it.
 
     Parameters
     ----------
@@ -26,7 +26,7 @@ class Overlapped:
     Attributes
     ----------
     running : bool
-        Whether a piece of work was begun and has not ended.
+        Whether a task has started and not yet finished.
     """
 
     def __init__(self, fabric: Fabric) -> None:
@@ -37,7 +37,7 @@ class Overlapped:
         self.running = False
 
     def begin(self, work: Work) -> None:
-        """Begin `work` once the piece before has ended; raise what that one raised."""
+        """Wait for the previous task, re-raising its exception, then start `work`."""
         self.join()
         self._begun = self.running = True
         self._thread.start(partial(self._do, work))
@@ -49,37 +49,37 @@ class Overlapped:
             self.running = False
 
     def join(self) -> None:
-        """Wait for the last piece of work, if it was not awaited; raise its error."""
+        """Wait for the last task, unless already joined, and re-raise its exception."""
         if self._begun:
             self._begun = False
             self._thread.join()
 
     def check(self) -> None:
-        """Raise now what a piece of work raised, if one has failed."""
+        """Re-raise the exception of a failed task, if any, without waiting."""
         self._thread.check()
 
     def during(
         self, work: Work, book: Callable[[float], None]
     ) -> AbstractContextManager[None]:
-        """Return a block: `work` begins when it is entered and is awaited on exit.
+        """Return a context manager that starts `work` on entry and joins it on exit.
 
         Parameters
         ----------
         work : callable
-            What the helper thread does while the block runs.
+            The task that the helper thread runs during the block.
         book : callable
-            ``book(started)`` books the time that the training thread has waited on
-            exit, since it was `started` on the fabric's clock, in seconds.
+            ``book(started)`` records the training thread's wait on exit. `started` is
+            the start of that wait, in seconds on the fabric's clock.
         """
         return _During(self, work, book)
 
     def close(self) -> None:
-        """Give the thread back."""
+        """Release the helper thread."""
         self._thread.close()
 
 
 class _During:
-    """A class, since a generator costs microseconds more in every step."""
+    """The context manager of `during`; a generator would add microseconds per step."""
 
     __slots__ = ("_book", "_overlapped", "_work")
 
@@ -92,7 +92,7 @@ class _During:
         self._overlapped.begin(self._work)
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:
-        if kind is None:  # a failed rank waits for no thread
+        if kind is None:  # after an exception, do not wait for the thread
             started = self._overlapped.now()
             self._overlapped.join()
             self._book(started)

@@ -1,6 +1,7 @@
-"""Push-sum overlapped with gradients: shares are sent one-sidedly and added when there.
+"""Push-sum overlapped with gradient computation, using one-sided RMA (OSGP).
 
-What `push_sum.Push` does in step, by a helper thread over an `Inbox`.
+This is the asynchronous counterpart of `push_sum.Push`. A helper thread sends the
+shares through an `Inbox`, and the receiver adds them when they arrive.
 """
 
 from collections.abc import Callable, Sequence
@@ -18,53 +19,55 @@ from dsgd_bench.fabric.columns import Spans
 from dsgd_bench.graphs import Graph
 
 POLL_SECONDS = (*BACK_OFF_SECONDS, 200e-6, 500e-6)
-"""Seconds between two polls for a message, which may take a slow rank's step."""
+"""Back-off intervals in seconds; a message may take as long as a straggler's step."""
 
 SLOTS = 2
-"""Messages of one edge that may be unread; a sender does not run far ahead anyway."""
+"""Maximum unread messages per edge. Two suffice, since a sender cannot lead by much."""
 
 
 class OverlappedPush(PushSum):
     """Push-sum overlapped with gradients: messages may take up to `tau` steps.
 
-    One-sided, over an `Inbox`. What is sent in step k is split off at once; a helper
-    thread puts it as soon as the messages of step k - tau are in, and the receiver adds
-    it when it is there, and waits for it at the end of step k + tau. So all messages of
-    a step travel at the same time. Sent at once, they met those of other steps at some
-    ranks while the links of others stood idle, and workers never got into step again.
-    With tau = 0 the transfer is awaited in the same step, and messages are taken in the
-    order of `Push`.
+    Messages use one-sided RMA through an `Inbox`. The shares of step k are split off
+    immediately, and a helper thread sends them once the messages of step k - tau have
+    arrived. The receiver adds a share on arrival, and blocks on it at the end of step
+    k + tau. All messages of a step are thus in flight together. If they were sent
+    immediately, they would contend with messages of other steps on some links while
+    other links were idle, and the workers would never resynchronize. With tau = 0, the
+    transfer completes within the step, and messages are added in the order of `Push`.
 
-    No worker waits forever. (1) A worker that waits, for a message or for a full ring,
-    adds every message that arrives, and one that computes does so afterwards; so every
-    ring has room after a while, and every message that was begun arrives. (2) Of the
-    workers that wait for a message, one has taken the fewest steps: its message is from
-    a step that its source has begun, or will come to, and it leaves once messages of
-    earlier steps have arrived, which is true of those in turn.
-    With tau = 0 only messages of the own step are taken: then a ring is filled by
-    messages that the receiver, in an earlier step than the sender, is still to come to,
-    and of the workers in the earliest step none waits for room. (3) A worker that
-    leaves announces it, and no worker waits for it any more; it goes on adding messages
-    until its sources have left.
+    The protocol is deadlock-free:
+
+    1. A worker that waits for a message or for a free slot adds every message that
+       arrives, and a worker that computes does so afterwards. Every ring buffer thus
+       eventually has a free slot, and every send that has started completes.
+    2. Among the workers that wait for a message, consider the one with the fewest
+       steps. Its source has reached the step of that message or will reach it, and
+       sends once the messages of earlier steps have arrived, which they do by
+       induction. With tau = 0, a worker takes only messages of its current step. A ring
+       buffer is then full only if the receiver is in an earlier step than the sender,
+       so no worker in the earliest step waits for a free slot.
+    3. A worker announces that it leaves, after which no worker waits for it. It keeps
+       adding messages until all its sources have left.
 
     A step calls either `send`, `wait_for` and `collect`, or only `add_then_split`. The
-    latter takes only messages of earlier steps. A ring is then full only if its
+    latter takes only messages of earlier steps. A ring buffer is then full only if its
     receiver is in an earlier step than its sender, so the argument for tau = 0 applies.
 
     Parameters
     ----------
     fabric, z, weights, state
-        As for `Push`.
+        See `Push`.
     graph : Graph
-        Along whose edges is sent; its cycle goes one phase further with every sending
-        step.
+        Communication graph. Its cycle advances by one phase in each step that sends.
     tau : int
-        Gradient steps until a message is waited for. Every max(tau, 1)-th step sends.
+        Steps after which a receiver blocks on a message. Every max(tau, 1)-th step
+        sends.
 
     Attributes
     ----------
     x : array of shape (dim,)
-        The numerator; a gradient moves it.
+        The numerator, to which the caller applies gradients.
     """
 
     def __init__(
@@ -87,7 +90,7 @@ class OverlappedPush(PushSum):
         self._inbox = Inbox(
             fabric, self._arrival, sorted(sources), sorted(targets), slots=SLOTS
         )
-        taken = fabric.gather(state.step)  # all that was sent before a stop is in
+        taken = fabric.gather(state.step)  # all pre-checkpoint messages were received
         self._newest = {source: taken[source] - 1 for source in sources}
         self._overlapped = Overlapped(fabric)
         self._formed: list[tuple[Array, int]] = []  # to be sent
@@ -152,7 +155,7 @@ class OverlappedPush(PushSum):
             self._transfer(self._formed, step, self._ledger.training)
 
     def wait_for(self, step: int) -> None:
-        """Wait until all messages that were sent to this rank in `step` are in."""
+        """Wait until all messages sent to this rank in `step` have been added."""
         for source in self._phase(step).sources:
             tries = 0
             while self._newest[source] < step:
@@ -164,10 +167,11 @@ class OverlappedPush(PushSum):
                     tries = self._pause(tries, self._inbox.rest)
 
     def collect(self, step: int) -> None:
-        """Start sending, add all that has arrived, and compute ``z <- x / w``.
+        """Start sending, add all arrived messages, and compute ``z <- x / w``.
 
-        As staleness the ledger notes `step` minus the step of the oldest message taken
-        in, at least 0; as age the same, below 0 for a message of a later step.
+        The ledger records the age as `step` minus the step of the oldest message added,
+        which is negative for a message of a later step. The staleness is the age,
+        clamped at 0.
         """
         self._step = step
         if self._late and self._formed:
@@ -192,7 +196,7 @@ class OverlappedPush(PushSum):
                 tries += 1
 
     def _end_sending(self) -> None:
-        """Wait until the last messages have been put, adding what arrives."""
+        """Wait until the previous sends are complete, adding arrivals meanwhile."""
         tries = 0
         while self._overlapped.running:
             tries = 0 if self._take() else self._pause(tries)
@@ -212,9 +216,9 @@ class OverlappedPush(PushSum):
         return True
 
     def _pause(self, tries: int, rest: Callable[[float], None] | None = None) -> int:
-        """Back off after a poll in vain; both are waiting. Return the tries.
+        """Back off after an empty poll, record both as waiting, and return `tries` + 1.
 
-        With the inbox's `rest` where only a message can end the waiting.
+        Pass the inbox's `rest` if only the arrival of a message can end the wait.
         """
         seconds = POLL_SECONDS[min(tries, len(POLL_SECONDS) - 1)]
         (rest or self._fabric.pause)(seconds)
@@ -222,7 +226,7 @@ class OverlappedPush(PushSum):
         return tries + 1
 
     def close(self) -> None:
-        """Add all that is in flight; z holds the final model. Collective."""
+        """Add all messages in flight and leave the final model in z; collective."""
         self._end_sending()
         self._inbox.leave()
         tries = 0

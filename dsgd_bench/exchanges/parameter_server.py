@@ -1,16 +1,16 @@
-"""Parameter servers: one model in parts on server ranks, which answer the workers.
+"""Asynchronous and synchronous parameter servers, with the model sharded over ranks.
 
-A worker sends every server its part of a vector and receives a vector of the same size
-back; what a server does with the one and answers with the other is the algorithm's. A
-single rank is worker and server at once, without a message.
+A worker sends each server the matching shard of a vector and receives a reply of the
+same size. The algorithm defines how a server handles a message and what it replies. A
+single rank acts as both worker and server, without sending messages.
 
 `Center`
-    answers every worker at once, in the order of arrival.
+    replies to each worker immediately, in arrival order.
 `SynchronousCenter`
-    waits for all workers, adds up what they sent, in the order of their ranks, and
-    answers one after the other, so that the first send again while others are answered.
+    waits for all workers and sums their messages in rank order. It replies to one
+    worker at a time, so the first workers can send again while others are answered.
 `HoldingCenter`, in `holding_center.py`
-    answers a worker as soon as a rule lets it go on.
+    replies to a worker as soon as a predicate allows it to continue.
 """
 
 from collections.abc import Callable, Iterator
@@ -26,44 +26,44 @@ from dsgd_bench.fabric.base import Fabric, Resource, check_vector
 from dsgd_bench.fabric.columns import Spans
 
 Answer = Callable[[Array, Array, int], Array]
-"""``answer(center, message, sender)`` changes the server's part of the model in place
-and returns what is sent back: the part itself, the message, or an array of its own."""
+"""``answer(center, message, sender)`` updates the server's shard `center` in place and
+returns the reply: the shard itself, the message, or another array."""
 
 SENT_AT, VERSION, STALENESS, LAST = range(4)
-"""Words of a header: when it was sent; of a worker, the version of the model that its
-vector comes from, of a server, the new one, the staleness of what it answers, and the
-rank that it waited for last."""
+"""Header fields. SENT_AT is the send time. VERSION is the model version that a worker's
+vector is based on, or a server's new version. Replies also carry the STALENESS of the
+answered message, and in LAST the rank that the server waited for last."""
 
 LEAVING = -1.0
-"""In place of a version, by a worker that will send nothing more."""
+"""The VERSION value by which a worker announces that it will send no more messages."""
 
 
 class Center(Resource):
-    """The model in parts; collective to make and to close.
+    """An asynchronous, sharded parameter server; construction and close are collective.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     x : array of shape (dim,)
-        Initial model, equal on every rank. On a server it becomes the part that this
-        one serves, and zeros elsewhere: the sum over the servers is the whole model.
+        Initial model, equal on all ranks. On a server, it is zeroed outside that
+        server's shard, so that the sum over the servers is the whole model.
     answer : callable
-        What a server does with a message.
+        The server's message handler; see `Answer`.
     servers : int
-        Number of servers: the last ranks, or none where there is only one rank.
+        Number of servers, which are the last ranks. A single rank has no servers.
     state : State, optional
-        Of this rank, if it may be stopped and go on.
+        This rank's checkpoint state.
 
     Attributes
     ----------
     workers : int
         Number of workers.
     part : array
-        The part of the model that this rank serves; empty on a worker, but the whole
-        model on a single rank.
+        The model shard that this rank serves. It is empty on a worker, and the whole
+        model if there is only one rank.
     delay : int
-        While a server answers: how often its part changed since the sender read it.
+        During `answer`, the number of updates to the shard since the sender read it.
     """
 
     def __init__(
@@ -91,14 +91,14 @@ class Center(Resource):
         self._x = x
         self._message = np.empty_like(self.part)
         self._versions = state.keep("versions", np.zeros(1, np.int64))
-        # by a worker, every server's version
+        # on a worker: the last model version received from each server
         self._known = state.keep("known", np.zeros(fabric.size))
         self._basis, self._next_basis = self._known.copy(), self._known.copy()
         self._outgoing = np.zeros((fabric.size, 4))
         self._incoming = np.zeros((fabric.size, 4))
         self._header = np.zeros(4)
-        # servers take headers from any worker, vectors from one that they choose; and
-        # they may answer on one thread while they receive on another
+        # Separate channels: a server takes headers from any worker but vectors from a
+        # chosen one, and may reply on one thread while it receives on another.
         self._headers, self._messages = fabric.messages(), fabric.messages()
         self._answers = fabric.messages()
         self._overlapped = Overlapped(fabric)
@@ -111,7 +111,8 @@ class Center(Resource):
     def exchange(self, out: Array, into: Array) -> None:
         """Send `out` and receive the answer in `into`; waits for the servers.
 
-        Until the last server has sent its answer that is waiting, then transfer.
+        Time until the last server sends its reply counts as waiting, the rest as
+        transfer.
         """
         started = self._fabric.now()
         np.copyto(self._basis, self._known)
@@ -120,12 +121,12 @@ class Center(Resource):
         self._book(started)
 
     def exchanging(self, out: Array, into: Array) -> AbstractContextManager[None]:
-        """Exchange while the ``with`` block runs; both vectors are lent meanwhile.
+        """Run the exchange during a ``with`` block, which may only read `out`.
 
-        What is computed in the block comes from the version known when it began.
+        A gradient computed in the block is attributed to the model version on entry.
         """
         np.copyto(self._next_basis, self._known)
-        if not self._parts:  # an update by this thread, overlapped with nothing
+        if not self._parts:  # a single rank updates on this thread, without overlap
             self._transfer(out, into)
             np.copyto(self._basis, self._next_basis)
             return nullcontext()
@@ -176,7 +177,7 @@ class Center(Resource):
     def _book(self, started: float) -> None:
         self._ledger.free_since = now = self._fabric.now()
         if not self._parts:
-            return  # nothing was waited for
+            return  # a single rank does not wait
         blocked = now - started
         waiting = min(max(self._served_at - started, 0.0), blocked)
         self._ledger.training.waiting += waiting
@@ -187,10 +188,10 @@ class Center(Resource):
     # --- servers
 
     def serve(self) -> Iterator[Array]:
-        """Answer until the last worker has left; yield the model after each message.
+        """Serve until the last worker has left; yield the model after each message.
 
-        An answer to another node leaves while the next message comes: a copy of it, as
-        the model may change meanwhile. Else a full link would stand idle one way.
+        A reply to another node overlaps with the next receive, to keep both directions
+        of the link busy. It is sent from a copy, since the model may change meanwhile.
         """
         sending = np.empty_like(self.part)
         yield self._x
@@ -209,9 +210,9 @@ class Center(Resource):
             yield self._x
 
     def _next(self) -> int | None:
-        """Wait for a message; return the worker that sends it, None if all have left.
+        """Wait for a message; return its sender, or None if all workers have left.
 
-        Until it was sent that is waiting, then transfer.
+        Time until the message was sent counts as waiting, the rest as transfer.
         """
         fabric = self._fabric
         self._mark = started = fabric.now()
@@ -229,7 +230,7 @@ class Center(Resource):
         return None
 
     def _left(self, worker: int) -> None:
-        """Do what a worker's leaving calls for: nothing, as no other waits for it."""
+        """Handle a worker's departure; a hook for subclasses that track workers."""
 
     def _receive(self, sender: int, out: Array) -> None:
         self._messages.receive(out, sender)
@@ -238,7 +239,7 @@ class Center(Resource):
         self._moved()
 
     def _worked(self, message: Array, sender: int) -> Array:
-        """Let the algorithm change the model; return its answer."""
+        """Call the algorithm's `answer` handler, and return its reply."""
         self._applied, self._dropped = 1, 0
         self.delay = self._versions.item(0) - int(self._incoming[sender, VERSION])
         with self._ledger.updating:
@@ -250,19 +251,19 @@ class Center(Resource):
         return answer
 
     def keep(self) -> None:
-        """Note, while answering, that the model stays as it is: no new version."""
+        """Declare from within `answer` that the model and its version are unchanged."""
         self._applied = 0
 
     def drop(self) -> None:
-        """Note, while answering, that the message changes nothing, now or later."""
+        """Declare from within `answer` that the message is discarded."""
         self._applied, self._dropped = 0, 1
 
     def _reply(
         self, worker: int, answer: Array, last: int, delay: int, version: int = -1
     ) -> None:
-        """Start sending the answer, with the staleness of what the worker sent.
+        """Start sending a reply, with the staleness of the worker's message.
 
-        `version` is that of the model in the answer, unless it is the newest.
+        `version` is the version of the model in the reply; by default the current one.
         """
         header = self._outgoing[worker]
         header[SENT_AT] = self._fabric.now() - self._fabric.offsets[self._rank]
@@ -274,13 +275,13 @@ class Center(Resource):
         self._ledger.traffic.sent(answer.nbytes)
 
     def _moved(self) -> None:
-        """Book the time since the last mark as transfer."""
+        """Record the time since the last mark as transfer."""
         now = self._fabric.now()
         self._ledger.training.transfer += now - self._mark
         self._mark = now
 
     def close(self) -> None:
-        """Announce to the servers that this worker leaves, wait for all ranks, free."""
+        """Notify the servers that this worker leaves; free the channels, collective."""
         if self._rank < self.workers:
             self._header[VERSION] = LEAVING
             for server in self._parts:
@@ -292,15 +293,15 @@ class Center(Resource):
 
 
 class SynchronousCenter(Center):
-    """A center that waits for all workers; parameters as for `Center`.
+    """A parameter server that waits for all workers; see `Center` for the parameters.
 
-    `answer` gets the mean of what they sent, and the rank that sent last. It does not
-    return the mean: the next one comes into that memory while answers are under way.
+    `answer` receives the mean of the workers' messages, and the rank that sent last. It
+    must not return the mean, whose buffer is reused while the replies are in flight.
 
-    All answers at once would arrive together, and the servers' links stand idle the
-    other way until then. One after the other they end no later, but the first to be
-    answered sends its next gradient meanwhile. No server waits: a worker is ready for
-    its answer before it sends.
+    Replies are sent one at a time. Concurrent replies would all arrive together, and
+    the inbound direction of the servers' links would be idle until then. Sequential
+    replies finish no later, and the first worker can send its next gradient meanwhile.
+    A reply never waits for a worker, which posts its receive before it sends.
     """
 
     def __init__(
@@ -313,16 +314,16 @@ class SynchronousCenter(Center):
     ) -> None:
         super().__init__(fabric, x, answer, servers, state)
         self._one = np.empty_like(self._message)
-        # several servers begin with different workers, whose links they would share
+        # each server starts at a different worker, to avoid contention on worker links
         first = max(self._rank - self.workers, 0) * self.workers // max(servers, 1)
         self._turns = [(first + turn) % self.workers for turn in range(self.workers)]
 
     def serve(self) -> Iterator[Array]:
-        """Answer until the workers have left; yield the model after each message."""
+        """Serve until the workers have left; yield the model once per message."""
         yield self._x
         while True:
             last = self._add_up()
-            self._overlapped.join()  # only now may the model change
+            self._overlapped.join()  # the model must not change while it is being sent
             if last is None:
                 return
             answer = self._worked(self._message, last)
@@ -331,20 +332,20 @@ class SynchronousCenter(Center):
                 yield self._x
 
     def _answer_all(self, answer: Array, last: int, account: Spans) -> None:
-        """Answer one worker after the other, while the next gradients arrive."""
+        """Reply to one worker at a time, while the next gradients arrive."""
         started = self._fabric.now()
         for worker in self._turns:
             self._reply(worker, answer, last, self.delay)
-            if worker not in self._fabric.near:  # on this node they share no link
+            if worker not in self._fabric.near:  # intra-node replies share no link
                 self._answers.wait()
         self._answers.wait()
         account.transfer += self._fabric.now() - started
 
     def _add_up(self) -> int | None:
-        """Form the mean of what all workers send; return the worker that sent last.
+        """Average all workers' messages; return the worker that sent last.
 
-        Added in the order of ranks, whichever arrives first. None if the workers have
-        left.
+        Messages are summed in rank order, regardless of arrival order. Return None if
+        the workers have left.
         """
         ready: set[int] = set()
         for worker in range(self.workers):
@@ -370,7 +371,7 @@ class SynchronousCenter(Center):
 
 
 def _parts(length: int, servers: range) -> dict[int, slice]:
-    """Return the slice of the model that each server has, as equal as can be."""
+    """Return each server's slice of the model, split as evenly as possible."""
     count = len(servers)
     return {
         server: slice(length * number // count, length * (number + 1) // count)

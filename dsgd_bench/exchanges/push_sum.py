@@ -1,10 +1,10 @@
-"""Push-sum: numerators and weights travel together, and their ratio is the model.
+"""Synchronous push-sum: averaging on directed graphs with numerators and weights.
 
-Averaging with a column-stochastic matrix P, in which a rank only decides how it splits
-its own numerator, conserves sum_i x_i on any directed graph, but equal models do not
-stay equal.
-Weights w_i that start at 1 and go through the same sums undo that: z_i = x_i / w_i (D.
-Kempe, A. Dobra and J. Gehrke, FOCS 2003; M. Assran et al., arXiv:1811.10792).
+With a column-stochastic mixing matrix P, each rank only decides how to split its own
+numerator. This conserves sum_i x_i on any directed graph, but equal models do not stay
+equal. Weights w_i that start at 1 and are mixed by the same matrix remove this bias:
+the model is z_i = x_i / w_i (D. Kempe, A. Dobra and J. Gehrke, FOCS 2003; M. Assran et
+al., arXiv:1811.10792).
 """
 
 from collections.abc import Sequence
@@ -24,13 +24,13 @@ from dsgd_bench.graphs import Graph
 class WeightedSum:
     """Numerator x and weight w of one rank, in one vector of dim + 1 elements.
 
-    A message is a share of the vector, so x and w go through the same operations in
-    the same order, element by element.
+    A message is a scaled copy of this vector, so x and w go through the same
+    elementwise operations in the same order.
 
     Parameters
     ----------
     start : array of shape (dim,)
-        First numerator; the first weight is 1.
+        Initial numerator. The initial weight is 1.
     """
 
     def __init__(self, start: Array) -> None:
@@ -41,7 +41,7 @@ class WeightedSum:
 
     @property
     def w(self) -> float:
-        """The weight."""
+        """The push-sum weight."""
         return float(self.packet[-1])
 
     def debias(self, z: Array, weights: bool) -> None:
@@ -59,14 +59,14 @@ def model_of(packet: Array, z: Array, weights: bool) -> None:
 
 @dataclass(frozen=True)
 class Phase:
-    """What one rank sends and receives in one step of a graph's cycle.
+    """One rank's sends and receives in one step of a graph's cycle.
 
     Attributes
     ----------
     kept : float
-        Share of its numerator and weight that it keeps.
+        Fraction of its numerator and weight that the rank keeps.
     sends : tuple of (float, tuple of int)
-        Share that goes to each of these ranks; one entry per different share.
+        A fraction and the ranks that each receive it; one entry per distinct fraction.
     sources : tuple of int
         Ranks that it receives from, ascending.
     """
@@ -82,7 +82,7 @@ class Phase:
 
 
 def phases(graph: Graph, rank: int) -> tuple[Phase, ...]:
-    """Return the cycle of `rank` on a graph, with the shares ``graph.shares``."""
+    """Return the phases of `rank` over the graph's cycle, using ``graph.shares``."""
     found = []
     for step in range(graph.period):
         given = graph.sent_by(rank, step)
@@ -97,7 +97,7 @@ def phases(graph: Graph, rank: int) -> tuple[Phase, ...]:
 
 
 class PushSum(Resource):
-    """What sends shares: numerator and weight, buffers of what is sent, account."""
+    """Base class for push-sum by messages: numerator, weight, send buffers, timing."""
 
     def __init__(
         self,
@@ -118,7 +118,7 @@ class PushSum(Resource):
         ]
 
     def _split(self, phase: Phase) -> list[tuple[Array, int]]:
-        """Return the shares to be sent, with their targets; keep the own one."""
+        """Split off the outgoing shares, and return them with their targets."""
         whole, parcels = self._sum.packet, []
         with self._ledger.updating:
             for packet, (share, targets) in zip(
@@ -149,31 +149,31 @@ def pushing(
     weights: bool = True,
     state: State | None = None,
 ) -> "Push | MemoryPush":
-    """Return push-sum in step, by messages or in memory; parameters as for `Push`."""
+    """Return a `MemoryPush` if all ranks share memory, else a `Push`; see `Push`."""
     form = MemoryPush if together(fabric) else Push
     return form(fabric, z, *graphs, weights=weights, state=state)
 
 
 class Push(PushSum):
-    """Push-sum in step: each rank waits for the messages of this step, no others.
+    """Synchronous push-sum: each rank waits only for its messages of the current step.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     z : array of shape (dim,)
-        First numerator; holds the model x / w from then on.
+        Initial numerator; afterwards it holds the de-biased model x / w.
     *graphs : Graph
-        Those that `mix` will be called with.
+        All graphs that will be passed to `mix`.
     weights : bool
-        Without them z is the numerator itself, although weights are still sent.
+        Whether to de-bias. If false, z is the numerator, but weights are still sent.
     state : State, optional
-        Of this rank, if it may be stopped and go on.
+        This rank's checkpoint state.
 
     Attributes
     ----------
     x : array of shape (dim,)
-        The numerator; a gradient moves it.
+        The numerator, to which the caller applies gradients.
     """
 
     def __init__(
@@ -192,7 +192,7 @@ class Push(PushSum):
         self._exchange = Exchange(fabric)
 
     def mix(self, graph: Graph, step: int) -> None:
-        """Compute ``x_i <- sum_j p_ij x_j``, and w alike, by `graph` in `step`."""
+        """Compute ``x_i <- sum_j p_ij x_j``, and likewise w, for `graph` at `step`."""
         cycle = self._cycles[graph.name]
         phase = cycle[step % len(cycle)]
         parcels = self._split(phase)
@@ -203,18 +203,18 @@ class Push(PushSum):
             self._add(packet)
 
     def debias(self) -> None:
-        """Compute ``z <- x / w``; the ledger notes the weight."""
+        """Compute ``z <- x / w``, and record the weight in the ledger."""
         self._debias()
 
     def close(self) -> None:
-        """Give the channel back; z holds the final model. Collective."""
+        """Free the message channel; z holds the final model. Collective."""
         self._exchange.close()
 
 
 class MemoryPush(Resource):
-    """`Push` on one node: each rank reads the numerators of its sources in memory.
+    """A `Push` for a single node, which reads its sources' numerators in shared memory.
 
-    Parameters and attributes are those of `Push`; `x` is another array after each
+    See `Push` for parameters and attributes. `x` is a different array after each
     averaging.
     """
 
@@ -235,18 +235,18 @@ class MemoryPush(Resource):
 
     @property
     def x(self) -> Array:
-        """The numerator; a gradient moves it."""
+        """The numerator, to which the caller applies gradients."""
         return self._sums.own[:-1]
 
     def mix(self, graph: Graph, step: int) -> None:
-        """Compute ``x_i <- sum_j p_ij x_j``, and w alike, by `graph` in `step`."""
+        """Compute ``x_i <- sum_j p_ij x_j``, and likewise w, for `graph` at `step`."""
         cycle = self._cycles[graph.name]
         self._sums.offer()
         self._sums.form(*cycle[step % len(cycle)], self._debias_part)
         self._debiased = True
 
     def _debias_part(self, part: slice, packet: Array) -> None:
-        """Compute a part of z while the numerator is in the cache; w comes first."""
+        """De-bias one block while it is in cache; the block with w is summed first."""
         z = self._z[part]  # without the weight, which is last in the packet
         x = packet[part][: z.size]
         if self._weights:
@@ -255,24 +255,24 @@ class MemoryPush(Resource):
             z[:] = x
 
     def debias(self) -> None:
-        """Compute ``z <- x / w``; the ledger notes the weight."""
-        if not self._debiased:  # without a `mix` in this step
+        """Compute ``z <- x / w``, and record the weight in the ledger."""
+        if not self._debiased:  # `mix` was not called in this step
             with self._ledger.copying:
                 model_of(self._sums.own, self._z, self._weights)
         self._debiased = False
         self._ledger.weight = self._sums.own.item(-1)
 
     def close(self) -> None:
-        """Free the memory; z holds the final model. Collective."""
+        """Free the shared memory; z holds the final model. Collective."""
         self._sums.close()
 
 
 def taken(
     graph: Graph, rank: int
 ) -> tuple[tuple[dict[int, float], Sequence[int]], ...]:
-    """Return what `rank` adds up in each step of a cycle, and who reads its numerator.
+    """Return the incoming weights and the targets of `rank` for each step of a cycle.
 
-    That is the shares p_ij by rank j, its own first, and its targets.
+    The weights are p_ij by source rank j, with `rank` itself first.
     """
     cycle = []
     for step in range(graph.period):

@@ -1,17 +1,23 @@
-"""Every rank's model in a window: read it, average two of them, apply a gradient.
+"""Model replicas in RMA windows, with lock-based atomic pairwise averaging (AD-PSGD).
 
-Written once over `base.Window`, for MPI and for virtual time, and one-sided: the
-partner's processor takes no part. `Replicas` averages atomically at both ends. There is
-a lock word per rank, taken by compare-and-swap; both replicas hold the same average
-afterwards, and torn reads are impossible. A rank that cannot have both locks keeps
-none, so no rank waits for one that only waits itself. Of the ranks that try, one
-succeeds: locks are taken in ascending rank order, so a rank that fails at a second lock
-which no exchange holds fails because of a rank that is further up. A rank whose lock
-was waited for gives way before it takes two again: it would always come first where an
-exchange takes longer than a gradient, and its neighbors would never have their turn.
+The code uses only `base.Window`, so it runs on MPI and in the simulator. Exchanges are
+one-sided and do not involve the partner's CPU. Each rank has a lock word that is
+acquired by compare-and-swap. `Replicas` holds both locks during an averaging, so both
+replicas end up with the same average and torn reads are impossible.
 
-`lock_free.DifferenceReplicas` does without locks, `accelerated.AcceleratedReplicas`
-averages a momentum copy as well, `wait_free.HandoverReplicas` has two threads per rank.
+The locking protocol has three properties:
+
+- No deadlock. A rank that cannot acquire both locks releases the first, so no rank
+  waits for a rank that is itself only waiting.
+- Progress. Locks are acquired in ascending rank order. If a rank fails on a second lock
+  that no exchange holds, it is blocked by a rank further along that order, so one of
+  the contenders succeeds.
+- Fairness. A rank whose lock was contended backs off before it next acquires two locks.
+  Otherwise it would always win if an exchange takes longer than a gradient, and its
+  neighbors would starve.
+
+`lock_free.DifferenceReplicas` needs no locks, `accelerated.AcceleratedReplicas` adds a
+momentum variable, and `wait_free.HandoverReplicas` uses two threads per rank.
 """
 
 from collections import deque
@@ -36,35 +42,35 @@ from dsgd_bench.fabric.base import (
 )
 from dsgd_bench.fabric.columns import Spans
 
-LOCK, HISTORY = 0, 1  # words at every rank
+LOCK, HISTORY = 0, 1  # indices of each rank's control words
 STEP = 1 << 32
-"""A history counts changes of a replica, and in steps of this its owner's gradients.
+"""Unit of the owner's gradient count in a history word; lower bits count all changes.
 
-In one word, so that a rank that counts an averaging learns the age of the model."""
+Both counts share one word, so counting an averaging also returns the model's age."""
 
 AHEAD = 4
-"""Blocks of another node that are asked for before the first one is here, so that a
-link is never idle for a round trip; each has a scratch of its own. On one node a single
-block, which stays in the cache, is quicker."""
+"""Pipeline depth: blocks in flight from another node, each with its own scratch buffer,
+so that the link never idles for a round trip. Within a node, a single block is faster
+because it stays in cache."""
 
 GIVES_WAY = 0.05
-"""Share of the time for which a rank held two locks that it pauses before it takes two
-again, if another rank waited for them: longer than a try takes, over any network."""
+"""Back-off after holding contended locks, as a fraction of the holding time. It applies
+before two locks are next acquired, and outlasts a lock attempt on any network."""
 
 Block = tuple[slice, NDArray[Any]]
-"""A part of another rank's vector, and the buffer here that takes it."""
+"""A slice of a remote vector, and the local buffer that receives it."""
 
 Update = Callable[[Array, Array], None]
-"""``update(x, g)`` moves the model `x` by the gradient `g`, in place."""
+"""``update(x, g)`` applies the gradient `g` to the model `x`, in place."""
 
 
 def arriving(
     window: VectorWindow, rank: int, wanted: Sequence[Block], ahead: int
 ) -> Iterator[Block]:
-    """Get blocks of the vector of `rank`, and yield each one when it is here.
+    """Fetch blocks of the vector of `rank` in a pipeline, and yield each on arrival.
 
-    `ahead` blocks are under way at once, so a buffer may serve again that many blocks
-    later, unless it was lent to a put.
+    Up to `ahead` blocks are in flight, so a buffer can be reused `ahead` blocks later,
+    unless a put is still reading from it.
     """
     coming = deque(window.getting(rank, *block) for block in wanted[:ahead])
     for later, block in enumerate(wanted, ahead):
@@ -75,15 +81,15 @@ def arriving(
 
 
 class SharedModels(Resource):
-    """What all variants have: the windows, the accounts, the staleness of a read.
+    """Base class of all replica variants: windows, timing and staleness tracking.
 
-    Parameters are those of `Replicas`. A variant says in `HISTORIES` which of its words
-    count changes, and in `VECTORS` how many vectors of a model's size it keeps.
+    See `Replicas` for the parameters. A subclass lists its history words in
+    `HISTORIES`, and its number of model-sized vectors in `VECTORS`.
     """
 
     WORDS = 2
     HISTORIES: tuple[int, ...] = (HISTORY,)
-    VECTORS = 1  # of a model's size in the window; the first is the model
+    VECTORS = 1  # model-sized vectors in the window; the first is the model
 
     def __init__(
         self, fabric: Fabric, x: Array, update: Update, state: State | None = None
@@ -97,7 +103,7 @@ class SharedModels(Resource):
         self._update = update
         self._models = self._open(x)
         self._words = fabric.words(self.WORDS)
-        # the replica, where exchanges find it and where gradients and copies lie
+        # two views of the replica: for exchanges, and on the device of the gradients
         self._own = self._models.memory[: x.size]
         self._model = self._models.local[: x.size]
         self._scratch = Scratch(self._own)
@@ -106,7 +112,7 @@ class SharedModels(Resource):
         self._fill(state)
         self._models.sync()
         self._words.sync()
-        # the scratch of every block, by the number of blocks that are under way
+        # the scratch buffer of each block, by pipeline depth
         parts = blocks(self._own)
         most = min(AHEAD, len(parts))
         scratch = [self._scratch, *(Scratch(self._own) for _ in range(most - 1))]
@@ -118,20 +124,20 @@ class SharedModels(Resource):
             for ahead in (1, AHEAD)
         }
         self._changes_read = 0
-        self._steps = state.step  # own gradients in the own replica
-        self._gives_way = 0.0  # seconds of the next pause
+        self._steps = state.step  # local gradients applied to this rank's replica
+        self._gives_way = 0.0  # length of the next back-off, in seconds
         self._overlapped = Overlapped(fabric)
-        fabric.barrier()  # no replica is read before it is filled
+        fabric.barrier()  # no replica may be read before it is initialized
 
     def _open(self, x: Array) -> VectorWindow:
-        """Open the window in which others find this rank's model, and put it there."""
+        """Create the window that exposes this rank's model, and fill it with `x`."""
         models = self._fabric.vectors(self.VECTORS * x.size, x)
         for start in range(0, self.VECTORS * x.size, x.size):
             copy(x, models.local[start : start + x.size])
         return models
 
     def _fill(self, state: State) -> None:
-        """Fill what the windows hold besides the model."""
+        """Initialize any window contents other than the model; a subclass hook."""
 
     def average_with(self, neighbor: int | None) -> None:
         """Average this rank's replica with a neighbor's, if there is one."""
@@ -139,7 +145,7 @@ class SharedModels(Resource):
             self._average(neighbor, self._ledger.training)
 
     def averaging(self, neighbor: int | None) -> AbstractContextManager[None]:
-        """Average on a thread of its own while the ``with`` block runs."""
+        """Return a context manager that averages on a helper thread while it runs."""
         if neighbor is None:
             return nullcontext()
         ledger, now = self._ledger, self._fabric.now
@@ -147,7 +153,7 @@ class SharedModels(Resource):
 
         def book(started: float) -> None:
             exposed = now() - started
-            # at most as long as the exchange waited for locks; the rest was transfer
+            # waiting is capped by the exchange's lock wait; the rest is transfer
             waiting = min(exposed, ledger.overlapped.waiting - waited)
             ledger.training.waiting += waiting
             ledger.training.transfer += exposed - waiting
@@ -158,7 +164,7 @@ class SharedModels(Resource):
         raise NotImplementedError
 
     def close(self) -> None:
-        """Wait for the last exchange with this rank, hand the model back, free."""
+        """Wait for all exchanges, copy the model to `x`, and free the windows."""
         self._overlapped.close()
         self._fabric.barrier()
         self._models.sync()
@@ -170,19 +176,19 @@ class SharedModels(Resource):
         self._words.free()
 
     def _settle(self) -> None:
-        """Do what is left to do when no rank averages any more; collective."""
+        """Finalize the replica after all ranks have stopped averaging; collective."""
 
     def _ahead(self, neighbor: int) -> int:
-        """Return how many blocks of a neighbor's model shall be under way at once."""
+        """Return the pipeline depth, in blocks, for fetching a neighbor's model."""
         return 1 if neighbor in self._fabric.near else AHEAD
 
     def _note_age(self, history: int) -> None:
-        """Note the age of a model of that history in own steps; none if it is ahead."""
+        """Record how many steps a model with `history` lags this rank, at least 0."""
         self._ledger.averaged(max(0, self._steps - history // STEP))
 
 
 class Replicas(SharedModels):
-    """Replicas that are averaged atomically at both ends, under lock words.
+    """Replicas with atomic pairwise averaging, protected by per-rank lock words.
 
     Parameters
     ----------
@@ -191,31 +197,31 @@ class Replicas(SharedModels):
     x : array of shape (dim,)
         Initial model; holds the final one after `close`.
     update : callable
-        How a gradient moves the model: ``update(x, g)``, in place.
+        ``update(x, g)`` applies a gradient to the model in place.
     state : State, optional
-        Of this rank, if it may be stopped and go on.
+        This rank's checkpoint state.
     """
 
     def read(self, out: Array) -> None:
-        """Copy this rank's replica to `out`, whole even if averaged meanwhile."""
+        """Copy this rank's replica to `out` under its lock, to avoid a torn read."""
         with self._holding(self._ledger.training, self._rank), self._ledger.copying:
             copy(self._model, out)
             self._changes_read = self._words.memory.item(HISTORY) % STEP
 
     def apply(self, g: Array, out: Array) -> None:
-        """Move this rank's replica by `g`, and read it to `out`, in one go.
+        """Apply `g` to this rank's replica and copy the result to `out`, atomically.
 
-        What the ledger notes as staleness is how often the replica changed since it was
-        read last: since the model that `g` was taken at.
+        The ledger records as staleness the number of changes to the replica since the
+        last read, which returned the model at which `g` was computed.
         """
         with self._holding(self._ledger.training, self._rank):
             self._apply_held(g, out)
 
     def average_and_apply(self, neighbor: int | None, g: Array, out: Array) -> None:
-        """Do `average_with` and then `apply`, holding this rank's replica throughout.
+        """Run `average_with` and then `apply`, keeping this rank's lock throughout.
 
-        The neighbor's is released in between. Two locks fewer are taken than one after
-        the other.
+        The neighbor's lock is released in between. This needs fewer lock operations
+        than two separate calls.
         """
         if neighbor is None:
             self.apply(g, out)
@@ -227,7 +233,7 @@ class Replicas(SharedModels):
         self._exchanged(neighbor, history)
 
     def _apply_held(self, g: Array, out: Array) -> None:
-        """Move this rank's replica, which is held, by `g`, and read it to `out`."""
+        """Apply `g` to this rank's locked replica, and copy the result to `out`."""
         with self._ledger.updating:
             history = self._words.memory.item(HISTORY)
             self._update(self._model, g)
@@ -240,13 +246,13 @@ class Replicas(SharedModels):
         self._changes_read = changes + 1
 
     def _average(self, neighbor: int, account: Spans) -> None:
-        """x_i, x_j <- (x_i + x_j) / 2, by this rank, at both ends."""
+        """Lock both replicas and compute x_i, x_j <- (x_i + x_j) / 2 on this rank."""
         with self._holding(account, self._rank, neighbor):
             history = self._average_held(neighbor, account)
         self._exchanged(neighbor, history)
 
     def _average_held(self, neighbor: int, account: Spans) -> int:
-        """Average two replicas that are held; return the history of the neighbor's.
+        """Average two locked replicas; return the neighbor's history word.
 
         The last transfer is flushed before a lock is released.
         """
@@ -256,7 +262,7 @@ class Replicas(SharedModels):
         there = words.within_reach(neighbor)
         if there is None:
             history = words.add(1, neighbor, HISTORY)
-        else:  # atomic by the lock
+        else:  # the lock makes this atomic
             history = there.item(HISTORY)
             there[HISTORY] = history + 1
         arithmetic = self._average_models(neighbor, models.within_reach(neighbor))
@@ -266,16 +272,16 @@ class Replicas(SharedModels):
         return history
 
     def _exchanged(self, neighbor: int, history: int) -> None:
-        """Book an averaging with a model of that history."""
+        """Record the traffic of an averaging, and the age of the neighbor's model."""
         self._ledger.exchanged(self._models.memory.nbytes, neighbor)
         self._note_age(history)
 
     def _average_models(self, neighbor: int, reached: Array | None) -> float:
-        """Average with the model of a neighbor; return the seconds of arithmetic.
+        """Average with a neighbor's model; return the seconds spent on arithmetic.
 
-        What is in reach is averaged where it lies: then all of it is transfer. Else in
-        blocks that fit the cache: each is averaged while it is there, and its put runs
-        under the gets of the next ones.
+        A model in shared memory is averaged in place, which all counts as transfer.
+        Otherwise the model is processed in cache-sized blocks. Each block is averaged
+        on arrival, and its put overlaps with the gets of the following blocks.
         """
         if reached is not None:
             average_both(reached[: self._own.size], self._own)
@@ -291,15 +297,15 @@ class Replicas(SharedModels):
         return arithmetic
 
     def _holding(self, account: Spans, *ranks: int) -> "_Holding":
-        """Hold the lock words of `ranks`; the time until they are held is waiting."""
+        """Return a context manager that locks `ranks`; acquiring counts as waiting."""
         return _Holding(self, account, ranks)
 
 
 class _Holding:
-    """Lock words in hand. A class, since a generator costs microseconds more.
+    """Context manager for replica locks; a generator would add microseconds.
 
-    A rank that holds its own word owns its model and its history as plain memory:
-    others change them under this lock only, and flush before they release it.
+    A rank that holds its own lock may access its model and history as plain memory,
+    because other ranks modify them only under this lock and flush before releasing it.
     """
 
     __slots__ = ("_account", "_ranks", "_replicas", "_since")
@@ -329,7 +335,7 @@ class _Holding:
         return self
 
     def _take(self) -> tuple[int, int] | None:
-        """Take all locks, or none; return None, or which one is taken and by whom."""
+        """Acquire all locks or none; return None, or the busy rank and lock value."""
         r = self._replicas
         swap, mine = r._words.compare_and_swap, r._rank + 1
         for number, rank in enumerate(self._ranks):
@@ -337,7 +343,7 @@ class _Holding:
                 for held in self._ranks[:number]:
                     self._let_go(held)
                 if by > 0:
-                    swap(by, -by, rank, LOCK)  # so that its holder knows
+                    swap(by, -by, rank, LOCK)  # signal contention to the holder
                 return rank, by
         return None
 
@@ -358,11 +364,11 @@ class _Holding:
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:
         if kind is not None:
-            return  # a failed rank ends the run; no rank shall find half a model
+            return  # the run is failing; keep the locks to hide a half-written model
         self.release(*reversed(self._ranks))
 
     def release(self, *ranks: int) -> None:
-        """Release some of the locks in hand, once what was stored can be seen."""
+        """Make earlier stores visible, then release the locks of `ranks`."""
         r = self._replicas
         started = r._fabric.now()
         r._models.sync()

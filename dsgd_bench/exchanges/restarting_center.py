@@ -116,7 +116,7 @@ class RestartingCenter(Center):
         self._book_replies(started)
 
     def _book_replies(self, started: float) -> None:
-        """Book the time until the last server replied as waiting, then transfer."""
+        """Record the time until the last reply as waiting, and the rest as transfer."""
         last_reply = self._incoming[self.workers :, SENT_AT].max().item()
         self._served_at = last_reply + self._fabric.offsets[self._rank]
         self._book(started)

@@ -1,8 +1,8 @@
-"""What one rank must remember to go on after a stop, as if there had been none.
+"""Per-rank checkpoint state, from which a stopped run resumes exactly.
 
-A generator cannot be saved, so it starts anew and finds its arrays filled. Random
-streams are addressed by (seed, rank, purpose, number) and need no saving but the number
-of draws.
+A generator cannot be serialized, so it is restarted and its arrays are restored. Random
+streams are addressed by (seed, rank, purpose, number), so only the number of draws has
+to be saved.
 """
 
 from collections.abc import Mapping
@@ -16,23 +16,23 @@ Kept = TypeVar("Kept", bound=NDArray[Any])
 
 
 class State:
-    """The named arrays of one rank, and the steps it has taken.
+    """One rank's named checkpoint arrays and step count.
 
     Parameters
     ----------
     step : int
-        Steps that this rank took before the stop; 0 at a first start.
+        Steps that this rank took before the checkpoint; 0 for a new run.
     elapsed : float
-        Seconds of the run before the stop.
+        Seconds of run time before the checkpoint.
     saved : mapping of str to array
-        What `arrays` was then.
+        The contents of `arrays` at the checkpoint.
 
     Attributes
     ----------
     step, elapsed : int, float
-        As above: an algorithm counts its steps from here.
+        As above. An algorithm counts its steps from `step`.
     arrays : dict of str to array
-        All that was kept; the owners go on changing them in place.
+        All arrays registered with `keep`. Their owners keep updating them in place.
     """
 
     def __init__(
@@ -46,14 +46,14 @@ class State:
         self._saved = saved or {}
 
     def keep(self, name: str, array: Kept) -> Kept:
-        """Return `array`, filled with what it held at the stop, if there was one.
+        """Register `array` for checkpointing, restore any saved values, and return it.
 
         Parameters
         ----------
         name : str
-            Under which it is saved; used once.
+            Unique key under which the array is saved.
         array : array
-            Changed in place only, and final once its owner is closed.
+            It must be updated in place only, and be final once its owner is closed.
         """
         if name in self._saved:
             copy(self._saved[name], array)

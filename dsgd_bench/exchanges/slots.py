@@ -1,12 +1,12 @@
-"""Slots for messages at their receiver, a ring of them for every edge of a graph.
+"""Ring buffers of message slots in the receiver's RMA window, one per graph edge.
 
-Written once over `base.Window`, for MPI and for virtual time. The sender puts a message
-into the next slot and flushes it; only then does it add 1 to the edge's version word.
-Each slot and each word has one writer, so a receiver that has read the version finds
-the message whole. The receiver's processor takes no part.
+The code uses only `base.Window`, so it runs on MPI and in the simulator. The sender
+puts a message into the next slot, flushes it, and only then increments the edge's
+version counter. Each slot and each counter has a single writer, so a receiver that has
+read the version sees the complete message. The receiver's CPU is not involved.
 
-What happens when the slots of an edge are full is not decided here: `inbox.Inbox`
-refuses the next message and loses none, `newest.Newest` overwrites the oldest one.
+Subclasses define the behavior when an edge's slots are full: `inbox.Inbox` rejects the
+next message and loses none, while `newest.Newest` overwrites the oldest one.
 """
 
 from collections.abc import Sequence
@@ -23,16 +23,16 @@ ONE = np.ones(1, np.int64)
 
 
 Edges = list[tuple[tuple[int, ...], tuple[int, ...]]]
-"""By rank: those that it hears from, and those that it sends to."""
+"""The (sources, targets) of each rank."""
 
 
 def matching(edges: Edges) -> Edges:
-    """Return the edges of all ranks.
+    """Check that all ranks agree on the edges, and return them.
 
     Raises
     ------
     FabricError
-        If a rank sends to one that does not expect it, or the other way round.
+        If a rank sends to one that does not expect it, or vice versa.
     """
     for rank, (sources, targets) in enumerate(edges):
         for target in targets:
@@ -51,21 +51,21 @@ def matching(edges: Edges) -> Edges:
 
 
 class Slots(Resource):
-    """Rings of slots at the receivers, one ring per edge; collective to make.
+    """One ring buffer per edge, stored at the receiver; construction is collective.
 
-    One thread of a rank sends and one receives; each has buffers of its own, so that
-    the two share nothing but what MPI allows.
+    On each rank, one thread may send while another receives. They use separate buffers
+    and share only objects that MPI allows threads to share.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     like : array of shape (dim,)
-        A message, for its length and type.
+        Template for the length and dtype of a message.
     sources, targets : sequences of int
-        Ranks that this rank receives from and sends to; the same edges on every rank.
+        Ranks that this rank receives from and sends to; consistent across all ranks.
     slots : int
-        Messages of one edge that have a slot.
+        Number of slots per edge.
 
     Raises
     ------
@@ -102,7 +102,7 @@ class Slots(Resource):
         self._stamp_out, self._stamp_in = np.zeros(1, np.int64), np.zeros(1, np.int64)
 
     def _send(self, target: int, values: Array, stamp: int) -> None:
-        """Put a message into the next slot at `target`, then count it there."""
+        """Put a message into the next slot at `target`, then increment its version."""
         place, number = self._place_at[target], self._sent[target]
         slot = place * self._slots + number % self._slots
         self._stamp_out[0] = stamp
@@ -115,7 +115,7 @@ class Slots(Resource):
         self._sent[target] = number + 1
 
     def _sent_to(self, target: int, started: float, account: Spans | None) -> None:
-        """Book a message to `target` that was begun at `started`."""
+        """Record the bytes of a message to `target`, and the time since `started`."""
         self._ledger.traffic.sent(self._nbytes)
         self._ledger.exchanges[target] += 1
         (account or self._ledger.training).transfer += self._fabric.now() - started
@@ -130,7 +130,7 @@ class Slots(Resource):
         return int(self._stamp_in[0])
 
     def _look(self) -> NDArray[np.int64]:
-        """Return the version words of all sources as they are now."""
+        """Fetch and return the current version counters of all sources."""
         self._versions.fetch(self._rank, slice(0, self._arrived.size), self._arrived)
         self._versions.flush(self._rank)
         return self._arrived

@@ -1,12 +1,12 @@
-"""Every rank's model in a window that itself takes the sums of all the others.
+"""Replicas in RMA windows into which all ranks accumulate their updates, for DASGD.
 
-What DASGD (arXiv:2309.03754) needs: a movement is added to the own replica at once and
-to all the others as soon as it gets there; nothing else ever changes a replica. Only
-sums meet fetches, the owner's own included, so no movement is lost or added twice under
-any interleaving, and once all have arrived the replicas differ by rounding only. There
-is no inbox: what has arrived is in the model that is read next.
+In DASGD (arXiv:2309.03754), an update is added to the local replica immediately and to
+every other replica on arrival; nothing else modifies a replica. All accesses, including
+the owner's, are accumulates or atomic fetches. No update is therefore lost or applied
+twice under any interleaving, and once all have arrived, the replicas differ only by
+rounding. There is no receive queue: the next read includes every update that arrived.
 
-A read may find part of a sum that is just arriving. The rest is in the next one.
+A read may see only part of an arriving sum. The next read sees the rest.
 """
 
 from functools import partial
@@ -21,15 +21,15 @@ from dsgd_bench.fabric.base import Fabric, Resource, check_vector
 from dsgd_bench.fabric.columns import Spans
 
 OWN = np.array([1, 0], np.int64)
-"""What one's own gradient adds to one's own counters: a gradient, but no message."""
+"""Counter increment for a local gradient: one gradient and no message."""
 
 
 class SumReplicas(Resource):
-    """Replicas to which every rank adds its movements; no rank waits for another.
+    """Replicas into which every rank accumulates its updates, without waiting.
 
-    Every rank counts, for each origin, the gradients and the messages that have
-    arrived. A rank that adds counts only once the data are there, and a rank that reads
-    looks at the counters first: a model holds at least the gradients that they count.
+    Each rank has counters of the gradients and messages received from each origin. A
+    sender increments them only after its data has arrived, and a reader fetches them
+    before the model. A model thus contains at least the gradients that are counted.
 
     Parameters
     ----------
@@ -38,15 +38,15 @@ class SumReplicas(Resource):
     x : array of shape (dim,)
         Initial model; holds the final one after `close`.
     state : State, optional
-        Of this rank, if it may be stopped and go on.
+        This rank's checkpoint state.
 
     Attributes
     ----------
     unsent : int
-        Own gradients in the sum that has yet to be sent.
+        Number of local gradients in the sum that has not been sent yet.
     applied : array of shape (size,)
-        Gradients of every rank in the model that was read last, at least; after
-        `close`, exactly those in the final model.
+        For each rank, a lower bound on the number of its gradients in the model last
+        read. After `close`, the exact number in the final model.
     """
 
     def __init__(self, fabric: Fabric, x: Array, state: State | None = None) -> None:
@@ -69,12 +69,12 @@ class SumReplicas(Resource):
         self._overlapped = Overlapped(fabric)
         copy(x, self._models.local)
         self._models.sync()
-        self._counters.memory[::2] = before  # gradients; messages count from now on
+        self._counters.memory[::2] = before  # gradient counts; message counts stay 0
         self._counters.sync()
-        fabric.barrier()  # nothing is added before it is filled
+        fabric.barrier()  # no rank may accumulate into an uninitialized window
 
     def read(self, out: Array) -> None:
-        """Copy this rank's replica to `out`, with all that has arrived."""
+        """Copy this rank's replica, with all updates that have arrived, to `out`."""
         with self._ledger.copying:
             self._fetch_own(out)
 
@@ -90,10 +90,10 @@ class SumReplicas(Resource):
         self._ledger.delivered = self._delivered
 
     def add(self, movement: Array) -> None:
-        """Add the `movement` for one gradient to this rank's replica, at once.
+        """Immediately add the update `movement` of one gradient to this rank's replica.
 
-        The others get it in a sum, from `spread`. The ledger notes how many gradients
-        the model had that was read last, at which this one was taken.
+        Other ranks receive it as part of a sum, through `spread`. The ledger records
+        the number of gradients in the model last read, at which this one was computed.
         """
         with self._ledger.updating:
             self._models.accumulate(movement, self._rank, self._whole)
@@ -105,23 +105,23 @@ class SumReplicas(Resource):
         self._ledger.included = self._included
 
     def spread(self) -> None:
-        """Start to add the sum of all movements since the last time to the others.
+        """Start sending the sum of all unsent updates to the other ranks.
 
-        The sum is sent during the next gradients. While the last one is in flight
-        this does nothing: on a slow network sums grow, but no rank waits.
+        The transfer overlaps with the next gradients. While the previous sum is in
+        flight this does nothing, so on a slow network sums grow but no rank waits.
         """
         self._overlapped.check()
         if not self._overlapped.running:
             self._overlapped.begin(partial(self._send, self._lend()))
 
     def _lend(self) -> int:
-        """Lend the sum to the fabric; return the number of gradients in it."""
+        """Swap the sum into the send buffer; return the number of gradients in it."""
         self._sum, self._lent = self._lent, self._sum
         gradients, self.unsent = self.unsent, 0
         return gradients
 
     def _send(self, gradients: int, account: Spans) -> None:
-        """Add what was lent to every other replica, then count it there."""
+        """Accumulate the send buffer into all other replicas, then count it there."""
         started = self._fabric.now()
         models, counters, traffic = self._models, self._counters, self._ledger.traffic
         self._message[0] = gradients
@@ -139,7 +139,7 @@ class SumReplicas(Resource):
         account.transfer += self._fabric.now() - started
 
     def close(self) -> None:
-        """Send the last sum, wait until all have, hand the model back, free."""
+        """Send the last sum, wait for all ranks, copy the model to `x`, and free."""
         self._overlapped.join()
         if self.unsent:
             self._send(self._lend(), self._ledger.training)

@@ -1,4 +1,4 @@
-"""How a run ends without a collective: a shared count and an announced last step."""
+"""Termination without collectives: a shared gradient counter and a final step."""
 
 import math
 from collections.abc import Callable
@@ -8,24 +8,24 @@ import numpy as np
 from dsgd_bench.fabric.base import Fabric, Resource
 
 COUNT_SHARE = 0.01
-"""Share of a budget of gradients after which an asynchronous rank adds to the count."""
+"""Fraction of a gradient budget after which an asynchronous rank updates the count."""
 
 SUM_POLL_SECONDS = 1e-4
-"""Seconds between two looks for a sum that is waited for."""
+"""Polling interval in seconds while waiting for the shared count."""
 
 COUNT, LAST_STEP = 0, 1
 NEVER = np.iinfo(np.int64).max
 
 
 class Board(Resource):
-    """Two words per rank; collective to open and to close.
+    """The gradient counter and last-step word; construction and close are collective.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     counted : int
-        Gradients of all ranks that were counted before this run was stopped.
+        Gradients of all ranks that were counted before the run was resumed.
     """
 
     def __init__(self, fabric: Fabric, counted: int = 0) -> None:
@@ -41,16 +41,16 @@ class Board(Resource):
         fabric.barrier()
 
     def count(self, gradients: int, limit: float = math.inf) -> int:
-        """Add to the count of all ranks' gradients, which rank 0 keeps.
+        """Add `gradients` to the global gradient counter, which rank 0 holds.
 
-        No rank waits for the sum: behind models on a full link it took longer than a
-        gradient, and only asynchronous algorithms ask for it. But where the others may
-        have reached the `limit` since the sum was formed that is known, a rank does.
+        The update is non-blocking. On a saturated link it queues behind model transfers
+        and can take longer than a gradient, and only asynchronous algorithms use it. A
+        rank blocks only if the total may have reached `limit` since the last known sum.
 
         Returns
         -------
         int
-            The sum that is known, and this rank's gradients since.
+            The last known total, plus this rank's gradients since then.
         """
         self._fresh += gradients
         self._ask()
@@ -61,18 +61,18 @@ class Board(Resource):
 
     @property
     def _since(self) -> int:
-        """Own gradients that are not in the sum that is known."""
+        """Number of this rank's gradients that the last known total lacks."""
         return self._reported + self._fresh
 
     def _ask(self) -> None:
-        """Report what is fresh, unless the last sum is still on its way."""
+        """Report new gradients, unless the previous update is still in flight."""
         if self._is_known():
             self._sum = self._words.adding(self._fresh, 0, COUNT)
             self._reported, self._fresh = self._fresh, 0
             self._is_known()
 
     def _is_known(self) -> bool:
-        """Take the sum if it is here; tell whether none is on its way."""
+        """Store the new total if it has arrived; return whether none is pending."""
         if self._sum is not None and (known := self._sum()) is not None:
             self._known, self._reported, self._sum = known, 0, None
         return self._sum is None
@@ -80,7 +80,7 @@ class Board(Resource):
     def announce(self, last_step: int) -> None:
         """Announce to every rank which step is the last; only one rank may do so."""
         word = slice(LAST_STEP, LAST_STEP + 1)
-        # a sum onto NEVER, since on one word only sums may meet fetches
+        # add to NEVER instead of a put: only accumulates are atomic with fetches
         change = np.array([last_step - NEVER], np.int64)
         for rank in range(self.size):
             self._words.accumulate(change, rank, word)
@@ -88,11 +88,11 @@ class Board(Resource):
             self._words.flush(rank)
 
     def last_step(self) -> int:
-        """Return what was announced here, or `NEVER`; no traffic."""
+        """Return the announced last step, or `NEVER`; this is a local read."""
         return self._words.read(self.rank, LAST_STEP)
 
     def close(self) -> None:
-        """Free the words; collective."""
+        """Free the window; collective."""
         while not self._is_known():
             self._fabric.pause(SUM_POLL_SECONDS)
         self._fabric.barrier()

@@ -1,10 +1,10 @@
-"""Replicas for two threads per worker: computing never waits for the network.
+"""Replicas for wait-free AD-PSGD, with a training thread and a communication thread.
 
-The wait-free form of AD-PSGD (arXiv:1710.06952, Appendix, Algorithms 2 to 4). The
-training thread pulls a copy of the model and hands gradients over; the communication
-thread applies them and averages. Between the two lie an accumulator and three copies
-of the model, exchanged by swapping references, so neither ever waits for more than a
-pass over memory.
+See arXiv:1710.06952, Appendix, Algorithms 2 to 4. The training thread pulls a copy of
+the model and hands over gradients; the communication thread applies them and averages
+with neighbors. The threads share a gradient accumulator and a triple-buffered model,
+which they exchange by swapping references. Neither waits for the other longer than one
+pass over memory, and computation never waits for the network.
 """
 
 from collections.abc import Callable
@@ -25,11 +25,11 @@ class HandoverReplicas(Replicas):
     Parameters
     ----------
     fabric, x, update, state
-        As for `Replicas`; `update` runs on the communication thread, with the sum of
-        the gradients handed over since the last time, and books nothing itself.
+        See `Replicas`. `update` runs on the communication thread with the sum of the
+        gradients handed over since its last call, and must not record any time itself.
     repair : callable
-        ``repair(y, g)`` moves the pulled copy `y` by a gradient that was handed over
-        but is not in it yet, in place.
+        ``repair(y, g)`` updates the pulled copy `y` in place with a gradient that was
+        handed over but is not yet included in `y`.
     """
 
     def __init__(
@@ -43,17 +43,17 @@ class HandoverReplicas(Replicas):
         super().__init__(fabric, x, update, state)
         self._earlier = self._steps
         self._repair = repair
-        self._mutex = fabric.mutex()  # for a swap or a pass over memory, never for MPI
+        self._mutex = fabric.mutex()  # held for a swap or a memory pass, never for MPI
         self._sum, self._taken = np.zeros_like(x), np.zeros_like(x)
         self._front, self._middle, self._back = x.copy(), x.copy(), x.copy()
         self._fresh = False
         self._handed = 0  # gradients handed over so far
-        self._included = 0  # of these, in the middle copy
+        self._included = 0  # how many of them the middle buffer includes
         self._last: Array | None = None
         self._middle_changes = self._handed_changes = 0
 
     def pull(self) -> Array:
-        """Return the newest copy of this rank's replica; the caller's until next time.
+        """Return the newest copy of this rank's replica, valid until the next call.
 
         The gradient handed over last is added to it if the communication thread has
         not applied it yet.
@@ -76,7 +76,7 @@ class HandoverReplicas(Replicas):
         return self._front
 
     def hand_over(self, g: Array) -> None:
-        """Add `g` to the accumulator; it must stay as it is until the next `pull`."""
+        """Add `g` to the accumulator; do not modify `g` until the next `pull`."""
         started = self._fabric.now()
         with self._mutex:
             self._ledger.training.waiting += self._fabric.now() - started
@@ -90,8 +90,8 @@ class HandoverReplicas(Replicas):
     def take_over(self) -> None:
         """x_i <- x_i - lr G, G <- 0, and publish a copy of x_i for the next `pull`.
 
-        G is taken once the replica is held, which may take long: a copy that lacked
-        what was handed over meanwhile would throw the training thread back.
+        G is taken only after the replica's lock is acquired, which may take long. A
+        copy without the gradients handed over meanwhile would undo training progress.
         """
         account = self._ledger.overlapped
         with self._holding(account, self._rank):
@@ -122,12 +122,12 @@ class HandoverReplicas(Replicas):
             self._average(neighbor, self._ledger.overlapped)
 
     def overlapped(self, communicate: Callable[[], None]) -> "_Communication":
-        """Call `communicate` again and again on its own thread in a ``with`` block."""
+        """Return a context manager that loops `communicate` on a helper thread."""
         return _Communication(self, communicate)
 
 
 class _Communication:
-    """The communication thread: lives as long as the block, then drains."""
+    """Context manager that runs the communication thread and drains it on exit."""
 
     def __init__(self, replicas: HandoverReplicas, work: Callable[[], None]) -> None:
         self._replicas = replicas
@@ -139,7 +139,7 @@ class _Communication:
 
     def _loop(self, _account: Spans) -> None:
         while not self._ended:
-            self._work()  # books on the same account by itself
+            self._work()  # records its own time, on the same timers
 
     def __exit__(
         self,
