@@ -1,4 +1,4 @@
-"""Batch systems: what each can do, and what it tells its jobs."""
+"""Batch system support: job scripts, submission, job states and job environment."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -6,27 +6,28 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True)
 class JobVariables:
-    """Environment variables in which a batch system tells a job about itself.
+    """Names of the environment variables that a batch system sets in its jobs.
 
-    Empty names are of variables that it does not have.
+    A name is empty if the batch system has no such variable.
 
     Attributes
     ----------
     job : str
-        The number of the job.
+        Variable with the job id.
     restarts : str
-        How often the job was started before.
+        Variable with the number of times that the job has been restarted.
     end : str
-        When the job ends, in seconds since the epoch.
+        Variable with the job's end time, as a Unix time.
     nodes, hosts : str
-        How many nodes it has, and the list of their names.
+        Variables with the number of nodes and the list of their host names.
     tasks, rank : str
-        How many ranks the system's own launcher has started, and which of them this is.
+        Variables with the number of ranks that the batch system's own launcher started,
+        and the rank of this process.
     prefix : str
-        What the names of all its variables begin with.
+        Common prefix of all variables of the batch system.
     launchers : mapping of str to str
-        Family of an MPI library -> what starts its ranks on the nodes of a job; empty
-        where a job has this computer and no other.
+        MPI family -> recommended launcher inside a job; empty if jobs are confined to
+        the local machine.
     """
 
     job: str = ""

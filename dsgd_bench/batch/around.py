@@ -1,6 +1,6 @@
-"""The batch job around this process, whichever system started it.
+"""Detection of the enclosing batch job from environment variables.
 
-Nothing heavy is imported here: every rank of every trial asks.
+Every rank of every trial imports this module, so it must avoid slow imports.
 """
 
 import os
@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dsgd_bench.batch import JobVariables, local, slurm
 
 SYSTEMS = (local.VARIABLES, slurm.VARIABLES)
-"""What each batch system tells its jobs, the innermost first where two are around."""
+"""The job variables of each batch system, innermost first in case jobs are nested."""
 
 NO_JOB = JobVariables()
 
@@ -18,17 +18,17 @@ STOP = "DSGD_BENCH_STOP"
 
 
 def names(kind: str) -> tuple[str, ...]:
-    """Return the variables of one kind, such as ``nodes``, of all systems with one."""
+    """Return each batch system's variable name for one field, such as ``nodes``."""
     return tuple(filter(None, (getattr(system, kind) for system in SYSTEMS)))
 
 
 def job(variables: Mapping[str, str] | None = None) -> JobVariables:
-    """Return how the job around is told about itself; all names are empty without one.
+    """Return the variable names of the enclosing job; all are empty outside a job.
 
     Parameters
     ----------
     variables : mapping, optional
-        Where its variables are looked for; by default the environment of this process.
+        The environment to inspect; by default `os.environ`.
     """
     found = os.environ if variables is None else variables
     for system in SYSTEMS:

@@ -1,4 +1,4 @@
-"""What ``submit`` and ``status`` need of a batch system."""
+"""The batch system interface that ``submit`` and ``status`` use."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -11,18 +11,18 @@ from dsgd_bench.batch.records import Record
 
 @dataclass(frozen=True)
 class Answer:
-    """What is known of a job after it was submitted; one of these is not empty.
+    """Result of a submission; one of `job`, `refused` and `unclear` is set.
 
     Attributes
     ----------
     job : str
-        Its number, if it was surely accepted; of an array, that of the whole.
+        Id of the job or job array, if it was definitely accepted.
     refused : str
-        Why it was surely refused, and what to do.
+        The reason and a remedy, if the job was definitely rejected.
     unclear : str
-        Otherwise what is odd about the answer.
+        Description of the response, if it was inconclusive.
     cluster : str
-        The cluster that has the job, if one was named.
+        The cluster that has the job, if the response named one.
     """
 
     job: str = ""
@@ -32,30 +32,30 @@ class Answer:
 
 
 class BatchSystem(Protocol):
-    """A batch system.
+    """Interface to a batch system.
 
-    What it tells its jobs while they run stands in its `JobVariables`.
+    The environment of its running jobs is described separately, by `JobVariables`.
     """
 
     @property
     def name(self) -> str:
-        """What sentences call it."""
+        """Name of the batch system in messages."""
 
     @property
     def cluster(self) -> str:
-        """The cluster to which jobs go now; empty for that of this host."""
+        """The cluster that jobs are submitted to; empty for this host's default."""
 
     def render(self, order: Order, group: Group, folder: Path) -> str:
-        """Return the script of the job, or array of jobs, that runs a group.
+        """Return the script of the job or job array that runs a group of trials.
 
         Parameters
         ----------
         order : Order
             The study and the machine.
         group : Group
-            Some of its trials.
+            The trials that the job runs.
         folder : Path
-            Where the script, and copies of what it reads, will lie; absolute.
+            Absolute path of the folder for the script and the copies of its inputs.
 
         Raises
         ------
@@ -65,12 +65,12 @@ class BatchSystem(Protocol):
         """
 
     def withheld(self, script: str) -> dict[str, str]:
-        """Return the environment variables that submission must not see, and why.
+        """Return the environment variables to hide from submission, with reasons.
 
         Raises
         ------
         ConfigError
-            If a variable would send the job where it is not looked for.
+            If a variable would send the job to a cluster that is not queried for it.
         """
 
     def submit(self, folder: Path, record: Record) -> Answer:
@@ -79,25 +79,25 @@ class BatchSystem(Protocol):
         Raises
         ------
         DsgdError
-            If nothing was submitted, because the system is not there.
+            If nothing was submitted because the batch system is unavailable.
         """
 
     def states(self, found: Mapping[Path, Record]) -> dict[Path, str]:
-        """Return the state of each job, in the words of `batch.states`.
+        """Return the state of each job, using the names in `batch.states`.
 
         Parameters
         ----------
         found : mapping of Path to Record
-            By their folders, as `records.read` returns them.
+            Job records by folder, as returned by `records.read`.
 
         Raises
         ------
         LaunchError
-            If the system is not there, or does not answer.
+            If the batch system is unavailable or does not respond.
         """
 
     def how_to_find(self, folder: Path, record: Record) -> str:
-        """Say how a job is looked for that may be queued, and what to do without."""
+        """Return instructions for finding a possibly queued job, or resubmitting it."""
 
     def unknown(self, folder: Path, record: Record, state: str) -> str:
-        """Say what is not known of a job in a state that is `states.unsure`."""
+        """Return a message about a job whose state satisfies `states.unsure`."""

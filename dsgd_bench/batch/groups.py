@@ -1,7 +1,7 @@
-"""Trials by size: what one job, or one array of jobs, is asked to run.
+"""Grouping of trials by size into batch jobs or job arrays.
 
-Trials on equally many ranks share an allocation that fits them, one after the other, in
-the study's shuffled order.
+Trials with the same number of ranks share one allocation of that size. They run in
+sequence, in the study's shuffled order.
 """
 
 import math
@@ -14,25 +14,25 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 
 JOBS = "jobs"
-"""Folder beside the trials of a study, where its jobs are kept."""
+"""Name of the subfolder of a study's results that holds its jobs."""
 
 
 @dataclass(frozen=True)
 class Order:
-    """A study that is to be run as jobs.
+    """A request to run a study as batch jobs.
 
     Attributes
     ----------
     study : Study
-        What is run.
+        The study to run.
     changes : tuple of str
-        Made to the study file when it was read, as ``--set`` has them.
+        Overrides that were applied to the study file, in the format of ``--set``.
     machine : Machine
-        Where.
+        The machine to run on.
     machine_file : Path
-        What `machine` was read from.
+        The file that `machine` was read from.
     results : Path
-        Where results go, absolute.
+        Absolute path of the parent directory of the study's results folder.
     """
 
     study: Study
@@ -43,17 +43,17 @@ class Order:
 
     @property
     def folder(self) -> Path:
-        """Where the study's results are."""
+        """The study's results folder."""
         return self.results / self.study.name
 
     @property
     def batch(self) -> SlurmSpec | LocalSpec:
-        """What the machine file asks of its batch system.
+        """The batch system settings in the machine file.
 
         Raises
         ------
         ConfigError
-            If it does not ask for anything.
+            If the machine file configures no batch system.
         """
         if self.machine.batch is None:
             raise ConfigError(
@@ -65,7 +65,7 @@ class Order:
 
     @property
     def most_nodes(self) -> int:
-        """Nodes of the study's largest trial."""
+        """Number of nodes of the study's largest trial."""
         ranks = max(trial.ranks for trial in self.study.trials)
         return math.ceil(ranks / self.batch.ranks_per_node)
 
@@ -77,13 +77,13 @@ class Group:
     Attributes
     ----------
     trials : tuple of Trial
-        In the order in which they are run.
+        The trials, in execution order.
     seconds : float or None
-        Estimated, all together; None if that is not known of each.
+        Estimated total duration; None if any trial has no estimate.
     batch : SlurmSpec or LocalSpec
-        What the machine file asks of its batch system.
+        The batch system settings in the machine file.
     cores_per_rank : int
-        Cores of one rank.
+        Number of cores per rank.
     """
 
     trials: tuple[Trial, ...]
@@ -93,27 +93,27 @@ class Group:
 
     @property
     def ranks(self) -> int:
-        """Ranks of each trial."""
+        """Number of ranks of each trial."""
         return self.trials[0].ranks
 
     @property
     def nodes(self) -> int:
-        """As few nodes as the machine file allows."""
+        """Smallest number of nodes that the machine file allows for these ranks."""
         return math.ceil(self.ranks / self.batch.ranks_per_node)
 
     @property
     def ranks_per_node(self) -> int:
-        """Ranks on one node, dealt as evenly as they can be."""
+        """Maximum ranks on a node if they are distributed as evenly as possible."""
         return math.ceil(self.ranks / self.nodes)
 
     @property
     def jobs(self) -> int:
-        """Identical jobs that share the trials, never more than there are trials."""
+        """Number of identical jobs that share the trials; at most one per trial."""
         return min(self.batch.array, len(self.trials))
 
     @property
     def cores(self) -> int:
-        """Cores that one job is charged for; of nodes of its own, at least these."""
+        """Number of cores billed per job; a lower bound if nodes are exclusive."""
         exclusive = self.nodes * self.batch.ranks_per_node
         ranks = exclusive if self.batch.exclusive else self.ranks
         return ranks * self.cores_per_rank
@@ -125,11 +125,11 @@ class Group:
 
     @property
     def most_core_hours(self) -> float:
-        """Core-hours if every job, never restarted, runs into its time limit."""
+        """Core-hours if every job reaches its time limit, not counting restarts."""
         return self.jobs * self.batch.seconds * self.cores / 3600
 
     def warning(self, stop_margin: float) -> str:
-        """Say that the trials cannot end within the time limit, if that is so."""
+        """Return a warning if the trials will exceed the time limit, else ""."""
         starts = self.jobs * (1 + self.batch.restarts)
         if self.seconds is None or self.seconds <= starts * (
             self.batch.seconds - stop_margin

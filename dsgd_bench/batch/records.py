@@ -1,7 +1,7 @@
-"""What is kept of every job beside the results, and read again by later commands.
+"""Records of submitted jobs, stored with the results for later commands to read.
 
-``RESULTS/STUDY/jobs/0001-4-ranks`` holds the script, its log, the study and machine
-file as they were when it was submitted, and the `Record`.
+A job's folder, such as ``RESULTS/STUDY/jobs/0001-4-ranks``, holds the script, its log,
+copies of the study and machine files as of submission, and the `Record`.
 """
 
 from pathlib import Path
@@ -21,32 +21,31 @@ Number = Annotated[str, Meta(pattern=r"\A[0-9]{0,10}\Z")]
 
 
 class Record(Struct, frozen=True):
-    """A job that was submitted.
+    """Record of a submitted job.
 
-    It is written before the batch system is asked, so that nothing is sent twice
-    whatever it answers, and whatever becomes of this program meanwhile.
+    It is written before submission, so that no trial is submitted twice even if the
+    batch system's response is inconclusive or this process dies in the meantime.
 
     Attributes
     ----------
     job : str
-        Its number; of an array, that of the whole. Empty as long as the system has not
-        said that it accepted the job.
+        Id of the job or job array; empty until the batch system has confirmed it.
     submitted : str
-        When, in ISO format.
+        Submission time in ISO 8601 format.
     ranks, nodes, jobs : int
-        Ranks and nodes of one job, and how many of them share the trials.
+        Ranks per job, nodes per job, and the number of jobs that share the trials.
     time : str
         Time limit.
     trials : tuple of str
-        Names of the trials.
+        Ids of the trials.
     name : str
-        The name that no other job has; empty in records of earlier versions.
+        Unique job name; empty in records written by earlier versions.
     cluster : str
-        The cluster that has the job; empty for the one of the host it was sent from.
+        The job's cluster; empty for the default cluster of the submitting host.
     system : str
-        The batch system that has it.
+        The job's batch system.
     restarts : int
-        How often it may be put back into the queue.
+        Maximum number of times that the job may be requeued.
     """
 
     job: Number
@@ -62,13 +61,13 @@ class Record(Struct, frozen=True):
     restarts: int = 0
 
     def write(self, folder: Path) -> None:
-        """Write the record into the job's folder, whole or not at all."""
+        """Write the record into the job's folder atomically."""
         content = msgspec.json.format(msgspec.json.encode(self)) + b"\n"
         files.write_bytes(folder / RECORD, content)
 
 
 def read(jobs: Path) -> dict[Path, Record]:
-    """Return the records below `jobs` by their folders, the oldest first.
+    """Return the job records in the folder `jobs`, keyed by folder, oldest first.
 
     Raises
     ------
@@ -90,7 +89,7 @@ def of_job(folder: Path) -> Record:
     path = folder / RECORD
     try:
         return msgspec.json.decode(files.read_bytes(path), type=Record)
-    except (OSError, ValueError, RecursionError) as error:  # of msgspec's, too
+    except (OSError, ValueError, RecursionError) as error:  # includes msgspec errors
         raise TraceError(
             f"{path} is not what dsgd-bench wrote ({error}): if its job has ended, "
             "remove that file"
@@ -98,18 +97,18 @@ def of_job(folder: Path) -> Record:
 
 
 def trials_of(folder: Path) -> dict[str, str]:
-    """Return the trials of a job, id -> in words.
+    """Return the trials of a job, as a mapping from id to description.
 
     Raises
     ------
     TraceError
-        If the list is gone.
+        If the list of trials is missing or unreadable.
     """
     return read_trials(folder / TRIALS)
 
 
 def read_trials(path: Path) -> dict[str, str]:
-    """Read a list of trials: an id in each line, then what it is in words.
+    """Read a list of trials, in which each line has an id and a description.
 
     Raises
     ------

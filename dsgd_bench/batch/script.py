@@ -1,7 +1,7 @@
-"""From values to the text of a job script; nothing is run.
+"""Rendering of job scripts from Jinja templates.
 
-Templates are Jinja's. Whatever they print is quoted for the shell, unless it is marked
-``safe`` there; so no value of a study or machine file can become a command.
+Every value that a template inserts is shell-quoted unless the template marks it
+``safe``, so a value from a study or machine file cannot inject a command.
 """
 
 import math
@@ -22,20 +22,20 @@ from dsgd_bench.batch.groups import Group, Order
 from dsgd_bench.errors import ConfigError
 
 SCRIPT, TRIALS, MACHINE = "job.sh", "trials.txt", "machine"
-"""In the folder of a job: its script, its trials, the folder of the machine file."""
+"""Names in a job's folder: the script, the trial list and the machine file's folder."""
 
 STUDY = "study"
-"""Folder there of a study file whose name may be that of another file in it."""
+"""Subfolder for a study file whose name could collide with other files of the job."""
 
 NAME_LENGTH = 60
-"""Characters of the study's name in the name of a job."""
+"""Maximum number of characters of the study's name that are used in a job name."""
 
 UNPRINTED = ("Cc", "Cs", "Zl", "Zp")
-"""Kinds of characters: control, bytes that are not UTF-8, ends of lines."""
+"""Unprintable Unicode categories: controls, non-UTF-8 bytes and line separators."""
 
 
 def fill(template: Path, values: Mapping[str, Any]) -> str:
-    """Return the script that a template makes of some values.
+    """Render a template with `values` and return the script.
 
     Raises
     ------
@@ -45,7 +45,7 @@ def fill(template: Path, values: Mapping[str, Any]) -> str:
     environment = jinja2.Environment(
         loader=jinja2.FileSystemLoader(template.parent),
         undefined=jinja2.StrictUndefined,
-        autoescape=True,  # what `quoted` returns is left alone
+        autoescape=True,  # the `Markup` that `quoted` returns is not escaped again
         finalize=quoted,
         trim_blocks=True,
         lstrip_blocks=True,
@@ -62,7 +62,7 @@ def fill(template: Path, values: Mapping[str, Any]) -> str:
 
 
 def values(order: Order, group: Group, folder: Path) -> dict[str, Any]:
-    """Return what the templates of all batch systems may use."""
+    """Return the template variables that are common to all batch systems."""
     return {
         "study": order.study.name,
         "trials": len(group.trials),
@@ -71,7 +71,7 @@ def values(order: Order, group: Group, folder: Path) -> dict[str, Any]:
         "preamble": group.batch.preamble,
         "stop_margin": math.ceil(order.machine.stop_margin),
         "launcher": order.machine.launcher[0],
-        "here": os.getcwd(),  # noqa: PTH109 - as the shell
+        "here": os.getcwd(),  # noqa: PTH109 - a string, as in the shell
         "folder": folder,
         "python": sys.executable,
         "results": order.results,
@@ -82,31 +82,31 @@ def values(order: Order, group: Group, folder: Path) -> dict[str, Any]:
 
 
 def study_place(order: Order) -> str:
-    """Return where the copy of the study file lies in the folder of a job.
+    """Return the path of the study file's copy, relative to the job's folder.
 
-    What else is written there never ends in ``.toml``: script, list of trials, folders,
-    the record, logs, lists of modules, and what tells the job to stop.
+    A name that ends in ``.toml`` cannot collide with the other entries: the script, the
+    trial list, subfolders, the record, logs, module lists and the stop file.
     """
     name = order.study.path.name
     return name if name.endswith(".toml") else f"{STUDY}/{name}"
 
 
 def unique_name(order: Order, group: Group) -> str:
-    """Return a name that no other job has, by which it can be looked for.
+    """Return a unique job name, by which the job can be looked up.
 
-    Only letters, digits and dashes: ``squeue --name`` takes commas for separators.
+    Special characters are replaced, since ``squeue --name`` splits names at commas.
     """
     study = re.sub(r"[^\w.+-]", "_", order.study.name, flags=re.ASCII)[:NAME_LENGTH]
     return f"{study}-{group.ranks}-{uuid.uuid4().hex[:12]}"
 
 
 def quoted(value: Any) -> Markup:
-    """Return a value as one word of shell.
+    """Return a value quoted as a single shell word.
 
     Raises
     ------
     ConfigError
-        If it is more than one line, or has characters that do not print.
+        If the value has line breaks or unprintable characters.
     """
     if isinstance(value, Markup):
         return value

@@ -1,22 +1,22 @@
-"""What became of a job, in the words that all batch systems share.
+"""Job states that are common to all batch systems.
 
-A job that is over has a word of its system's own, such as ``completed`` or ``timeout``.
+An ended job has a system-specific state, such as ``completed`` or ``timeout``.
 """
 
 RUNNING, PENDING = "running", "pending"
 
 GONE = "gone"
-"""State of a job of which its batch system knows nothing more."""
+"""State of a job that its batch system no longer has any record of."""
 
 UNSURE = "may be queued"
-"""State of a job of which it is not known whether it was accepted."""
+"""State of a job whose submission was never confirmed."""
 
 
 def alive(state: str) -> bool:
-    """Tell whether a job in this state holds its trials."""
+    """Return whether a job in this state may still run its trials."""
     return state.startswith((RUNNING, PENDING, "may "))
 
 
 def unsure(state: str) -> bool:
-    """Tell whether it is not known what became of a job."""
+    """Return whether this state means that the job's actual state is unknown."""
     return state.startswith("may be ")

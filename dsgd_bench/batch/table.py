@@ -1,4 +1,4 @@
-"""The table of batch systems, by the name of their tables in machine files."""
+"""Registry of batch systems, keyed by the name of their table in machine files."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -12,12 +12,12 @@ SYSTEMS: dict[str, BatchSystem] = {"slurm": Slurm(), "local": LocalQueue()}
 
 
 def states(found: Mapping[Path, Record]) -> dict[Path, str]:
-    """Ask every batch system that has jobs of a study what became of them.
+    """Query the state of each job from its batch system.
 
     Raises
     ------
     LaunchError
-        If one of them is not there, or does not answer.
+        If one of the batch systems is unavailable or does not respond.
     """
     told: dict[Path, str] = {}
     for name, system in SYSTEMS.items():

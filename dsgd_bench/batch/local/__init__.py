@@ -1,4 +1,4 @@
-"""The queue of this computer: one job after the other, without any server."""
+"""A local job queue that runs one job at a time and needs no daemon."""
 
 from dsgd_bench.batch import JobVariables
 
@@ -8,4 +8,4 @@ VARIABLES = JobVariables(
     end="DSGD_BENCH_JOB_END",
     prefix="DSGD_BENCH_JOB",
 )
-"""What a job finds in its environment."""
+"""Environment variables that the local queue sets in its jobs."""

@@ -1,8 +1,8 @@
-"""The process of one job: waits for its turn, runs the script, and keeps its time.
+"""Supervisor of a local job, which queues it, runs it and enforces its time limit.
 
-``submit`` starts it, as ``python -P -m dsgd_bench.batch.local.keeper FOLDER TICKET
-DESCRIPTOR``, in a session of its own, so that it outlives the terminal. SIGTERM cancels
-the job. Nothing here wakes up while trials run, since they are being measured.
+``submit`` starts it as ``python -P -m dsgd_bench.batch.local.keeper FOLDER TICKET
+DESCRIPTOR``, in a new session so that it outlives the terminal. SIGTERM cancels the
+job. The supervisor never polls while trials run, since that would disturb their timing.
 """
 
 import os
@@ -22,28 +22,28 @@ from dsgd_bench.io import files, printing
 from dsgd_bench.spec.batch import LocalSpec
 
 ENDED = "ended.txt"
-"""File in the folder of a job that is over, with one of `HOW`."""
+"""File in the folder of an ended job, which contains one of the outcomes in `HOW`."""
 
 COMPLETED, FAILED, CANCELLED = "completed", "failed", "cancelled"
 AGAIN = STOPPED, TIMEOUT = "stopped", "timeout"
 HOW = (COMPLETED, FAILED, CANCELLED, *AGAIN)
-"""How a script can end; after `AGAIN` it is put back into the queue."""
+"""Possible outcomes of a job script; those in `AGAIN` cause the job to be requeued."""
 
 GO_ON = 75
-"""Exit status of a script whose trials have stopped, to go on later."""
+"""Exit status of a script whose trials were stopped and can be resumed."""
 
 STOPPING_SECONDS = 30
-"""What the trials of a cancelled job have to stop in, as Slurm gives them."""
+"""Grace period for the trials of a cancelled job to stop, the same as in Slurm."""
 
 ENDING_SECONDS = 10
-"""What a script has to end in after SIGTERM, until it is killed."""
+"""Seconds between sending SIGTERM and SIGKILL to a script."""
 
 LONGEST = 2**31 - 1
-"""Seconds of the longest alarm that there is."""
+"""Maximum number of seconds that `signal.alarm` accepts."""
 
 
 class Keeper:
-    """Runs the script of one job as often as it takes.
+    """Supervisor that runs the script of one job and requeues it when needed.
 
     Parameters
     ----------
@@ -63,7 +63,7 @@ class Keeper:
         self._next = signal.SIGTERM
 
     def keep(self) -> None:
-        """See the job to its end, and write down how it ended."""
+        """Run the job to its end and record the outcome."""
         signal.signal(signal.SIGTERM, self._cancel)
         signal.signal(signal.SIGALRM, self._end)
         try:
@@ -79,12 +79,12 @@ class Keeper:
         self._ticket.give_back()
 
     def _run(self) -> str:
-        """Run the script until its trials are done, or it may not be put back."""
+        """Run the script until it needs no requeue or has no restarts left."""
         record = records.of_job(self._folder)
         seconds = LocalSpec(time=record.time).seconds
         how = ""
         for start in range(record.restarts + 1):
-            if start:  # to the end of the queue, where others have waited
+            if start:  # requeue behind the jobs that have been waiting
                 before, self._ticket = self._ticket, tickets.draw(record.name)
                 before.give_back()
             self._ticket.wait()
@@ -94,7 +94,7 @@ class Keeper:
         return how
 
     def _run_once(self, name: str, start: int, seconds: int) -> str:
-        """Run the script within the time limit; return how it ended."""
+        """Run the script once within the time limit and return the outcome."""
         now = datetime.now().astimezone()
         variables = {
             VARIABLES.job: name,
@@ -113,19 +113,19 @@ class Keeper:
             env={**os.environ, **variables},
             stdin=subprocess.DEVNULL,
             start_new_session=True,
-            # should we be killed, the next one waits for the end of the script
+            # if this process is killed, the next job still waits for the script
             pass_fds=[self._ticket.descriptor],
         )
         status = self._process.wait()
         signal.alarm(0)
-        self._signal(signal.SIGKILL)  # whatever it has left running
+        self._signal(signal.SIGKILL)  # clean up any processes that it left running
         self._process, self._our_turn = None, False
         if status == 0:
             return COMPLETED
         return self._how or (STOPPED if status == GO_ON else FAILED)
 
     def _cancel(self, *_: object) -> None:
-        """Ask the trials to stop, or leave the queue if it is not yet our turn."""
+        """Ask the trials to stop, or leave the queue if the job is still pending."""
         if not self._our_turn:
             raise KeyboardInterrupt
         self._how = CANCELLED
@@ -133,14 +133,14 @@ class Keeper:
         signal.alarm(STOPPING_SECONDS)
 
     def _end(self, *_: object) -> None:
-        """End the script, whose time is over: it is asked first, and killed then."""
+        """Terminate a script that is out of time: SIGTERM first, then SIGKILL."""
         self._how = self._how or TIMEOUT
         self._signal(self._next)
         self._next = signal.SIGKILL
         signal.alarm(ENDING_SECONDS)
 
     def _signal(self, number: signal.Signals) -> None:
-        """Send a signal to the script and all that it has started in its session."""
+        """Send a signal to the script's process group."""
         if self._process:
             with suppress(ProcessLookupError):
                 os.killpg(self._process.pid, number)

@@ -1,4 +1,4 @@
-"""The queue of this computer as a `BatchSystem`."""
+"""The `BatchSystem` implementation for the local job queue."""
 
 import os
 import platform
@@ -20,13 +20,13 @@ from dsgd_bench.io import files
 TEMPLATE = Path(__file__).with_name("job.sh.j2")
 
 LOG = "job.log"
-"""File in the folder of a job with what it has printed, each time it was started."""
+"""File in a job's folder with the job's output, accumulated over restarts."""
 
 
 class LocalQueue:
-    """`BatchSystem` whose jobs are processes of this computer, one running at a time.
+    """`BatchSystem` that runs jobs as local processes, one at a time.
 
-    A job's number is that of its process, so ``kill NUMBER`` cancels it.
+    A job's id is the PID of its supervisor, so ``kill ID`` cancels the job.
     """
 
     name = "the local queue"
@@ -38,7 +38,7 @@ class LocalQueue:
     def render(self, order: Order, group: Group, folder: Path) -> str:
         return script.fill(TEMPLATE, script.values(order, group, folder))
 
-    def withheld(self, script: str) -> dict[str, str]:  # noqa: ARG002 - there is none
+    def withheld(self, script: str) -> dict[str, str]:  # noqa: ARG002 - hides nothing
         return {}
 
     def submit(self, folder: Path, record: Record) -> Answer:
@@ -59,7 +59,7 @@ class LocalQueue:
         return {path: self._state(path, found[path], queue) for path in found}
 
     def _state(self, folder: Path, record: Record, queue: list[str]) -> str:
-        """Return the state of a job, given the names of those that live."""
+        """Return the state of a job, given the names of the live jobs in order."""
         if record.name in queue:
             return states.RUNNING if record.name == queue[0] else states.PENDING
         with suppress(OSError):
@@ -79,7 +79,7 @@ class LocalQueue:
 
 
 def _started(folder: Path, ticket: Ticket) -> int:
-    """Start the keeper of a job, which outlives us; return its number."""
+    """Start the job's supervisor as a detached process and return its PID."""
     os.set_inheritable(ticket.descriptor, True)
     words = [str(folder), str(ticket.path), str(ticket.descriptor)]
     append = os.O_WRONLY | os.O_CREAT | os.O_APPEND
@@ -93,5 +93,5 @@ def _started(folder: Path, ticket: Ticket) -> int:
             (os.POSIX_SPAWN_DUP2, 1, 2),
         ],
         setsid=True,
-        setsigmask=[signal.SIGTERM],  # until it can mind that
+        setsigmask=[signal.SIGTERM],  # blocked until the handler is installed
     )

@@ -1,9 +1,8 @@
-"""Whose turn it is on this computer: a folder of numbered tickets, one for each job.
+"""Ticket lock that orders the local queue: a folder with one numbered file per job.
 
-The process of a job holds a lock on its ticket, and waits for the locks on those
-before. The kernel takes a lock back however its holder ends, so a dead job holds up no
-other, and there is no server that could be missing. Tickets are empty: nothing in them
-can be damaged.
+A job's process holds a lock on its ticket and waits for the locks on all earlier ones.
+The kernel releases a lock however its owner ends, so a dead job never blocks the queue
+and no daemon is needed. Ticket files are empty, so they cannot be corrupted.
 """
 
 import fcntl
@@ -18,22 +17,22 @@ from pathlib import Path
 from dsgd_bench.errors import LaunchError
 
 DOOR = ".door"
-"""File whose lock is held while tickets are drawn or looked at."""
+"""Lock file that is held while tickets are created or listed."""
 
 TICKET = re.compile(r"([0-9]{6,})-(.+)", re.ASCII)
-"""Name of a ticket: its number, and the name of the job."""
+"""Pattern of a ticket's file name: its sequence number and the job's name."""
 
 
 @dataclass(frozen=True)
 class Ticket:
-    """The place of a job in the queue, as long as its process lives.
+    """A job's position in the queue, valid as long as its process is alive.
 
     Attributes
     ----------
     path : Path
-        The ticket.
+        The ticket file.
     descriptor : int
-        The open file that has the lock; a process that inherits it shares the lock.
+        File descriptor that holds the lock; a process that inherits it shares the lock.
     """
 
     path: Path
@@ -47,11 +46,11 @@ class Ticket:
                     fcntl.flock(descriptor, fcntl.LOCK_SH)
 
     def leave(self) -> None:
-        """Leave the ticket to the processes that have inherited it."""
+        """Close the descriptor here; processes that inherited it keep the lock."""
         os.close(self.descriptor)
 
     def give_back(self) -> None:
-        """Let the next one go on, whoever else has inherited the lock."""
+        """Remove the ticket and release its lock, even if other processes share it."""
         with suppress(OSError):
             self.path.unlink()
         fcntl.flock(self.descriptor, fcntl.LOCK_UN)
@@ -59,7 +58,7 @@ class Ticket:
 
 
 def draw(job: str) -> Ticket:
-    """Return a new ticket, the last in the queue, for the job of a name.
+    """Return a new ticket at the end of the queue for the job named `job`.
 
     Raises
     ------
@@ -81,12 +80,12 @@ def draw(job: str) -> Ticket:
 
 
 def jobs() -> list[str]:
-    """Return the names of all jobs that live, in their order; the first one runs.
+    """Return the names of all live jobs in queue order; the first one is running.
 
     Raises
     ------
     LaunchError
-        As `draw`.
+        See `draw`.
     """
     with _alone() as folder:
         held = filter(_held, _tickets(folder))
@@ -95,7 +94,7 @@ def jobs() -> list[str]:
 
 @contextmanager
 def _alone() -> Iterator[Path]:
-    """Be the only one who looks at the tickets, or draws one; yield their folder."""
+    """Lock the ticket folder exclusively and yield its path."""
     home = os.environ.get("XDG_STATE_HOME") or Path("~/.local/state").expanduser()
     folder = Path(home) / "dsgd-bench" / f"queue-{platform.node()}"
     try:
@@ -116,7 +115,7 @@ def _alone() -> Iterator[Path]:
 
 
 def _tickets(folder: Path) -> list[Path]:
-    """Return all tickets by their numbers; files with other names are none."""
+    """Return all tickets sorted by number, ignoring files with other names."""
     return sorted(filter(_number, folder.iterdir()), key=_number)
 
 
@@ -126,13 +125,13 @@ def _number(path: Path) -> int:
 
 
 def _held(path: Path) -> bool:
-    """Tell whether the process of a job lives."""
+    """Return whether a ticket is locked, which means that its job is alive."""
     try:
         with _opened(path) as descriptor:
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         return True
-    except FileNotFoundError:  # just given back
+    except FileNotFoundError:  # just released
         pass
     return False
 

@@ -1,4 +1,4 @@
-"""The batch system Slurm: scripts, answers of its commands, states of its jobs."""
+"""Slurm support: job scripts, parsing of command output, and job states."""
 
 from dsgd_bench.batch import JobVariables
 
@@ -19,4 +19,4 @@ VARIABLES = JobVariables(
         "cray": "srun --mpi=cray_shasta",
     },
 )
-"""What a job finds in its environment."""
+"""Environment variables that Slurm sets in its jobs."""

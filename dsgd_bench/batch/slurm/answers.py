@@ -1,8 +1,8 @@
-"""What sbatch said: that it took the job, that it refused it, or neither for sure.
+"""Classification of sbatch's response as accepted, rejected or inconclusive.
 
-Sites print banners around the number, wrappers print their own sentence, and sbatch may
-fail after the controller has the job. Only what can mean nothing else is believed; all
-the rest is unclear, and the job is looked for by its name.
+Sites print banners around the job id, wrappers print their own messages, and sbatch may
+fail after the controller has accepted the job. Only an unambiguous response is trusted.
+Any other is inconclusive, and the job is then looked up by name.
 """
 
 import re
@@ -12,24 +12,24 @@ from dsgd_bench.batch.base import Answer
 from dsgd_bench.batch.slurm.calls import one_line
 
 NUMBER = re.compile(r"^[ \t]*([1-9][0-9]{0,9})(?:;([\w.-]+))?[ \t\r]*$", re.M | re.A)
-"""A line of ``sbatch --parsable``: the number, and the cluster if one was named."""
+"""Output line of ``sbatch --parsable``: the job id and, optionally, the cluster."""
 
 SENTENCE = re.compile(
     r"Submitted batch job ([1-9][0-9]{0,9})\b(?: on cluster ([\w.-]*\w))?", re.A
 )
-"""What sbatch says without that option, as wrappers do on their own account."""
+"""Output of sbatch without ``--parsable``, which some wrappers print regardless."""
 
 REFUSAL = re.compile(
     r"\berror\b|unrecognized option|invalid|denied|not (allowed|permitted)", re.I
 )
-"""Words without which a failure is no refusal."""
+"""Phrases of which one must occur for a failure to count as a rejection."""
 
 LOST = re.compile(
     r"timed? ?-?out|zero bytes|unexpected message|(send|receive|shutdown) failure"
     r"|connection (reset|closed|aborted|timed)|broken pipe|temporarily|interrupted",
     re.I,
 )
-"""Words of a failure after which the controller may have the job all the same."""
+"""Phrases of failures after which the controller may still have accepted the job."""
 
 REMEDIES = {
     "account": "mend slurm.account",
@@ -44,11 +44,11 @@ REMEDIES = {
     "cpu count": "lower slurm.ranks_per_node or slurm.cores_per_rank",
     "connect": "the batch system may be down; try again later",
 }
-"""What sbatch complains of -> what to do, in the order in which they are looked for."""
+"""Keyword in sbatch's error message -> remedy; the first match is used."""
 
 
 def read(said: subprocess.CompletedProcess[str]) -> Answer:
-    """Return what sbatch's exit status and words mean."""
+    """Interpret the exit status and output of sbatch."""
     everything = f"{said.stdout}\n{said.stderr}"
     found = set(SENTENCE.findall(everything)) or set(NUMBER.findall(said.stdout))
     numbers = sorted({job for job, _ in found})

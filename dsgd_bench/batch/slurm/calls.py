@@ -1,8 +1,8 @@
-"""Slurm's commands, called so that only the words that they are given count.
+"""Execution of Slurm commands in a sanitized environment.
 
-What stands in the environment changes what these commands mean: filters and formats of
-the user's own, the number of a job around us, options of sbatch, which win over those
-in a script. None of it reaches them, and what they say is read within bounds.
+Environment variables can change what these commands do: the user's filters and output
+formats, the id of an enclosing job, and sbatch options, which override a script's
+options. These variables are removed. Output is read with time and size limits.
 """
 
 import os
@@ -18,59 +18,61 @@ from dsgd_bench.errors import LaunchError
 from dsgd_bench.io.escape import plain
 
 TIMEOUT_SECONDS = 60.0
-"""Seconds until an answer of the batch system is given up."""
+"""Timeout for a Slurm command."""
 
 PERIOD = 0.2
-"""Seconds between two looks whether a command that says nothing has ended."""
+"""Seconds between checks of whether a command without output has exited."""
 
 LIMIT = 16 * 2**20
-"""Bytes of an answer that are read."""
+"""Maximum number of bytes kept from each output stream."""
 
 SHOWN = 300
-"""Characters of an answer that are shown in a sentence."""
+"""Maximum number of characters of output that are quoted in a message."""
 
 CLUSTERS = "SLURM_CLUSTERS"
-"""Variable that names the cluster to which all of Slurm's commands turn."""
+"""Environment variable that selects the cluster for all Slurm commands."""
 
 FILTERS = ("SQUEUE_", "SACCT_", "SCONTROL_")
-"""Beginnings of variables that hide jobs, or change the form of an answer."""
+"""Prefixes of variables that filter jobs or change the output format."""
 
 OF_A_JOB = (
     *("SLURM_JOB", "SLURM_ARRAY", "SLURM_HET", "SLURM_PACK", "SLURM_STEP"),
     *("SLURM_RESTART_COUNT", "SLURM_EXIT_ERROR"),
 )
-"""Beginnings of variables that a job leaves, and a job that we send would take over;
-the last one makes of the exit status whatever it says."""
+"""Prefixes of variables that an enclosing job sets and a submitted job would inherit.
+
+``SLURM_EXIT_ERROR`` is included because it overrides the exit status of a failure.
+"""
 
 KEPT = ("SLURM_CONF", CLUSTERS, "SLURM_JWT", "SLURM_SACK")
-"""Beginnings of variables by which commands find their controller."""
+"""Prefixes of variables that the commands need to reach the Slurm controller."""
 
 
 class UnansweredError(LaunchError):
-    """A command was started, and it is not known what it did."""
+    """A command was started, but its result is unknown."""
 
 
 def ask(
     words: Sequence[str], cluster: str | None = None, without: Collection[str] = ()
 ) -> subprocess.CompletedProcess[str]:
-    """Run one of Slurm's commands to its end and return what it said.
+    """Run a Slurm command and return its exit status and output.
 
     Parameters
     ----------
     words : sequence of str
-        The command.
+        The command and its arguments.
     cluster : str, optional
-        The cluster that is asked, empty for that of this host; by default the one that
-        the environment names.
+        The cluster to query, or "" for this host's default. If None, the environment
+        selects the cluster.
     without : collection of str
-        Environment variables that it must not see.
+        Further environment variables to remove.
 
     Raises
     ------
     LaunchError
         If there is no such command, or it cannot be started.
     UnansweredError
-        If it does not answer in time, or says far too much.
+        If it times out or its output exceeds `LIMIT`.
     """
     program = shutil.which(words[0])
     if program is None:
@@ -82,11 +84,11 @@ def ask(
     try:
         process = subprocess.Popen(
             [program, *words[1:]],
-            stdin=subprocess.DEVNULL,  # a wrapper that asks for something gets nothing
+            stdin=subprocess.DEVNULL,  # a wrapper that prompts for input reads EOF
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             env=environment(cluster, without),
-            start_new_session=True,  # so that what a wrapper starts ends with it
+            start_new_session=True,  # so that a wrapper's children can be killed too
         )
     except OSError as error:
         raise LaunchError(
@@ -99,7 +101,7 @@ def ask(
 
 
 def _answer(process: subprocess.Popen[bytes], name: str) -> list[str]:
-    """Return what a command says until it ends, on both of its streams."""
+    """Wait for a command to exit and return its stdout and stderr."""
     try:
         kept = _read(process)
         process.wait(0.0)
@@ -120,7 +122,7 @@ def _answer(process: subprocess.Popen[bytes], name: str) -> list[str]:
 
 
 def _read(process: subprocess.Popen[bytes]) -> list[bytearray]:
-    """Keep what comes up to the limit, and let the rest go: a full pipe would block."""
+    """Read both pipes, discarding output beyond `LIMIT` so that they never block."""
     ends = time.monotonic() + TIMEOUT_SECONDS
     streams = {process.stdout: bytearray(), process.stderr: bytearray()}
     with selectors.DefaultSelector() as pipes:
@@ -134,7 +136,7 @@ def _read(process: subprocess.Popen[bytes]) -> list[bytearray]:
                 if not piece:
                     pipes.unregister(key.fileobj)
             if not ready and process.poll() is not None:
-                break  # something that it left behind holds the other end
+                break  # a leftover child process keeps the pipe open
     with suppress(subprocess.TimeoutExpired):
         process.wait(max(0.0, ends - time.monotonic()))
     return list(streams.values())
@@ -143,9 +145,9 @@ def _read(process: subprocess.Popen[bytes]) -> list[bytearray]:
 def environment(
     cluster: str | None = None, without: Collection[str] = ()
 ) -> dict[str, str]:
-    """Return our environment without what would change the meaning of a command.
+    """Return this process's environment without variables that affect Slurm commands.
 
-    A job that is submitted from within another would take over its nodes and its end.
+    A job submitted from inside another would otherwise inherit its nodes and end time.
     """
     left = (
         *FILTERS,
@@ -164,6 +166,6 @@ def environment(
 
 
 def one_line(text: str) -> str:
-    """Return what a command said on one line, safe to be shown, and not long."""
+    """Return a command's output as one escaped and truncated line."""
     words = "; ".join(plain(line.strip()) for line in text.splitlines() if line.strip())
     return words if len(words) <= SHOWN else f"{words[:SHOWN]} ..."

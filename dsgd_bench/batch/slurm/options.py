@@ -1,7 +1,7 @@
-"""Options of sbatch that would change what ``submit`` means: refused, or not passed on.
+"""Rejection and filtering of sbatch options that conflict with ``submit``.
 
-They come from the machine file, from ``#SBATCH`` lines of a template, and from
-variables of the environment, which win over those lines without a word.
+Options come from the machine file, from the ``#SBATCH`` lines of a template, and from
+environment variables, which silently override those lines.
 """
 
 import os
@@ -33,7 +33,7 @@ SET = {
     "--no-requeue": "say slurm.restarts",
     "--signal": "say stop_margin",
 }
-"""Option of sbatch that every script has already -> what to do instead."""
+"""Option of sbatch that the job script sets itself -> advice for the user."""
 
 NEVER = {
     "--clusters": "name the cluster in SLURM_CLUSTERS in the environment, which "
@@ -47,10 +47,10 @@ NEVER = {
     "--wait": "submit does not wait for the end of jobs",
     "--wrap": "the job is the script",
 }
-"""Option of sbatch that changes what ``submit`` means -> why it is refused."""
+"""Option of sbatch that conflicts with ``submit`` -> reason for rejecting it."""
 
 WHOLE = ("--gpus",)
-"""Options that are the beginning of one of these, and options of their own."""
+"""Valid options that must not be mistaken for abbreviations of the options above."""
 
 SHORT = {
     "a": "--array",
@@ -60,10 +60,10 @@ SHORT = {
     "V": "--version",
     "W": "--wait",
 }
-"""Short form -> option, of those that a template may not have."""
+"""Short form -> long form of the options that are restricted in templates."""
 
 OTHERS = ("#PBS", "#BSUB")
-"""Beginnings of lines in which sbatch reads options of other batch systems."""
+"""Prefixes of other batch systems' directives, which sbatch also interprets."""
 
 VARIABLE = {
     "--array": "SBATCH_ARRAY_INX",
@@ -71,7 +71,7 @@ VARIABLE = {
     "--switches": "SBATCH_REQ_SWITCH",
     "--time": "SBATCH_TIMELIMIT",
 }
-"""Option -> its variable, where that has another name."""
+"""Option -> its environment variable, where the name is not derived from the option."""
 
 DROPPED = {
     "SBATCH_ARRAY_INX": "slurm.array sets it",
@@ -85,16 +85,16 @@ DROPPED = {
     "SBATCH_TEST_ONLY": "submit sends jobs, submit --dry-run does not",
     "SBATCH_WAIT": "submit does not wait for the end of jobs",
 }
-"""Variable that is never passed on -> why; not every Slurm knows all of them."""
+"""Variable never passed to sbatch -> reason; some exist only in some Slurm versions."""
 
 
 def check(words: Iterable[str]) -> None:
-    """Refuse further options of a machine file that change what ``submit`` means.
+    """Reject extra sbatch options in a machine file that conflict with ``submit``.
 
     Raises
     ------
     ConfigError
-        If a script has such an option already, or sbatch must not be given it.
+        If the job script sets such an option itself, or if the option is forbidden.
     """
     for word in words:
         if instead := SET.get(_meant(word)):
@@ -107,7 +107,7 @@ def check(words: Iterable[str]) -> None:
 
 
 def _meant(word: str) -> str:
-    """Return the name of an option, which Slurm lets users cut short."""
+    """Return the full name of an option, since Slurm accepts abbreviations."""
     name = word.partition("=")[0]
     known = (*SET, *NEVER)
     if name in known or name in WHOLE or not name.startswith("--"):
@@ -116,7 +116,7 @@ def _meant(word: str) -> str:
 
 
 def _never(word: str) -> str:
-    """Return why an option cannot be given to sbatch by anything, or nothing."""
+    """Return the reason why an option is always forbidden, or "" if it is not."""
     if word.startswith("--dep"):
         single = "singleton" in word.partition("=")[2]
         return "every job has a name of its own, so it waits for none" if single else ""
@@ -124,21 +124,22 @@ def _never(word: str) -> str:
 
 
 def check_script(text: str, template: str, jobs: int) -> None:
-    """Refuse a script whose options change what ``submit`` means.
+    """Reject a job script whose options conflict with ``submit``.
 
     Parameters
     ----------
     text : str
         The script.
     template : str
-        What it was made from, for the sentence.
+        Name of its template, for the error message.
     jobs : int
-        Jobs that share its trials; more than one are an array.
+        Number of jobs that share the trials; more than one form a job array.
 
     Raises
     ------
     ConfigError
-        If it is a heterogeneous job, waits, sends nothing, or makes another array.
+        If the script requests a heterogeneous job or a different job array, or would
+        make sbatch wait or submit nothing.
     """
     for line in _head(text):
         words = _words(line)
@@ -153,7 +154,7 @@ def check_script(text: str, template: str, jobs: int) -> None:
 
 
 def _head(text: str) -> list[str]:
-    """Return the lines in which sbatch looks for options: those before any command."""
+    """Return the directive lines that sbatch reads, which precede the first command."""
     found = []
     for line in text.splitlines():
         if line.strip() and not line.startswith("#"):
@@ -167,12 +168,12 @@ def _words(line: str) -> list[str]:
     rest = line.partition(" ")[2]
     try:
         return shlex.split(rest, comments=True)
-    except ValueError:  # quotes that do not match: sbatch will say so
+    except ValueError:  # unbalanced quotes, which sbatch will report
         return rest.split()
 
 
 def _refusal(word: str, jobs: int) -> str:
-    """Return why a word of an ``#SBATCH`` line is refused, or nothing."""
+    """Return the reason why an argument of an ``#SBATCH`` line is rejected, or ""."""
     if re.match(r"-\w", word):
         word = SHORT.get(word[1], word)
     if _meant(word) == "--array":
@@ -182,9 +183,9 @@ def _refusal(word: str, jobs: int) -> str:
 
 
 def dropped(text: str) -> dict[str, str]:
-    """Return the variables that sbatch must not see, each with the reason.
+    """Return the environment variables to hide from sbatch, each with the reason.
 
-    A variable wins over the line of the script that says the same.
+    A variable would override the corresponding ``#SBATCH`` line of the script.
 
     Parameters
     ----------
@@ -194,7 +195,7 @@ def dropped(text: str) -> dict[str, str]:
     Raises
     ------
     ConfigError
-        If a variable would send the job where it is not looked for.
+        If a variable would send the job to a cluster that is not queried for it.
     """
     if os.environ.get("SBATCH_CLUSTERS"):
         raise ConfigError(

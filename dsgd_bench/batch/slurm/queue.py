@@ -1,9 +1,9 @@
-"""What became of jobs: asked of squeue, then of sacct, then of scontrol.
+"""Queries of Slurm job states, using squeue, then sacct, then scontrol.
 
-Each knows less than one would wish: squeue forgets ended jobs after minutes, sacct
-needs accounting, which many small clusters do without, and scontrol knows one job at a
-time. A job that none of them knows is ``gone``. One whose number Slurm never told is
-looked for by its name.
+No single command is sufficient: squeue forgets ended jobs after a few minutes, sacct
+needs accounting, which many small clusters lack, and scontrol shows one job at a time.
+A job that none of them knows is ``gone``. A job whose id Slurm never reported is looked
+up by name.
 """
 
 import os
@@ -21,16 +21,18 @@ from dsgd_bench.batch.states import GONE, UNSURE
 from dsgd_bench.errors import LaunchError
 
 SETTLING = timedelta(hours=1)
-"""How long after it was sent a job may appear in the queue that is not there yet: a
-controller under load works off what it was sent by callers that have given up."""
+"""Time after submission during which an unlisted job may still appear in the queue.
+
+An overloaded controller keeps processing requests whose clients have timed out.
+"""
 
 
 HEADING = re.compile(r"^CLUSTER: .*$", re.M)
-"""A line above the jobs of a cluster that was asked for by name."""
+"""Header line that squeue prints if a cluster is selected by name."""
 
 
 class Line(NamedTuple):
-    """What Slurm says of a job, or of an element of an array."""
+    """One line of Slurm output, which describes a job or an element of a job array."""
 
     job: str
     state: str
@@ -38,17 +40,17 @@ class Line(NamedTuple):
 
 
 def of_records(found: Mapping[Path, Record]) -> dict[Path, str]:
-    """Return the state of each job, as `states.together` does, or that it is unsure.
+    """Return each job's state from `states.together`, or `UNSURE` if unconfirmed.
 
     Parameters
     ----------
     found : mapping of Path to Record
-        By their folders, as `records.read` returns them.
+        Job records by folder, as returned by `records.read`.
 
     Raises
     ------
     LaunchError
-        If there is no Slurm here, or it does not answer.
+        If Slurm is unavailable or does not respond.
     """
     result: dict[Path, str] = {}
     for cluster in sorted({record.cluster for record in found.values()}):
@@ -65,13 +67,13 @@ def of_records(found: Mapping[Path, Record]) -> dict[Path, str]:
 def states(jobs: Iterable[str], cluster: str = "") -> dict[str, str]:
     """Return the state of each job: running, pending, gone, or how it ended.
 
-    An array of jobs runs as long as one of its elements does, and counts as pending as
-    long as one of them is. Endings are Slurm's words in lower case.
+    A job array is running if any element is running, and otherwise pending if any
+    element is pending. Final states are Slurm's state names in lower case.
 
     Raises
     ------
     LaunchError
-        If there is no Slurm here, or it does not answer.
+        If Slurm is unavailable or does not respond.
     """
     wanted = list(dict.fromkeys(jobs))
     if not wanted:
@@ -91,12 +93,12 @@ def states(jobs: Iterable[str], cluster: str = "") -> dict[str, str]:
 
 
 def find(sent: Sequence[Record], cluster: str = "") -> dict[str, tuple[str, str]]:
-    """Look for jobs by their names; return numbers and states of those that there are.
+    """Look up jobs by name; return name -> (id, state) for the jobs that exist.
 
     Raises
     ------
     LaunchError
-        If there is no Slurm here, or it does not answer.
+        If Slurm is unavailable or does not respond.
     """
     names = {record.name for record in sent if record.name}
     if not names:
@@ -116,7 +118,7 @@ def find(sent: Sequence[Record], cluster: str = "") -> dict[str, tuple[str, str]
 
 
 def _lost(record: Record) -> str:
-    """Return the state of a job that was sent, and that Slurm does not know."""
+    """Return the state of a submitted job that Slurm has no record of."""
     try:
         age = datetime.now().astimezone() - datetime.fromisoformat(record.submitted)
     except (ValueError, TypeError, OverflowError):
@@ -125,7 +127,7 @@ def _lost(record: Record) -> str:
 
 
 def _squeue(cluster: str) -> list[Line]:
-    """Return all of the user's jobs, array elements by the array's job."""
+    """Return all of the user's jobs; array elements carry the id of their array."""
     said = ask(
         ["squeue", "--noheader", "--all", "--array", "--states=all"]
         + [f"--user={os.getuid()}", "--format=%F|%T|%j"],
@@ -146,7 +148,7 @@ def _squeue(cluster: str) -> list[Line]:
 
 
 def _lines(text: str) -> list[Line]:
-    """Return what lines ``number|state|name`` say; banners are none of them."""
+    """Parse lines of the form ``id|state|name``, ignoring others such as banners."""
     found = []
     for line in text.splitlines():
         element, _, rest = line.strip().partition("|")
@@ -157,7 +159,7 @@ def _lines(text: str) -> list[Line]:
 
 
 def _sacct(wanted: Sequence[str], cluster: str) -> dict[str, list[str]]:
-    """Return what accounting knows; nothing where it is off."""
+    """Return the element states of each job from sacct; empty without accounting."""
     if shutil.which("sacct") is None:
         return {}
     said = ask(
@@ -169,13 +171,13 @@ def _sacct(wanted: Sequence[str], cluster: str) -> dict[str, list[str]]:
     for line in said.stdout.splitlines() if not said.returncode else ():
         element, _, state = line.strip().partition("|")
         job = re.split(r"[_+.]", element)[0]
-        if job in wanted and state:  # of a requeued job, the last line counts
+        if job in wanted and state:  # for a requeued job, the last line is current
             found.setdefault(job, {})[element] = state
     return {job: list(elements.values()) for job, elements in found.items()}
 
 
 def _numbers(names: set[str], since: str, cluster: str) -> dict[str, str]:
-    """Return the numbers that accounting knows of names; none where it is off."""
+    """Return job name -> job id from sacct; empty without accounting."""
     if shutil.which("sacct") is None:
         return {}
     day = re.match(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", since)
@@ -191,7 +193,7 @@ def _numbers(names: set[str], since: str, cluster: str) -> dict[str, str]:
 
 
 def _scontrol(job: str, cluster: str) -> str:
-    """Return what the controller still knows of one job."""
+    """Return a job's state according to scontrol."""
     said = ask(["scontrol", "--oneliner", "show", "job", job], cluster)
     found = re.findall(r"\bJobState=(\S+)", said.stdout) if not said.returncode else []
     return together(found, listed=True)

@@ -1,4 +1,4 @@
-"""The script of a Slurm job: ``#SBATCH`` lines, and what runs the trials."""
+"""Rendering of Slurm job scripts: ``#SBATCH`` lines and the commands to run trials."""
 
 from pathlib import Path
 from typing import Any, cast
@@ -21,14 +21,14 @@ KEYS = (
     "modules",
     "options",
 )
-"""Keys of the machine file's table [slurm] that templates see as they are."""
+"""Keys of the machine file's [slurm] table that are passed to templates unchanged."""
 
 UNFIT = "'\"`\\"
-"""Characters that Slurm reads in its own way on ``#SBATCH`` lines."""
+"""Characters that Slurm interprets differently from a shell on ``#SBATCH`` lines."""
 
 
 def render(order: Order, group: Group, folder: Path) -> str:
-    """Return the script of a group, as `BatchSystem.render` does."""
+    """Return the job script of a group; see `BatchSystem.render`."""
     template = Path(cast(SlurmSpec, group.batch).template)
     text = script.fill(template, _values(order, group, folder))
     options.check_script(text, template.name, group.jobs)
@@ -36,7 +36,7 @@ def render(order: Order, group: Group, folder: Path) -> str:
 
 
 def _values(order: Order, group: Group, folder: Path) -> dict[str, Any]:
-    """Return everything that templates may use."""
+    """Return all template variables."""
     common = script.values(order, group, folder)
     log = "slurm-%A_%a.out" if group.jobs > 1 else "slurm-%j.out"
     place = _fit(str(folder).replace("%", "%%"), "the results folder")
@@ -56,7 +56,7 @@ def _values(order: Order, group: Group, folder: Path) -> dict[str, Any]:
 
 
 def _fit(text: str, what: str) -> str:
-    """Return `text` if it may stand on an ``#SBATCH`` line.
+    """Return `text` after checking that it is safe on an ``#SBATCH`` line.
 
     Raises
     ------

@@ -1,8 +1,8 @@
-"""Every state that Slurm has for a job, and what it means for the job's trials.
+"""Slurm job states and their meaning for a job's trials.
 
-The table of docs/cluster.md is this one; a test holds them together. Names and codes
-are those of ``squeue``, ``sacct`` and ``scontrol``, flags of a job included, which some
-versions show in place of its state.
+A test keeps the table in docs/cluster.md in sync with this one. Names and codes follow
+``squeue``, ``sacct`` and ``scontrol``. Job flags are included, because some Slurm
+versions print them in place of the state.
 """
 
 import re
@@ -43,30 +43,31 @@ STATES = {
     "DEADLINE": ("DL", OVER),
     "BOOT_FAIL": ("BF", OVER),
 }
-"""Slurm's word -> its short code, if it has one, and what it counts as.
+"""Slurm state name -> (short code or "", category).
 
-What `may come back` holds its trials only while the queue lists the job: Slurm puts
-such jobs back by itself, and lists all that it may put back. In accounts it is over.
+A job in the category `BACK` reserves its trials only while the queue lists it. Slurm
+requeues such jobs automatically, and lists every job that it may requeue. If the job is
+found only in accounting, it has ended.
 """
 
 CODES = {code: name for name, (code, _) in STATES.items() if code}
 
 
 def together(words: Sequence[str], *, listed: bool) -> str:
-    """Return one state for all elements of a job, which is that of the liveliest.
+    """Combine the states of a job's elements into one; the most active state wins.
 
     Parameters
     ----------
     words : sequence of str
-        What Slurm says of each.
+        The state that Slurm reports for each element.
     listed : bool
-        Whether the queue lists the job; else this is from accounts.
+        Whether the queue lists the job. If false, the states come from accounting.
 
     Returns
     -------
     str
         ``running``, ``pending``, ``may come back (...)``, ``may be alive (...)`` for
-        words that are not known, how it ended in lower case, or ``gone``.
+        unrecognized states, the final states in lower case, or ``gone``.
     """
     names = [name for word in words for name in _names(word)]
     if not names:
@@ -85,9 +86,9 @@ def together(words: Sequence[str], *, listed: bool) -> str:
 
 
 def _names(word: str) -> list[str]:
-    """Return the states in a word such as ``CANCELLED by 7``, ``OUT_OF_ME+`` or ``PD``.
+    """Parse state names from text such as ``CANCELLED by 7``, ``OUT_OF_ME+`` or ``PD``.
 
-    Tables cut long words and end them with a plus sign; some versions give several.
+    Slurm marks truncated names with a plus sign, and some versions list several states.
     """
     first = next(iter(word.upper().split()), "")
     return [_name(part) for part in re.split(r"[,|&]", first) if part]

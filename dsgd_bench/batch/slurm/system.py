@@ -1,4 +1,4 @@
-"""Slurm as a `BatchSystem`."""
+"""The `BatchSystem` implementation for Slurm."""
 
 import os
 from collections.abc import Mapping
@@ -15,7 +15,7 @@ from dsgd_bench.io import files
 
 
 class Slurm:
-    """`BatchSystem` by the commands sbatch, squeue, sacct and scontrol."""
+    """`BatchSystem` that uses the commands sbatch, squeue, sacct and scontrol."""
 
     name = "Slurm"
 
@@ -63,7 +63,7 @@ class Slurm:
 
 
 def _looked_for(record: Record, answer: Answer) -> Answer:
-    """Return the job's number if Slurm has a job of its name, whatever sbatch said."""
+    """Look up the job by name and return its id if found; else return `answer`."""
     try:
         found = queue.find([record], record.cluster)
     except LaunchError:
