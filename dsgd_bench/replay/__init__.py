@@ -1,5 +1,5 @@
-"""``dsgd-bench replay``: what a run would have taken with something else about it.
+"""``dsgd-bench replay``: what-if analysis of a finished run by simulation.
 
-`record` reads the trace, `scenes` replays it, `whatif` asks the questions, `tables`
-prints the answers.
+`record` reads the trace, `scenes` simulates one scenario, `whatif` chooses and compares
+the scenarios, and `tables` prints the results.
 """

@@ -1,4 +1,4 @@
-"""The figure of a replay: how long an epoch takes, as it was and otherwise."""
+"""Bar chart of the time per epoch in the original run and in each replay scenario."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def write(path: Path, answers: Answers) -> None:
-    """Write horizontal bars, one per replay, in the format that the name ends with.
+    """Write one horizontal bar per scenario, in the format given by the file suffix.
 
     Raises
     ------

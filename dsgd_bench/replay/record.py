@@ -1,4 +1,4 @@
-"""What a replay takes from a trace: the times of every step, and what was sent."""
+"""Replay input: the per-step times and traffic recorded in a trace."""
 
 import math
 from dataclasses import dataclass
@@ -12,10 +12,10 @@ from dsgd_bench.trace import Trace, open_trace
 from dsgd_bench.trial.gradient_time import Times
 
 WORK = ("update", "snapshot", "other")
-"""Spans of a step that are the algorithm's own work on its rank."""
+"""Time categories of a step that make up the algorithm's local overhead."""
 
 NOTEWORTHY = 1.05
-"""A worker is slow that is this many times slower than the others; less is chance."""
+"""Slowdown factor above which a worker is a straggler; less is treated as noise."""
 
 NEEDED = (
     "compute",
@@ -31,21 +31,21 @@ NEEDED_OF_RANKS = ("serves", "node_ranks", "elapsed", "samples_done")
 
 @dataclass(frozen=True)
 class Change:
-    """What is different in a replay; by default nothing is.
+    """The modifications of a replay scenario; the default changes nothing.
 
     Attributes
     ----------
     fast : frozenset of int
-        Workers that are no longer slow: nothing is injected, and if their gradients
-        are slow even so, they take as long as those of the others in the median.
+        Workers whose slowdown is removed. No delay is injected, and if their gradients
+        are still slow, they are scaled to the median time of the other workers.
     network : float
-        How many times faster the network is.
+        Speedup factor of the network.
     links : bool
-        Whether the links that the trial makes slow are slow.
+        Whether the trial's injected slow links are kept.
     steady : bool
-        Whether every gradient takes its worker's mean.
+        Whether jitter is removed, so that every gradient takes its worker's mean time.
     work : bool
-        Whether the algorithm's own work takes time.
+        Whether the algorithm's local overhead (`WORK`) is kept.
     """
 
     fast: frozenset[int] = frozenset()
@@ -56,30 +56,30 @@ class Change:
 
 
 class Record:
-    """A run as a replay needs it.
+    """The timings of a recorded run that a replay needs.
 
     Parameters
     ----------
     path : Path
-        Its trace.
+        Path of the run's trace.
 
     Attributes
     ----------
     trace : Trace
     workers : int
-        Ranks that compute gradients: 0 to `workers` - 1.
+        Number of ranks that compute gradients, which are ranks 0 to `workers` - 1.
     epoch : float
         Seconds per epoch.
     moving : float
-        Seconds of moving data per step, beside the gradient or not.
+        Mean transfer time per step in seconds, including overlapped transfers.
     slowness : list of float
-        By worker: how many times as long its gradients took, with what was injected,
-        as those of the others, without; medians of workers, means of what was injected.
+        Slowdown factor of each worker: its median gradient time plus its mean injected
+        delay, divided by the median of the other workers' median gradient times.
 
     Raises
     ------
     TraceError
-        If there is no such trace, or what a replay needs is missing or impossible.
+        If the trace does not exist, or if required data is missing or invalid.
     """
 
     def __init__(self, path: Path) -> None:
@@ -113,7 +113,7 @@ class Record:
         ]
 
     def times(self, worker: int, change: Change) -> Times:
-        """Return the seconds of each gradient of a worker, own work included."""
+        """Return a worker's gradient times under `change`, with local overhead."""
         compute, work = self._compute[worker], self._work[worker]
         if change.steady:
             compute = np.full_like(compute, compute.mean())
@@ -125,9 +125,9 @@ class Record:
         return compute + work if change.work else compute
 
     def waited_for(self, worker: int) -> float | None:
-        """Return the seconds per epoch that the others waited for a worker, summed.
+        """Return the total seconds per epoch that other ranks waited for a worker.
 
-        None if the algorithm does not note for whom it waits.
+        Returns None if the algorithm does not record which rank it waits for.
         """
         trace = self.trace
         if np.isnan(trace["waited_for"]).all():
@@ -138,12 +138,12 @@ class Record:
 
 
 def seconds_per_epoch(trace: Trace) -> float:
-    """Return the seconds that a run took per epoch, as reports have it."""
+    """Return a run's time per epoch in seconds, as defined in reports."""
     return readings.time_per_epoch(trace) or math.nan
 
 
 def seconds_moving(trace: Trace) -> float:
-    """Return the mean seconds per worker's step that data were on their way."""
+    """Return the mean transfer time per worker step, including overlapped transfers."""
     mine = trace["serves"] == 0
     return float(np.nanmean(trace["transfer"][mine] + trace["overlapped"][mine]))
 

@@ -1,4 +1,4 @@
-"""Replays a run in virtual time: the same algorithm and times, no gradients."""
+"""Replay of a run in virtual time, with recorded times instead of real gradients."""
 
 import numpy as np
 from msgspec import structs
@@ -26,17 +26,17 @@ from dsgd_bench.trial.run import Run
 from dsgd_bench.trial.together import Together
 
 DIMENSION = 10_000
-"""Elements of a model at most; on the wire it is as long as the true one."""
+"""Maximum elements of the replay's model; transfers use the original model's size."""
 
 FITS, CLOSE = 8, 0.02
-"""Replays in which the network is fitted, at most; how close is close enough."""
+"""Maximum number of replays for fitting the network, and the relative tolerance."""
 
 STEEPEST = 100.0
-"""A fit changes the network by this factor at a time, at most."""
+"""Maximum factor by which one fitting iteration scales the network's speed."""
 
 
 def replay(record: Record, network: NetworkSpec, change: Change) -> Trace:
-    """Return the trace of a replay over a network, for as many samples as the run."""
+    """Replay a run on `network` for the same number of samples; return the trace."""
     trial = _trial(record, faster(network, change.network), change)
     problem = problems.make(trial.problem, trial.seed)
     times = [Replayed(record.times(w, change)) for w in range(record.workers)]
@@ -56,7 +56,7 @@ def replay(record: Record, network: NetworkSpec, change: Change) -> Trace:
 
 
 def _trial(record: Record, network: NetworkSpec, change: Change) -> Trial:
-    """Return the trial of a run with messages instead of models."""
+    """Return the run's trial, with its problem replaced by the ``message`` problem."""
     measured, trial = record.trace, identity.runnable(record.trace.trial)
     size = {"float32": 4, "float64": 8}[trial.problem.dtype]
     settings = {
@@ -83,7 +83,7 @@ def _trial(record: Record, network: NetworkSpec, change: Change) -> Trial:
 
 
 def faster(network: NetworkSpec, times: float) -> NetworkSpec:
-    """Return a network in which everything goes so many times faster."""
+    """Return the network with all latencies and bandwidths improved by `times`."""
     if times == 1.0:
         return network
     found = network.allreduce
@@ -117,7 +117,7 @@ def _faster(link: LinkSpec, times: float) -> LinkSpec:
 
 
 def _line(line: str, times: float) -> str:
-    """Return a line of cables or rates, of which the third word, if any, is a rate."""
+    """Scale the bandwidth (optional third field) in a line of `cables` or `rates`."""
     words = line.split(",")
     if len(words) > 2 and words[2].strip():
         words[2] = exact(max(_rate(float(words[2]), times), SLOWEST))
@@ -129,10 +129,10 @@ def _rate(rate: float, times: float) -> float:
 
 
 def fitted(record: Record) -> NetworkSpec:
-    """Return the network of a simulated run, or one that is fitted to a measured one.
+    """Return a simulated run's own network, or fit one to a measured run.
 
-    It is a preset, slowed down or sped up until data are on their way for as long per
-    step as in the run: one number is fitted, and not to the time of an epoch.
+    The fit scales the speed of a preset until the transfer time per step matches the
+    run. Only this one factor is fitted, and the time per epoch plays no part in it.
     """
     measured = record.trace
     if measured.trial.network is not None:
@@ -152,14 +152,14 @@ def fitted(record: Record) -> NetworkSpec:
 
 
 def _ranks_per_node(record: Record) -> int:
-    """Return the ranks of a node, which must be the same on all but the last.
+    """Return the ranks per node, which must be equal on all nodes but the last.
 
-    Where the trace does not know them, every rank is a node.
+    If the trace does not record the number, each rank is assumed to have its own node.
 
     Raises
     ------
     ConfigError
-        If they are not.
+        If the nodes have different numbers of ranks.
     """
     counts = np.nan_to_num(record.trace["node_ranks"], nan=1.0).astype(int)
     ranks, most = len(counts), int(counts.max())

@@ -1,4 +1,4 @@
-"""What a replay prints, and what it writes as JSON."""
+"""Text tables and JSON output of a replay."""
 
 import json
 from collections.abc import Mapping
@@ -13,11 +13,11 @@ from dsgd_bench.replay.whatif import Answers
 from dsgd_bench.report.numbers import number
 
 TRUSTED = 0.15
-"""A replay that is off by more explains little, and the output says so."""
+"""Relative error of the unchanged replay above which the output warns the user."""
 
 
 def epochs(answers: Answers) -> list[tuple[str, float]]:
-    """Return what an epoch takes, in seconds, by what is different."""
+    """Return the name and seconds per epoch of the original run and each scenario."""
     virtual = answers.record.trace.fabric == "virtual"
     return [
         ("as simulated" if virtual else "as measured", answers.record.epoch),
@@ -27,7 +27,7 @@ def epochs(answers: Answers) -> list[tuple[str, float]]:
 
 
 def lines(answers: Answers) -> list[str]:
-    """Return the answers as a user reads them."""
+    """Return the results as lines of text for the terminal."""
     trace = answers.record.trace
     rows = [
         {
@@ -93,7 +93,7 @@ def _share(share: float) -> str:
 
 
 def write_json(path: Path, answers: Answers) -> None:
-    """Write all numbers; times are seconds per epoch.
+    """Write all results as JSON; times are in seconds per epoch.
 
     Raises
     ------

@@ -1,4 +1,4 @@
-"""Who cost what in a run, and what it would have taken otherwise."""
+"""What-if scenarios, and attribution of a run's time to stragglers and the network."""
 
 from dataclasses import dataclass
 from functools import cache
@@ -16,18 +16,18 @@ from dsgd_bench.replay.scenes import fitted, replay
 from dsgd_bench.spec.network import NetworkSpec
 
 FREE = 1e6
-"""A network this many times faster costs nothing."""
+"""Speedup factor at which the network's cost is negligible."""
 
 
 @dataclass(frozen=True)
 class Culprit:
-    """What one cause cost.
+    """The time attributed to one cause.
 
     Attributes
     ----------
     name : str
     seconds : float
-        Seconds per epoch that the run is shorter without it.
+        Seconds per epoch that are saved if only this cause is removed.
     """
 
     name: str
@@ -36,22 +36,22 @@ class Culprit:
 
 @dataclass(frozen=True)
 class Answers:
-    """All that is known after the replays; times are seconds per epoch.
+    """Results of all replays of a run; times are in seconds per epoch.
 
     Attributes
     ----------
     record : Record
-        The run.
+        The original run.
     network : NetworkSpec
-        Over which it was replayed.
+        The network on which it was replayed.
     replayed : float
-        The replay in which nothing is changed.
+        Time of the unchanged replay.
     scenes : dict of str to float
-        Replays in which something is, by what that is.
+        Description of each what-if scenario -> its time.
     culprits : tuple of Culprit
-        The costliest first.
+        The time attributed to each cause, largest first.
     waited : list of float or None
-        By worker: what the others waited for it, as the trace has it.
+        For each worker, the time that the others waited for it in the original run.
     """
 
     record: Record
@@ -63,7 +63,7 @@ class Answers:
 
     @property
     def error(self) -> float:
-        """By which share the unchanged replay is off."""
+        """Relative error of the unchanged replay against the original run."""
         return self.replayed / self.record.epoch - 1
 
 
@@ -75,19 +75,19 @@ def ask(
     times: float | None = None,
     run_plugins: bool = False,
 ) -> Answers:
-    """Replay a run unchanged, and with one thing after the other changed.
+    """Replay a run unchanged, and then with one change at a time.
 
     Parameters
     ----------
     path : Path
         Trace of the run.
     network : NetworkSpec, optional
-        Over which it is replayed, instead of one that is fitted to the trace.
+        Network to replay on; by default one is fitted to the trace.
     without_slow : tuple of int
-        Workers that shall not be slow, in one replay all of them.
+        Workers whose slowdown is removed, all in the same scenario.
     times : float, optional
-        A network so many times faster, above 0; together with `without_slow` in the
-        same replay.
+        Positive speedup factor of the network, applied in the same scenario as
+        `without_slow`.
     run_plugins : bool
         Whether a plug-in algorithm or graph that is stored in the trace may be run.
 
@@ -96,8 +96,8 @@ def ask(
     TraceError
         If the trace lacks what a replay needs.
     ConfigError
-        If a rank is no worker, or `times` is not above 0, or the replay needs a
-        plug-in that may not be run.
+        If a rank is not a worker, `times` is not between 0 and `FREE`, or the replay
+        needs a plug-in that may not be run.
     """
     if times is not None and not 0 < times < FREE:
         raise ConfigError(
@@ -132,7 +132,7 @@ def ask(
 
 
 def _words(change: Change) -> str:
-    """Return what the command asked for, in words."""
+    """Return a description of the scenario that the user requested."""
     words = []
     if change.fast:
         ranks = ", ".join(map(str, sorted(change.fast)))
@@ -143,7 +143,7 @@ def _words(change: Change) -> str:
 
 
 def _suspects(record: Record) -> list[tuple[str, Change]]:
-    """Return each cause and the change that takes it away."""
+    """Return each possible cause of lost time, with the change that removes it."""
     slow = [
         (f"rank {worker}, {ratio:.3g}x slower", Change(frozenset({worker})))
         for worker, ratio in enumerate(record.slowness)
