@@ -244,9 +244,9 @@ def _is_control(trial: Trial) -> bool:
 
 
 def _with_control(study: Study) -> Study:
-    """Return the study with a control, which takes the reference's optimizers.
+    """Return the study with a control that uses the reference algorithm's optimizers.
 
-    Without a reference it takes those of the first algorithm.
+    If the study has no reference algorithm, its first algorithm is used instead.
 
     Raises
     ------
