@@ -1,1 +1,1 @@
-"""The computer and the job around this process: what is there, what is left behind."""
+"""Host introspection (hardware, limits, environment) and cleanup after MPI jobs."""

@@ -1,9 +1,8 @@
-"""What control groups allow this process: shares of cores, and memory.
+"""CPU quotas and memory limits from Linux control groups (cgroups).
 
-A container, a batch system or systemd may give a process half a core, and nothing but
-its control group says so: the set of cores that it may use stays whole. Groups lie in
-each other, and the tightest one counts. There are two versions with files of their
-own, and hosts that have both (hybrid).
+A container, a batch system or systemd may limit a process to half a core. Such a limit
+is visible only in the cgroup; the CPU affinity mask is unchanged. Cgroups are nested,
+and the tightest limit applies. Cgroup v1, v2 and hybrid hosts are supported.
 """
 
 from collections.abc import Iterator, Mapping
@@ -13,20 +12,20 @@ from pathlib import Path
 from msgspec import Struct
 
 UNLIMITED = 2**60
-"""Bytes from which on a limit is none: version 1 writes 2^63, rounded to pages."""
+"""Limits of this many bytes or more mean no limit; v1 reports 2^63 rounded to pages."""
 
 ROOT = Path("/")
 
 
 class Group(Struct, frozen=True):
-    """One control group that this process is in, or one around that.
+    """The cgroup of this process, or one of its ancestors.
 
     Attributes
     ----------
     folder : Path
-        Its files.
+        Directory of its control files.
     version : int
-        1 or 2.
+        The cgroup version, 1 or 2.
     """
 
     folder: Path
@@ -34,41 +33,41 @@ class Group(Struct, frozen=True):
 
     @property
     def identity(self) -> str:
-        """What tells it from all others of this machine, from inside any container."""
+        """An id that is unique on this machine and the same inside every container."""
         status = self.folder.stat()
         return f"{status.st_dev}:{status.st_ino}"
 
     def number(self, name: str) -> int:
-        """Return the number in one of its files.
+        """Return the integer in one of the cgroup's files.
 
         Raises
         ------
         OSError, ValueError
-            If there is no such file, or no number in it: ``max`` is none.
+            If the file is missing or does not hold an integer, such as ``max``.
         """
         return int((self.folder / name).read_text(encoding="utf-8"))
 
     def table(self, name: str) -> dict[str, int]:
-        """Return the numbers by name in one of its files.
+        """Return the name-value pairs in one of the cgroup's files.
 
         Raises
         ------
         OSError, ValueError
-            If there is no such file, or it is none.
+            If the file is missing or malformed.
         """
         words = (self.folder / name).read_text(encoding="utf-8").split()
         return dict(zip(words[::2], map(int, words[1::2]), strict=True))
 
 
 def groups(controller: str, root: Path = ROOT) -> Iterator[Group]:
-    """Yield the groups by which `controller` rules this process, the inner ones first.
+    """Yield this process's cgroups for a controller, from innermost to outermost.
 
     Parameters
     ----------
     controller : str
         ``"cpu"`` or ``"memory"``.
     root : Path
-        Where ``/proc`` is, and what its files name; another one for tests.
+        Root of the file system; tests pass a different one.
     """
     with suppress(OSError, ValueError):
         mounts = _mounts(controller, root)
@@ -86,7 +85,7 @@ def groups(controller: str, root: Path = ROOT) -> Iterator[Group]:
 
 
 def _mounts(controller: str, root: Path) -> dict[int, tuple[Path, str]]:
-    """Return by version where the groups' files are, and the group mounted there."""
+    """Return the mount point and the cgroup mounted there, by cgroup version."""
     found: dict[int, tuple[Path, str]] = {}
     for line in (root / "proc/self/mountinfo").read_text(encoding="utf-8").splitlines():
         before, _, after = line.partition(" - ")
@@ -107,15 +106,15 @@ def _unescaped(word: str) -> str:
 
 
 def _chain(top: Path, inside: str, path: str) -> Iterator[Path]:
-    """Yield the folders from a group up to the one that is mounted.
+    """Yield the directories from a cgroup up to the mounted one.
 
-    In a container the mounted one is often the process's own, and what its path says
-    is seen from outside: then there is nothing below.
+    In a container, the mounted cgroup is often the process's own, while its path is
+    reported as seen from the host. Only the mount point is yielded in that case.
     """
     inside = inside.rstrip("/")
     below = path.removeprefix(inside) if path.startswith(inside + "/") else ""
     parts = [part for part in below.split("/") if part]
-    if ".." in parts:  # it is not below the root of its namespace
+    if ".." in parts:  # the cgroup is outside the root of its namespace
         parts = []
     for count in range(len(parts), -1, -1):
         folder = top.joinpath(*parts[:count])
@@ -124,9 +123,9 @@ def _chain(top: Path, inside: str, path: str) -> Iterator[Path]:
 
 
 def quotas(root: Path = ROOT) -> dict[str, float]:
-    """Return the cores that this process's groups may use: identity -> cores.
+    """Return the CPU quota in cores of each cgroup of this process, by identity.
 
-    All processes of a group share its quota; a group without one is left out.
+    All processes in a cgroup share its quota. Cgroups without a quota are omitted.
     """
     found = {}
     for group in groups("cpu", root):
@@ -136,7 +135,7 @@ def quotas(root: Path = ROOT) -> dict[str, float]:
 
 
 def _quota(group: Group) -> float:
-    """Return the cores of one group; ValueError if it has no quota."""
+    """Return a cgroup's CPU quota in cores; raise ValueError if it has none."""
     if group.version == 2:
         quota, period = map(
             int, (group.folder / "cpu.max").read_text(encoding="utf-8").split()
@@ -150,33 +149,32 @@ def _quota(group: Group) -> float:
 
 
 def tightest(quotas: Mapping[str, float]) -> float | None:
-    """Return the cores of the tightest quota; None without any."""
+    """Return the smallest quota in cores, or None if there is no quota."""
     return min(quotas.values(), default=None)
 
 
 def memory_limit(root: Path = ROOT) -> int | None:
-    """Return the bytes of memory that the tightest group allows; None without any."""
+    """Return the smallest cgroup memory limit in bytes, or None if there is none."""
     return min((limit for limit, _ in _memory(root)), default=None)
 
 
 def memory_left(root: Path = ROOT) -> int | None:
-    """Return the bytes that groups let this process still take; None without a limit.
+    """Return the bytes still available under the cgroup limits; None if unlimited.
 
-    What a group holds of files can be given back, and does not count as used; shared
-    memory can not.
+    The page cache is reclaimable and does not count as used, but shared memory does.
     """
     return min((limit - used for limit, used in _memory(root)), default=None)
 
 
 def _memory(root: Path) -> Iterator[tuple[int, int]]:
-    """Yield limit and use in bytes of every group that has a limit."""
+    """Yield (limit, usage) in bytes for every cgroup that has a memory limit."""
     for group in groups("memory", root):
         with suppress(OSError, ValueError):
             stat = group.table("memory.stat")
             if group.version == 2:
                 limit = group.number("memory.max")
                 used = stat.get("anon", 0) + stat.get("shmem", 0)
-            else:  # a group around all that can be seen may be tighter still
+            else:  # an ancestor that is not visible here may have a tighter limit
                 around = stat.get("hierarchical_memory_limit", UNLIMITED)
                 limit = min(group.number("memory.limit_in_bytes"), around)
                 used = stat.get("total_rss", 0) + stat.get("total_shmem", 0)

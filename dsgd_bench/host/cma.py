@@ -50,7 +50,7 @@ def disable_if_forbidden(variables: MutableMapping[str, str]) -> None:
 
 
 def explain_failure(output: Iterable[str]) -> str:
-    """Return cause and remedy if a failed job's `output` shows a CMA error, else ""."""
+    """Return cause and fix if a failed job's `output` shows a CMA error, else ""."""
     symptoms = (*SYSTEM_CALLS, "Read -1, expected")  # the latter is Open MPI's
     if not any(symptom in line for line in output for symptom in symptoms):
         return ""

@@ -1,4 +1,4 @@
-"""Counters and other lines that the kernel shows as files, each of one value."""
+"""Readers for single-value kernel files, such as the counters in sysfs."""
 
 import math
 from pathlib import Path
@@ -11,7 +11,7 @@ def number(path: Path) -> float:
 
 
 def text(path: Path) -> str:
-    """Return the line in a file; empty if it cannot be read."""
+    """Return the stripped content of a file; empty if it cannot be read."""
     try:
         return path.read_text(encoding="utf-8", errors="replace").strip()
     except OSError:

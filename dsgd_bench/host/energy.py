@@ -1,7 +1,7 @@
-"""What the processors and GPUs of this host have used, in joules, where it is counted.
+"""Energy measurement of this host's CPUs (RAPL) and GPUs (NVML), in joules.
 
-Processors count their energy themselves (RAPL), Linux shows it under ``powercap``, and
-many systems let only root read it. NVIDIA's driver counts it for GPUs since Volta.
+Linux exposes the RAPL counters under ``powercap``; on many systems only root can read
+them. NVML has an energy counter for Volta and later GPUs.
 """
 
 import ctypes
@@ -15,8 +15,8 @@ from dsgd_bench.host.counters import number, text
 
 POWERCAP = Path("/sys/class/powercap")
 COUNTED = ("package", "dram")
-"""Beginnings of the names of zones that add up; the others are parts of a package, or
-the whole platform."""
+"""Name prefixes of the RAPL zones that are summed. The other zones are parts of a
+package or cover the whole platform."""
 
 MSR_DRIVER = "intel-rapl"
 """The preferred powercap control type; AMD processors use it too."""
@@ -25,22 +25,22 @@ NVML = "libnvidia-ml.so.1"
 MICRO, MILLI = 1e-6, 1e-3
 
 Counter = Callable[[], float]
-"""Returns joules, since whenever."""
+"""A function that returns cumulative joules since an arbitrary origin."""
 
 
 class Meter:
-    """Adds up what all counters of this host say from now on.
+    """An energy meter that sums this host's counters, starting at its creation.
 
-    Counters of processors begin anew every few minutes, when they are full: `read` must
-    be called more often than that. GPUs without an energy counter are left out, unless
-    `require_gpus` was called.
+    RAPL counters wrap around every few minutes, so `read` must be called more often
+    than that. GPUs without an energy counter are left out, unless `require_gpus` was
+    called.
 
     Parameters
     ----------
     powercap : Path
-        Where the kernel shows the zones of processors.
+        The sysfs directory of the RAPL zones.
     library : str
-        Of NVIDIA's driver.
+        Name of the NVML shared library.
     """
 
     def __init__(self, powercap: Path = POWERCAP, library: str = NVML) -> None:
@@ -63,15 +63,15 @@ class Meter:
             self._counters = []
 
     def read(self) -> float:
-        """Return the joules since the meter was made; NaN where any is not counted."""
+        """Return the joules used since creation; NaN if a counter is unavailable."""
         if not self._counters:
             return math.nan
-        with self._reading:  # else an older number would look like a new round
+        with self._reading:  # an out-of-order reading would look like a wraparound
             return sum(counter() for counter in self._counters) - self._start
 
 
 class _Zone:
-    """One counter of a processor, followed over the times that it begins anew."""
+    """One RAPL counter, corrected for wraparound."""
 
     def __init__(self, path: Path) -> None:
         self._file = path / "energy_uj"

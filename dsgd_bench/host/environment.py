@@ -1,4 +1,4 @@
-"""What this process finds around it: looked at before anything heavy is imported."""
+"""Inspection of the process environment, usable before NumPy or MPI is imported."""
 
 import os
 import re
@@ -12,22 +12,22 @@ from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import cgroups
 
 THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
-"""Variables that tell linear algebra libraries how many threads to start."""
+"""Variables that set the thread count of BLAS libraries."""
 
 STARTED_AS = ("OMPI_COMM_WORLD_SIZE", "PMI_SIZE", *around.names("tasks"))
-"""Variables in which launchers tell how many ranks they started; the surest first."""
+"""Variables in which launchers report the number of ranks, most reliable first."""
 
 RANK_IS = ("OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK", *around.names("rank"))
-"""Variables in which launchers tell each rank its number; the surest first."""
+"""Variables in which launchers report a process's rank, most reliable first."""
 
 LEAST = dict.fromkeys((*STARTED_AS, *around.names("nodes"), *THREADS), 1)
-"""Variables whose number is more than 0."""
+"""Minimum values of the variables that must be positive."""
 
 COUNTED = (*STARTED_AS, *RANK_IS, *around.names("nodes"), *around.names("restarts"))
 """Variables of launchers and batch systems that are read as numbers."""
 
 DIGITS = re.compile(r"[0-9]{1,18}")
-"""A number that a variable may have; more digits fit into no counter of theirs."""
+"""Pattern of a valid integer value; 18 digits always fit into a 64-bit counter."""
 
 SITE_MPI = {
     "CRAY_MPICH_DIR": "Cray MPICH",
@@ -39,29 +39,29 @@ SITE_MPI = {
     "EBROOTIMPI": "Intel MPI",
     "MPI_HOME": "an MPI library",
 }
-"""Variables that modules of MPI libraries set -> which library that is."""
+"""Variables set by environment modules of MPI libraries, with the library's name."""
 
 MPI_MODULES = ("mpich", "openmpi", "ompi", "impi", "intelmpi", "intel-mpi", "mvapich")
-"""Words in the name of a loaded module that brings an MPI library."""
+"""Substrings that identify an environment module as providing an MPI library."""
 
 
 def number(name: str, variables: Mapping[str, str] | None = None) -> int | None:
-    """Return the whole number in an environment variable; None if it is not set.
+    """Return the integer in an environment variable, or None if it is not set.
 
-    An empty variable counts as not set: that is how scripts unset one. Whatever reads a
-    number from the environment reads it here.
+    An empty variable counts as unset, because scripts often clear variables that way.
+    All integers from the environment should be read through this function.
 
     Parameters
     ----------
     name : str
-        The variable.
+        Name of the variable.
     variables : mapping, optional
-        Where it is looked for; by default the environment of this process.
+        The environment to read; defaults to `os.environ`.
 
     Raises
     ------
     ConfigError
-        If it has anything else, or less than it can be.
+        If the value is not a non-negative integer, or is below its minimum in `LEAST`.
     """
     text = (os.environ if variables is None else variables).get(name, "")
     if not text:
@@ -77,31 +77,32 @@ def number(name: str, variables: Mapping[str, str] | None = None) -> int | None:
 
 
 def short(text: str) -> str:
-    """Return the value of a variable for a sentence: quoted, on one line, not long."""
+    """Format a variable's value for a message: quoted, single-line and truncated."""
     return repr(text if len(text) <= 60 else f"{text[:60]}...")
 
 
 def check_numbers() -> None:
-    """Refuse numbers that no launcher and no batch system sets, before any is used.
+    """Validate the integer variables of launchers and batch systems before use.
 
     Raises
     ------
     ConfigError
-        As `number`.
+        If a variable is invalid; see `number`.
     """
     for name in COUNTED:
         number(name)
 
 
 def started_ranks() -> int | None:
-    """Return how many ranks the launcher says it started; None outside MPI jobs.
+    """Return the number of ranks reported by the launcher; None outside MPI jobs.
 
-    An interactive shell in a batch job may be a step of one task; it is no MPI job.
+    An interactive shell in a batch job may be a single-task step, which does not count
+    as an MPI job.
 
     Raises
     ------
     ConfigError
-        As `number`.
+        If a variable is invalid; see `number`.
     """
     steps = any(os.environ.get(each.job) for each in around.SYSTEMS if each.launchers)
     for name in STARTED_AS:
@@ -113,26 +114,26 @@ def started_ranks() -> int | None:
 
 
 def started_rank() -> int | None:
-    """Return which rank this process is for its launcher; None if it does not say.
+    """Return this process's rank as reported by the launcher; None if not reported.
 
     Raises
     ------
     ConfigError
-        As `number`.
+        If a variable is invalid; see `number`.
     """
     found = (number(name) for name in RANK_IS)
     return next((rank for rank in found if rank is not None), None)
 
 
 def mismatch(size: int, wanted: int, library: str, family: str) -> str:
-    """Say why `wanted` processes see a world of `size` ranks, and what mends it.
+    """Return the error message for a mismatch between launcher and MPI library.
 
     Parameters
     ----------
     size : int
-        Ranks that the MPI library sees.
+        World size reported by the MPI library.
     wanted : int
-        Ranks that there should be.
+        Expected number of ranks.
     library : str
         Path of the MPI library in this process.
     family : str
@@ -151,13 +152,7 @@ def mismatch(size: int, wanted: int, library: str, family: str) -> str:
 
 
 def site_mpi(variables: Mapping[str, str]) -> str:
-    """Name the MPI library that a module of the site brought; empty if none is seen.
-
-    Parameters
-    ----------
-    variables : mapping
-        The environment.
-    """
+    """Describe the site MPI library loaded by an environment module; empty if none."""
     for name, what in SITE_MPI.items():
         path = variables.get(name, "")
         if path and not path.startswith(sys.prefix):
@@ -169,14 +164,14 @@ def site_mpi(variables: Mapping[str, str]) -> str:
 
 
 def shadowed(library: str | None, variables: Mapping[str, str]) -> str:
-    """Say in a sentence that a wheel's MPI hides the site's; empty if it does not.
+    """Return a warning if a wheel's MPI library shadows the site's; empty otherwise.
 
     Parameters
     ----------
     library : str or None
         Path of the MPI library in this process.
     variables : mapping
-        The environment.
+        The environment variables.
     """
     if not library or not library.startswith(sys.prefix + os.sep):
         return ""
@@ -191,23 +186,24 @@ def shadowed(library: str | None, variables: Mapping[str, str]) -> str:
 
 
 def available_memory() -> int | None:
-    """Return the bytes that this process may still take, None if nothing tells."""
+    """Return the bytes of memory still available to this process; None if unknown."""
     found = []
     with suppress(OSError, ValueError, IndexError):
         lines = Path("/proc/meminfo").read_text(encoding="utf-8").splitlines()
         (line,) = [line for line in lines if line.startswith("MemAvailable:")]
         found.append(1024 * int(line.split()[1]))
-    left = cgroups.memory_left()  # a container has a limit of its own
+    left = cgroups.memory_left()  # /proc/meminfo ignores container limits
     if left is not None:
         found.append(left)
     return max(0, min(found)) if found else None
 
 
 def limit_threads() -> None:
-    """Let this process compute with one thread, unless the user said more.
+    """Limit BLAS to one thread, unless the user has set a thread count.
 
-    Libraries read the variables when they are loaded; one that is here already is told.
-    Threads that meet after every small product take four times as much of a processor.
+    Libraries read the variables at load time, so one that is already loaded is limited
+    through threadpoolctl. Threads that synchronize after every small matrix product use
+    four times as much CPU time.
     """
     said = any(name in os.environ for name in THREADS)
     for name in THREADS:
@@ -219,12 +215,12 @@ def limit_threads() -> None:
 
 
 def threads() -> int:
-    """Return how many threads this process may compute with; 1 if nothing says it.
+    """Return this process's thread count from ``OMP_NUM_THREADS``; 1 if unset.
 
     Raises
     ------
     ConfigError
-        As `number`.
+        If the variable is invalid; see `number`.
     """
     # OpenMP allows a list, one number for each level of nesting; the outermost counts.
     first = os.environ.get("OMP_NUM_THREADS", "").partition(",")[0].strip()
@@ -232,9 +228,9 @@ def threads() -> int:
 
 
 def libmpi() -> str | None:
-    """Return the real path of the MPI library in this process, None if there is none.
+    """Return the real path of the loaded MPI library, or None if none is loaded.
 
-    This is the library that is used, whatever variables and modules promise.
+    It is read from ``/proc/self/maps``, because variables and modules can be wrong.
     """
     try:
         maps = Path("/proc/self/maps").read_text(encoding="utf-8", errors="replace")
@@ -247,12 +243,12 @@ def libmpi() -> str | None:
 
 @contextmanager
 def scratch_folder() -> Iterator[Path]:
-    """Make a temporary folder for a ``with`` block.
+    """Create a temporary directory for the duration of a ``with`` block.
 
     Raises
     ------
     LaunchError
-        If there is no place where one can be made.
+        If the directory cannot be created.
     """
     import tempfile
 
@@ -268,12 +264,12 @@ def scratch_folder() -> Iterator[Path]:
 
 
 def check_working_folder() -> None:
-    """Refuse to work in a folder that no longer exists.
+    """Check that the working directory still exists.
 
     Raises
     ------
     LaunchError
-        If it was removed, or cannot be reached.
+        If it was removed or is inaccessible.
     """
     try:
         Path.cwd()

@@ -1,12 +1,14 @@
-"""Which host a process is on: the running kernel, its clock, and a name for people.
+"""Host identity from the host name, the kernel's boot id and the time namespace.
 
-Machines of one name exist (images, containers, virtual machines), and so do several
-names on one machine (containers, emulated hosts). What matters differs from use to use:
+Host names alone are unreliable. Different machines can have the same name (images,
+containers, virtual machines), and one machine can have several names (containers,
+emulated hosts). Three notions of identity are therefore used:
 
-- *Clock.* The monotonic clock counts from a kernel's boot, and a Linux time namespace
-  shifts it. Ranks that agree in boot, namespace and name share it; all others compare.
-- *Host.* Who has a link, memory and GPUs in common: one name on one running kernel.
-- *Machine.* Whose cores are the same ones: one running kernel, whatever the names.
+- *Clock.* The monotonic clock counts from boot and is shifted by Linux time namespaces.
+  Ranks with the same boot id, time namespace and host name share a clock. All other
+  ranks must measure their clock offsets.
+- *Host.* Ranks with the same name and boot id share a network link, memory and GPUs.
+- *Machine.* Ranks with the same boot id share CPU cores, whatever their host names.
 """
 
 import platform
@@ -21,23 +23,23 @@ BOOT = Path("/proc/sys/kernel/random/boot_id")
 TIME, PROCESSES = Path("/proc/self/ns/time"), Path("/proc/self/ns/pid")
 
 COPY = re.compile(r" \(\d+\)$")
-"""What `names` appends to the name of a second host, and of those after it."""
+"""Pattern of the suffix that `names` appends to duplicate host names."""
 
 MOST = 100_000
-"""Hosts in a range of names; a longer one is no list of hosts."""
+"""Maximum length of a range in a host list; longer ranges are not expanded."""
 
 
 class Host(Struct, frozen=True):
-    """Where a process runs.
+    """The identity of the host on which a process runs.
 
     Attributes
     ----------
     name : str
-        Of the host, for people; others may have it, too.
+        Host name, for display; not necessarily unique.
     kernel : str
-        Tells the running kernel from all others; empty where nothing does.
+        Boot id of the running kernel; empty if unavailable.
     time : str
-        The time namespace; empty where the kernel has none.
+        The time namespace; empty if the kernel has none.
     """
 
     name: str
@@ -46,12 +48,12 @@ class Host(Struct, frozen=True):
 
 
 def here(name: str = "") -> Host:
-    """Return where this process runs; `name` is what MPI calls it, if it was asked."""
+    """Return this process's host; `name` is the MPI processor name, if known."""
     return Host(name or platform.node(), kernel(), namespace(TIME))
 
 
 def kernel() -> str:
-    """Return what tells this running kernel from all others; empty if nothing does."""
+    """Return the boot id of the running kernel; empty if unavailable."""
     try:
         return BOOT.read_text(encoding="utf-8").strip()
     except OSError:
@@ -59,19 +61,19 @@ def kernel() -> str:
 
 
 def namespace(path: Path) -> str:
-    """Return the namespace that a link below ``/proc`` leads to; empty without any."""
+    """Return the target of a namespace link in ``/proc``; empty if unavailable."""
     with suppress(OSError):
         return str(path.readlink())
     return ""
 
 
 def names(hosts: Iterable[Host]) -> list[str]:
-    """Return one name per host: the second host called ``a`` is ``a (2)``.
+    """Return a unique host name per rank; a second host named ``a`` becomes ``a (2)``.
 
     Parameters
     ----------
     hosts : iterable of Host
-        Of every rank, in order.
+        The host of each rank, in rank order.
     """
     kernels: dict[str, list[str]] = {}
     found = []
@@ -85,11 +87,11 @@ def names(hosts: Iterable[Host]) -> list[str]:
 
 
 def clocks(hosts: Iterable[Host]) -> list[int]:
-    """Return the number of the clock that every rank reads, counted in their order.
+    """Return the index of each rank's clock, numbered in order of first appearance.
 
-    The name counts, too: virtual machines that go on from one snapshot have one boot
-    id. Where the kernel is not known every rank has a clock of its own, since to
-    compare two readings of one clock does no harm.
+    The host name is compared too, because virtual machines restored from one snapshot
+    share a boot id. If the boot id is unknown, every rank gets its own index, since
+    measuring the offset between two readers of the same clock is harmless.
     """
     numbers: dict[object, int] = {}
     return [
@@ -99,9 +101,9 @@ def clocks(hosts: Iterable[Host]) -> list[int]:
 
 
 def same(written: str, name: str) -> bool:
-    """Tell whether a name that a user wrote means the host called `name`.
+    """Return whether a user-supplied name refers to the host called `name`.
 
-    Case does not matter, and a short name means the host of any domain.
+    The comparison ignores case, and a short name matches that host in any domain.
     """
     one, other = (
         COPY.sub("", text).strip().rstrip(".").casefold() for text in (written, name)
@@ -111,12 +113,12 @@ def same(written: str, name: str) -> bool:
 
 
 def unknown(written: Iterable[str], names: Sequence[str]) -> list[str]:
-    """Return which of the names that a user wrote mean none of these hosts."""
+    """Return the user-supplied names that match none of the given hosts."""
     return [word for word in written if not any(same(word, name) for name in names)]
 
 
 def in_list(text: str) -> list[str]:
-    """Return the names in a list as Slurm writes it: ``"n[01-03,7],login"``."""
+    """Expand a Slurm host list such as ``"n[01-03,7],login"`` into host names."""
     found = []
     for word in re.findall(r"(?:[^,\[]|\[[^\]]*\])+", text):
         head, _, rest = word.partition("[")
@@ -126,7 +128,7 @@ def in_list(text: str) -> list[str]:
 
 
 def _counted(numbers: str) -> list[str]:
-    """Return ``["01", "02", "03", "7"]`` for ``"01-03,7"``, and one "" for nothing."""
+    """Expand ``"01-03,7"`` to ``["01", "02", "03", "7"]``, and ``""`` to ``[""]``."""
     found = []
     for part in numbers.split(","):
         first, _, last = part.partition("-")

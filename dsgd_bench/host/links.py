@@ -1,7 +1,7 @@
-"""What the links between hosts can carry: rates from the machine file, and traffic.
+"""Link bandwidths from the machine file, and the transfer times that they imply.
 
-A host has one link, as fast out as in, and both ways at once. Ranks of one host share
-it, and need none among themselves.
+Each host has one symmetric, full-duplex link, which its ranks share. Intra-node traffic
+does not use the link.
 """
 
 from collections.abc import Mapping
@@ -21,30 +21,30 @@ Floats = NDArray[np.float64]
 BITS = 8
 
 TCP_HEADERS, FRAME_HEADER = 52, 14
-"""Bytes of every frame: IP and TCP with time stamps, and what Ethernet adds to it."""
+"""Header bytes per frame: IP plus TCP with timestamps, and Ethernet."""
 
 PREFIXES = ((1e9, "Gbit/s"), (1e6, "Mbit/s"), (1e3, "kbit/s"))
 
 
 def payload(provenance: Mapping[str, Any]) -> float:
-    """Return the part of the bytes of a run's frames that TCP carries for its user."""
+    """Return the fraction of a full frame that is TCP payload, given the run's MTU."""
     mtu = (fact(provenance, "links") or {}).get("mtu", ETHERNET_MTU)
     return float((mtu - TCP_HEADERS) / (mtu + FRAME_HEADER))
 
 
 @dataclass(frozen=True)
 class Links:
-    """The links of a run.
+    """The link bandwidths of the hosts in a run.
 
     Attributes
     ----------
     hosts : tuple of str
         The host of every rank.
     rate : float
-        Bit/s of every host's link, each way.
+        Default bandwidth of a host's link, in bit/s per direction.
     others : mapping of str to float
-        Bit/s of the hosts whose links differ, by the names that the user wrote; see
-        `dsgd_bench.host.identity.same` for which hosts those mean.
+        Per-host overrides in bit/s, keyed by user-supplied names. See
+        `dsgd_bench.host.identity.same` for how the names are matched.
     """
 
     hosts: tuple[str, ...]
@@ -53,7 +53,7 @@ class Links:
 
     @classmethod
     def of(cls, provenance: Mapping[str, Any]) -> "Links | None":
-        """Return the links that a trace tells of; None where it does not."""
+        """Return the links recorded in a trace's provenance, or None if absent."""
         links, names = fact(provenance, "links"), fact(provenance, "hosts")
         if not links or not links.get("rate") or not isinstance(names, list | tuple):
             return None
@@ -61,7 +61,7 @@ class Links:
 
     @property
     def label(self) -> str:
-        """The rates in words: "200 Mbit/s, host3 20 Mbit/s"."""
+        """The bandwidths as text, such as "200 Mbit/s, host3 20 Mbit/s"."""
         words = [
             f"{host} {_rate(rate)}"
             for host in sorted(set(self.hosts))
@@ -70,29 +70,29 @@ class Links:
         return ", ".join([_rate(self.rate), *words])
 
     def slower(self, factor: float) -> "Links":
-        """Return the same links at a `factor`-th of their rates."""
+        """Return the links with all bandwidths divided by `factor`."""
         others = {host: rate / factor for host, rate in self.others.items()}
         return replace(self, rate=self.rate / factor, others=others)
 
     @property
     def unknown(self) -> list[str]:
-        """The names that the user wrote and that mean no host of the run."""
+        """The user-supplied names that match no host of the run."""
         return identity.unknown(self.others, self.hosts)
 
     def _other(self, host: str) -> float | None:
-        """Return what the user said of one host; the fullest name counts."""
+        """Return a host's bandwidth override, if any; the longest match wins."""
         meant = [name for name in self.others if identity.same(name, host)]
         meant.sort(key=len)
         return self.others[meant[-1]] if meant else None
 
     @property
     def uneven(self) -> bool:
-        """Whether the hosts of the ranks have links of different rates."""
+        """Whether the hosts have links of different bandwidths."""
         return len(set(self._rates.tolist())) > 1
 
     @property
     def _rates(self) -> Floats:
-        """Byte/s of every rank's host."""
+        """The link bandwidth of each rank's host, in bytes per second."""
         found = {host: self._other(host) for host in set(self.hosts)}
         bits = [
             self.rate if found[host] is None else found[host] for host in self.hosts
@@ -101,38 +101,38 @@ class Links:
 
     @property
     def _together(self) -> NDArray[np.bool_]:
-        """Which pairs of ranks are on one host, shape (ranks, ranks)."""
+        """Mask of the rank pairs that share a host, shape (ranks, ranks)."""
         names = np.array(self.hosts)
         return np.asarray(names[:, None] == names[None, :])
 
     def busy(self, traffic: Floats) -> Floats:
-        """Return how long every rank's link needs for what all send each other.
+        """Return the time that each rank's link needs to carry a traffic matrix.
 
         Parameters
         ----------
         traffic : array of shape (ranks, ranks)
-            Bytes, from the rank of the row to that of the column.
+            Bytes sent from the row's rank to the column's rank.
 
         Returns
         -------
         array of shape (ranks,)
-            Seconds, of the direction that carries more.
+            Seconds for the busier of the two directions.
         """
         together = self._together
         crossing = np.where(together, 0.0, traffic)
-        out = together @ crossing.sum(axis=1)  # of all ranks of the host
+        out = together @ crossing.sum(axis=1)  # summed over the ranks of each host
         into = together @ crossing.sum(axis=0)
         return np.asarray(np.maximum(out, into) / self._rates)
 
     def apart(self, nbytes: float) -> Floats:
-        """Return the seconds of a message between each two ranks: the slower link's."""
+        """Return a message's transfer time for each rank pair, at the slower link."""
         rates = self._rates
         seconds = nbytes / np.minimum(rates[:, None], rates[None, :])
         return np.where(self._together, 0.0, seconds)
 
 
 def _rate(bits: float) -> str:
-    """Return a rate in words: "200 Mbit/s"."""
+    """Format a bandwidth with a suitable unit, such as "200 Mbit/s"."""
     for size, name in PREFIXES:
         if bits >= size:
             return f"{nearly(bits / size)} {name}"

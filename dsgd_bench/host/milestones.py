@@ -1,6 +1,6 @@
-"""When the first rank of a trial has passed each phase of its start and end.
+"""Timestamps of the start-up and shutdown phases of a trial, recorded by rank 0.
 
-``dsgd-bench bench startup`` asks for it with a variable; else nothing is written.
+They are written only if the variable `FILE` is set, as by ``dsgd-bench bench startup``.
 """
 
 import os
@@ -10,18 +10,18 @@ from pathlib import Path
 from dsgd_bench.host import environment
 
 FILE = "DSGD_BENCH_MILESTONES"
-"""Environment variable: the file that rank 0 writes them to."""
+"""Environment variable with the path of the file to which rank 0 appends timestamps."""
 
 
 def passed(phase: str) -> None:
-    """Note that this process has just ended a phase, if it is rank 0 and asked to."""
+    """Record the end of a phase, if this is rank 0 and recording is enabled."""
     if (path := os.environ.get(FILE)) and not environment.started_rank():
         with Path(path).open("a", encoding="utf-8") as file:
             file.write(f"{phase} {time.time()}\n")
 
 
 def read(path: Path, began: float) -> dict[str, float]:
-    """Return the seconds of every phase in a file, the first one since `began`."""
+    """Return each phase's duration in seconds; the first phase starts at `began`."""
     seconds: dict[str, float] = {}
     for line in path.read_text(encoding="utf-8").splitlines():
         phase, _, at = line.rpartition(" ")

@@ -1,7 +1,7 @@
-"""What the network devices of this host say they have sent and received.
+"""Byte counters of this host's network devices, read from ``/sys`` (Linux only).
 
-A check on the books from outside: what a trace claims was sent must have crossed some
-device, unless ranks share a host or the claim is wrong. Linux only, read from ``/sys``.
+They are an independent check of the traffic recorded in a trace: every byte sent
+between ranks on different hosts must appear in some device's counter.
 """
 
 import math
@@ -18,27 +18,27 @@ INFINIBAND = "32"
 """The kernel's number for InfiniBand in a device's ``type`` (ARPHRD_INFINIBAND)."""
 
 LANES = 4
-"""An InfiniBand port counts words of four bytes, one per lane of a 4x link."""
+"""InfiniBand port counters are in units of four bytes, one per lane of a 4x link."""
 
 
 def read(devices: Path = DEVICES, adapters: Path = ADAPTERS) -> tuple[float, float]:
-    """Return the bytes that this host has sent and received since it was started.
+    """Return the bytes that this host has sent and received since boot.
 
-    All ranks of one host read the same counters. Counted are the physical devices, or,
-    where there is none (virtual machines, containers, emulated hosts), all but the
-    loopback: bridges and bonds would count their members' bytes again. To these come
-    the ports of InfiniBand adapters, whose transfers never pass the kernel; devices for
-    IP over such a port are left out, as its own counters include them.
+    All ranks on a host read the same counters. Only physical devices are counted,
+    because bridges and bonds would count their members' bytes again. If there are none
+    (virtual machines, containers, emulated hosts), all devices except loopback are
+    counted. InfiniBand ports are added, because their transfers bypass the kernel.
+    IPoIB devices are then skipped, as the port counters already include their traffic.
 
     Parameters
     ----------
     devices, adapters : Path
-        Where the kernel shows network devices and InfiniBand adapters.
+        The sysfs directories of network devices and InfiniBand adapters.
 
     Returns
     -------
     tuple of float
-        Bytes out and in; NaN where the system does not tell.
+        Bytes sent and received; NaN if the counters are unavailable.
     """
     ports = sorted(adapters.glob("*/ports/*/counters"))
     found = [*_devices(devices, skip_infiniband=bool(ports))]

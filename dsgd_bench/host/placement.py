@@ -1,4 +1,4 @@
-"""Where every rank runs: host, cores that it may use, GPU, and who shares them."""
+"""Rank placement: each rank's host, CPU affinity and GPU, and core oversubscription."""
 
 import os
 import sys
@@ -15,30 +15,30 @@ TOPOLOGY = "/sys/devices/system/cpu/cpu{}/topology/thread_siblings_list"
 GPUS = Path("/proc/driver/nvidia/gpus")
 
 SHARED_CORES = "DSGD_BENCH_SHARED_CORES"
-"""Environment variable that says that ranks share cores where MPI cannot see it: on
-hosts that are emulated on one machine (``jobs/emulate/``)."""
+"""Environment variable that marks hosts emulated on one machine (``jobs/emulate/``),
+whose ranks share cores although MPI sees separate nodes."""
 
 
 class Place(msgspec.Struct, frozen=True, kw_only=True):
-    """Where one rank runs, as far as it knows by itself: see `here`.
+    """The placement of one rank, as determined locally by `here`.
 
     Attributes
     ----------
     host : str
-        Name of the computer, one that no other host of this job has.
+        Host name, unique within the job.
     cpus, cores : str
-        Hardware threads that it may use; the same as physical cores, each named by its
-        first hardware thread.
+        The hardware threads that the rank may use, and the corresponding physical
+        cores, each identified by its first hardware thread.
     quotas : dict of str to float
-        Cores that its control groups allow, by group (`cgroups.quotas`).
+        CPU quota in cores of each of its cgroups (`cgroups.quotas`).
     threads : int
-        That its linear algebra starts.
+        Number of BLAS threads.
     kernel : str
-        Which running one (see `identity`); empty where nothing tells.
+        Boot id of the running kernel (see `identity`); empty if unavailable.
     gpu : str
-        Which GPUs are visible; empty without ``CUDA_VISIBLE_DEVICES``.
+        The visible GPUs; empty if ``CUDA_VISIBLE_DEVICES`` is not set.
     emulated : bool
-        Whether the host is one of several on this machine.
+        Whether the host is one of several emulated on this machine.
     """
 
     host: str
@@ -52,14 +52,14 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Arranged(Place, frozen=True, kw_only=True):
-    """Where one rank runs, with its neighbors on the node: see `arrange`.
+    """The placement of one rank relative to the others, as computed by `arrange`.
 
     Attributes
     ----------
     node, node_rank, node_ranks : int
-        Number of its node, in the order of ranks; its number there, of how many.
+        Node index in rank order, node-local rank, and number of ranks on the node.
     shares : bool
-        Whether it shares a core.
+        Whether the rank's cores are oversubscribed.
     """
 
     node: int
@@ -69,7 +69,7 @@ class Arranged(Place, frozen=True, kw_only=True):
 
 
 def here(host: str) -> Place:
-    """Return where this process is; `host` is the name of the computer."""
+    """Return the placement of this process on the host named `host`."""
     allowed = cpus()
     return Place(
         host=host,
@@ -84,17 +84,17 @@ def here(host: str) -> Place:
 
 
 def read(written: Any) -> list[Arranged]:
-    """Return the places of ranks that a provenance has, by rank.
+    """Return the placements stored in a trace's provenance, in rank order.
 
     Parameters
     ----------
     written : list of dict or None
-        ``placement``, as any version wrote it; None in simulations.
+        The ``placement`` entry written by any version; None for simulations.
 
     Raises
     ------
     msgspec.ValidationError
-        If it is anything else.
+        If the entry is malformed.
     """
     return msgspec.convert(written or [], list[Arranged])
 
@@ -117,14 +117,14 @@ def core_of(cpu: int) -> int:
 
 
 def gpu(visible: str, folder: Path = GPUS) -> str:
-    """Return which GPUs are visible, with their PCI addresses where the driver tells.
+    """Describe the visible GPUs, with PCI addresses if the driver provides them.
 
     Parameters
     ----------
     visible : str
-        ``CUDA_VISIBLE_DEVICES``: numbers or unique names.
+        Value of ``CUDA_VISIBLE_DEVICES``: indices or UUIDs.
     folder : Path
-        Where the driver lists its devices by PCI address.
+        Directory in which the driver lists its devices by PCI address.
     """
     addresses: dict[str, str] = {}
     if visible and folder.is_dir():
@@ -142,12 +142,12 @@ def gpu(visible: str, folder: Path = GPUS) -> str:
 
 
 def arrange(places: Sequence[Place]) -> list[Arranged]:
-    """Return the places of all ranks, each knowing its neighbors on the node.
+    """Add node indices, node-local ranks and core sharing to the placements.
 
     Parameters
     ----------
     places : sequence of Place
-        From `here`, by rank.
+        The result of `here` for each rank, in rank order.
     """
     nodes: dict[str, list[int]] = defaultdict(list)
     for rank, place in enumerate(places):
@@ -167,11 +167,11 @@ def arrange(places: Sequence[Place]) -> list[Arranged]:
 
 
 def _sharing(places: Sequence[Place]) -> set[int]:
-    """Return which ranks share a core with others of their machine."""
+    """Return the ranks whose cores are oversubscribed, over all machines."""
     machines: dict[str, list[int]] = defaultdict(list)
     emulated = any(place.emulated for place in places)
     for rank, place in enumerate(places):
-        kernel = place.kernel or place.host  # containers share its cores
+        kernel = place.kernel or place.host  # containers on one kernel share cores
         machines["" if emulated else kernel].append(rank)
     sharing: set[int] = set()
     for ranks in machines.values():
@@ -188,18 +188,19 @@ def crowded(
     threads: Sequence[int] | None = None,
     quotas: Sequence[Mapping[str, float]] = (),
 ) -> set[int]:
-    """Return which ranks of one machine cannot have a core for each of their threads.
+    """Return the ranks of one machine that have fewer cores than threads.
 
-    Ranks with one set of cores share it; so do those whose sets overlap, all together.
+    Ranks with identical core sets are checked against that set. Ranks with overlapping
+    sets are also checked together against the union.
 
     Parameters
     ----------
     cores : sequence of sets of int
-        What each rank may use.
+        The cores that each rank may use.
     threads : sequence of int, optional
-        Threads of each rank; by default one.
+        Number of threads of each rank; defaults to one.
     quotas : sequence of mappings, optional
-        Cores that the control groups of each rank allow (`cgroups.quotas`).
+        The cgroup CPU quotas of each rank (`cgroups.quotas`).
     """
     threads = [1] * len(cores) if threads is None else threads
     found: set[int] = set()
@@ -228,14 +229,14 @@ def crowded(
 
 
 def _limits(quotas: Iterable[Mapping[str, float]]) -> dict[str, float]:
-    """Return every group that any rank is in, with its cores."""
+    """Return the CPU quota of every cgroup that contains any of the ranks."""
     return {group: cores for own in quotas for group, cores in own.items()}
 
 
 def usable(
     cores: Sequence[Collection[int]], quotas: Sequence[Mapping[str, float]] = ()
 ) -> float:
-    """Return how many cores the ranks of one machine have together.
+    """Return the total number of cores available to the ranks of one machine.
 
     Parameters
     ----------
@@ -245,7 +246,7 @@ def usable(
     found = [float(len(set().union(*cores)))]
     limits = _limits(quotas)
     found += [limits[group] for group in limits if all(group in own for own in quotas)]
-    if quotas and all(quotas):  # each has a tightest one; some may have it in common
+    if quotas and all(quotas):  # sum each rank's tightest quota, shared ones only once
         inner = {min(own, key=lambda group: own[group]) for own in quotas}
         found.append(sum(limits[group] for group in inner))
     least = min(found)
@@ -253,7 +254,7 @@ def usable(
 
 
 def compact(numbers: Iterable[int]) -> str:
-    """Return numbers as the kernel writes them: ``"0-3,8"``."""
+    """Format numbers in the kernel's CPU list format, such as ``"0-3,8"``."""
     words: list[str] = []
     first = last = -2
     for number in sorted(set(numbers)):
@@ -266,7 +267,7 @@ def compact(numbers: Iterable[int]) -> str:
 
 
 def spread(text: str) -> set[int]:
-    """Return the numbers of a text such as ``"0-3,8"``."""
+    """Parse a CPU list such as ``"0-3,8"``."""
     found: set[int] = set()
     for word in filter(None, text.split(",")):
         first, _, last = word.partition("-")
@@ -275,12 +276,12 @@ def spread(text: str) -> set[int]:
 
 
 def lines(places: Sequence[Place]) -> dict[str, str]:
-    """Return the map from ranks to cores in words, one entry per node.
+    """Describe the binding of ranks to CPUs and GPUs, with one entry per node.
 
     Parameters
     ----------
     places : sequence of Place
-        Of all ranks, by rank.
+        The placements of all ranks, in rank order.
     """
     nodes: dict[str, dict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
     for rank, place in enumerate(places):
@@ -300,7 +301,7 @@ def lines(places: Sequence[Place]) -> dict[str, str]:
 
 
 def summary(places: Sequence[Arranged]) -> str:
-    """Return nodes, ranks per node and sharing in a few words."""
+    """Summarize the node count, ranks per node and core sharing in one phrase."""
     counts = {place.node: place.node_ranks for place in places}
     sizes = sorted(set(counts.values()))
     ranks = f"{sizes[0]}" if len(sizes) == 1 else f"{sizes[0]} to {sizes[-1]}"

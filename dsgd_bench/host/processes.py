@@ -1,7 +1,8 @@
-"""Run a launcher to its end, and leave nothing behind whatever happens.
+"""Execution of an MPI launcher as a subprocess, with cleanup of all its descendants.
 
-A process group is not enough for that: MPICH gives every rank a session of its own. So
-all processes carry a mark in their environment, by which the stragglers are found.
+Killing the process group is not enough, because MPICH starts every rank in its own
+session. All processes of a launch therefore inherit a marker environment variable, by
+which leftover processes are found.
 """
 
 import codecs
@@ -26,11 +27,11 @@ MARK = shared_memory.LAUNCH
 """Environment variable that all processes of one launch share."""
 
 QUIET_LOOKS = 8
-"""Looks, 20 ms apart, that find no process of an ended launch; then there is none. One
-is enough where the launcher has ended as it should, after its ranks."""
+"""Number of consecutive empty process scans, 20 ms apart, after which a launch is
+considered gone. One suffices if the launcher exited cleanly, after its ranks."""
 
 HUNG = 2.0
-"""Seconds that a command which hangs has to end."""
+"""Seconds that a hung command is given to terminate before it is killed."""
 
 PR_SET_PDEATHSIG = 1
 LIBC = ctypes.CDLL(None) if sys.platform == "linux" else None
@@ -39,7 +40,7 @@ KEEP_SIZE, PUNCH_HOLE = 1, 2
 """Modes of fallocate."""
 
 GLANCE = 0.2
-"""Seconds between two looks at the log."""
+"""Polling interval for the command's output, in seconds."""
 
 CHUNK = 2**20
 """Bytes of output that are read at a time."""
@@ -56,29 +57,28 @@ def run(
     on_glance: Callable[[], None] | None = None,
     timeout: float = 5.0,
 ) -> int:
-    """Run a command to its end and return its exit status (-9: killed by signal 9).
+    """Run a command to completion and return its exit status (-N for signal N).
 
-    The command writes into a file in memory, so that nothing here can hold it up and
-    its last words are heard even if the disk is full; from there the log is written,
-    as far as it goes. When this process is interrupted (Ctrl-C, SIGTERM or SIGHUP) or
-    `on_line` or `on_glance` raises, all processes of the command are ended before the
-    exception goes on; a second interrupt only shortens that.
+    The command writes to an in-memory file, so it never blocks on this process and its
+    final output is seen even if the disk is full. The output is copied to `log` as far
+    as space permits. If this process is interrupted (Ctrl-C, SIGTERM or SIGHUP), or if
+    `on_line` or `on_glance` raises, all processes of the command are terminated before
+    the exception propagates. A second interrupt only shortens the grace period.
 
     Parameters
     ----------
     command : sequence of str
         Program and arguments.
     env : mapping
-        The whole environment of the command.
+        The complete environment of the command.
     log : Path
-        File that receives its standard output and error; what it held is lost.
+        File that receives standard output and standard error; it is overwritten.
     on_line : callable, optional
-        Called with every line of its output, without its end, soon after it was
-        written.
+        Called with each output line, without the newline, soon after it is written.
     on_glance : callable, optional
         Called several times a second; raises `HangError` if the command hangs.
     timeout : float
-        Seconds between asking a command to end and making it.
+        Grace period in seconds between SIGTERM and SIGKILL.
 
     Raises
     ------
@@ -105,33 +105,33 @@ def run(
 
 
 def _die_with_parent() -> None:
-    """Ask Linux for SIGTERM when dsgd-bench dies, however: then the launcher ends too.
+    """Have Linux send SIGTERM to the launcher if dsgd-bench dies for any reason.
 
-    Runs between fork and exec, so it only calls what was loaded before.
+    This runs between fork and exec, so it calls only code that is already loaded.
     """
     if LIBC is not None:
         LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
 class _Output:
-    """What a command prints: in memory, and from there into its log.
+    """A command's output, buffered in an in-memory file and copied to its log.
 
     Parameters
     ----------
     name : str
-        Of the command, for the error.
+        Name of the command, for error messages.
     log : Path
-        The log; what it held is lost.
+        The log file; it is overwritten.
 
     Attributes
     ----------
     sink : int
-        Descriptor that the command writes to.
+        File descriptor that the command writes to.
 
     Raises
     ------
     LaunchError
-        If the log cannot be made.
+        If the log cannot be created.
     """
 
     def __init__(self, name: str, log: Path) -> None:
@@ -151,27 +151,27 @@ class _Output:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self.read()  # what was printed while the command was ended
+        self.read()  # output written during termination
         self._file.close()
         self._log.close()
 
     def read(self) -> str:
-        """Return what was written since the last time, and copy it into the log."""
+        """Return the output since the last call, and append it to the log."""
         parts = []
-        # at a place, as the descriptor's own place is where the command writes
+        # pread leaves the file offset, which the command writes at, unchanged
         while part := os.pread(self.sink, CHUNK, self._place):
             self._place += len(part)
             parts.append(self._decoder.decode(part))
-            with suppress(OSError):  # it is full: then `on_line` at least hears it
+            with suppress(OSError):  # on a full disk, `on_line` still gets the output
                 self._log.write(part)
-        if parts and LIBC is not None:  # give the memory back
+        if parts and LIBC is not None:  # free the memory of the output already read
             begin, length = ctypes.c_long(0), ctypes.c_long(self._place)
             LIBC.fallocate(self.sink, PUNCH_HOLE | KEEP_SIZE, begin, length)
         return "".join(parts)
 
 
 def _in_memory() -> BinaryIO:
-    """Return a file without a name, in memory where the system can do that."""
+    """Return an anonymous file, in memory if the system supports it."""
     if hasattr(os, "memfd_create"):
         return os.fdopen(os.memfd_create("dsgd_bench_log"), "w+b")
     return tempfile.TemporaryFile()
@@ -188,7 +188,7 @@ def _start(
             stdout=sink,
             stderr=subprocess.STDOUT,
             start_new_session=True,
-            preexec_fn=_die_with_parent,  # noqa: PLW1509 (see there)
+            preexec_fn=_die_with_parent,  # noqa: PLW1509 (see its docstring)
         )
     except OSError as error:
         raise LaunchError(f"{command[0]} cannot be started: {error}") from error
@@ -204,7 +204,7 @@ def _follow(
     on_line: Listener,
     on_glance: Callable[[], None],
 ) -> int:
-    """Pass on complete lines until the process has ended; return its exit status."""
+    """Pass complete lines to `on_line` until the process exits; return its status."""
     begun = ""
     status = None
     while status is None:
@@ -221,10 +221,10 @@ def _follow(
 
 
 def _end(process: subprocess.Popen[bytes] | None, mark: str, timeout: float) -> None:
-    """Ask the command to end, wait, then kill all that carries its mark.
+    """Send SIGTERM to the command, wait, then kill every process with its marker.
 
-    There is no `process` if it was still being started when the interrupt came. One
-    that was stopped learns of SIGTERM only when it goes on.
+    `process` is None if the interrupt arrived during start-up. SIGCONT is sent too,
+    because a stopped process handles SIGTERM only after it resumes.
     """
     try:
         if process and process.poll() is None:
@@ -233,19 +233,19 @@ def _end(process: subprocess.Popen[bytes] | None, mark: str, timeout: float) -> 
             process.wait(timeout)
     except (subprocess.TimeoutExpired, ProcessLookupError):
         pass
-    finally:  # also where Ctrl-C came once more, and ended the waiting
+    finally:  # also runs if a second Ctrl-C interrupted the wait
         with _signals_wait():
             well = process is not None and process.returncode == 0
             _kill_marked(mark, 1 if well else QUIET_LOOKS)
             if process:
-                process.kill()  # for systems without /proc; nothing if it has ended
+                process.kill()  # for systems without /proc; a no-op if it has exited
                 process.wait()
 
 
 def _kill_marked(mark: str, quiet_looks: int = QUIET_LOOKS) -> None:
-    # Again and again, until none has been seen for a while: a process may have started
-    # another meanwhile, and shows no environment while it becomes another program. Not
-    # forever: one that hangs in a system call ends only when the system lets it.
+    # Repeat until several scans find nothing: a process may have forked meanwhile, and
+    # its environment is not visible during exec. The loop is bounded because a process
+    # in an uninterruptible system call cannot be killed until that call returns.
     looks = 0
     for _ in range(100):
         strays = _marked(mark)
@@ -259,15 +259,15 @@ def _kill_marked(mark: str, quiet_looks: int = QUIET_LOOKS) -> None:
 
 
 def _marked(mark: str) -> list[int]:
-    """Return the processes on this host that carry the mark (none without /proc)."""
+    """Return the PIDs on this host that have the marker; empty without /proc."""
     return [process for process, found in _marks() if found == mark]
 
 
 def _marks() -> Iterator[tuple[int, str]]:
-    """Yield every process on this host that carries a mark, and that mark."""
+    """Yield (PID, marker) for every process on this host that has a marker."""
     begin = f"{MARK}=".encode()
     for entry in list(Path("/proc").glob("[0-9]*")):
-        # Processes of other users cannot be read; others end while one looks.
+        # Other users' processes are unreadable, and any process may exit mid-scan.
         with suppress(OSError):
             for variable in (entry / "environ").read_bytes().split(b"\0"):
                 if variable.startswith(begin):
@@ -275,15 +275,15 @@ def _marks() -> Iterator[tuple[int, str]]:
 
 
 def _numbered_by() -> str:
-    """Return what tells the processes that have numbers here from those elsewhere."""
+    """Return the boot id and PID namespace within which local PIDs are valid."""
     return f"{identity.kernel()}.{identity.namespace(identity.PROCESSES)[5:-1]}"
 
 
 def _end_orphans() -> None:
-    """End what is left of launches on this host whose dsgd-bench was killed.
+    """Kill leftover processes of launches on this host whose dsgd-bench was killed.
 
-    Their launchers are asked to end then, but one of Intel MPI once left a process that
-    took a whole core for good.
+    Their launchers receive SIGTERM in that case, but Intel MPI's launcher can leave a
+    process behind that occupies a core indefinitely.
     """
     for mark in {mark for _, mark in _marks()}:
         starter, _, rest = mark.partition("-")
@@ -294,14 +294,14 @@ def _end_orphans() -> None:
 
 @contextmanager
 def _signals_interrupt() -> Iterator[None]:
-    """Let SIGTERM and SIGHUP raise KeyboardInterrupt, as SIGINT does."""
+    """Make SIGTERM and SIGHUP raise KeyboardInterrupt, as SIGINT does."""
     with _handlers(signal.default_int_handler, signal.SIGTERM, signal.SIGHUP):
         yield
 
 
 @contextmanager
 def _signals_wait() -> Iterator[None]:
-    """Let signals interrupt when the block is done: nothing is left half killed."""
+    """Defer interrupts until the block ends, so that cleanup always completes."""
     came: list[int] = []
     note = lambda number, _: came.append(number)  # noqa: E731
     with _handlers(note, signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -312,13 +312,13 @@ def _signals_wait() -> Iterator[None]:
 
 @contextmanager
 def _handlers(handler: "signal._HANDLER", *numbers: int) -> Iterator[None]:
-    """Handle some signals in another way during a ``with`` block."""
+    """Install a handler for the given signals during a ``with`` block."""
     if threading.current_thread() is not threading.main_thread():
         yield  # only the main thread may set handlers, and only it is interrupted
         return
     before = {}
     for number in numbers:
-        if signal.getsignal(number) != signal.SIG_IGN:  # nohup wants to be left alone
+        if signal.getsignal(number) != signal.SIG_IGN:  # respect nohup
             before[number] = signal.signal(number, handler)
     try:
         yield

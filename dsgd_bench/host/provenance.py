@@ -1,7 +1,7 @@
-"""What a number depends on besides the trial: host, software, environment, commit.
+"""Provenance of a run: host, software versions, environment variables and Git commit.
 
-Everything here is read without MPI; the fabric adds what only it knows, such as the
-library version and the thread level granted.
+This module does not use MPI. The fabric adds MPI details, such as the library version
+and the provided thread level.
 """
 
 import json
@@ -35,43 +35,43 @@ PREFIXES = (
     "I_MPI_", "MPI4PY_", "UCX_", "FI_", "CUDA_", "CUPY_", "NCCL_", "OMP_", "MKL_",
     "OPENBLAS_", "HDF5_", "LOADEDMODULES", "LD_LIBRARY_PATH",
 )  # fmt: skip
-"""Beginnings of the environment variables that are recorded."""
+"""Name prefixes of the environment variables that are recorded."""
 
 SECRET = re.compile(
     r"KEY|TOKEN|SECRET|PASS(WORD|WD|PHRASE)|CREDENTIAL|COOKIE|JWT|AUTH", re.IGNORECASE
 )
 LOGIN = re.compile(r"(?<=://)\S+(?=@)")
 WITHHELD, UNSET = "(withheld)", "unset"
-"""What is shown of a setting that may be secret, and of one that is not there."""
+"""Placeholders for a value that may be secret, and for a missing setting."""
 
 
 class Host(msgspec.Struct, frozen=True):
-    """What is known of this computer and of its load.
+    """Hardware, resource limits and load of this host.
 
     Attributes
     ----------
     name, kernel_id : str
-        Of the computer, and what tells its running kernel from all others; two
-        containers on one computer may have two names.
+        Host name and kernel boot id. Two containers on one machine share the boot id
+        but may have different names.
     cpu : str
-        The model of its processors.
+        CPU model.
     cpus_allowed : list of int
         Hardware threads that this process may use.
     cores_allowed : int
-        Physical cores that they belong to.
+        Number of physical cores that those threads belong to.
     cpu_quota : float or None
-        Processors' worth of time that a control group grants; None without a limit.
+        The cgroup CPU quota in cores; None if unlimited.
     smt_active, governor : str or None
-        As the kernel says it: ``"1"`` for several threads per core; how frequencies
-        are chosen.
+        As reported by the kernel: ``"1"`` if simultaneous multithreading is active, and
+        the CPU frequency governor.
     memory_bytes : int
-        Of the computer.
+        Total physical memory.
     memory_limit : int or None
-        Bytes that a control group grants.
+        The cgroup memory limit in bytes.
     kernel : str
-        Name and release of the operating system's.
+        Name and release of the operating system kernel.
     load_average : (float, float, float)
-        Processes that want to run, over 1, 5 and 15 minutes.
+        Load average over 1, 5 and 15 minutes.
     """
 
     name: str
@@ -89,16 +89,16 @@ class Host(msgspec.Struct, frozen=True):
 
 
 class Software(msgspec.Struct, frozen=True):
-    """Versions of interpreter and packages, the BLAS, and the MPI that is loaded.
+    """Versions of Python, packages and BLAS, and the loaded MPI library.
 
     Attributes
     ----------
     python, executable : str
         Version and path of the interpreter.
     packages : dict of str to str
-        Version of every one of `PACKAGES` that is installed.
+        Version of each installed distribution in `PACKAGES`.
     blas : str
-        Name and version of what NumPy was built with.
+        Name and version of the BLAS library that NumPy was built with.
     libmpi : str or None
         Path of the MPI library, once it is loaded.
     """
@@ -111,14 +111,14 @@ class Software(msgspec.Struct, frozen=True):
 
 
 class Commit(msgspec.Struct, frozen=True):
-    """The state of a checkout: its commit's hash, and whether files differ from it."""
+    """The state of a Git checkout: its commit hash, and whether it is dirty."""
 
     hash: str | None
     dirty: bool
 
 
 class Provenance(msgspec.Struct, frozen=True):
-    """What `collect` finds; `time_utc` is when. `environment` are the variables."""
+    """The record that `collect` builds, with the time of collection in `time_utc`."""
 
     time_utc: str
     host: Host
@@ -128,10 +128,10 @@ class Provenance(msgspec.Struct, frozen=True):
 
 
 def collect() -> dict[str, Any]:
-    """Return the `Provenance` of this process as it is in a trace: ready for JSON.
+    """Return the `Provenance` of this process as a JSON-ready dict for the trace.
 
-    Values that this computer does not tell are None. The fabric and the trial add what
-    they know, and readers take what there is: earlier versions wrote other names.
+    Unavailable values are None. The fabric and the trial add further entries. Readers
+    must tolerate missing keys, because earlier versions used other names.
     """
     found = Provenance(
         time_utc=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
@@ -144,7 +144,7 @@ def collect() -> dict[str, Any]:
 
 
 def host() -> Host:
-    """Return what is known of this computer and of its load."""
+    """Return the hardware, resource limits and load of this host."""
     cpu = "/sys/devices/system/cpu"
     return Host(
         name=platform.node(),
@@ -163,26 +163,25 @@ def host() -> Host:
 
 
 def cores() -> int:
-    """Return how many physical cores this process may use.
+    """Return the number of physical cores that this process may use.
 
-    Hardware threads of one core count once: two ranks on one core are two ranks that
-    share it.
+    The hardware threads of a core count as one, because ranks on them share the core.
     """
     topology = "/sys/devices/system/cpu/cpu{}/topology/thread_siblings_list"
     return len({_line(topology.format(cpu)) or cpu for cpu in _cpus()})
 
 
 def usable_cores() -> float:
-    """Return how many cores this process may use: not more than its quota allows.
+    """Return the number of cores that this process may use, capped by its CPU quota.
 
-    A number with a fraction where a control group says so; see `cgroups`.
+    The result is fractional if the cgroup quota is; see `cgroups`.
     """
     quota = cgroups.tightest(cgroups.quotas())
     return cores() if quota is None else min(cores(), quota)
 
 
 def software() -> Software:
-    """Return versions of interpreter and packages, the BLAS, and the MPI loaded."""
+    """Return the versions of Python, packages and BLAS, and the loaded MPI library."""
     blas = np.show_config(mode="dicts")["Build Dependencies"]["blas"]
     return Software(
         python=platform.python_version(),
@@ -194,15 +193,15 @@ def software() -> Software:
 
 
 def commit(folder: Path | None = None) -> Commit | None:
-    """Return hash and state of the checkout that holds the package, None outside one.
+    """Return the state of the package's Git checkout, or None if it is not in one.
 
     Parameters
     ----------
     folder : Path, optional
-        Folder of the package.
+        Directory that contains ``provenance.py``; defaults to this module's.
     """
     folder = folder or Path(__file__).parent
-    # An environment inside somebody else's checkout is not part of it.
+    # A virtual environment inside an unrelated checkout is not tracked by it.
     if _git(folder, "ls-files", "--error-unmatch", "provenance.py") is None:
         return None
     return Commit(
@@ -211,13 +210,13 @@ def commit(folder: Path | None = None) -> Commit | None:
     )
 
 
-@cache  # what is loaded stays as it was, whatever becomes of the files meanwhile
+@cache  # the loaded code stays the same even if the checkout changes later
 def _loaded_commit() -> Commit | None:
     return commit()
 
 
 def recorded_variables(variables: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Return the variables that change a measurement, their secrets withheld.
+    """Return the variables that can affect a measurement, with secrets redacted.
 
     Parameters
     ----------
@@ -233,7 +232,7 @@ def recorded_variables(variables: Mapping[str, str] | None = None) -> dict[str, 
 
 
 def settings(machine: msgspec.Struct) -> dict[str, Any]:
-    """Return what is set in a machine file, by the dotted names of its keys."""
+    """Return the settings of a machine file, keyed by dotted name."""
     flat: dict[str, Any] = {}
     waiting = [("", msgspec.to_builtins(machine))]
     while waiting:
@@ -247,7 +246,7 @@ def settings(machine: msgspec.Struct) -> dict[str, Any]:
 
 
 def setting(key: str, flat: Mapping[str, Any]) -> str:
-    """Return one of `settings` as one line of text, withheld where it may be secret."""
+    """Format one entry of `settings` as a single line, redacting possible secrets."""
     if key not in flat:
         return UNSET
     if SECRET.search(key):
@@ -256,7 +255,7 @@ def setting(key: str, flat: Mapping[str, Any]) -> str:
 
 
 def texts(machine: msgspec.Struct) -> dict[str, str]:
-    """Return all `settings` of a machine file as text, each as `setting` has it."""
+    """Return all `settings` of a machine file, each formatted by `setting`."""
     flat = settings(machine)
     return {plain(key): setting(key, flat) for key in flat}
 
@@ -295,7 +294,7 @@ def _line(path: str) -> str | None:
 
 @cache
 def _versions() -> dict[str, str]:
-    from importlib import metadata  # it imports much, and only rank 0 needs it
+    from importlib import metadata  # slow to import, and only rank 0 needs it
 
     versions = {}
     for name in PACKAGES:

@@ -1,12 +1,14 @@
-"""Shared memory of ranks that were killed: whose it was, and its removal.
+"""Cleanup of the shared-memory files that killed ranks leave in ``/dev/shm``.
 
-MPI libraries make files in ``/dev/shm`` and unlink them in the end; a killed rank never
-gets there. So each rank leaves a note beside them: first that it begins, then which
-files it has mapped. Whoever comes next, the process that started the ranks or the next
-rank on that host, looks for notes of the dead, and removes what they name and no living
-process uses. Nothing is known by its name alone, which others' files have, too, with
-one exception: a rank that died within ``MPI_Init``, or while it allocated a window,
-could not name the file that its library was making (see `sweep`).
+MPI libraries create files in ``/dev/shm`` and unlink them at exit, which a killed rank
+never reaches. Each rank therefore writes a record (`Note`) to the same directory at
+start-up, and later adds the files that it has mapped. The launching process, or the
+next rank on that host, finds the records of dead ranks and removes the listed files
+that no live process uses.
+
+Files are not identified by name alone, because other jobs use the same name patterns.
+The exception is a rank that died in ``MPI_Init`` or while allocating a window, and so
+could not record the file that its library was creating (see `sweep`).
 """
 
 import atexit
@@ -28,7 +30,7 @@ SHM = Path("/dev/shm")
 MIB = 2**20
 
 NOTE = "dsgd-bench-rank-"
-"""How the names of notes begin; the number of the process follows."""
+"""File name prefix of a rank's record; the PID follows."""
 
 TRANSIENT = (
     "mpich_shar_tmp*",
@@ -39,51 +41,51 @@ TRANSIENT = (
     "Intel_MPI_*",
     "ucx_shm_posix_*",
 )
-"""Files that MPICH, Open MPI, Intel MPI and UCX make at any time, for every window, and
-unlink as soon as the ranks of the host have mapped them."""
+"""Files that MPICH, Open MPI, Intel MPI and UCX create for each window, at any time,
+and unlink as soon as the ranks on the host have mapped them."""
 
 LASTING = ("mpich_shm_*", "sm_segment.*", "vader_segment.*")
-"""Files that MPICH and Open MPI 5 and 4 make in ``MPI_Init``, and keep to the end."""
+"""Files that MPICH and Open MPI 5 and 4 create in ``MPI_Init`` and keep until exit."""
 
 LAUNCH = "DSGD_BENCH_LAUNCH"
-"""Environment variable that all processes of a launch share: number of the process that
-started it, then what distinguishes its launches."""
+"""Environment variable shared by all processes of a launch: the PID of the launching
+process, followed by a suffix that is unique to the launch."""
 
 SESSION = "PMIX_SERVER_TMPDIR"
-"""Variable in which Open MPI's launcher names its folder of temporary files."""
+"""Variable in which Open MPI's launcher passes its temporary session directory."""
 
 SESSIONS = ("ompi.", "prte.")
-"""How the names of such folders begin."""
+"""Name prefixes of session directories."""
 
 STARTING = 10.0
-"""Seconds after a rank's beginning in which ``MPI_Init`` makes its files."""
+"""Seconds after a rank's start within which ``MPI_Init`` creates its files."""
 
 PF_EXITING = 0x4
-"""The kernel's flag of a process that runs no more, but may still hold its memory."""
+"""Kernel flag of a process that is exiting but may still hold its memory."""
 
 ALL_PROCESSES = "pid:[4026531836]"
-"""The first process namespace of a kernel: from there all its processes are seen."""
+"""The kernel's initial PID namespace, from which all processes are visible."""
 
 READABLE = 2**16
-"""Bytes of a note that are read; ours have far fewer."""
+"""Maximum size of a record in bytes; genuine records are much smaller."""
 
 
 @dataclass(frozen=True)
 class Note:
-    """What a rank says of itself.
+    """A rank's record of its identity and its shared-memory files.
 
     Attributes
     ----------
     process, started : int
-        Its number, and when it started, in the kernel's ticks: numbers come again.
+        The PID and the start time in clock ticks, which guards against PID reuse.
     kernel, processes, time : str
-        Where those mean something: the running kernel, and two namespaces.
+        The boot id, PID namespace and time namespace in which those values are valid.
     session : str
-        Folder of temporary files of the launcher, if it has one that only it uses.
+        The launcher's private session directory, if it has one.
     files : list of (str, int, int) or None
-        Path, device and inode of the shared memory it uses; None before that is known.
+        Path, device and inode of each shared-memory file in use; None until known.
     ended : bool
-        Whether its program came to an end, so that its library makes no more files.
+        Whether the program has finished, so that its MPI library creates no more files.
     """
 
     process: int
@@ -97,7 +99,7 @@ class Note:
 
 
 def left(folder: Path = SHM) -> int | None:
-    """Return the bytes that are free in ``/dev/shm``; None if there is none."""
+    """Return the free bytes in ``/dev/shm``, or None if it does not exist."""
     try:
         found = os.statvfs(folder)
     except OSError:
@@ -106,7 +108,7 @@ def left(folder: Path = SHM) -> int | None:
 
 
 def short_of(need: int, there: int, folder: Path = SHM) -> str:
-    """Say that shared memory of `need` bytes has no room where so many are free."""
+    """Return the error text for needing `need` bytes when only `there` are free."""
     return (
         f"need about {need / MIB:.0f} MiB of shared memory, and {folder} has "
         f"{there / MIB:.1f} MiB left: make it larger (docker run --shm-size, mount -o "
@@ -115,14 +117,14 @@ def short_of(need: int, there: int, folder: Path = SHM) -> str:
 
 
 def begin(folder: Path = SHM) -> None:
-    """Note that this process is about to become a rank; sweep after those before it."""
+    """Clean up after dead ranks, and write the initial record of this rank."""
     sweep(folder)
     _write(None, folder)
     atexit.register(_forget, os.getpid(), folder, os.environ.get(LAUNCH, ""))
 
 
 def record(folder: Path = SHM, *, ended: bool = False) -> None:
-    """Note what this rank has mapped, and if it `ended`; nothing if it never began."""
+    """Update this rank's record with its mapped files, if `begin` has created one."""
     if _place(os.getpid(), folder).exists():
         _write(sorted(_mapped(os.getpid(), folder)), folder, ended=ended)
 
@@ -132,25 +134,25 @@ def _write(
 ) -> None:
     state = _state(os.getpid())
     if state is None:
-        return  # without /proc nothing could be told from anything
+        return  # without /proc, processes and their files cannot be identified
     here = identity.here()
     pids = identity.namespace(identity.PROCESSES)
     session = os.environ.get(SESSION, "")
     note = Note(
         os.getpid(), state[1], here.kernel, pids, here.time, session, files, ended
     )
-    with suppress(OSError):  # no such folder, or no room in it: then without
+    with suppress(OSError):  # best effort: the directory may be missing or full
         place = _place(note.process, folder)
-        # Padded, not truncated: a rank killed in between would leave an empty note.
+        # Pad instead of truncating, so that a kill cannot leave an empty record.
         with os.fdopen(os.open(place, os.O_WRONLY | os.O_CREAT, 0o644), "wb") as file:
             file.write(json.dumps(asdict(note)).encode().ljust(place.stat().st_size))
 
 
 def _forget(process: int, folder: Path, launch: str) -> None:
-    """Remove the note of a rank that ends well, where nobody waits for its end.
+    """Remove a rank's record at normal exit, unless the launching process is local.
 
-    The MPI library unlinks its files after this, and may be killed before: where the
-    process that started the ranks is on this host, it looks when they are dead.
+    The MPI library unlinks its files later and may be killed before it does. If the
+    launching process is on this host, the record is kept for its final `sweep`.
     """
     starter = launch.partition("-")[0]
     waiting = starter.isdigit() and _state(int(starter)) is not None
@@ -164,23 +166,23 @@ def _forget(process: int, folder: Path, launch: str) -> None:
 
 
 def sweep(folder: Path = SHM) -> list[str]:
-    """Remove what dead ranks of this user left on this host, and their notes.
+    """Remove the leftover files and records of this user's dead ranks on this host.
 
-    A file is removed if a note names it and no process has it mapped or open. If a rank
-    was killed, so are this user's `TRANSIENT` files that are newer than its note and
-    that no process uses, and, if it had named nothing yet, such `LASTING` ones from the
-    seconds after its beginning; only where all processes of this machine are seen, and
-    so not in a container.
+    A file is removed if a record lists it and no process has it mapped or open. If a
+    rank was killed, this user's unused `TRANSIENT` files that are newer than its record
+    are removed too. If it had not listed any files yet, so are unused `LASTING` files
+    from the `STARTING` seconds after its start. These two rules apply only if all
+    processes of the machine are visible, and therefore not in a container.
 
     Parameters
     ----------
     folder : Path
-        Where shared memory is.
+        The shared-memory directory.
 
     Returns
     -------
     list of str
-        What was removed, notes aside.
+        The removed paths, excluding the records.
     """
     dead = [(place, note) for place, note in _notes(folder) if not _lives(note)]
     left = set().union(*(_left_by(place, note, folder) for place, note in dead))
@@ -201,16 +203,16 @@ def sweep(folder: Path = SHM) -> list[str]:
 
 
 def end_session(launcher: int, temporary: str) -> None:
-    """Remove the folder of temporary files of a launcher that was killed.
+    """Remove the session directory of a launcher that was killed.
 
-    It may have died before any of its ranks could note that folder.
+    The launcher may have died before any of its ranks could record that directory.
 
     Parameters
     ----------
     launcher : int
-        Number of the process, a child of this one that has been waited for.
+        PID of the launcher, a child of this process that has already been reaped.
     temporary : str
-        Its ``TMPDIR``; empty for the usual one.
+        The launcher's ``TMPDIR``; empty for the default.
     """
     for begin in SESSIONS:
         session = Path(temporary or tempfile.gettempdir()) / f"{begin}{launcher}"
@@ -220,9 +222,9 @@ def end_session(launcher: int, temporary: str) -> None:
 
 
 def _notes(folder: Path) -> Iterator[tuple[Path, Note]]:
-    """Yield the notes of this user's ranks whose numbers mean something here."""
+    """Yield this user's records from the current boot and PID namespace."""
     here = identity.kernel(), identity.namespace(identity.PROCESSES)
-    for place in list(folder.glob(NOTE + "*")):  # the caller may leave early
+    for place in list(folder.glob(NOTE + "*")):  # the caller may stop iterating early
         with suppress(OSError, ValueError, TypeError):
             status = place.lstat()
             if status.st_uid != os.getuid() or status.st_size > READABLE:
@@ -236,12 +238,12 @@ def _notes(folder: Path) -> Iterator[tuple[Path, Note]]:
 
 
 def sees_all_processes() -> bool:
-    """Say whether ``/proc`` shows the whole machine, as it does not in a container."""
+    """Return whether ``/proc`` shows all processes, unlike in a container."""
     return identity.namespace(identity.PROCESSES) == ALL_PROCESSES
 
 
 def lives(process: int) -> bool:
-    """Say whether a process of this number runs here."""
+    """Return whether a process with this PID is running."""
     state = _state(process)
     return state is not None and state[0] not in "ZX"
 
@@ -250,12 +252,12 @@ def _lives(note: Note) -> bool:
     state = _state(note.process)
     if state is None or state[0] in "ZX":
         return False
-    # Another time namespace counts the start from another moment.
+    # Start times from different time namespaces are not comparable.
     return identity.here().time != note.time or state[1] == note.started
 
 
 def _left_by(place: Path, note: Note, folder: Path) -> set[tuple[str, int, int]]:
-    """Return what of a dead rank is still there."""
+    """Return the files of a dead rank that still exist."""
     found = {
         (path, device, inode)
         for path, device, inode in note.files or ()
@@ -271,7 +273,7 @@ def _left_by(place: Path, note: Note, folder: Path) -> set[tuple[str, int, int]]
 def _made_after(
     place: Path, kinds: Iterable[str], seconds: float
 ) -> set[tuple[str, int, int]]:
-    """Return this user's files of these kinds from the `seconds` after a note."""
+    """Return this user's matching files modified within `seconds` after a record."""
     found = set()
     for path in [one for kind in kinds for one in place.parent.glob(kind)]:
         with suppress(OSError):  # files of running jobs come and go
@@ -283,9 +285,9 @@ def _made_after(
 
 
 def _dead_session(note: Note) -> Path | None:
-    """Return the folder of a launcher that is dead: its number ends the folder's name.
+    """Return a dead launcher's session directory, whose name ends in its PID.
 
-    One that lives, or ended by itself, removes its folder.
+    A launcher that is still running, or exits normally, removes the directory itself.
     """
     path = Path(note.session)
     number = path.name.rpartition(".")[2]
@@ -303,7 +305,7 @@ def _place(process: int, folder: Path) -> Path:
 
 
 def _state(process: int) -> tuple[str, int] | None:
-    """Return a process's state and start in the kernel's ticks; None if it is gone."""
+    """Return a process's state and start time in clock ticks; None if it is gone."""
     try:
         words = (
             Path(f"/proc/{process}/stat")
@@ -328,7 +330,7 @@ def _processes() -> Iterable[int]:
 
 
 def _mapped(process: int, folder: Path) -> set[tuple[str, int, int]]:
-    """Return path, device and inode of what a process has mapped in `folder`."""
+    """Return (path, device, inode) of each file in `folder` that a process maps."""
     found = set()
     with suppress(OSError):
         for line in (
@@ -343,9 +345,10 @@ def _mapped(process: int, folder: Path) -> set[tuple[str, int, int]]:
 
 
 def _used(process: int) -> set[tuple[int, int]]:
-    """Return device and inode of what a process has open or mapped, files of all kinds.
+    """Return (device, inode) of every file that a process has open or mapped.
 
-    First what is open: a file is closed only once it is mapped.
+    Open files are read first: a file is closed only after it is mapped, so this order
+    cannot miss one.
     """
     found: set[Any] = set()
     with suppress(OSError):
