@@ -1,1 +1,1 @@
-"""Files and texts that others may have written: read, replaced and printed safely."""
+"""Safe reading, atomic writing and printing of untrusted files and text."""

@@ -1,10 +1,10 @@
-"""Text that is not ours, made safe for where it is shown.
+"""Escaping of untrusted text for terminals, Markdown, HTML and CSV.
 
-Names of files, reasons in a configuration, messages of other programs and whatever
-stands in a trace may hold line ends, escape sequences of terminals, marks that turn the
-direction of writing, or the markup of the place where they are shown. Each kind of
-output has its function here, and nothing foreign is shown without one. JSON needs none
-to be shown, as what is not ASCII is escaped there, but one to be read again: `utf8`.
+File names, strings from a configuration or a trace, and messages of other programs may
+contain line breaks, terminal escape sequences, bidirectional control characters, or
+markup. All such text must pass through the function for its output format. JSON output
+is safe to display, because non-ASCII characters are escaped, but needs `utf8` so that
+other parsers can read it.
 """
 
 import json
@@ -13,49 +13,49 @@ import unicodedata
 from typing import Any
 
 HIDDEN = {"Cc", "Cf", "Co", "Cs", "Zl", "Zp"}
-"""Unicode categories of what is not seen, or moves what is: controls, direction marks,
-halves of letters, ends of lines and paragraphs."""
+"""Unicode categories that are invisible or disturb the layout: control, format and
+private-use characters, surrogates, and line and paragraph separators."""
 
 FORMULA = ("=", "+", "-", "@")
-"""What a cell begins with that a spreadsheet takes for something to compute."""
+"""Leading characters that make a spreadsheet treat a cell as a formula."""
 
 _MARKDOWN = re.compile(r"[\\`*~|$]|(?<!\w)_|_(?!\w)|(?<=\])\(")
-"""Marks of Markdown within a line; an underscore between letters is none, and brackets
-are a link only if a parenthesis follows."""
+"""Inline Markdown syntax. An underscore inside a word is not markup, and brackets form
+a link only if a parenthesis follows."""
 
 _PARTS = re.compile(r"[\s,\[\]]+")
-"""What parts the words of a line for machines."""
+"""Field separators in machine-readable lines."""
 
 
 def plain(text: str) -> str:
-    r"""Return `text` as one line without anything unseen, which is written ``\x1b``."""
+    r"""Return `text` on one line, with invisible characters escaped as in ``\x1b``."""
     if text.isprintable():
         return text
     return "".join(map(_shown, text))
 
 
 def token(text: str) -> str:
-    """Return `text` as one word of a line for machines: no blank, bracket or comma."""
+    """Return `text` as a machine-readable token without spaces, brackets or commas."""
     return plain(_PARTS.sub("_", text))
 
 
 def markdown(text: str) -> str:
-    """Return `text` for a line of Markdown that shows it as it is: no HTML, no link."""
+    """Escape `text` so that Markdown renders it literally, without HTML or links."""
     shown = plain(text).replace("&", "&amp;").replace("<", "&lt;")
     return _MARKDOWN.sub(lambda found: "\\" + found[0], shown)
 
 
 def html(text: str) -> str:
-    """Return `text` for a page, between tags or in an attribute."""
-    import html as markup  # its tables are large, and ranks write no pages
+    """Escape `text` for HTML element content or an attribute value."""
+    import html as markup  # deferred: it loads large tables, and ranks write no HTML
 
     return markup.escape(plain(text))
 
 
 def cell(value: Any) -> Any:
-    """Return a text for CSV, which no spreadsheet computes; numbers are left alone.
+    """Escape a CSV cell against formula injection; non-strings are left unchanged.
 
-    A text that begins like a formula gets an apostrophe before it, as OWASP advises.
+    A string that starts like a formula is prefixed with an apostrophe, following OWASP.
     """
     if not isinstance(value, str):
         return value
@@ -64,10 +64,10 @@ def cell(value: Any) -> Any:
 
 
 def utf8(value: Any) -> Any:
-    """Return what JSON can hold with ``?`` for each byte that was not UTF-8.
+    """Return a JSON-compatible value with each invalid UTF-8 byte replaced by ``?``.
 
-    Python keeps such bytes of paths and variables as halves of letters, and writes them
-    as JSON that other readers, msgspec's among them, refuse.
+    Python represents such bytes in paths and environment variables as lone surrogates,
+    which other JSON parsers, including msgspec, reject.
     """
     text = json.dumps(value, ensure_ascii=False)
     return json.loads(text.encode("utf-8", errors="replace"))

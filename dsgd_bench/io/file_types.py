@@ -69,7 +69,7 @@ def describe(head: bytes) -> str:
 
 
 def decompressing(file: BinaryIO) -> BinaryIO:
-    """Return a decompressing stream for gzip, bzip2 and xz; any other file as it is."""
+    """Wrap a gzip, bzip2 or xz file in a decompressor; return others unchanged."""
     head = file.read(HEAD_BYTES)
     file.seek(0)
     for signature, module in COMPRESSIONS.items():
@@ -84,8 +84,8 @@ def decompress(content: bytes, limit: int) -> bytes:
     Raises
     ------
     ConfigError
-        If it is damaged or expands beyond `limit` bytes. The message follows the name
-        of the file.
+        If it is damaged or expands beyond `limit` bytes. The message is meant to follow
+        the file name.
     """
     if not content.startswith(tuple(COMPRESSIONS)):
         return content

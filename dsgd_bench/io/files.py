@@ -1,9 +1,8 @@
-"""Files that anybody may have put there: read only files, replace only files.
+"""Size-limited reads and atomic writes that accept only regular files.
 
-A FIFO, a device or a folder may lie where a file is expected, a name may be a link, a
-text may be in any encoding, and a disk may be full in the middle of a line. Whatever
-is read or written below a results folder, or under a name that a user gave, goes
-through here.
+A path may turn out to be a FIFO, a device, a directory or a symbolic link, text may be
+in any encoding, and the disk may fill up during a write. Files in a results folder and
+at user-supplied paths are read and written through this module.
 """
 
 import errno
@@ -16,16 +15,16 @@ from pathlib import Path
 from typing import BinaryIO
 
 SCRATCH = ".dsgd-bench-"
-"""What the name of a file begins with that is being written, until it is whole."""
+"""Name prefix of the temporary files used for atomic writes."""
 
 READ_LIMIT = 64 * 2**20
-"""Bytes of the largest file of text that is read."""
+"""Default size limit for reading a file, in bytes."""
 
 FULL = (errno.ENOSPC, errno.EDQUOT)
-"""Errors that say that nothing more can be written, by anyone or by this user."""
+"""Error numbers for a full disk and an exceeded quota."""
 
 BEGINNING, END = 2**10, 2**16
-"""Bytes of a file that are enough to know its kind, and to have its last lines."""
+"""Bytes to read from a file's start to identify it, and from its end for its tail."""
 
 KINDS = (
     (stat.S_ISDIR, "a folder"),
@@ -37,19 +36,19 @@ KINDS = (
 
 
 def read_bytes(path: Path, *, limit: int = READ_LIMIT) -> bytes:
-    """Return the content of a regular file; never wait for a FIFO or a device.
+    """Return the content of a regular file, without blocking on a FIFO or device.
 
     Parameters
     ----------
     path : Path
         The file, or a link to it.
     limit : int
-        Bytes that it may have.
+        Maximum file size in bytes.
 
     Raises
     ------
     OSError
-        If it cannot be read, is no regular file, or is larger than `limit`.
+        If the file is unreadable, is not a regular file, or is larger than `limit`.
     """
     with _opened(path) as file:
         content = file.read(limit + 1)
@@ -59,23 +58,23 @@ def read_bytes(path: Path, *, limit: int = READ_LIMIT) -> bytes:
 
 
 def read_text(path: Path, *, limit: int = READ_LIMIT) -> str:
-    """Return the text of a regular file; what is not UTF-8 in it becomes U+FFFD.
+    """Return the text of a regular file, replacing invalid UTF-8 with U+FFFD.
 
     Raises
     ------
     OSError
-        As `read_bytes`.
+        See `read_bytes`.
     """
     return read_bytes(path, limit=limit).decode("utf-8", errors="replace")
 
 
 def size(path: Path) -> int:
-    """Return the bytes of a regular file.
+    """Return the size of a regular file in bytes.
 
     Raises
     ------
     OSError
-        If there is no such file, or it is no regular one.
+        If the file is missing or is not a regular file.
     """
     found = path.stat()
     _refuse_other_kinds(path, found.st_mode)
@@ -83,24 +82,24 @@ def size(path: Path) -> int:
 
 
 def read_beginning(path: Path, *, nbytes: int = BEGINNING) -> str:
-    """Return the text at the beginning of a regular file, however large it is.
+    """Return the first `nbytes` bytes of a regular file of any size, as text.
 
     Raises
     ------
     OSError
-        If it cannot be read or is no regular file.
+        If the file is unreadable or is not a regular file.
     """
     with _opened(path) as file:
         return file.read(nbytes).decode("utf-8", errors="replace")
 
 
 def read_end(path: Path, *, nbytes: int = END) -> str:
-    """Return the text at the end of a regular file, however large it is.
+    """Return the last `nbytes` bytes of a regular file of any size, as text.
 
     Raises
     ------
     OSError
-        If it cannot be read or is no regular file.
+        If the file is unreadable or is not a regular file.
     """
     with _opened(path) as file:
         file.seek(max(0, os.fstat(file.fileno()).st_size - nbytes))
@@ -109,7 +108,7 @@ def read_end(path: Path, *, nbytes: int = END) -> str:
 
 @contextmanager
 def _opened(path: Path) -> Iterator[BinaryIO]:
-    # Looked at first: to open a device may already do something.
+    # Check before opening, because opening a device can have side effects.
     _refuse_other_kinds(path, path.stat().st_mode)
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     with os.fdopen(descriptor, "rb") as file:
@@ -118,46 +117,46 @@ def _opened(path: Path) -> Iterator[BinaryIO]:
 
 
 def write_bytes(path: Path, content: bytes) -> None:
-    """Write a file whole or not at all.
+    """Write a file atomically.
 
     Raises
     ------
     OSError
-        As `replacing`.
+        See `replacing`.
     """
     with replacing(path) as scratch:
         scratch.write_bytes(content)
 
 
 def write_text(path: Path, text: str) -> None:
-    """Write a text as UTF-8, whole or not at all.
+    """Write text to a file atomically, as UTF-8.
 
     Raises
     ------
     OSError
-        As `replacing`.
+        See `replacing`.
     """
     write_bytes(path, text.encode("utf-8", errors="replace"))
 
 
 @contextmanager
 def replacing(path: Path) -> Iterator[Path]:
-    """Write beside a file in a ``with`` block, and replace it when the block is done.
+    """Provide a temporary path that atomically replaces `path` after the block.
 
     Parameters
     ----------
     path : Path
-        The file; a link stays, and the file that it leads to is replaced.
+        The destination. A symbolic link is kept, and its target is replaced.
 
     Yields
     ------
     Path
-        Where to write; removed if the block raises.
+        A temporary path in the destination's directory; removed if the block raises.
 
     Raises
     ------
     OSError
-        If the file cannot be written, or if what lies there is no regular file.
+        If the destination cannot be written, or exists and is not a regular file.
     """
     place = _place(path)
     scratch = _beside(place)
@@ -173,14 +172,14 @@ def replacing(path: Path) -> Iterator[Path]:
 
 
 def no_room(error: BaseException, path: Path | None = None) -> str:
-    """Return what to do if an error says that a disk is full; else nothing.
+    """Return an error message with advice if `error` means a full disk, or else "".
 
     Parameters
     ----------
     error : BaseException
-        What was raised.
+        The exception to examine.
     path : Path, optional
-        What was being written; by default the file that the error names, if it does.
+        The file being written; defaults to the file name in the exception, if any.
     """
     if not isinstance(error, OSError) or error.errno not in FULL:
         return ""
@@ -192,13 +191,13 @@ def no_room(error: BaseException, path: Path | None = None) -> str:
 
 
 def check_writable(path: Path) -> None:
-    """See that a file can be written later; what it holds is kept.
+    """Check that a file can be written later, without changing its content.
 
     Raises
     ------
     OSError
-        If there is no folder for it, it cannot be written, the disk is full, or what
-        lies there is no regular file.
+        If its directory is missing, it is not writable, the disk is full, or it exists
+        and is not a regular file.
     """
     place = _place(path)
     with suppress(FileNotFoundError):
@@ -212,10 +211,10 @@ def check_writable(path: Path) -> None:
 
 
 def _place(path: Path) -> Path:
-    """Return where a name leads to; refuse what lies there and is no regular file."""
+    """Resolve a path, rejecting an existing target that is not a regular file."""
     try:
         place = path.resolve()
-    except RuntimeError:  # links in a circle, before Python 3.13
+    except RuntimeError:  # a symbolic link loop, before Python 3.13
         number = errno.ELOOP
         raise OSError(number, os.strerror(number), str(path)) from None
     refuse_other_kinds(path)
@@ -223,19 +222,19 @@ def _place(path: Path) -> Path:
 
 
 def refuse_other_kinds(path: Path) -> None:
-    """Refuse to write what is there and no file: a folder, a FIFO, a device, a socket.
+    """Reject a destination that is a directory, FIFO, device or socket.
 
     Raises
     ------
     OSError
-        If something else than a regular file, or a link to one, lies there.
+        If the path exists and is neither a regular file nor a link to one.
     """
     with suppress(FileNotFoundError):
         _refuse_other_kinds(path, path.stat().st_mode)
 
 
 def _beside(place: Path) -> Path:
-    # by chance, as numbers of processes come twice: on two hosts, in two containers
+    # The name is random because PIDs are not unique across hosts and containers.
     return place.with_name(f"{SCRATCH}{os.urandom(8).hex()}")
 
 

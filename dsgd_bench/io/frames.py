@@ -1,4 +1,4 @@
-"""The door to pandas and xarray, by which numbers leave for other people's programs."""
+"""Export of results to pandas and xarray, which are optional dependencies."""
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from xarray import Dataset
 
 Variable = tuple[tuple[str, ...], NDArray[Any], Mapping[str, str]]
-"""Dimensions, values, and what is said of them: ``units``, ``long_name``."""
+"""Dimensions, values and attributes (``units``, ``long_name``) of a variable."""
 
 
 def frame(columns: Mapping[str, NDArray[Any]], units: Mapping[str, str]) -> Any:
@@ -32,7 +32,7 @@ def frame(columns: Mapping[str, NDArray[Any]], units: Mapping[str, str]) -> Any:
 
 
 def dataset(variables: Mapping[str, Variable], facts: Mapping[str, Any]) -> "Dataset":
-    """Return variables as an `xarray.Dataset`, every one with its unit.
+    """Return variables as an `xarray.Dataset`, each with its unit.
 
     Raises
     ------

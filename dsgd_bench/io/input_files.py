@@ -20,7 +20,7 @@ MAX_HASHED_BYTES = 4 * 2**30
 """Larger inputs are identified by size and modification time instead of content."""
 
 MAX_DIRECTORY_FILES = 20_000
-"""Files in the largest directory that is hashed."""
+"""Maximum number of files in a directory that is hashed."""
 
 TIMESTAMP_RESOLUTION_SECONDS = 2.0
 """Two writes within this time may leave a file with the same timestamps."""
@@ -28,7 +28,7 @@ TIMESTAMP_RESOLUTION_SECONDS = 2.0
 _TRIAL_FOLDER = re.compile(r"[0-9a-f]{12}")
 
 _copies: dict[str, str] = {}
-"""Path as the study names it -> the copy that this process reads instead."""
+"""Maps a path as written in the study to the copy that this process reads instead."""
 
 
 class TooManyFilesError(OSError):

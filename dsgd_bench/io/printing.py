@@ -1,10 +1,12 @@
-"""All that is printed goes through here, or through the tables of `display`.
+"""Sanitized, fault-tolerant printing to standard output and standard error.
 
-Whatever is printed may hold foreign text, so every line is made safe by
-`foreign.plain`; a text of several lines is given line by line. What is printed for
-people must never end a measurement: letters that the output cannot take are replaced,
-and complaints that nobody can receive are dropped. Standard output is what a command is
-for, so that one fails, once, at the end of the command.
+All output goes through this module or through the tables of `display`. It may contain
+untrusted text, so every line is sanitized with `escape.plain`; multi-line text must be
+passed line by line.
+
+A printing failure must never abort a measurement. Characters that cannot be encoded are
+replaced, and diagnostics that cannot be written are dropped. Standard output carries
+the command's result, so a failure there is raised once, when the command ends.
 """
 
 import io
@@ -19,20 +21,20 @@ from dsgd_bench.io.escape import plain
 
 
 def prepare() -> None:
-    """Make standard output and error take every letter, and open them if closed.
+    """Reopen closed standard streams, and make them tolerate unencodable characters.
 
-    A closed one would be the next file that is opened, and receive what others print.
+    Otherwise the next file opened would reuse the closed descriptor and receive output.
     """
     for number in range(3):
         try:
             os.fstat(number)
         except OSError:
-            os.open(os.devnull, os.O_RDWR)  # the lowest number that is free: this one
-    # None: it was closed when Python started
+            os.open(os.devnull, os.O_RDWR)  # gets the lowest free descriptor: `number`
+    # A stream is None if it was closed when Python started.
     sys.stdout = sys.stdout or os.fdopen(1, "w", encoding="utf-8", closefd=False)
     sys.stderr = sys.stderr or os.fdopen(2, "w", encoding="utf-8", closefd=False)
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="replace")  # standard error does it by itself
+        sys.stdout.reconfigure(errors="replace")  # stderr already tolerates them
 
 
 def is_terminal() -> bool:
@@ -46,19 +48,19 @@ def line(text: str = "") -> None:
     Raises
     ------
     BrokenPipeError
-        If nobody reads it any more.
+        If the reader has closed the pipe.
     """
     with _until_the_end():
         print(plain(text))
 
 
 def lines(texts: Iterable[str]) -> None:
-    """Print lines on standard output, now: whatever happens next, they were printed.
+    """Print lines on standard output and flush it.
 
     Raises
     ------
     BrokenPipeError
-        As `line`.
+        See `line`.
     """
     for text in texts:
         line(text)
@@ -67,10 +69,10 @@ def lines(texts: Iterable[str]) -> None:
 
 
 def complain(text: str) -> None:
-    """Print one line on standard error, now, if it can be printed at all."""
+    """Print and flush one line on standard error, ignoring write errors."""
     try:
         print(plain(text), file=sys.stderr, flush=True)
-    except (OSError, ValueError):  # full, or closed meanwhile
+    except (OSError, ValueError):  # the disk is full, or the stream was closed
         silence(sys.stderr)
 
 
@@ -82,7 +84,7 @@ def stacks(error: BaseException) -> None:
 
 @contextmanager
 def _until_the_end() -> Iterator[None]:
-    """Put off what is wrong with standard output: first the command does its work."""
+    """Defer errors on standard output until `flush`, so the command can finish."""
     try:
         yield
     except BrokenPipeError:
@@ -93,16 +95,16 @@ def _until_the_end() -> Iterator[None]:
 
 
 _lost: list[OSError] = []
-"""Why standard output did not take what was printed."""
+"""Deferred errors from writing to standard output."""
 
 
 def flush() -> None:
-    """Send off what was printed, at the end of a command.
+    """Flush standard output at the end of a command.
 
     Raises
     ------
     OSError
-        If standard output did not take it, now or before.
+        If this or an earlier write to standard output failed.
     """
     if _lost:
         raise _lost.pop(0)
@@ -110,7 +112,7 @@ def flush() -> None:
 
 
 def silence(stream: TextIO) -> None:
-    """Let a stream that fails go nowhere, or Python fails with it when it ends."""
+    """Redirect a failing stream to the null device, so Python can exit cleanly."""
     with suppress(OSError, ValueError):
         nowhere = os.open(os.devnull, os.O_WRONLY)
         os.dup2(nowhere, stream.fileno())

@@ -1,9 +1,8 @@
-"""The folder of one trial: the names of its files, and what the marks among them say.
+"""Layout of a trial's folder: file names, and the marker files that give its status.
 
-All names are declared here and nowhere else, since the ranks that write a folder, the
-runs that resume or skip it, the report and a batch system's jobs must agree on them.
-They lay in six modules before, and two of them spelled the pattern of shards
-differently. The module knows neither trials nor HDF5: every verb may import it.
+All names are defined here, because the ranks, the runs that resume or skip a trial, the
+report and batch jobs must agree on them. The module depends on neither the trial record
+nor HDF5, so every command can import it.
 """
 
 import enum
@@ -16,31 +15,31 @@ from msgspec import Struct
 from dsgd_bench.io import files
 
 READY, ERROR, STOPPED = "READY", "ERROR", "STOPPED"
-"""Files by which a trial's folder tells how the trial ended."""
+"""Marker files that record how a trial ended."""
 
 JOB, LOG, TRACE = "job.json", "log.txt", "trace.h5"
-"""What was asked of the ranks, what they printed, and what they recorded."""
+"""The ranks' input, their printed output, and their merged trace."""
 
 LOCK, CLAIM = ".lock", ".claim"
-"""By which one process holds the folder: on one host, and among hosts."""
+"""The lock file (within a host) and lease file (across hosts) of the folder's owner."""
 
 CHECKPOINT = "checkpoint"
 CHECKPOINT_PART, CHECKPOINT_OLD = f"{CHECKPOINT}.part", f"{CHECKPOINT}.old"
-"""Folders: the last whole checkpoint, the one being written, the one it replaces."""
+"""Checkpoint folders: the last complete one, the one being written, the previous."""
 
 SHARDS = "rank-*.h5"
-"""What every rank records, or keeps in a checkpoint; for messages and for `glob`."""
+"""Glob pattern of the per-rank trace and checkpoint shards; also shown in messages."""
 
 RECORDS = re.compile(
     r"log\.txt|(\.?trace(-\d+)?|rank-\d{4,})\.h5"
     rf"|\.(claim-.*|clock-.*|probe)-\d+|{re.escape(files.SCRATCH)}[0-9a-f]+"
 )
-"""Names of the files that a run leaves in a trial's folder, `MARKS` and `JOB` aside;
-with a number of a process or beginning with a dot: while they were being written."""
+"""Pattern of the files that a run leaves in a trial's folder, except `MARKS` and `JOB`.
+Names that contain a PID or start with a dot are temporary files."""
 
 
 class Outcome(enum.StrEnum):
-    """What became of a trial, by its folder: a word, as reports print it."""
+    """The status of a trial according to its folder, as printed in reports."""
 
     FINISHED = "finished"
     FAILED = "failed"
@@ -57,36 +56,36 @@ MARKED = {
     ERROR: Outcome.FAILED,
     STOPPED: Outcome.STOPPED,
 }
-"""What each mark says; of several in one folder the first decides."""
+"""The outcome for each marker file, in order of precedence."""
 
 MARKS = frozenset(MARKED)
 BEGUN = MARKS | {JOB, TRACE}
-"""Names of which a folder has at least one if a trial was ever started there."""
+"""A folder in which a trial was ever started has at least one of these files."""
 
 
 def shard_of(folder: Path, rank: int) -> Path:
-    """Return where `rank` records its steps, or its part of a checkpoint."""
+    """Return the path of a rank's trace or checkpoint shard."""
     return folder / f"rank-{rank:04d}.h5"
 
 
 def shards_in(folder: Path) -> list[Path]:
-    """Return what ranks have left in a folder, in no order."""
+    """Return the shards in a folder, in arbitrary order."""
     return list(folder.glob(SHARDS))
 
 
 def rank_of(shard: Path) -> int | None:
-    """Return the rank whose number the name of a shard has; None if it has none."""
+    """Return the rank in a shard's file name, or None if the name has none."""
     number = shard.stem.removeprefix("rank-")
     return int(number) if number.isascii() and number.isdigit() else None
 
 
 class TrialFolder(Struct, frozen=True):
-    """The folder of one trial, whether it is there or not.
+    """The folder of one trial, which need not exist yet.
 
     Attributes
     ----------
     path : Path
-        Where it lies.
+        Path of the folder.
     """
 
     path: Path
@@ -96,52 +95,52 @@ class TrialFolder(Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """Its name: the id of the trial, or what an earlier version called it."""
+        """The folder name: the trial id, possibly as computed by an earlier version."""
         return self.path.name
 
     @property
     def ready(self) -> Path:
-        """The mark of a trial that has finished."""
+        """The marker file of a finished trial."""
         return self.path / READY
 
     @property
     def error(self) -> Path:
-        """The mark of a trial that has failed, which says why."""
+        """The marker file of a failed trial, which contains the reason."""
         return self.path / ERROR
 
     @property
     def stopped(self) -> Path:
-        """The mark of a trial that was stopped on purpose and will go on."""
+        """The marker file of a trial that was stopped in order to be continued."""
         return self.path / STOPPED
 
     @property
     def job(self) -> Path:
-        """What was asked of the ranks."""
+        """The job file that the ranks read."""
         return self.path / JOB
 
     @property
     def log(self) -> Path:
-        """What the ranks printed."""
+        """The log of the ranks' output."""
         return self.path / LOG
 
     @property
     def trace(self) -> Path:
-        """What the ranks recorded, merged."""
+        """The merged trace of all ranks."""
         return self.path / TRACE
 
     @property
     def lock(self) -> Path:
-        """By which one process of a host holds the folder."""
+        """The lock file, which excludes other processes on the same host."""
         return self.path / LOCK
 
     @property
     def claim(self) -> Path:
-        """By which one process of all hosts holds the folder."""
+        """The lease file, which excludes processes on other hosts."""
         return self.path / CLAIM
 
     @property
     def checkpoint(self) -> Path:
-        """Folder of the last whole checkpoint."""
+        """Folder of the last complete checkpoint."""
         return self.path / CHECKPOINT
 
     @property
@@ -151,12 +150,12 @@ class TrialFolder(Struct, frozen=True):
 
     @property
     def checkpoint_old(self) -> Path:
-        """Folder of the whole checkpoint that is being replaced."""
+        """Folder of the previous checkpoint while it is being replaced."""
         return self.path / CHECKPOINT_OLD
 
     @property
     def outcome(self) -> Outcome:
-        """What became of the trial by the marks alone, without a look at its trace."""
+        """The outcome according to the marker files, without reading the trace."""
         for mark, found in MARKED.items():
             if (self.path / mark).exists():
                 return found
@@ -164,7 +163,7 @@ class TrialFolder(Struct, frozen=True):
 
     @property
     def reason(self) -> str:
-        """Why the trial failed, or why that is not known; nothing if it did not."""
+        """The failure reason, or why it is unknown; empty if the trial did not fail."""
         try:
             return files.read_text(self.error).strip() or "no reason was given"
         except FileNotFoundError:
@@ -173,10 +172,10 @@ class TrialFolder(Struct, frozen=True):
             return f"{self.error} cannot be read ({error.strerror or error})"
 
     def records(self) -> list[Path]:
-        """Return the files that runs leave: marks, log, trace and shards.
+        """Return the files that runs produce: markers, log, trace and shards.
 
-        The job is not one of them: it says that what lies beside it is ours. Locks are
-        not either, since the command that asks holds the folder by them.
+        The job file is excluded, because it identifies the folder as dsgd-bench's. The
+        lock and lease are excluded, because the calling command holds them.
         """
         return [
             path
@@ -185,20 +184,20 @@ class TrialFolder(Struct, frozen=True):
         ]
 
     def fail(self, sentence: str) -> bool:
-        """Write why the trial failed; tell whether no rank had written it before."""
+        """Record the failure reason; return False if one was already recorded."""
         try:
             with self.error.open("x", encoding="utf-8", errors="replace") as file:
                 file.write(sentence + "\n")
         except FileExistsError:
             return False
         except OSError:
-            return True  # cannot be written: then at least it is printed
+            return True  # not writable, so let the caller at least print it
         return True
 
     def first_reason(self, sentence: str) -> str:
-        """Return the reason that was written first; write `sentence` if there is none.
+        """Return the first recorded failure reason, or record and return `sentence`.
 
-        An empty file is one that had no room when a rank wrote it.
+        An empty marker file means that the disk was full when a rank wrote it.
         """
         self.fail(sentence)
         with suppress(OSError):

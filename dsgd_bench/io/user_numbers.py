@@ -47,7 +47,7 @@ class Notation:
 
     @classmethod
     def infer(cls, cells: Iterable[str]) -> "Notation":
-        """Return the notation of the first cells that have only one reading."""
+        """Return the notation inferred from the first unambiguous cells."""
         decimal, grouped = "", False
         for cell in cells:
             if "," not in cell and "." not in cell:
@@ -59,12 +59,12 @@ class Notation:
         return cls(decimal, grouped)
 
     def plain(self, cell: str) -> str:
-        """Return a cell as a finite number that `float` reads.
+        """Return a cell as the text of a finite number that `float` can parse.
 
         Raises
         ------
         ValueError
-            If it is not a number or is ambiguous. The message follows the cell.
+            If it is not a number or is ambiguous. The message is appended to the cell.
         """
         decimal = self.decimal or "."
         text = _without_grouping(cell, decimal)

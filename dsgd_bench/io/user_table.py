@@ -1,6 +1,6 @@
-"""The reader of user tables: CSV and similar text from people and other programs.
+"""Parser for user-supplied tables in CSV and similar text formats.
 
-Error messages follow the name of the file.
+Error messages are phrased to be appended to the file name or to the quoted cell.
 """
 
 import csv
@@ -24,13 +24,13 @@ SEPARATORS = ",;\t"
 """Cell separators other than runs of spaces."""
 
 TITLE_LINES = 50
-"""Lines, not counting comments, in which the header is looked for."""
+"""Number of leading lines, excluding comments, that are searched for the header."""
 
 CELL_LINES = 20
-"""Lines that a quoted cell may span."""
+"""Maximum number of lines that a quoted cell may span."""
 
 SHOWN = 40
-"""Characters of a line or cell that a message quotes."""
+"""Maximum number of characters of a line or cell quoted in an error message."""
 
 
 @dataclass(frozen=True)
@@ -46,7 +46,7 @@ class Column:
     least, most : float
         The range of a number. An optional column may also hold 0.
     expected : str
-        The valid values, in words.
+        Description of the valid values, for error messages.
     optional : bool
         Whether cells, or the whole column, may be missing.
     """
@@ -64,7 +64,7 @@ class Column:
         Raises
         ------
         ValueError
-            If it is not a valid value. The message follows the cell.
+            If the value is invalid. The message is meant to follow the quoted cell.
         """
         value = float(text.replace(" ", ""))
         inside = self.least <= value <= self.most or (self.optional and value == 0)
@@ -205,7 +205,7 @@ def _as_header(at: int, line: str, layout: Layout) -> Header | None:
         places = list(zip(layout.columns, _places(names, layout), strict=True))
         if all(place is not None or column.optional for column, place in places):
             known = sum(place is not None for _, place in places)
-            # Split at spaces, a title such as "cables from A to B" has the names, too.
+            # A title such as "cables from A to B" also matches if split at spaces.
             if known > 1 and (separator != " " or _names_only(names, layout)):
                 while not names[-1]:
                     names.pop()
@@ -396,7 +396,7 @@ def label(cell: str) -> str:
     Raises
     ------
     ValueError
-        If the cell is neither. The message follows the cell.
+        If the cell is neither. The message is meant to follow the quoted cell.
     """
     text = unicodedata.normalize("NFC", cell).replace(" ", "").replace("\xa0", "")
     first, _, last = text.replace("\N{EN DASH}", "-").partition("-")

@@ -1,7 +1,7 @@
-"""Texts that a user wrote: UTF-8 of a limited size, and TOML of a limited depth.
+"""Reading of user-written text and TOML files, with limits on size and nesting depth.
 
-Whatever else lies under the name is refused in words that follow the name of the file:
-"is UTF-16: save it as UTF-8".
+Error messages are phrased to be appended to the file name, as in "is UTF-16: save it as
+UTF-8".
 """
 
 import codecs
@@ -18,18 +18,18 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files
 
 LIMIT = 2**20
-"""Bytes of the largest configuration that is read: much more than anybody writes."""
+"""Maximum size of a configuration file in bytes, far above any handwritten one."""
 
 SILENCE = 10.0
-"""Seconds without a word after which a pipe is given up."""
+"""Seconds without data after which reading from a pipe times out."""
 
 DEEPEST = 20
-"""Tables and lists within each other; no key of ours has more than five."""
+"""Maximum nesting depth of tables and lists; built-in keys need at most five levels."""
 
 LONGEST_KEY = 200
-"""Characters of a key."""
+"""Maximum length of a key, in characters."""
 
-MARKS = (  # those of UTF-32 first, which begin as those of UTF-16 do
+MARKS = (  # UTF-32 first, because its little-endian BOM starts with UTF-16's
     (codecs.BOM_UTF32_LE, "UTF-32"),
     (codecs.BOM_UTF32_BE, "UTF-32"),
     (codecs.BOM_UTF16_LE, "UTF-16"),
@@ -37,25 +37,25 @@ MARKS = (  # those of UTF-32 first, which begin as those of UTF-16 do
 )
 
 LONG_NUMBER = re.compile(r"[0-9][0-9_]{4299}")
-"""More digits than Python makes a whole number of."""
+"""Pattern of a number at Python's digit limit for converting a string to an integer."""
 
 SURROGATE = re.compile("[\ud800-\udfff]")
-"""What no text has; Python keeps bytes as such that are not UTF-8."""
+"""Surrogate code points, which Python uses to represent bytes that are not UTF-8."""
 
 DEEP = re.compile(r"(?:[\[{]\s*(?:[\w.\"-]+\s*=\s*)?){50}")
-"""Fifty brackets, one in the other."""
+"""Pattern of fifty nested brackets."""
 
 HEADER = re.compile(r"^[ \t]*\[+([^\[\]\n]+)\]+[ \t]*$", re.MULTILINE)
 KEY = re.compile(r"^[ \t]*([^\s=#\[\]]+)[ \t]*=", re.MULTILINE)
 
 
 def read(path: Path, *, limit: int = LIMIT) -> str:
-    """Return the text of a regular file, or of a pipe that a shell made for us.
+    """Return the text of a regular file, or of an anonymous pipe from the shell.
 
     Raises
     ------
     ConfigError
-        If it cannot be read, is too large, or is no text in UTF-8.
+        If the file cannot be read, is too large, or is not UTF-8 text.
     """
     return decode(_content(path, limit))
 
@@ -74,7 +74,7 @@ def read_data(path: Path, *, limit: int = LIMIT) -> str:
 def read_export(path: Path, *, limit: int = LIMIT) -> str:
     """Return the text of a table, which may also be UTF-16, UTF-32 or Windows-1252.
 
-    Numbers and separators are ASCII in other code pages too, so taking those for
+    Numbers and separators are ASCII in other code pages too, so decoding those as
     Windows-1252 only changes the spelling of names.
 
     Raises
@@ -92,7 +92,7 @@ def read_export(path: Path, *, limit: int = LIMIT) -> str:
         if b"\0" in content or _binary_type(content):
             raise
         text = content.removeprefix(codecs.BOM_UTF8).decode("cp1252", errors="replace")
-    return text.replace("\ufeff", "")  # concatenated files have several marks
+    return text.replace("\ufeff", "")  # concatenated files have several BOMs
 
 
 def _content(path: Path, limit: int) -> bytes:
@@ -101,7 +101,7 @@ def _content(path: Path, limit: int) -> bytes:
         return _drained(path, limit) if pipe else files.read_bytes(path, limit=limit)
     except OSError as error:
         raise ConfigError(f"cannot be read: {error.strerror or error}") from None
-    except ValueError as error:  # no name has a NUL character
+    except ValueError as error:  # the path contains a NUL character
         raise ConfigError(f"cannot be read: {error}") from None
 
 
@@ -118,19 +118,19 @@ def _binary_type(content: bytes) -> str:
 
 
 def is_there(path: Path) -> bool:
-    """Say whether something lies at `path`; where no name can be like that, nothing."""
+    """Return whether `path` exists, treating an invalid path as missing."""
     with suppress(OSError, ValueError):  # too long, or a NUL character in it
         return path.exists()
     return False
 
 
 def decode(content: bytes) -> str:
-    """Return the text that `content` is in UTF-8; a mark at its beginning is left out.
+    """Decode UTF-8 content, dropping a leading byte order mark.
 
     Raises
     ------
     ConfigError
-        If it is another encoding, or has a character that no text has.
+        If the content is binary, is in another encoding, or contains NUL.
     """
     for mark, name in MARKS:
         if content.startswith(mark):
@@ -156,18 +156,18 @@ def decode(content: bytes) -> str:
 
 
 def is_utf_8(text: str) -> bool:
-    """Say whether a word or a name that the system gave us was UTF-8."""
+    """Return whether an argument or file name from the OS was valid UTF-8."""
     return not SURROGATE.search(text)
 
 
 def toml(text: str) -> dict[str, Any]:
-    """Return the table that a text in TOML is.
+    """Parse TOML text into a table.
 
     Raises
     ------
     ConfigError
-        If it is not UTF-8, not TOML, has a number that is none for this program, or
-        values that lie too deep within each other.
+        If the text is not UTF-8 or not valid TOML, has an integer with too many digits,
+        or is nested too deeply.
     """
     import tomllib  # ranks read no TOML
 
@@ -177,7 +177,7 @@ def toml(text: str) -> dict[str, Any]:
         table = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(f"is not TOML: {error}{_toml_hint(text, error)}") from None
-    except ValueError:  # from Python's whole numbers
+    except ValueError:  # Python's limit on the digits of an integer
         raise ConfigError(
             f"has a number of thousands of digits{_found(LONG_NUMBER, text)}: give it "
             "less than 20"
@@ -214,12 +214,12 @@ def _toml_hint(text: str, error: Exception) -> str:
 
 
 def flat(table: dict[str, Any]) -> dict[str, Any]:
-    """Return a table as it is, if nothing in it lies too deep, and no key is too long.
+    """Return a table unchanged after checking its nesting depth and key lengths.
 
     Raises
     ------
     ConfigError
-        If it does, or is.
+        If the depth exceeds `DEEPEST`, or a key is longer than `LONGEST_KEY`.
     """
     for names, depth in _walk(table):
         if depth > DEEPEST:
@@ -240,7 +240,7 @@ def _deep(where: str) -> ConfigError:
 
 
 def _walk(table: dict[str, Any]) -> Iterator[tuple[tuple[str, ...], int]]:
-    """Yield keys and depth of every table and list, without calling itself."""
+    """Yield the key path and depth of every table and list, without recursion."""
     left: list[tuple[tuple[str, ...], int, Any]] = [((), 0, table)]
     while left:
         names, depth, value = left.pop()
@@ -257,7 +257,7 @@ def _walk(table: dict[str, Any]) -> Iterator[tuple[tuple[str, ...], int]]:
 
 
 def _found(pattern: re.Pattern[str], text: str) -> str:
-    """Say where a pattern is found, by line and key."""
+    """Describe the key and line at which a pattern first matches; empty if none."""
     match = pattern.search(text)
     if match is None:
         return ""
@@ -278,7 +278,7 @@ def _line(before: str) -> int:
 
 
 def _drained(path: Path, limit: int) -> bytes:
-    """Return all that comes through a pipe until its writers have closed it."""
+    """Read from a pipe until all its writers have closed it."""
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         poll = select.poll()
