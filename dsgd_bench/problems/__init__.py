@@ -1,4 +1,4 @@
-"""Problems: data and model behind the loss and gradient of one flat vector."""
+"""Training problems: the loss and gradient of a model stored as one flat vector."""
 
 from collections.abc import Callable, Mapping
 from functools import cache
@@ -31,15 +31,15 @@ PROBLEMS = Offers[Callable[..., Problem]](
     },
     adopted,
 )
-"""Every problem by its kind, imported when it is asked for; its settings are its
+"""Registry of problems by kind, imported lazily. The settings of a problem are its
 keyword-only arguments."""
 
 NOT_SETTINGS = ("seed", "dtype", "device")
-"""Arguments that every problem has, and that a trial gives elsewhere."""
+"""Arguments of every problem that come from other fields of the trial."""
 
 
 def settings(kind: str) -> Keys:
-    """Return type and default of every setting of one kind of problem.
+    """Return the type and default of each setting of one kind of problem.
 
     Raises
     ------
@@ -51,28 +51,28 @@ def settings(kind: str) -> Keys:
     return dict(_settings_of(PROBLEMS[kind]))
 
 
-@cache  # thousands of trials ask
+@cache  # called for each of thousands of trials
 def _settings_of(problem: Callable[..., Problem]) -> Keys:
     keys = settings_of(problem)
     return {name: key for name, key in keys.items() if name not in NOT_SETTINGS}
 
 
 def make(spec: ProblemSpec, seed: int, *, device: Host = HOST) -> Problem:
-    """Build the problem of a trial: the same on every rank.
+    """Build the problem of a trial, identically on every rank.
 
     Parameters
     ----------
     spec : ProblemSpec
-        Its kind, element type and settings.
+        Kind, dtype and settings of the problem.
     seed : int
         Seed of the trial.
     device : Host
-        Where it computes: its data and models lie there.
+        Device that stores the data and models and runs the computation.
 
     Raises
     ------
     ConfigError
-        For an unknown kind or setting, or a value that cannot be.
+        If the kind or a setting is unknown, or a value is invalid.
     """
     known = settings(spec.kind)
     for name in spec.settings:
@@ -86,7 +86,7 @@ def make(spec: ProblemSpec, seed: int, *, device: Host = HOST) -> Problem:
 
 
 def _use(name: str, known: Mapping[str, object]) -> str:
-    """Say what was probably meant by `name`, and what may be used instead."""
+    """Return the end of an error message: the closest match and the valid names."""
     from difflib import get_close_matches  # ranks never need it
 
     near = get_close_matches(name, known, n=1)

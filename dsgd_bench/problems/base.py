@@ -1,4 +1,4 @@
-"""What a problem is: data and a model, seen as loss and gradient of one flat vector."""
+"""The `Problem` protocol: loss and gradient of a flat parameter vector."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -11,30 +11,30 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
 
 DTYPES = ("float32", "float64")
-"""Names of the element types that a model may have."""
+"""Names of the supported model dtypes."""
 
 LARGEST = 2 * 2**30
-"""Bytes of generated data, which every rank holds whole."""
+"""Maximum size of generated data in bytes; every rank holds a full copy."""
 
 Ready = Callable[[slice], None]
-"""Called with each part of a gradient once it is final, the end of the model first."""
+"""Callback that receives each finished slice of a gradient, last slice first."""
 
 
 @dataclass(frozen=True)
 class Evaluation:
-    """How good a model is.
+    """Loss and accuracy of a model.
 
     Attributes
     ----------
     loss : float
-        Mean loss over the training samples, or over the sample of them that was asked
-        for, regularization included; infinite or NaN for a model that has diverged.
+        Mean loss over the training set or the requested subsample, including
+        regularization. Infinite or NaN if the model has diverged.
     accuracy : float
-        Share of the held-out samples that are classified correctly, in [0, 1]; NaN
-        where the problem has no classes.
+        Fraction of the held-out samples that are classified correctly, in [0, 1].
+        NaN if the problem has no classes.
     error : float
-        Standard error of the loss as an estimate of that over all training samples; 0
-        where it is exact.
+        Standard error of `loss` as an estimate of the loss on the full training set.
+        0 if the loss is exact.
     """
 
     loss: float
@@ -43,28 +43,28 @@ class Evaluation:
 
 
 class Problem(Protocol):
-    """Loss and gradient of one flat model; a pure function of its settings and seed.
+    """Loss and gradient of a flat model, determined by the settings and the seed.
 
-    Model and gradient lie where the problem was told to compute, on the host or on a
-    GPU, and so do its data; the numbers of samples come from the host. Random numbers
-    are drawn on the host: they are the same wherever it computes.
+    The model, the gradient and the data are stored on the problem's device (the host
+    or a GPU). Sample indices are passed in host memory. Random numbers are drawn on
+    the host, so they do not depend on the device.
 
     Attributes
     ----------
     dimension : int
-        Elements of the model.
+        Number of model parameters.
     dtype : numpy.dtype
-        Element type of model and gradient.
+        Element type of the model and the gradient.
     samples : int
-        Training samples of the whole data set: one epoch.
+        Size of the full training set, which is one epoch.
     held : int or None
-        Samples that are held out; None where a formula evaluates models, without data.
+        Number of held-out samples, or None if evaluation uses no held-out set.
     labels : NDArray[numpy.int64] or None
-        Class of each training sample, shape (samples,); None without classes.
+        Class of each training sample, shape (samples,), or None without classes.
     data_bytes : int
-        Size of the data, which every rank holds whole.
+        Size of the data in bytes. Every rank holds a full copy.
     optimum : float or None
-        Lowest training loss, where it is known.
+        Minimum training loss, if known.
     """
 
     dimension: int
@@ -76,14 +76,14 @@ class Problem(Protocol):
 
     @property
     def labels(self) -> NDArray[np.int64] | None:
-        """Class of each training sample; see above."""
+        """Class of each training sample, or None if the problem has no classes."""
 
     @property
     def shapes(self) -> Sequence[tuple[int, ...]]:
-        """Those of the parameters that lie in a model one after the other."""
+        """Shapes of the parameter tensors, in their order in the flat model."""
 
     def initial(self) -> Array:
-        """Return the first model as a new array: the same on every rank."""
+        """Return the initial model, identical on every rank, as a new array."""
 
     def gradient(
         self,
@@ -92,45 +92,47 @@ class Problem(Protocol):
         out: Array,
         ready: Ready | None = None,
     ) -> float:
-        """Write the mean gradient over some training samples into `out`.
+        """Write the mean gradient over a mini-batch into `out`.
 
-        Nothing of the model's size is allocated, nor, after the first call with a
-        batch size, anything of the batch's. A diverged model gives infinities or NaN.
-        Whether NumPy warns of that is set around a whole run: in every call it would
-        take 4 us. On return everything is complete, on a GPU, too.
+        The method allocates no model-sized arrays, and allocates batch-sized arrays
+        only on the first call with each batch size. A diverged model produces
+        infinities or NaN. NumPy's floating-point warnings are configured once per run,
+        because doing so in every call would cost 4 us. All work, including GPU work,
+        is complete on return.
 
         Parameters
         ----------
         x : Array
-            Model, shape (dimension,); read only.
+            Model, shape (dimension,). Not modified.
         indices : NDArray[numpy.intp]
-            Training samples, each in ``range(samples)``; repetitions count. The range
-            is the caller's promise and not checked.
+            Indices of training samples. A repeated index counts each time. The caller
+            must ensure that they are in ``range(samples)``; this is not checked.
         out : Array
-            Receives the gradient, shape (dimension,).
+            Output for the gradient, shape (dimension,).
         ready : callable, optional
-            Called with every part of the gradient, disjoint slices of `out` from its
-            end to its start, as soon as it will not change any more; on a GPU the
-            kernels that write it were started before, on this thread's stream. A
-            problem whose gradient comes all at once calls it once.
+            Called with disjoint slices of `out`, from its end to its start, as soon
+            as each slice is final. On a GPU, the kernels that write the slice have
+            already been launched on this thread's stream. A problem that computes the
+            whole gradient at once calls it once.
 
         Returns
         -------
         float
-            Mean loss over those samples.
+            Mean loss over the mini-batch.
         """
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
-        """Evaluate some models; called while no clock runs, so it may allocate.
+        """Evaluate models outside the timed region, where allocation is allowed.
 
         Parameters
         ----------
         models : sequence of array of shape (dimension,)
-            Read only. Evaluated together, they share each block of samples while it is
-            in the cache.
+            Not modified. Models that are evaluated together reuse each block of
+            samples while it is in the cache.
         sample : int
-            Training samples that losses are estimated on, always the same ones; 0, or
-            as many as there are: all of them. Accuracies are of all that are held out.
+            Size of the fixed training subsample on which losses are estimated. With 0
+            or the size of the training set, all samples are used. Accuracy always
+            uses the full held-out set.
         """
 
 
@@ -139,38 +141,40 @@ class Stackable(Problem, Protocol):
     """A problem that computes the gradients of many models in one call, on the host."""
 
     def work_bytes(self, count: int) -> int:
-        """Return the bytes of intermediate results of a gradient of `count` samples."""
+        """Return the workspace size in bytes for a gradient of `count` samples."""
 
     def gradients(
         self, models: Array, batches: NDArray[np.intp], out: Array
     ) -> NDArray[np.float64]:
-        """Do for every row what `gradient` does; for virtual time, so it may allocate.
+        """Compute `gradient` for each row of `models`.
+
+        Only simulations call this method, so it may allocate.
 
         Parameters
         ----------
         models : array of shape (count, dimension)
-            Read only.
+            Not modified.
         batches : array of shape (count, batch)
-            The training samples of each model.
+            Sample indices for each model.
         out : array of shape (count, dimension)
-            Receives the gradients.
+            Output for the gradients.
 
         Returns
         -------
         array of shape (count,)
-            The mean loss of each model over its samples.
+            Mean loss of each model over its mini-batch.
         """
 
 
 def dtype_of(name: str) -> np.dtype[Any]:
-    """Return the element type called `name`; raise `ConfigError` for unknown ones."""
+    """Return the dtype called `name`, or raise `ConfigError` if it is unsupported."""
     if name not in DTYPES:
         raise ConfigError(f"problem.dtype is {name!r}; use one of: {', '.join(DTYPES)}")
     return np.dtype(name)
 
 
 def fits(nbytes: int, **settings: int) -> None:
-    """Raise `ConfigError` if generated data of these settings take too many bytes."""
+    """Raise `ConfigError`, naming `settings`, if `nbytes` exceeds `LARGEST`."""
     if nbytes > LARGEST:
         said = ", ".join(f"{name} = {value}" for name, value in settings.items())
         raise ConfigError(

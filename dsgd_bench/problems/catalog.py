@@ -1,6 +1,6 @@
-"""Published data sets that problems read from a local folder, and their checksums.
+"""Catalog of published data sets, with checksums and loading from a local folder.
 
-Nothing here looks at a network; `dsgd_bench.problems.fetch` does.
+This module never uses the network. Downloads are in `dsgd_bench.problems.fetch`.
 """
 
 import hashlib
@@ -15,15 +15,15 @@ from dsgd_bench.problems import formats
 from dsgd_bench.problems.formats import Bytes, FormatError
 
 FOLDER = "data"
-"""Where data sets lie, each in a folder of its name, if nothing else is said."""
+"""Default data folder, with one subfolder per data set."""
 
 SHARED = Path("/usr/share/datasets")
-"""Where packages of Debian put data sets, each in a folder of its name; looked at where
-the user's folder has none of a set."""
+"""Folder in which Debian packages install data sets, one subfolder each. It is searched
+if the user's folder has no file of a data set."""
 
 SPARE = 2**20
-"""Bytes that a file may be longer than what was published: it may be packed otherwise,
-and a sentence tells how long it is."""
+"""Bytes by which a file may exceed its published size and still be read. This allows
+for different compression, and lets the error message report the actual size."""
 
 IDX_NAMES = (
     "train-images-idx3-ubyte",
@@ -31,16 +31,16 @@ IDX_NAMES = (
     "t10k-images-idx3-ubyte",
     "t10k-labels-idx1-ubyte",
 )
-"""Images and labels for training, then those held out."""
+"""IDX file names: training images and labels, then held-out images and labels."""
 
 CIFAR_NAMES = (*(f"data_batch_{k}.bin" for k in range(1, 6)), "test_batch.bin")
-"""Five files for training, then the one held out."""
+"""CIFAR-10 file names: five training files, then the held-out file."""
 
 CIFAR_FOLDER = "cifar-10-batches-bin"
-"""What unpacking the archive of CIFAR-10 makes."""
+"""Folder created by extracting the CIFAR-10 archive."""
 
 Parts: TypeAlias = list[tuple[Bytes, Bytes]]
-"""Pixels and labels, file by file."""
+"""One (pixels, labels) pair per file."""
 
 
 @dataclass(frozen=True)
@@ -50,11 +50,11 @@ class File:
     Attributes
     ----------
     name : str
-        Its name, without folders.
+        File name, without a directory.
     md5 : str
-        Checksum of its content, 32 hexadecimal digits.
+        MD5 checksum of the content, 32 hexadecimal digits.
     nbytes : int
-        Its size.
+        Size in bytes.
     """
 
     name: str
@@ -69,16 +69,17 @@ class DataSet:
     Attributes
     ----------
     name : str
-        What a study calls it, and its folder.
+        Name used in study files, and name of the data set's subfolder.
     url : str
-        Where its packed files are published, up to and with the last slash.
+        Base URL of the compressed files, including the trailing slash.
     packed : tuple of File
-        What is downloaded.
+        Compressed files to download.
     files : tuple of File
-        The same, unpacked: taken where a packed file is not there. What counts is their
-        content: a packed file may have been packed again elsewhere.
+        Extracted files, used if a compressed file is missing. Their checksums also
+        validate an archive that was recompressed elsewhere.
     parse : callable
-        From the content of the unpacked files by name to training and held-out parts.
+        Converts the extracted contents, keyed by file name, to training and held-out
+        parts.
     """
 
     name: str
@@ -93,13 +94,13 @@ class DataSet:
         return sum(file.nbytes for file in self.packed)
 
     def place(self, folder: Path) -> Path:
-        """Return the folder of its files, inside the `folder` of all data sets."""
+        """Return the data set's subfolder of the data folder `folder`."""
         return folder / self.name
 
     def where(self, folder: Path) -> Path:
-        """Return the folder in which its files lie: its `place`, or that of a package.
+        """Return the folder that has the files: `place`, or else the one in `SHARED`.
 
-        It is the `place` where neither has any of them.
+        If neither has any of the files, return `place`.
         """
         places = (self.place(folder), self.place(SHARED))
         return next(filter(self._is_begun, places), places[0])
@@ -108,7 +109,7 @@ class DataSet:
         return any(_lies(place, file) for file in (*self.packed, *self.files))
 
     def by_hand(self, folder: Path) -> str:
-        """Say how to get it without this program."""
+        """Return instructions for downloading the data set manually."""
         names = ", ".join(file.name for file in self.packed)
         return f"download {names} from {self.url} into {self.place(folder)}"
 
@@ -119,7 +120,7 @@ def find(name: str) -> DataSet:
     Raises
     ------
     ConfigError
-        If there is none.
+        If the name is unknown.
     """
     if name not in DATA_SETS:
         raise ConfigError(
@@ -130,12 +131,12 @@ def find(name: str) -> DataSet:
 
 
 def read(data_set: DataSet, folder: Path) -> tuple[Parts, Parts]:
-    """Return training and held-out samples of a data set, checked in every way.
+    """Read and validate the training and held-out samples of a data set.
 
     Raises
     ------
     ConfigError
-        If a file is missing, is not the published one, or cannot be read.
+        If a file is missing, differs from the published file, or cannot be read.
     """
     try:
         return data_set.parse(_contents(data_set, data_set.where(folder)))
@@ -147,13 +148,13 @@ def read(data_set: DataSet, folder: Path) -> tuple[Parts, Parts]:
 
 
 def is_begun(data_set: DataSet, folder: Path) -> bool:
-    """Say whether any file of a data set is there."""
+    """Return whether at least one file of a data set exists."""
     place = data_set.where(folder)
     return any(_lies(place, file) for file in (*data_set.packed, *data_set.files))
 
 
 def is_intact(data_set: DataSet, folder: Path) -> bool:
-    """Say whether all files of a data set are there, with the published content."""
+    """Return whether all files of a data set exist and have the published content."""
     try:
         return is_begun(data_set, folder) and bool(read(data_set, folder))
     except ConfigError:
@@ -161,7 +162,7 @@ def is_intact(data_set: DataSet, folder: Path) -> bool:
 
 
 def _contents(data_set: DataSet, place: Path) -> dict[str, bytes]:
-    """Return the content of the unpacked files by name, whatever form is there."""
+    """Return the file contents by name, read from archives or from extracted files."""
     found: dict[str, bytes] = {}
     unpacked = {file.name: file.nbytes + SPARE for file in data_set.files}
     for file in data_set.packed:
@@ -170,9 +171,9 @@ def _contents(data_set: DataSet, place: Path) -> dict[str, bytes]:
             try:
                 inner = formats.unpack(content, str(path), unpacked)
             except FormatError:
-                _check(content, file, str(path))  # says more, if it is another file
+                _check(content, file, str(path))  # a checksum error is more informative
                 raise
-            if _md5(content) != file.md5:  # packed elsewhere: what is in it?
+            if _md5(content) != file.md5:  # possibly recompressed: check the contents
                 _check_inner(data_set, path, inner)
             found |= inner
     for file in data_set.files:
@@ -187,20 +188,20 @@ def _contents(data_set: DataSet, place: Path) -> dict[str, bytes]:
 
 
 def _check_inner(data_set: DataSet, path: Path, inner: Mapping[str, bytes]) -> None:
-    """Refuse a packed file that does not hold what was published."""
+    """Raise `FormatError` if a file in an archive has the wrong checksum."""
     for file in data_set.files:
         if file.name in inner:
             _check(inner[file.name], file, f"{file.name} in {path}")
 
 
 def _lies(place: Path, file: File) -> Path | None:
-    """Return where a file lies: directly, or in the folder that unpacking made."""
+    """Return the path of a file in `place` or its `CIFAR_FOLDER`, or None."""
     paths = (place / file.name, place / CIFAR_FOLDER / file.name)
     return next(filter(user_text.is_there, paths), None)
 
 
 def _content(path: Path, limit: int) -> bytes:
-    """Return the content of a file that has no more than `limit` bytes."""
+    """Return the content of a file of at most `limit` bytes."""
     try:
         return files.read_bytes(path, limit=limit)
     except OSError as error:
@@ -208,7 +209,7 @@ def _content(path: Path, limit: int) -> bytes:
 
 
 def _check(content: bytes, file: File, name: str) -> None:
-    """Refuse what is not the content that was published."""
+    """Raise `FormatError` if `content` does not have the published checksum."""
     if (md5 := _md5(content)) != file.md5:
         raise FormatError(
             f"{name} has {len(content)} bytes and the MD5 checksum {md5}, expected "
@@ -242,7 +243,7 @@ def _idx_set(
     packed: tuple[tuple[str, int], ...],
     files: tuple[str, ...],
 ) -> DataSet:
-    """Return a data set of four IDX files, given (MD5, size) packed, MD5 unpacked."""
+    """Describe four IDX files by compressed (MD5, size) pairs and extracted MD5s."""
     named = zip(IDX_NAMES, packed, strict=True)
     sized = zip(IDX_NAMES, files, (47040016, 60008, 7840016, 10008), strict=True)
     return DataSet(
@@ -254,10 +255,10 @@ def _idx_set(
     )
 
 
-# Sums of the unpacked files: those of Fashion-MNIST were computed from Debian's package
-# dataset-fashion-mnist 0.0~git20200523.55506a9-1. Those of MNIST and of CIFAR-10's
-# binary version are what several public projects state that check them, independently
-# of each other; a packed file with the published sum of its own is taken without them.
+# Checksums of the extracted files. The Fashion-MNIST checksums were computed from the
+# Debian package dataset-fashion-mnist 0.0~git20200523.55506a9-1. The MNIST and binary
+# CIFAR-10 checksums come from several independent public projects that verify these
+# files. They are not consulted if the archive itself has its published checksum.
 _CIFAR_MD5 = (
     "5dd7e06a14cb22eb9f671a540d1b7c25",
     "5ea93a67294ea407fff1d09f752e9692",
@@ -317,4 +318,4 @@ _ALL = (
 )
 
 DATA_SETS: dict[str, DataSet] = {data_set.name: data_set for data_set in _ALL}
-"""Every data set that can be fetched, by its name."""
+"""Downloadable data sets by name."""

@@ -1,11 +1,11 @@
-"""What all networks on labeled data have in common: batches, loss, evaluation.
+"""Base class of neural network classifiers: mini-batches, loss and evaluation.
 
 Formula   f(x) = mean over samples of -log softmax(scores)[label] + (c / 2) ||x||^2
 
-A network is built once for every batch size, with all memory that it needs. On a GPU
-everything from the samples' numbers to the loss is recorded once and then started as a
-whole (`dsgd_bench.arrays.recording`), since starting kernel after kernel would take
-longer than most of them run.
+A network is built once per batch size, with all of its buffers preallocated. On a GPU,
+all work from the sample indices to the loss is captured once in a CUDA graph and then
+replayed (`dsgd_bench.arrays.recording`), because most kernels take less time to run
+than to launch individually.
 """
 
 from collections.abc import Iterator, Sequence
@@ -26,15 +26,14 @@ from dsgd_bench.problems.layers.network import Builder, Network, Unit
 from dsgd_bench.problems.sampling import drawn, estimated
 
 SMALL = 512
-"""Samples of a batch that is made to see what it takes."""
+"""Largest batch size that is allocated in order to measure its memory use."""
 
 CHUNK = 512
-"""Samples evaluated at a time: they stay in the cache while model after model reads
-them."""
+"""Samples evaluated at a time, so that they stay in the cache for all models."""
 
 
 class Batch:
-    """A network for one batch size, and the numbers of the samples that it reads."""
+    """A network for one batch size, and the buffer of its sample indices."""
 
     def __init__(self, network: Network, builder: Builder) -> None:
         self.network, self.builder = network, builder
@@ -44,25 +43,25 @@ class Batch:
 
 @dataclass(frozen=True)
 class Setup:
-    """What every network is told besides its layers and data.
+    """Settings common to all classifiers, other than their layers and data.
 
     Attributes
     ----------
     regularization : float
-        The factor c.
+        L2 regularization coefficient c.
     seed : int
-        Seed of the first model.
+        Seed of the initial model.
     dtype : str
         ``"float32"`` or ``"float64"``.
     device : Host
-        Where to compute.
+        Compute device.
     recorded : bool
-        Whether a GPU's kernels are recorded.
+        Whether GPU kernels are captured in a CUDA graph.
 
     Raises
     ------
     ConfigError
-        For what cannot be.
+        If `regularization` is negative or NaN.
     """
 
     regularization: float
@@ -76,19 +75,19 @@ class Setup:
 
 
 class Classifier:
-    """A network on labeled data; see `Problem` for the methods.
+    """A neural network trained on labeled data; see `Problem` for the methods.
 
     Parameters
     ----------
     data : Data
         Training and held-out samples, on the host.
     setup : Setup
-        The rest.
+        Common classifier settings.
 
     Raises
     ------
     ConfigError
-        For settings that cannot be.
+        If a setting is invalid.
     """
 
     chunk = CHUNK
@@ -105,7 +104,7 @@ class Classifier:
         self.optimum: float | None = None
         self._seed = setup.seed
         self._regularization = setup.regularization
-        self._first = self._batch(1, HOST).network  # on the host, where it is drawn
+        self._first = self._batch(1, HOST).network  # weights are drawn on the host
         self.dimension, self.shapes = self._first.dimension, self._first.shapes
         self._scratch = Scratch(device.xp.empty(self.dimension, self.dtype))
         self._batches: dict[int, Batch] = {}
@@ -116,16 +115,16 @@ class Classifier:
         raise NotImplementedError
 
     def work_bytes(self, count: int) -> int:
-        """Return the bytes of what lies between the layers for one batch size.
+        """Return the bytes of activations and workspace for one batch size.
 
-        Large ones are not made for that, but reckoned from one of `SMALL`.
+        Batches larger than `SMALL` are not allocated; their size is extrapolated.
         """
         if count > SMALL:
             return self.work_bytes(SMALL) * count // SMALL
         return self._batch(count, HOST).builder.nbytes
 
     def initial(self) -> Array:
-        """Return the first model as a new array: the same on every rank."""
+        """Return the initial model, identical on every rank, as a new array."""
         x: Array = np.zeros(self.dimension, self.dtype)
         self._first.initialize(x, rng.generator(self._seed, "initial"))
         return self._device.put(x)
@@ -150,7 +149,7 @@ class Classifier:
         return float(batch.network.loss[0]) + self._penalty_on_host(x)
 
     def _gradient(self, batch: Batch, x: Array, out: Array) -> None:
-        """Compute loss and gradient of a batch that is there."""
+        """Compute the loss and gradient of a batch whose indices are loaded."""
         self._begin(batch, x)
         network = batch.network
         network.backward(x, out)
@@ -159,30 +158,30 @@ class Classifier:
     def _gradient_in_parts(
         self, batch: Batch, x: Array, out: Array, ready: Ready
     ) -> None:
-        """Do the same, layer by layer, each recorded by itself."""
+        """Compute the gradient layer by layer, with one CUDA graph per layer."""
         network, count = batch.network, len(batch.indices)
         self._record((count, "forward"), x, out, partial(self._begin, batch, x))
         for number, unit in enumerate(reversed(network.units)):
             work = partial(self._backward, network, unit, x, out)
             self._record((count, number), x, out, work)
             if unit.part.stop > unit.part.start:
-                arrays.finish(out)  # so that the wait is computing, and the part final
+                arrays.finish(out)  # the slice is final; the wait counts as compute
                 ready(unit.part)
 
     def _begin(self, batch: Batch, x: Array) -> None:
-        """Compute the loss, and the gradient of the scores."""
+        """Compute the loss and its gradient with respect to the logits."""
         self._fetch(batch)
         batch.network.forward(x)
         batch.network.compute_loss()
 
     def _backward(self, network: Network, unit: Unit, x: Array, out: Array) -> None:
-        """Compute the gradient of one layer's weights, to the end."""
+        """Compute the final gradient of one layer, including regularization."""
         unit.backward(x, out)
         if unit.part.stop > unit.part.start:
             self._regularize(x, out, network, unit.part)
 
     def _regularize(self, x: Array, out: Array, network: Network, part: slice) -> None:
-        """Add the penalty's gradient to a part; on a GPU, its value to the loss."""
+        """Add the L2 gradient to a slice and, on a GPU, the L2 term to the loss."""
         c = self._regularization
         if c > 0:
             axpy(c, x[part], out[part], self._scratch)  # out <- out + c x
@@ -201,7 +200,7 @@ class Classifier:
         return Batch(self.build(builder), builder)
 
     def _load(self, batch: Batch, indices: NDArray[np.intp]) -> None:
-        """Bring the numbers of the samples to where the network is."""
+        """Copy the sample indices to the network's device."""
         arrays.load(np.asarray(indices, np.int64), batch.indices)
 
     def _fetch(self, batch: Batch) -> None:
@@ -212,7 +211,7 @@ class Classifier:
 
     @np.errstate(over="ignore", invalid="ignore")
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
-        """Evaluate models by training samples and by those held out; see `Problem`."""
+        """Compute each model's training loss and held-out accuracy; see `Problem`."""
         data, networks = self._data, dict[int, Network]()
         training = self._inputs, self._labels
         some = drawn(self.samples, sample, self._seed)
@@ -223,7 +222,7 @@ class Classifier:
         for k, part, network in self._forward(models, training, networks):
             network.compute_loss()
             loss = arrays.host(network.loss)[1:].reshape(part.stop - part.start, -1)
-            losses[k, part] = loss.mean(axis=1)  # where a sample has several labels
+            losses[k, part] = loss.mean(axis=1)  # a sample may have several labels
         held = _there(data.held_inputs, data.held_labels, self._device)
         for k, _, network in self._forward(models, held, networks):
             correct[k] += int((network.scores.argmax(axis=1) == network.labels).sum())
@@ -237,9 +236,9 @@ class Classifier:
         samples: tuple[Array, NDArray[np.int64]],
         networks: dict[int, Network],
     ) -> Iterator[tuple[int, slice, Network]]:
-        """Yield a model's number, positions, and a network with the scores of these.
+        """Yield (model index, sample slice, network) after each forward pass.
 
-        `networks` are kept by the number of samples that they take.
+        `networks` caches the networks by batch size.
         """
         inputs, labels = samples
         for start in range(0, len(inputs), self.chunk):
@@ -255,18 +254,18 @@ class Classifier:
                 yield k, part, network
 
     def _network(self, count: int) -> Network:
-        """Return a network that evaluates so many samples at a time."""
+        """Return a network that evaluates `count` samples at a time."""
         return self._batch(count).network
 
     def _enter(self, network: Network, rows: Array) -> None:
-        """Let a network read some samples."""
+        """Copy samples into the network's input buffer."""
         cast(Array, network.inputs)[...] = rows
 
 
 def _there(
     inputs: Array, labels: NDArray[np.int64], device: Host
 ) -> tuple[Array, NDArray[np.int64]]:
-    """Return samples where they are computed with; on the host as they are."""
+    """Return the samples on `device`, without a copy if it is the host."""
     if device.kind == "cpu":
         return inputs, labels
     return device.put(inputs), device.put(labels)

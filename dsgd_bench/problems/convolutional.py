@@ -1,4 +1,4 @@
-"""What networks on pictures have in common, besides what all classifiers have."""
+"""Base class of convolutional image classifiers."""
 
 from collections.abc import Sequence
 from typing import cast
@@ -16,14 +16,14 @@ from dsgd_bench.problems.data import Size
 from dsgd_bench.problems.layers import Builder, Maps, Network, Normalization, team
 
 JUDGED = 128
-"""Pictures evaluated at a time."""
+"""Images evaluated at a time."""
 
 STATISTICS = 16
-"""Batches of training pictures from which statistics are taken before evaluation."""
+"""Training batches used to estimate batch normalization statistics for evaluation."""
 
 
 class Pictures(Batch):
-    """A network for one batch size, its pictures as flat rows, and how they move."""
+    """A network for one batch size, with buffers for flat images and augmentation."""
 
     def __init__(self, network: Network, builder: Builder, features: int) -> None:
         super().__init__(network, builder)
@@ -34,31 +34,31 @@ class Pictures(Batch):
 
     @property
     def inputs(self) -> Maps:
-        """What the first layer reads."""
+        """Input feature maps of the first layer."""
         return cast(Maps, self.network.inputs)
 
 
 class Convolutional(Classifier):
-    """A network on pictures; see `Problem` for the methods.
+    """A convolutional network trained on images; see `Problem` for the methods.
 
     Parameters
     ----------
     data : str
-        One of `pictures.SHAPES`.
+        A key of `pictures.SHAPES`.
     folder : str
-        Where published data lie.
+        Folder of the published data sets.
     size : Size
-        Samples and classes of generated data.
+        Number of samples and classes of generated data.
     augmentation : bool
-        Whether every picture of a batch is moved and mirrored at random; evaluated are
-        the pictures as they are.
+        Whether each training image is randomly shifted and flipped. Evaluation uses
+        the unmodified images.
     setup : Setup
-        The rest.
+        Common classifier settings.
 
     Raises
     ------
     ConfigError
-        For settings that cannot be, and where data are missing or broken.
+        If a setting is invalid, or the data are missing or corrupt.
     """
 
     chunk = JUDGED
@@ -86,10 +86,10 @@ class Convolutional(Classifier):
             return super().gradient(x, indices, out, ready)
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
-        """Evaluate models by training samples and by those held out; see `Problem`.
+        """Compute each model's training loss and held-out accuracy; see `Problem`.
 
-        One after the other: each has statistics of its own, and computing takes so much
-        longer than reading pictures that nothing is gained by sharing them.
+        Models are evaluated one at a time. Each needs its own batch normalization
+        statistics, and compute dominates, so reusing cached images would gain nothing.
         """
         found: list[Evaluation] = []
         with team().alone():
@@ -125,10 +125,10 @@ class Convolutional(Classifier):
 
     @np.errstate(over="ignore", invalid="ignore")
     def _take_statistics(self, x: Array) -> None:
-        """Take the statistics of batch normalization from training data, at `x`.
+        """Estimate the batch normalization statistics at `x` from training data.
 
-        The mean is that of the batches' means; the variance that of all their pictures
-        together, as if they were one batch.
+        The mean is the average of the batch means. The variance is computed over all
+        the images together, as if they formed one batch.
         """
         if not _normalizations(self._first):
             return
@@ -151,7 +151,7 @@ class Convolutional(Classifier):
             np.subtract(square, mean**2, out=square)
 
     def _network(self, count: int) -> Network:
-        """Return a network that uses those statistics."""
+        """Return a network that uses the statistics from `_take_statistics`."""
         network = super()._network(count)
         layers = _normalizations(network)
         for layer, (mean, variance) in zip(layers, self._statistics, strict=True):

@@ -1,4 +1,4 @@
-"""Labeled data for classification: digits, generated, published images, files."""
+"""Classification data sets: digits, synthetic data, published images, LIBSVM files."""
 
 from dataclasses import dataclass
 from functools import lru_cache
@@ -15,31 +15,31 @@ from dsgd_bench.problems import catalog, formats
 from dsgd_bench.problems.base import at_least, fits
 
 DIGITS = Path(__file__).with_name("digits.npy")
-"""Bytes, shape (1797, 65): 64 pixels from 0 to 16, then the class."""
+"""File of a uint8 array of shape (1797, 65): 64 pixels from 0 to 16, then the class."""
 
 DIGITS_TRAINING = 1536
-"""Digits that are trained on, of 1797. 3 * 2**9 divides evenly among many ranks, so the
-usual batch sizes leave no remainder of an epoch; the other 261 are held out."""
+"""Number of training digits; the other 261 of the 1797 are held out. 3 * 2**9 divides
+evenly for many rank counts, so common batch sizes leave no remainder in an epoch."""
 
 SEPARATION = 4.0
-"""Typical distance between two centers of generated classes, in units of the noise."""
+"""Typical distance between generated class centers, in noise standard deviations."""
 
 NORM = 4.0
 """Typical Euclidean norm of a generated input; digits have about 3.9."""
 
 NAMES = ("digits", "generated", *catalog.DATA_SETS)
-"""What the setting ``data`` may be."""
+"""Valid values of the ``data`` setting."""
 
 CHUNK = 65_536
-"""Generated samples that are moved to their centers at a time."""
+"""Generated samples that are shifted to their class centers at a time."""
 
 HELD = 6
-"""One of so many samples of a LIBSVM file is held out, as of generated data."""
+"""One in `HELD` samples of a LIBSVM file is held out, as for generated data."""
 
 
 @dataclass(frozen=True)
 class Size:
-    """Size of generated data: training samples, features of each, classes."""
+    """Numbers of training samples, features and classes of generated data."""
 
     samples: int = 10_000
     features: int = 100
@@ -55,9 +55,9 @@ class Data:
     inputs : Array
         Training inputs, shape (samples, features).
     labels : NDArray[numpy.int64]
-        Their classes, shape (samples,), each in ``range(classes)``.
+        Training labels, shape (samples,), each in ``range(classes)``.
     held_inputs, held_labels : Array, NDArray[numpy.int64]
-        The same for samples that are never trained on.
+        Inputs and labels of the held-out samples.
     classes : int
         Number of classes.
     """
@@ -70,7 +70,7 @@ class Data:
 
     @property
     def nbytes(self) -> int:
-        """Size of all of it."""
+        """Total size of all inputs and labels in bytes."""
         held = self.held_inputs.nbytes + self.held_labels.nbytes
         return self.inputs.nbytes + self.labels.nbytes + held
 
@@ -84,28 +84,28 @@ def load(
     folder: str = catalog.FOLDER,
     file: str = "",
 ) -> Data:
-    """Return the data called `name`, or those of a file.
+    """Load the data set called `name`, or a LIBSVM file.
 
     Parameters
     ----------
     name : str
-        One of `NAMES`; ``"digits"``, the default, if a file is named.
+        One of `NAMES`. Must be ``"digits"``, the default, if `file` is given.
     size : Size
-        Size of generated data; all other data take the default and nothing else.
+        Size of generated data. Must be the default for other data.
     seed : int
-        Seed of generated data; others are the same for every seed.
+        Seed of generated data. Other data do not depend on it.
     dtype : numpy.dtype
         Element type of the inputs.
     folder : str
-        Where published data lie; the default for all other data.
+        Folder of the published data sets. Must be the default for other data.
     file : str
-        A file in LIBSVM format, or nothing.
+        Path of a LIBSVM file, or an empty string.
 
     Raises
     ------
     ConfigError
-        For an unknown name, an impossible size or a setting without effect, and where
-        data are missing or broken.
+        If the name is unknown, the size is invalid, a setting would have no effect, or
+        the data are missing or corrupt.
     """
     if name not in NAMES:
         raise ConfigError(
@@ -120,7 +120,7 @@ def load(
 
 
 def check_effect(name: str, size: Size, folder: str, file: str) -> None:
-    """Refuse settings that describe other data than those that are asked for."""
+    """Reject settings that do not apply to the selected data source."""
     if file and name != "digits":
         raise ConfigError(
             f"problem settings file and data = {name!r} name two sources of data; "
@@ -138,14 +138,14 @@ def check_effect(name: str, size: Size, folder: str, file: str) -> None:
         )
 
 
-@lru_cache(maxsize=1)  # a study builds its problem again for every seed
+@lru_cache(maxsize=1)  # a study rebuilds its problem for every seed
 def published(name: str, folder: Path, dtype: np.dtype[Any]) -> Data:
     """Return a published data set, scaled to [0, 1]; its test set is held out.
 
     Raises
     ------
     ConfigError
-        If a file is missing, is not the published one, or cannot be read.
+        If a file is missing, differs from the published file, or cannot be read.
     """
     training, held = catalog.read(catalog.find(name), folder)
     return Data(*_scaled(training, dtype), *_scaled(held, dtype), formats.CLASSES)
@@ -154,7 +154,7 @@ def published(name: str, folder: Path, dtype: np.dtype[Any]) -> Data:
 def _scaled(
     parts: catalog.Parts, dtype: np.dtype[Any]
 ) -> tuple[Array, NDArray[np.int64]]:
-    """Return the parts as one: pixels divided by 255, and labels; for reading only."""
+    """Concatenate the parts into read-only pixels, divided by 255, and labels."""
     labels = np.concatenate([some for _, some in parts]).astype(np.int64)
     inputs: Array = np.empty((len(labels), parts[0][0].shape[1]), dtype)
     start = 0
@@ -167,14 +167,14 @@ def _scaled(
 
 
 def libsvm(path: Path, dtype: np.dtype[Any]) -> Data:
-    """Return the samples of a LIBSVM file as dense rows, their values as they are.
+    """Return the samples of a LIBSVM file as dense, unscaled rows.
 
-    One of `HELD` is held out; the split is always the same.
+    One in `HELD` samples is held out. The split is fixed.
 
     Raises
     ------
     ConfigError
-        If there is no such file, or it cannot be used.
+        If the file is missing or invalid.
     """
     return _cached_libsvm(path, dtype, input_files.version(path))
 
@@ -208,11 +208,12 @@ def digits(dtype: np.dtype[Any]) -> Data:
 
 
 def generated(size: Size, *, seed: int, dtype: np.dtype[Any]) -> Data:
-    """Return samples of normal distributions of equal width, one around each class.
+    """Generate a Gaussian mixture with one component of equal variance per class.
 
-    A fifth as many samples (at least one) are held out. Classes are equally likely and
-    overlap, so no model classifies everything correctly. Inputs have about the norm of
-    digits at any number of features, so that the same learning rates serve.
+    An additional fifth of the samples (at least one) is generated and held out. The
+    classes are equally likely and overlap, so no model reaches perfect accuracy. For
+    any number of features, the inputs have about the same norm as the digits, so the
+    same learning rates work.
     """
     at_least(1, samples=size.samples, features=size.features)
     at_least(2, classes=size.classes)
@@ -225,7 +226,7 @@ def generated(size: Size, *, seed: int, dtype: np.dtype[Any]) -> Data:
     centers *= SEPARATION / np.sqrt(2 * features)
     labels = random.integers(size.classes, size=count)
     inputs = random.standard_normal((count, features), dtype=np.float32)
-    for start in range(0, count, CHUNK):  # at once, it would take all memory twice
+    for start in range(0, count, CHUNK):  # a single pass would double the memory use
         inputs[start : start + CHUNK] += centers[labels[start : start + CHUNK]]
     inputs *= NORM / np.sqrt(features + SEPARATION**2 / 2)
     inputs = inputs.astype(dtype, copy=False)

@@ -1,4 +1,4 @@
-"""Downloading published data sets: the only module that uses the network.
+"""Download of published data sets. This is the only module that uses the network.
 
 Only the command ``dsgd-bench data fetch`` imports it; no rank ever downloads.
 """
@@ -13,32 +13,32 @@ from dsgd_bench.problems import catalog
 from dsgd_bench.problems.catalog import DataSet, File
 
 CHUNK = 2**18
-"""Bytes that are read from the network and shown as progress at a time."""
+"""Bytes read from the network between progress updates."""
 
 Watch = Callable[[File], Any]
-"""From a file to the progress bar of its download, as pooch wants it."""
+"""Callback that returns a pooch-compatible progress bar for a file's download."""
 
 
 def fetch(data_set: DataSet, folder: Path, watch: Watch) -> None:
-    """Download what is missing or broken of a data set, and check it.
+    """Download and verify the missing or corrupt files of a data set.
 
-    A file gets its name only when all of it has arrived with the right checksum, so a
-    broken download leaves nothing behind that could be taken for it.
+    A file gets its final name only after it has arrived completely with the right
+    checksum, so an interrupted download cannot be mistaken for a valid file.
 
     Parameters
     ----------
     data_set : DataSet
-        Which.
+        Data set to download.
     folder : Path
-        Where data sets lie; it is made if it is not there.
+        Data folder, created if necessary.
     watch : callable
-        Called with each file that is looked at; see `Watch`.
+        Called for each file that is checked or downloaded; see `Watch`.
 
     Raises
     ------
     ConfigError
-        Where pooch is not installed, something cannot be downloaded or written, or
-        what arrives is not what was published.
+        If pooch is not installed, a file cannot be downloaded or written, or the
+        download differs from the published file.
     """
     if catalog.is_intact(data_set, folder):
         return
@@ -71,12 +71,12 @@ def _pooch(data_set: DataSet, folder: Path) -> Any:
             "data fetch needs pooch, which is not installed: pip install "
             f"'dsgd-bench[data]', or {data_set.by_hand(folder)}"
         ) from error
-    pooch.get_logger().setLevel(logging.WARNING)  # the display says what is going on
+    pooch.get_logger().setLevel(logging.WARNING)  # the progress bar replaces its log
     return pooch
 
 
 def _cause(error: BaseException) -> str:
-    """Return what an error began with: requests wraps it three times."""
+    """Return the message of the root cause, which requests wraps three times."""
     while error.__context__ is not None:
         error = error.__context__
     return str(error).split(". ")[0].rstrip(".")

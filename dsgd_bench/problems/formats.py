@@ -1,7 +1,7 @@
-"""Readers of data files: IDX, the binary version of CIFAR-10, LIBSVM.
+"""Parsers for the IDX, binary CIFAR-10 and LIBSVM file formats.
 
-They check what can be told from a file alone: magic number, dimensions, length, range
-of the labels. Whether it is the file that was published, `catalog` knows.
+The parsers validate the magic number, dimensions, length and label range. Checksums
+are verified by `catalog`.
 """
 
 import gzip
@@ -24,45 +24,45 @@ if TYPE_CHECKING:
     from dsgd_bench.problems.libsvm_lines import Lines
 
 CLASSES = 10
-"""Classes of the images that are read here."""
+"""Number of classes in the supported image data sets."""
 
 CIFAR_PIXELS = 3 * 32 * 32
 """Bytes of one image of CIFAR-10: red, green and blue planes, row by row."""
 
 DIGITS = 20
-"""Of an index, that a sentence shows."""
+"""Maximum number of digits of a feature index shown in an error message."""
 
 LARGEST_INDEX = 2**31 - 1
-"""Of a feature in a LIBSVM file: sparse rows have indices of 32 bits. Published sets of
-hashed features have larger ones; dense rows would not hold them anyway."""
+"""Largest feature index in a LIBSVM file, since sparse rows use 32-bit indices. Some
+published sets of hashed features exceed it, but would not fit in dense rows anyway."""
 
 DENSE_LIMIT = 2 * 2**30
-"""Bytes that a LIBSVM file may take as dense rows, on every rank."""
+"""Maximum bytes per rank of a LIBSVM file after conversion to dense rows."""
 
 Bytes = NDArray[np.uint8]
-"""Pixels, shape (samples, pixels of one), or labels, shape (samples,)."""
+"""Pixels, shape (samples, pixels per image), or labels, shape (samples,)."""
 
 
 class FormatError(Exception):
-    """A file is not what it should be: which, what was expected and what is there."""
+    """A data file is invalid. The message names the file and the mismatch."""
 
 
 def unpack(content: bytes, name: str, wanted: Mapping[str, int]) -> dict[str, bytes]:
-    """Return the files in a packed file by name, folders left out.
+    """Extract an archive in memory and return the contents by base name.
 
     Parameters
     ----------
     content : bytes
-        What the file holds.
+        Content of the archive.
     name : str
-        Its name: it ends in ``.tar.gz`` or in ``.gz``.
+        File name of the archive, ending in ``.tar.gz`` or ``.gz``.
     wanted : mapping
-        Files that may be in it -> the most bytes of each that are unpacked.
+        Maximum number of bytes to extract for each expected file name.
 
     Raises
     ------
     FormatError
-        If it is truncated, or not packed as its name says.
+        If the archive is truncated or its format does not match its name.
     """
     found: dict[str, bytes] = {}
     try:
@@ -83,13 +83,14 @@ def unpack(content: bytes, name: str, wanted: Mapping[str, int]) -> dict[str, by
 def idx(content: bytes, name: str, *, dimensions: int) -> Bytes:
     """Return the array of an IDX file of unsigned bytes, without copying it.
 
-    Source: http://yann.lecun.com/exdb/mnist: two zero bytes, the element type (8), the
-    number of dimensions, each size as a big-endian 32-bit number, the elements.
+    The format (http://yann.lecun.com/exdb/mnist) is two zero bytes, the element type
+    (8), the number of dimensions, each size as a big-endian 32-bit integer, and then
+    the elements.
 
     Raises
     ------
     FormatError
-        If the magic number or the length is not right.
+        If the magic number or the length is wrong.
     """
     magic = bytes([0, 0, 8, dimensions])
     start = 4 + 4 * dimensions
@@ -118,8 +119,8 @@ def idx_images(
     Raises
     ------
     FormatError
-        If one of them is broken, if they do not belong together, or if a label is not
-        a class.
+        If a file is corrupt, the numbers of images and labels differ, or a label is
+        out of range.
     """
     pixels = idx(images[1], images[0], dimensions=3)
     classes = idx(labels[1], labels[0], dimensions=1)
@@ -135,13 +136,13 @@ def idx_images(
 def cifar(content: bytes, name: str) -> tuple[Bytes, Bytes]:
     """Return pixels and labels of one file of CIFAR-10's binary version.
 
-    Source: https://www.cs.toronto.edu/~kriz/cifar.html: for each image one byte of
-    label and 3072 bytes of pixels.
+    Each record is a one-byte label followed by 3072 bytes of pixels
+    (https://www.cs.toronto.edu/~kriz/cifar.html).
 
     Raises
     ------
     FormatError
-        If the length is not right or a label is not a class.
+        If the length is wrong or a label is out of range.
     """
     record = 1 + CIFAR_PIXELS
     if not content or len(content) % record:
@@ -165,15 +166,16 @@ def _check_labels(labels: Bytes, name: str) -> None:
 def libsvm(path: Path, dtype: np.dtype[Any]) -> tuple[Array, NDArray[np.int64], int]:
     """Return the rows of a LIBSVM file, the class of each, and the number of classes.
 
-    A line is ``LABEL INDEX:VALUE INDEX:VALUE ...``; what is not named is zero. The rows
-    are dense. Labels are whole numbers; classes count from 0 in their order.
+    Each line is ``LABEL INDEX:VALUE INDEX:VALUE ...``, and omitted features are zero.
+    The returned rows are dense. Labels must be integers, and are mapped to classes
+    0, 1, ... in ascending order.
 
     Raises
     ------
     ConfigError
         If scikit-learn is not installed.
     FormatError
-        If there is no such file, it is not in this format, has fewer than two classes,
+        If the file is missing, is not in LIBSVM format, has fewer than two classes,
         or would take more than `DENSE_LIMIT` bytes.
     """
     rows, labels = _sparse(path, dtype)
@@ -198,7 +200,7 @@ def libsvm(path: Path, dtype: np.dtype[Any]) -> tuple[Array, NDArray[np.int64], 
 
 
 def _sparse(path: Path, dtype: np.dtype[Any]) -> Any:
-    """Return rows, as SciPy's sparse matrix, and labels of a LIBSVM file."""
+    """Return the rows of a LIBSVM file as a SciPy sparse matrix, and the labels."""
     try:
         from sklearn.datasets import load_svmlight_file
     except ImportError as error:
@@ -236,7 +238,7 @@ def _sparse(path: Path, dtype: np.dtype[Any]) -> Any:
 
 
 def _overflow(lines: "Lines | None") -> str:
-    """Say which number in the last line of a LIBSVM file is too large."""
+    """Describe the number that overflowed in the most recently read LIBSVM line."""
     number, line = (lines.number, lines.line) if lines else (0, b"")
     for word in line.partition(b"#")[0].split()[1:]:
         index = word.partition(b":")[0].decode("ascii", errors="replace")

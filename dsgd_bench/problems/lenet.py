@@ -1,14 +1,14 @@
-"""A small convolutional network in the manner of LeNet-5, on pictures.
+"""LeNet-5-style convolutional network for image classification.
 
-Formula   two times: convolution of 5 x 5, pooling of 2 x 2, bias, ReLU; then three
-          fully connected layers with ReLU between them, and f as for the problem mlp
-Widths    6 and 16 maps; 120, 84 and as many values as there are classes
+Formula   two stages of 5 x 5 convolution, 2 x 2 pooling, bias and ReLU; then three
+          fully connected layers with ReLU between them; f is as in the mlp problem
+Widths    6 and 16 feature maps; then 120, 84 and one output per class
           (Y. LeCun et al., "Gradient-based learning applied to document recognition",
           Proc. IEEE 86(11), 1998, section II.B)
-Unlike    the original: ReLU, softmax, every map of the second layer sees all maps of
-          the first, and both convolutions keep the size, with zeros beyond the edge,
-          so that pictures of any size will do, the digits of 8 x 8 pixels, too
-Start     weights normal with variance 2 / (values that one is made of), biases 0
+Changes   unlike the original, it uses ReLU and softmax, connects each feature map of
+          the second layer to all maps of the first, and zero-pads both convolutions
+          to preserve the size, so that any image size works, including 8 x 8 digits
+Start     weights normal with variance 2 / fan-in, biases 0
 Optimum   unknown; the loss is not convex
 """
 
@@ -32,17 +32,17 @@ from dsgd_bench.problems.layers.pooling import Kind, check_kind
 from dsgd_bench.spec.ranges import Classes, Count, NotNegative
 
 MAPS = (6, 16)
-"""Maps of the two convolutions."""
+"""Output channels of the two convolutions."""
 
 WIDTHS = (120, 84)
 """Widths of the hidden layers."""
 
 SIZE = 5
-"""Height and width of the convolutions."""
+"""Height and width of the convolution kernels."""
 
 
 class LeNet(Convolutional):
-    """Classification of pictures by a small network; see `Problem` for the methods.
+    """Image classification by a LeNet-style CNN; see `Problem` for the methods.
 
     Parameters
     ----------
@@ -50,28 +50,28 @@ class LeNet(Convolutional):
         ``"digits"``, ``"generated"``, ``"mnist"``, ``"fashion-mnist"`` or
         ``"cifar-10"``; see `dsgd_bench.problems.pictures`.
     folder : str
-        Where published data lie; see `dsgd_bench.problems.catalog`.
+        Folder of the published data sets; see `dsgd_bench.problems.catalog`.
     pooling : str
         ``"max"`` or ``"average"``.
     regularization : float
-        The factor c of the squared norm of the model, biases included.
+        L2 regularization coefficient c, applied to weights and biases.
     augmentation : bool
-        Whether pictures are moved and mirrored at random.
+        Whether training images are randomly shifted and flipped.
     samples, classes : int
-        Size of generated data, pictures of 32 x 32 pixels in three colors.
+        Size of generated data, which are 32 x 32 images with three channels.
     recorded : bool
-        Whether a GPU's kernels are recorded and started as a whole.
+        Whether GPU kernels are captured in a CUDA graph and replayed.
     seed : int
-        Seed of the first model and of generated data.
+        Seed of the initial model and of generated data.
     dtype : str
         ``"float32"`` or ``"float64"``.
     device : Host
-        Where to compute.
+        Compute device.
 
     Raises
     ------
     ConfigError
-        For settings that cannot be, and where data are missing or broken.
+        If a setting is invalid, or the data are missing or corrupt.
     """
 
     def __init__(  # noqa: PLR0913 (every setting is an argument)

@@ -1,4 +1,4 @@
-"""The lines of a LIBSVM file, prepared for scikit-learn's parser and counted."""
+"""Line reader that feeds scikit-learn's LIBSVM parser and tracks line numbers."""
 
 import codecs
 import io
@@ -9,24 +9,24 @@ from dsgd_bench.io import file_types, user_text
 from dsgd_bench.io.user_numbers import ERROR_VALUES
 
 SHOWN = 40
-"""Characters of a line that a message quotes."""
+"""Maximum number of characters of a line quoted in an error message."""
 
 
 class NotTextError(Exception):
-    """A file is binary or has a wide encoding; the message follows its name."""
+    """A file is binary or has a wide encoding. Callers prepend the file name."""
 
 
 class Lines(io.RawIOBase):
-    """A file whose iterator remembers the last line, so that an error can name it.
+    """A file iterator that remembers the current line for error messages.
 
-    The file may be compressed, begin with a byte order mark, and have any line ends.
+    The file may be compressed, begin with a byte order mark, and use any line endings.
 
     Attributes
     ----------
     number : int
-        The number of the last line; 0 before the first.
+        Number of the most recently read line, or 0 before the first.
     line : bytes
-        The last line.
+        The most recently read line.
     """
 
     def __init__(self, file: BinaryIO) -> None:
@@ -40,9 +40,9 @@ class Lines(io.RawIOBase):
         Raises
         ------
         NotTextError
-            If the file is not text in an encoding that extends ASCII.
+            If the file is not text in an ASCII-compatible encoding.
         ValueError
-            If a line has a spreadsheet error, which would pass for a comment.
+            If a line has a spreadsheet error value, which would parse as a comment.
         """
         _check_text(self._file.read(file_types.HEAD_BYTES))
         self._file.seek(0)

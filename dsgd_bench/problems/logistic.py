@@ -1,12 +1,12 @@
-"""Logistic regression: two classes, a linear model, convex.
+"""Binary logistic regression, a convex problem with a linear model.
 
 Formula   f(x) = mean over samples of log(1 + exp(-y (a . w + b))) + (c/2) ||x||^2
 Model     x = (w, b), one flat vector of features + 1 elements
 Data      inputs a; labels y = -1 for the first of two classes, +1 for the second
 Start     x = 0, where f = log 2
-Optimum   not known in closed form; strongly convex for c > 0, so it is the only one.
-          With L = c + (largest eigenvalue of the mean of (a, 1)(a, 1)^T) / 4, no
-          curvature is above L and gradient descent is stable for lr < 2 / L
+Optimum   no closed form; unique for c > 0, where f is strongly convex. The curvature
+          is at most L = c + (largest eigenvalue of the mean of (a, 1)(a, 1)^T) / 4,
+          so gradient descent is stable for lr < 2 / L
 """
 
 from collections.abc import Iterator, Sequence
@@ -28,7 +28,7 @@ from dsgd_bench.spec.ranges import Count, NotNegative
 
 @dataclass(frozen=True)
 class _Workspace:
-    """Buffers for one batch size: its samples, and a number for each of them."""
+    """Buffers for one batch size: the inputs and several per-sample scalars."""
 
     indices: NDArray[np.int64]
     inputs: Array
@@ -43,25 +43,25 @@ class Logistic:
     Parameters
     ----------
     file : str
-        A file in LIBSVM format, with two classes; a sixth of it is held out.
+        Path of a LIBSVM file with two classes. One sixth of it is held out.
     data : str
-        Without a file: ``"digits"``, even against odd ones, or ``"generated"``; see
-        `dsgd_bench.problems.data`.
+        Data set used without `file`: ``"digits"`` (even vs. odd) or ``"generated"``;
+        see `dsgd_bench.problems.data`.
     regularization : float
-        The factor c of the squared norm of the model, bias included.
+        L2 regularization coefficient c, applied to the weights and the bias.
     samples, features : int
         Size of generated data.
     seed : int
-        Seed of generated data; the first model is zero for every seed.
+        Seed of generated data. The initial model is always zero.
     dtype : str
         ``"float32"`` or ``"float64"``.
     device : Host
-        Where to compute; models are evaluated on the host.
+        Device that computes gradients. Evaluation runs on the host.
 
     Raises
     ------
     ConfigError
-        For settings that cannot be, and where data are missing or broken.
+        If a setting is invalid, or the data are missing or corrupt.
     """
 
     def __init__(  # noqa: PLR0913 (every setting is an argument)
@@ -104,7 +104,7 @@ class Logistic:
         self._workspaces: dict[int, _Workspace] = {}
 
     def initial(self) -> Array:
-        """Return the first model, zero, as a new array."""
+        """Return the initial model, all zeros, as a new array."""
         return self._device.put(np.zeros(self.dimension, self.dtype))
 
     def gradient(
@@ -140,10 +140,10 @@ class Logistic:
             ready(slice(0, self.dimension))
         return loss + self._penalty(x)
 
-    # exp(-margin) of a sample that is far on its side is zero, and should be.
+    # exp(-margin) underflows to zero for large margins, which is harmless.
     @np.errstate(over="ignore", invalid="ignore", under="ignore")
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
-        """Evaluate models by training samples and by those held out; see `Problem`."""
+        """Compute each model's training loss and held-out accuracy; see `Problem`."""
         data, inputs, signs = self._data, self._data.inputs, self._signs
         some = drawn(self.samples, sample, self._seed)
         if some is not None:
@@ -175,7 +175,7 @@ class Logistic:
 def _scores(
     models: Sequence[Array], inputs: Array
 ) -> Iterator[tuple[int, slice, Array]]:
-    """Yield a model's number, positions and scores of `CHUNK` samples at a time."""
+    """Yield (model index, sample slice, logits) for `CHUNK` samples at a time."""
     for start in range(0, len(inputs), CHUNK):
         part = slice(start, start + CHUNK)
         for k, x in enumerate(models):
@@ -183,7 +183,7 @@ def _scores(
 
 
 def _two_classes(data: Data, file: str) -> Data:
-    """Return data with labels 0 and 1; without a file, of parity where more exist."""
+    """Return data with labels 0 and 1, reducing built-in labels to their parity."""
     if data.classes == 2:
         return data
     if file:

@@ -1,7 +1,7 @@
-"""No problem at all: a model of a given size, for runs that measure communication.
+"""Dummy problem with a model of a given size, for communication benchmarks.
 
-The gradient is zero and costs nothing. So that even that much memory is left untouched,
-`gradient` does not write its output: callers hand in a buffer of zeros.
+The gradient is zero and takes no time. To avoid even the memory traffic, `gradient`
+does not write its output, so callers must pass a zero-filled buffer.
 """
 
 # ruff: noqa: ARG002 (every problem takes the same arguments; this one needs none)
@@ -18,27 +18,27 @@ from dsgd_bench.spec.ranges import Count, Many
 
 
 class Message:
-    """A model that is only sent around; see `Problem` for the methods.
+    """A dummy model for communication benchmarks; see `Problem` for the methods.
 
     Parameters
     ----------
     dimension : int
-        Elements of the model.
+        Number of model parameters.
     samples : int
-        Samples that count as one epoch; there is no data.
+        Number of samples that count as one epoch. There is no actual data.
     layers : int
-        Equal parts in which a gradient becomes ready, the last one first.
+        Number of equal slices in which the gradient is reported ready, last first.
     seed : int
-        Not used: the first model is zero for every seed.
+        Unused. The initial model is always zero.
     dtype : str
         ``"float32"`` or ``"float64"``.
     device : Host
-        Where the model lies.
+        Device that stores the model.
 
     Raises
     ------
     ConfigError
-        For settings that cannot be.
+        If a setting is invalid.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class Message:
         self._device = device
 
     def initial(self) -> Array:
-        """Return the first model, zero, as a new array."""
+        """Return the initial model, all zeros, as a new array."""
         return self._device.put(np.zeros(self.dimension, self.dtype))
 
     def gradient(
@@ -80,12 +80,12 @@ class Message:
         out: Array,
         ready: Ready | None = None,
     ) -> float:
-        """Leave `out`, which the caller made of zeros, alone; return the loss, zero."""
+        """Return a loss of zero without writing `out`, which the caller has zeroed."""
         if ready is not None:
             for part in self._parts:
                 ready(part)
         return 0.0
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
-        """Return losses of zero; there is no accuracy."""
+        """Return a loss of zero and an accuracy of NaN for each model."""
         return [Evaluation(loss=0.0, accuracy=float("nan")) for _ in models]

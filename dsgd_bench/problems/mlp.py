@@ -1,4 +1,4 @@
-"""A network of fully connected layers on labeled data.
+"""Multilayer perceptron (MLP) for classification.
 
 Formula   h_0 = input;  h_k = max(0, h_{k-1} W_k + b_k);  scores = h_{L-1} W_L + b_L
           f(x) = mean over samples of -log softmax(scores)[label] + (c / 2) ||x||^2
@@ -31,28 +31,28 @@ class MLP(Classifier):
         ``"digits"``, ``"generated"``, ``"mnist"``, ``"fashion-mnist"`` or
         ``"cifar-10"``; see `dsgd_bench.problems.data`.
     folder : str
-        Where published data lie; see `dsgd_bench.problems.catalog`.
+        Folder of the published data sets; see `dsgd_bench.problems.catalog`.
     file : str
-        A file in LIBSVM format, instead of `data`.
+        Path of a LIBSVM file to use instead of `data`.
     hidden : tuple of int
-        Widths of the hidden layers, first to last; empty for none.
+        Widths of the hidden layers, first to last. May be empty.
     regularization : float
-        The factor c of the squared norm of the model, biases included.
+        L2 regularization coefficient c, applied to weights and biases.
     samples, features, classes : int
         Size of generated data.
     recorded : bool
-        Whether a GPU's kernels are recorded and started as a whole.
+        Whether GPU kernels are captured in a CUDA graph and replayed.
     seed : int
-        Seed of the first model and of generated data.
+        Seed of the initial model and of generated data.
     dtype : str
         ``"float32"`` or ``"float64"``.
     device : Host
-        Where to compute.
+        Compute device.
 
     Raises
     ------
     ConfigError
-        For settings that cannot be, and where data are missing or broken.
+        If a setting is invalid, or the data are missing or corrupt.
     """
 
     def __init__(  # noqa: PLR0913 (every setting is an argument)
@@ -86,7 +86,7 @@ class MLP(Classifier):
         values = [builder.rows(width) for width in self._widths]
         last = len(values) - 1
         errors = {k: builder.rows(self._widths[k]) for k in range(1, last)}
-        errors[last] = values[last]  # the gradient of the scores takes their place
+        errors[last] = values[last]  # the logits are overwritten by their gradient
         layers = []
         for k, (n, m) in enumerate(
             zip(self._widths[:-1], self._widths[1:], strict=True)
@@ -96,7 +96,7 @@ class MLP(Classifier):
                 values[k + 1],
                 builder.part((n, m), (m,)),
                 error=errors[k + 1],
-                back=errors.get(k),  # that of the inputs is never used
+                back=errors.get(k),  # the input gradient is not needed
                 relu=k + 2 < len(self._widths),
                 precision=builder.precision,
             )
@@ -106,7 +106,7 @@ class MLP(Classifier):
     def gradients(
         self, models: Array, batches: NDArray[np.intp], out: Array
     ) -> NDArray[np.float64]:
-        """Do `gradient` for every row; see `base.Stackable`."""
+        """Compute `gradient` for each row of `models`; see `base.Stackable`."""
         inputs, labels = self._inputs.take(batches, 0), self._labels[batches]
         losses = stacked.gradients(self._widths, models, inputs, labels, out)
         if c := self._regularization:

@@ -16,25 +16,25 @@ from dsgd_bench.spec import own_code
 from dsgd_bench.spec.seeding import seeded
 
 CHUNK = 1024
-"""Samples that are evaluated at once."""
+"""Samples evaluated at a time."""
 
 
 def adopted(name: str, build: Any) -> Callable[..., Problem]:
-    """Return what makes a whole problem of the object that a user's class makes.
+    """Return a factory that builds the user's object and wraps it as a `Problem`.
 
     Parameters
     ----------
     name : str
-        What trials call it.
+        Name of the plug-in in trials.
     build : callable
-        A class, or a function that returns an object; its keyword-only arguments are
-        the settings. It gets ``seed`` and ``dtype`` if it has arguments called so, and
-        runs with the global random number generators seeded by the trial's seed.
+        A class or factory function. Its keyword-only arguments are the settings. It
+        receives ``seed`` and ``dtype`` if it has arguments with these names, and runs
+        with the global random number generators seeded by the trial's seed.
 
     Raises
     ------
     ConfigError
-        If it cannot be called.
+        If `build` is not callable.
     """
     if not callable(build):
         raise ConfigError(
@@ -69,19 +69,19 @@ def user_errors(subject: str) -> Iterator[None]:
 
 
 class Own:
-    """An object of the user's as a problem; see `Problem` for the methods.
+    """Adapter from a user's object to a problem; see `Problem` for the methods.
 
     Parameters
     ----------
     name : str
-        What sentences call it.
+        Name used in error messages.
     made : object
-        With ``samples`` and ``dimension``, whole numbers, and ``gradient(x, indices,
-        out)``, which writes the mean gradient over some samples and returns their mean
-        loss. It may have ``initial()``, ``evaluate(x)``, which returns a loss, or a
-        loss and an accuracy, ``labels`` and ``optimum``.
+        Must have the integers ``samples`` and ``dimension``, and a method
+        ``gradient(x, indices, out)`` that writes the mean gradient of a mini-batch and
+        returns its mean loss. Optional members are ``initial()``, ``labels``,
+        ``optimum`` and ``evaluate(x)``, which returns a loss or (loss, accuracy).
     dtype : numpy.dtype
-        Element type of model and gradient.
+        Element type of the model and the gradient.
 
     Raises
     ------
@@ -169,7 +169,7 @@ class Own:
         raise self._error("labels is", value, remedy)
 
     def initial(self) -> Array:
-        """Return the object's first model, or zero."""
+        """Return the plug-in's initial model, or zeros if it defines none."""
         return self._initial.copy()
 
     def gradient(
@@ -190,7 +190,7 @@ class Own:
         return loss
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
-        """Evaluate models as the object does, or by its losses on all samples."""
+        """Call the plug-in's ``evaluate``, or else average the loss of all samples."""
         del sample  # always exact
         return [self._evaluation(x) for x in models]
 

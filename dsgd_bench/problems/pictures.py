@@ -1,4 +1,4 @@
-"""Labeled pictures: shapes of the known data sets, generated ones, crops and flips."""
+"""Image data sets: shapes, synthetic images, and random crop and flip augmentation."""
 
 import math
 import zlib
@@ -21,41 +21,42 @@ SHAPES = {
     "fashion-mnist": (1, 28, 28),
     "cifar-10": (3, 32, 32),
 }
-"""Channels, height and width of one picture, by the name of the data."""
+"""Image shape (channels, height, width) of each data set."""
 
 TILE = 8
-"""Pixels of the squares that generated pictures are made of."""
+"""Side length in pixels of the square tiles that make up a generated image."""
 
 CONTRAST = 0.5
-"""Typical height of a square of a generated picture, in units of the noise."""
+"""Standard deviation of the tile intensities, relative to the noise."""
 
 CROP = 4
-"""Pixels by which a crop moves a picture at most (K. He et al., arXiv:1512.03385,
+"""Maximum shift of a random crop in pixels (K. He et al., arXiv:1512.03385,
 section 4.2)."""
 
 
 def load(
     name: str, size: Size, *, seed: int, dtype: np.dtype[Any], folder: str = FOLDER
 ) -> tuple[Data, tuple[int, int, int]]:
-    """Return pictures as flat rows, channel by channel, and the shape of one.
+    """Return the images as flat rows in CHW order, and the shape of one image.
 
     Parameters
     ----------
     name : str
-        One of `SHAPES`.
+        A key of `SHAPES`.
     size : Size
-        Samples and classes of generated pictures; for others the default.
+        Number of samples and classes of generated images. Must be the default for
+        other data.
     seed : int
-        Seed of generated pictures.
+        Seed of generated images.
     dtype : numpy.dtype
         Element type of the pixels.
     folder : str
-        Where published data lie.
+        Folder of the published data sets.
 
     Raises
     ------
     ConfigError
-        As `dsgd_bench.problems.data.load`.
+        See `dsgd_bench.problems.data.load`.
     """
     if name not in SHAPES:
         raise ConfigError(
@@ -70,10 +71,10 @@ def load(
 def generated(
     size: Size, shape: tuple[int, int, int], *, seed: int, dtype: np.dtype[Any]
 ) -> Data:
-    """Return pictures of random squares, one pattern for each class, under noise.
+    """Generate images from one random tile pattern per class, plus Gaussian noise.
 
-    Each is moved by a random distance around the edges, so that a network has to look
-    for the pattern. A fifth as many samples (at least one) are held out.
+    Each image has a random cyclic shift, so a network must locate the pattern. An
+    additional fifth of the samples (at least one) is generated and held out.
     """
     at_least(1, samples=size.samples)
     at_least(2, classes=size.classes)
@@ -96,19 +97,20 @@ def generated(
 
 
 def draw_moves(seed: int, indices: NDArray[np.intp], out: NDArray[np.int64]) -> None:
-    """Draw how far each picture of a batch moves, and whether it is mirrored.
+    """Draw a random shift and horizontal flip for each image of a batch.
 
-    The address of the draw is the batch itself: a function of (seed, indices), so every
-    algorithm sees the same pictures and a restart needs no saved state.
+    The result depends only on (seed, indices), so every algorithm sees the same images
+    and a restart needs no saved state.
 
     Parameters
     ----------
     seed : int
         Seed of the trial.
     indices : NDArray[numpy.intp]
-        Training samples of the batch.
+        Sample indices of the batch.
     out : NDArray[numpy.int64]
-        Receives rows, columns (from -`CROP` to `CROP`) and 0 or 1, shape (3, batch).
+        Output of shape (3, batch): the vertical and horizontal shifts, from -`CROP` to
+        `CROP`, and the flip flags, 0 or 1.
     """
     address = zlib.crc32(indices.tobytes())
     random = rng.generator(seed, "crops", address)
@@ -117,16 +119,16 @@ def draw_moves(seed: int, indices: NDArray[np.intp], out: NDArray[np.int64]) -> 
 
 
 def place(rows: Array, pixels: Array, moved: NDArray[np.int64] | None = None) -> None:
-    """Copy pictures in flat rows to maps on the host; move and mirror each if asked.
+    """Copy flat images into feature maps, with optional augmentation on the host.
 
     Parameters
     ----------
     rows : array of shape (batch, channels * height * width)
-        The pictures.
+        Input images.
     pixels : array of shape (channels, batch, height, width)
-        Receives them.
+        Output feature maps.
     moved : array of shape (3, batch), optional
-        See `draw_moves`; what comes in over an edge is zero.
+        Shifts and flips from `draw_moves`. Shifted images are padded with zeros.
     """
     channels, batch, height, width = pixels.shape
     pictures = rows.reshape(batch, channels, height, width)
@@ -142,6 +144,6 @@ def place(rows: Array, pixels: Array, moved: NDArray[np.int64] | None = None) ->
 
 
 def _overlap(move: int, size: int) -> tuple[slice, slice]:
-    """Return where pixels go, and where they come from, that move within `size`."""
+    """Return the destination and source slices of a shift on an axis of `size`."""
     start, end = max(0, move), min(size, size + move)
     return slice(start, end), slice(start - move, end - move)

@@ -1,8 +1,8 @@
-"""A quadratic bowl around every sample: the optimum is known exactly.
+"""Quadratic problem with one random center per sample and a closed-form optimum.
 
 Formula   f(x) = mean over samples s of 1/2 sum_d h_d (x_d - c_sd)^2
                = f* + 1/2 sum_d h_d (x_d - m_d)^2,  m = mean of the centers c_s
-Model     x, shape (dimension,); h_d falls evenly on a log scale from 1 to
+Model     x, shape (dimension,); h_d is log-uniformly spaced from 1 down to
           1 / conditioning, so plain gradient descent is stable for lr < 2
 Start     x = 0; m is normal with variance 1 in every coordinate
 Optimum   f* = 1/2 sum_d h_d var(c_d), at x = m; `spread` is the standard deviation of
@@ -23,7 +23,7 @@ from dsgd_bench.spec.ranges import Count, NotNegative, Ratio
 
 @dataclass(frozen=True)
 class _Workspace:
-    """Room for one batch of centers, and the weights of a mean over it."""
+    """Buffers for one batch of centers, and the uniform weights that average it."""
 
     indices: NDArray[np.int64]
     offsets: Array
@@ -36,24 +36,24 @@ class Quadratic:
     Parameters
     ----------
     dimension : int
-        Elements of the model.
+        Number of model parameters.
     samples : int
-        Centers; they take ``samples * dimension`` elements of memory on every rank.
+        Number of centers. They take ``samples * dimension`` elements on every rank.
     conditioning : float
-        Largest curvature divided by the smallest, at least 1.
+        Condition number (largest curvature divided by the smallest), at least 1.
     spread : float
         Standard deviation of the centers around their mean.
     seed : int
-        Seed of the centers; the first model is zero for every seed.
+        Seed of the centers. The initial model is always zero.
     dtype : str
         ``"float32"`` or ``"float64"``.
     device : Host
-        Where to compute.
+        Compute device.
 
     Raises
     ------
     ConfigError
-        For settings that cannot be.
+        If a setting is invalid.
     """
 
     def __init__(  # noqa: PLR0913 (every setting is an argument)
@@ -95,11 +95,11 @@ class Quadratic:
         self._workspaces: dict[int, _Workspace] = {}
 
     def solution(self) -> NDArray[np.float64]:
-        """Return the model of lowest loss, shape (dimension,), in double precision."""
+        """Return the minimizer, shape (dimension,), in double precision."""
         return self._mean.copy()
 
     def initial(self) -> Array:
-        """Return the first model, zero, as a new array."""
+        """Return the initial model, all zeros, as a new array."""
         return self._device.put(np.zeros(self.dimension, self.dtype))
 
     def gradient(
@@ -117,7 +117,7 @@ class Quadratic:
         offsets, mean = work.offsets, work.mean
         gather(self._centers, indices, offsets)
         np.subtract(x, offsets, out=offsets)
-        alone = len(offsets) == 1  # as simulations of many workers have it
+        alone = len(offsets) == 1  # common in simulations with many workers
         if alone:
             np.multiply(offsets[0], self._h, out=out)
             loss = offsets[0] @ out
@@ -126,18 +126,18 @@ class Quadratic:
             out *= self._h
             np.square(offsets, out=offsets)
             loss = mean @ (offsets @ self._h)
-        if ready is not None:  # from now on `out` may be on its way to others
+        if ready is not None:  # after this call, `out` may be in flight to other ranks
             ready(slice(0, self.dimension))
         return 0.5 * float(loss)
 
     def work_bytes(self, count: int) -> int:
-        """Return the bytes of `count` centers."""
+        """Return the size of `count` centers in bytes."""
         return count * self.dimension * self.dtype.itemsize
 
     def gradients(
         self, models: Array, batches: NDArray[np.intp], out: Array
     ) -> NDArray[np.float64]:
-        """Do `gradient` for every row, in the same order of operations."""
+        """Compute `gradient` for each row, with the same order of operations."""
         offsets = self._centers.take(batches, 0)
         np.subtract(models[:, None], offsets, out=offsets)
         if batches.shape[1] == 1:
@@ -153,7 +153,7 @@ class Quadratic:
 
     @np.errstate(over="ignore", invalid="ignore")
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:  # noqa: ARG002
-        """Evaluate models by the formula: exact, and never below the optimum."""
+        """Compute each loss in closed form, so that it is never below the optimum."""
         h = host(self._h)
         excesses = (0.5 * float(h @ np.square(host(x) - self._mean)) for x in models)
         return [

@@ -1,19 +1,19 @@
-"""ResNet-20 for pictures of 32 x 32 pixels: the papers' network, 0.27 million weights.
+"""ResNet-20 for 32 x 32 images, with 0.27 million parameters.
 
-Formula   convolution of 3 x 3 with batch normalization and ReLU; then three times three
-          blocks of two such layers around a shortcut, with 16, 32 and 64 maps of 32,
-          16 and 8 pixels squared; the mean of every map; one fully connected layer; f
-          as for the problem mlp
-Shortcut  the identity; between the stages every second pixel, and zeros for the maps
-          that are new (option A)
+Formula   a 3 x 3 convolution with batch normalization and ReLU; then three stages of
+          three residual blocks, each with two such layers, on 16, 32 and 64 feature
+          maps of side 32, 16 and 8; global average pooling; one fully connected
+          layer; f is as in the mlp problem
+Shortcut  the identity; between stages, subsampling with stride 2 and zero padding for
+          the new channels (option A)
 Source    K. He et al., "Deep residual learning for image recognition",
           arXiv:1512.03385, section 4.2, n = 3
-Start     weights normal with variance 2 / (values that one is made of), gamma = 1,
-          beta = 0, bias = 0 (K. He et al., "Delving deep into rectifiers", ICCV 2015)
+Start     weights normal with variance 2 / fan-in, gamma = 1, beta = 0, bias = 0
+          (K. He et al., "Delving deep into rectifiers", ICCV 2015)
 Optimum   unknown; the loss is not convex
 
-Batch normalization makes the loss of a sample depend on its batch. Statistics are those
-of this rank's batch; models are evaluated with statistics taken from training data.
+Batch normalization makes the loss of a sample depend on its batch. Training uses the
+statistics of the rank's local batch. Evaluation estimates them from the training set.
 """
 
 from dataclasses import replace
@@ -39,40 +39,41 @@ from dsgd_bench.problems.layers import (
 from dsgd_bench.spec.ranges import Classes, Count, NotNegative
 
 STAGES = (16, 32, 64)
-"""Maps of the three stages."""
+"""Number of channels in each of the three stages."""
 
 BLOCKS = 3
-"""Blocks of a stage."""
+"""Residual blocks per stage."""
 
 
 class ResNet20(Convolutional):
-    """Classification of pictures by a residual network; see `Problem` for the methods.
+    """Image classification by a residual network; see `Problem` for the methods.
 
     Parameters
     ----------
     data : str
-        ``"generated"`` or ``"cifar-10"``, or others of `dsgd_bench.problems.pictures`.
+        ``"generated"``, ``"cifar-10"`` or another data set of
+        `dsgd_bench.problems.pictures`.
     folder : str
-        Where published data lie; see `dsgd_bench.problems.catalog`.
+        Folder of the published data sets; see `dsgd_bench.problems.catalog`.
     regularization : float
-        The factor c of the squared norm of the model, all of it.
+        L2 regularization coefficient c, applied to all parameters.
     augmentation : bool
-        Whether pictures are moved by up to 4 pixels and mirrored at random.
+        Whether training images are randomly shifted by up to 4 pixels and flipped.
     samples, classes : int
-        Size of generated data, pictures of 32 x 32 pixels in three colors.
+        Size of generated data, which are 32 x 32 images with three channels.
     recorded : bool
-        Whether a GPU's kernels are recorded and started as a whole.
+        Whether GPU kernels are captured in a CUDA graph and replayed.
     seed : int
-        Seed of the first model and of generated data.
+        Seed of the initial model and of generated data.
     dtype : str
         ``"float32"`` or ``"float64"``.
     device : Host
-        Where to compute.
+        Compute device.
 
     Raises
     ------
     ConfigError
-        For settings that cannot be, and where data are missing or broken.
+        If a setting is invalid, or the data are missing or corrupt.
     """
 
     def __init__(  # noqa: PLR0913 (every setting is an argument)
@@ -123,13 +124,13 @@ class ResNet20(Convolutional):
 
 
 class _Stage:
-    """Builds the layers that work on maps of one shape.
+    """Builder for the layers of one stage, whose feature maps all have one shape.
 
     Attributes
     ----------
     outer, inner : Maps
-        The gradient of what blocks put out, and of what is inside; used by all blocks
-        in turn.
+        Gradient buffers for a block's output and for its intermediate activation.
+        All blocks of the stage reuse them.
     """
 
     def __init__(
@@ -140,14 +141,14 @@ class _Stage:
         self.outer, self.inner = builder.maps(shape), builder.maps(shape)
 
     def next(self, channels: int) -> "_Stage":
-        """Return the stage with more maps of half the size."""
+        """Return the next stage, with `channels` feature maps at half resolution."""
         shape = self._shape
         height, width = -(-shape.height // 2), -(-shape.width // 2)
         halved = replace(shape, channels=channels, height=height, width=width)
         return _Stage(self._builder, halved, self)
 
     def block(self, source: Maps, stride: int) -> Maps:
-        """Add two layers around a shortcut; return what they put out."""
+        """Add a residual block and return its output."""
         back = self.outer
         if stride > 1 and self._before:
             back = self._before.outer
@@ -167,7 +168,7 @@ class _Stage:
         shortcut: Shortcut | None = None,
         adds: bool = True,
     ) -> Maps:
-        """Add convolution, normalization and ReLU; return what they put out."""
+        """Add convolution, batch normalization and ReLU, and return the output."""
         builder, channels = self._builder, self._shape.channels
         values, out = builder.maps(self._shape), builder.maps(self._shape)
         part = builder.part((channels, 9 * source.shape.channels))

@@ -1,8 +1,8 @@
-"""The fixed sample of a training set on which losses are estimated, and their error.
+"""Loss estimation on a fixed subsample of the training set, with standard errors.
 
-It is drawn from the problem's seed alone, so all models of all algorithms are evaluated
-on the same samples: what the sample makes of the loss is nearly the same for all, and
-differences between them are far smaller than the standard error of each.
+The subsample depends only on the problem's seed, so all models of all algorithms are
+evaluated on the same samples. The sampling error is then nearly the same for all
+models, and the error of a difference is far smaller than each model's standard error.
 """
 
 from collections.abc import Sequence
@@ -17,21 +17,21 @@ Losses = NDArray[np.float64]
 
 
 def drawn(samples: int, most: int, seed: int) -> NDArray[np.int64] | None:
-    """Return which training samples losses are computed on.
+    """Return the indices of the training subsample on which losses are computed.
 
     Parameters
     ----------
     samples : int
         Size of the training set.
     most : int
-        Samples to take, without repetition; 0 for all.
+        Number of samples to draw without replacement, or 0 for all.
     seed : int
-        Of the problem.
+        Seed of the problem.
 
     Returns
     -------
     NDArray[numpy.int64] or None
-        Positions, ascending, shape (most,); None where it is all of them.
+        Sorted indices, shape (most,), or None if the full training set is used.
     """
     if most == 0 or most >= samples:
         return None
@@ -46,20 +46,20 @@ def estimated(
     penalties: Sequence[float],
     accuracies: Sequence[float],
 ) -> list[Evaluation]:
-    """Return what losses on a sample, or on all samples, say of some models.
+    """Build an `Evaluation` for each model from its per-sample losses.
 
-    The standard error is that of a mean over a sample without repetition, s / sqrt(n)
-    sqrt(1 - n / N), which is 0 for n = N (W. G. Cochran, *Sampling Techniques*, 3rd
-    edition, Wiley 1977, theorem 2.2).
+    The standard error of a mean under sampling without replacement is
+    s / sqrt(n) * sqrt(1 - n / N), which is 0 for n = N (W. G. Cochran, *Sampling
+    Techniques*, 3rd edition, Wiley 1977, theorem 2.2).
 
     Parameters
     ----------
     losses : array of shape (models, n)
-        Loss of every model on each sample, the penalty left out.
+        Loss of each model on each sample, without regularization.
     samples : int
         N, the size of the training set.
     penalties, accuracies : sequence of float
-        What is added to the loss of each model, and its held-out accuracy.
+        Regularization term and held-out accuracy of each model.
     """
     n = losses.shape[1]
     errors = np.zeros(len(losses))

@@ -1,7 +1,7 @@
-"""Who sees which training samples, and in which order.
+"""IID and non-IID sharding of the training set, and the order of mini-batches.
 
-Every answer is a pure function of (seed, rank, step): the same for every algorithm, so
-comparisons are paired, and a restart needs no saved state.
+Each mini-batch is a pure function of (seed, rank, step). All algorithms therefore see
+the same batches, comparisons are paired, and a restart needs no saved state.
 """
 
 from functools import lru_cache
@@ -16,52 +16,52 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems.base import Problem
 
 SHARDS = ("even", "dirichlet")
-"""Ways to deal the samples out among the ranks."""
+"""Supported methods of partitioning the samples among the ranks."""
 
 Indices = NDArray[np.intp]
-"""Positions of training samples."""
+"""Indices of training samples."""
 
 
 class Batches:
-    """The batches of one rank.
+    """The mini-batch sequence of one rank.
 
-    ``"even"``: each epoch, one permutation of all samples, common to all ranks, is
-    dealt out round by round. In round k, rank r takes part r of the k-th slice of
-    ``ranks * batch`` samples: n ranks with batch b see, round by round, what one rank
-    with batch ``n * b`` sees. What is left of an epoch after its last full round is
-    dropped; the next epoch has another permutation.
+    With ``"even"`` (IID), all ranks share one permutation of the samples per epoch. In
+    round k, rank r takes part r of the k-th slice of ``ranks * batch`` samples. Thus n
+    ranks with batch size b see the same samples in each round as one rank with batch
+    size ``n * b``. Samples left after the last full round are dropped, and the next
+    epoch uses a new permutation.
 
-    ``"dirichlet"``: every rank keeps the shard that `dirichlet` gives it, shuffles it
-    each time it has been through, and drops what is left after the last full batch. A
-    shard smaller than one batch is shuffled for every batch and repeated to fill it.
+    With ``"dirichlet"`` (non-IID), each rank keeps the shard assigned by `dirichlet`,
+    reshuffles it for every pass, and drops the samples left after the last full batch.
+    A shard smaller than one batch is shuffled for every batch and repeated to fill it.
 
     Parameters
     ----------
     problem : Problem
-        Where the samples are counted and, for ``"dirichlet"``, labeled.
+        Provides the number of samples and, for ``"dirichlet"``, their labels.
     ranks, rank : int
-        Number of ranks, and which of them this is.
+        Number of ranks, and the index of this rank.
     batch : int
-        Samples of one batch of one rank.
+        Batch size per rank.
     shards_by : str
         One of `SHARDS`.
     alpha : float
-        Concentration for ``"dirichlet"``: small is uneven.
+        Dirichlet concentration. Smaller values give more heterogeneous shards.
     seed : int
         Seed of the trial.
 
     Attributes
     ----------
     rounds : int
-        Rounds, of one batch on every rank, that make one epoch of all samples.
+        Rounds per epoch, where a round is one batch on every rank.
 
     Raises
     ------
     ConfigError
-        Where the samples do not suffice, labels are missing, or a value is impossible.
+        If there are too few samples, labels are missing, or a value is invalid.
     """
 
-    def __init__(  # noqa: PLR0913 (the address of a batch takes them all)
+    def __init__(  # noqa: PLR0913 (all of them determine the batches)
         self,
         problem: Problem,
         *,
@@ -88,7 +88,7 @@ class Batches:
         self._own_rounds = max(1, samples // (self._dealt * batch))
 
     def indices(self, step: int) -> Indices:
-        """Return the training samples of one step, shape (batch,); a read-only view."""
+        """Return the sample indices of a step as a read-only view, shape (batch,)."""
         epoch, k = divmod(step, self._own_rounds)
         if epoch != self._epoch:
             self._order = self._shuffled(epoch)
@@ -107,15 +107,15 @@ class Batches:
         return order
 
 
-@lru_cache(maxsize=4)  # simulated, thousands of ranks in one process share an order
+@lru_cache(maxsize=4)  # shared by thousands of simulated ranks in one process
 def _common_order(samples: int, seed: int, epoch: int) -> Indices:
-    """Return all samples in the order of one epoch; read-only."""
+    """Return the read-only permutation of all samples for one epoch."""
     order = rng.generator(seed, "batches", 0, epoch).permutation(samples)
     order.setflags(write=False)
     return order
 
 
-@lru_cache(maxsize=1)  # likewise
+@lru_cache(maxsize=1)  # shared by all simulated ranks
 def _shards(labels: bytes, ranks: int, alpha: float, seed: int) -> list[Indices]:
     random = rng.generator(seed, "shards")
     return dirichlet(np.frombuffer(labels, np.int64), ranks, alpha, random)
@@ -124,13 +124,13 @@ def _shards(labels: bytes, ranks: int, alpha: float, seed: int) -> list[Indices]
 def dirichlet(
     labels: NDArray[np.int64], ranks: int, alpha: float, random: np.random.Generator
 ) -> list[Indices]:
-    """Split the samples among the ranks, each class in proportions of its own.
+    """Partition the samples into non-IID shards, with random proportions per class.
 
     The proportions of every class are drawn from a symmetric Dirichlet distribution
     (T. Hsu, H. Qi and M. Brown, "Measuring the effects of non-identical data
     distribution for federated visual classification", 2019, in the per-class form of
-    M. Yurochkin et al., ICML 2019). A rank left without samples gets one of the
-    largest shard.
+    M. Yurochkin et al., ICML 2019). A rank left without samples takes one sample from
+    the largest shard.
 
     Parameters
     ----------
@@ -142,12 +142,12 @@ def dirichlet(
         Concentration: 0.1 leaves most of a class on one or two ranks, 100 is nearly
         even.
     random : numpy.random.Generator
-        Source of the proportions and of who gets which sample.
+        Source of the proportions and of the assignment of samples.
 
     Returns
     -------
     list of NDArray[numpy.intp]
-        Ascending positions for each rank; together every sample exactly once.
+        Sorted sample indices for each rank. Each sample occurs exactly once.
     """
     shards: list[list[int]] = [[] for _ in range(ranks)]
     for label in np.unique(labels):
@@ -159,7 +159,7 @@ def dirichlet(
         ):
             shard.extend(members[start:end].tolist())
     largest = [(-len(shard), rank) for rank, shard in enumerate(shards)]
-    heapify(largest)  # the first of the largest; a search for each would take minutes
+    heapify(largest)  # a linear search for each empty shard would take minutes
     for shard in shards:
         if not shard:
             length, giver = largest[0]

@@ -3,7 +3,7 @@
 Formula   f(x) = mean over samples of -log softmax(input W + b)[label] + (c/2) ||x||^2
 Model     x = (W, b), one flat vector; W has shape (features, classes)
 Start     x = 0
-Optimum   not known in closed form; strongly convex for c > 0, so it is the only one
+Optimum   no closed form; unique for c > 0, where f is strongly convex
 
 This is the network of `dsgd_bench.problems.mlp` without hidden layers.
 """
@@ -26,26 +26,26 @@ class Softmax(MLP):
         ``"digits"``, ``"generated"``, ``"mnist"``, ``"fashion-mnist"`` or
         ``"cifar-10"``; see `dsgd_bench.problems.data`.
     folder : str
-        Where published data lie; see `dsgd_bench.problems.catalog`.
+        Folder of the published data sets; see `dsgd_bench.problems.catalog`.
     file : str
-        A file in LIBSVM format, instead of `data`.
+        Path of a LIBSVM file to use instead of `data`.
     regularization : float
-        The factor c of the squared norm of the model, biases included.
+        L2 regularization coefficient c, applied to weights and biases.
     samples, features, classes : int
         Size of generated data.
     recorded : bool
-        Whether a GPU's kernels are recorded and started as a whole.
+        Whether GPU kernels are captured in a CUDA graph and replayed.
     seed : int
-        Seed of generated data; the first model is zero for every seed.
+        Seed of generated data. The initial model is always zero.
     dtype : str
         ``"float32"`` or ``"float64"``.
     device : Host
-        Where to compute.
+        Compute device.
 
     Raises
     ------
     ConfigError
-        For settings that cannot be, and where data are missing or broken.
+        If a setting is invalid, or the data are missing or corrupt.
     """
 
     def __init__(  # noqa: PLR0913 (every setting is an argument)
@@ -79,5 +79,5 @@ class Softmax(MLP):
         )
 
     def initial(self) -> Array:
-        """Return the first model, zero, as a new array."""
+        """Return the initial model, all zeros, as a new array."""
         return self._device.put(np.zeros(self.dimension, self.dtype))

@@ -1,4 +1,4 @@
-"""Text to learn from: the documentation that comes with Python, or a file."""
+"""Text corpus for language modeling: Python's built-in documentation or a file."""
 
 from pathlib import Path
 from typing import Any
@@ -11,38 +11,38 @@ from dsgd_bench.io import user_text
 from dsgd_bench.problems.data import Data
 
 LIMIT = 2**30
-"""Bytes of the largest text that is read, which every rank holds whole."""
+"""Maximum size of a text in bytes; every rank holds a full copy."""
 
 CHAPTERS = 10
-"""Equal parts of the training text, the classes by which shards are uneven."""
+"""Number of equal parts of the training text, used as classes for non-IID sharding."""
 
 HELD = 20
-"""The last of so many parts of a text is held out, one excerpt at least."""
+"""The last 1 / `HELD` of a text is held out, but at least one sequence."""
 
 
 def load(file: str, length: int) -> Data:
-    """Return a text in excerpts: bytes, and for each of them the one that follows.
+    """Split a text into byte sequences, labeled with the next byte at each position.
 
-    A byte is a symbol, numbered in the order of those that the text has; so there are
-    256 classes at most, whatever the alphabet. Excerpts follow each other without gaps.
+    Each byte is a token. The byte values that occur are numbered in ascending order,
+    so there are at most 256 classes for any alphabet. The sequences are contiguous.
 
     Parameters
     ----------
     file : str
-        A text in UTF-8, which may be compressed; empty for the language reference that
-        is part of Python.
+        Path of a UTF-8 text, which may be compressed. If empty, Python's built-in
+        language reference is used.
     length : int
-        Bytes of an excerpt.
+        Sequence length in bytes.
 
     Returns
     -------
     Data
-        Inputs and labels of shape (excerpts, length) and type uint8, views of one text.
+        Inputs and labels, uint8 views of one array, of shape (sequences, length).
 
     Raises
     ------
     ConfigError
-        If there is no such text, or it is too short.
+        If the text is missing or too short.
     """
     content = (_read(Path(file)) if file else _documentation()).encode()
     count = (len(content) - 1) // length
@@ -61,7 +61,7 @@ def load(file: str, length: int) -> Data:
 
 
 def chapters(samples: int) -> NDArray[np.int64]:
-    """Return the chapter of every training excerpt: what follows a byte is no class."""
+    """Return the part of the text that each sequence is in, as its sharding class."""
     return np.arange(samples) * CHAPTERS // samples
 
 
@@ -73,7 +73,7 @@ def _read(path: Path) -> str:
 
 
 def _documentation() -> str:
-    """Return what ``help()`` knows of the language; other versions have other words."""
+    """Return the text of the ``help()`` topics, which varies by Python version."""
     try:
         from pydoc_data.topics import topics
     except ImportError:

@@ -63,9 +63,9 @@ class Buffers:
 
     @contextmanager
     def preserved(self) -> Iterator[None]:
-        """Return a block whose changes to buffers do not affect later training."""
+        """Restore the buffers on exit, so that changes do not affect later training."""
         saved = self._save(self._initial)
-        # A run that diverged must not spoil the evaluation of its earlier models.
+        # Non-finite buffers of a diverged run would corrupt its earlier snapshots.
         spoiled = [name for name, value in saved.items() if not value.isfinite().all()]
         self._load({name: self._initial[name] for name in spoiled})
         try:
@@ -75,14 +75,14 @@ class Buffers:
 
     @contextmanager
     def counters_preserved(self) -> Iterator[None]:
-        """Return a block whose training passes do not advance counters or schedules."""
+        """Restore counter and schedule buffers on exit, undoing training passes."""
         saved = self._save(self._counters)
         yield
         self._load(saved)
 
     @contextmanager
     def averaging(self) -> Iterator[None]:
-        """Return a block in which norm layers average their statistics over all passes.
+        """Make norm layers average their statistics over all passes in this context.
 
         The first update has weight 1, so nothing needs to be reset, and a frozen layer
         keeps its statistics however it was frozen.
@@ -94,7 +94,7 @@ class Buffers:
                 stack.callback(setattr, norm, "momentum", norm.momentum)
                 norm.momentum = None
                 norm.num_batches_tracked.zero_()
-                if isinstance(norm, _InstanceNorm):  # it takes None for 0
+                if isinstance(norm, _InstanceNorm):  # it treats momentum None as 0
                     stack.enter_context(norm.register_forward_pre_hook(_mean_hook()))
             yield
 

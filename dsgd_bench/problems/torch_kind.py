@@ -1,7 +1,7 @@
-"""The kind ``torch``: any PyTorch module as a problem; PyTorch is loaded when asked.
+"""The ``torch`` problem kind, which trains any PyTorch module.
 
-Nothing here needs PyTorch until a problem is made, so that studies are read, and other
-problems run, without it.
+PyTorch is imported only when the problem is built, so reading studies and running
+other problems do not require it.
 """
 
 from dsgd_bench.arrays import HOST, Host
@@ -13,7 +13,7 @@ from dsgd_bench.problems.data import Size, check_effect, load
 from dsgd_bench.spec.ranges import Classes, Count, Few, Widths
 
 LENGTH = 32
-"""Bytes of a sample of text, if nothing is said."""
+"""Default sequence length of text samples, in bytes."""
 
 
 def torch_module(  # noqa: PLR0913 (every setting is an argument)
@@ -36,41 +36,41 @@ def torch_module(  # noqa: PLR0913 (every setting is an argument)
     Parameters
     ----------
     module : str
-        A name in `dsgd_bench.problems.torch_models`, or where a function or class lies
-        that returns a module: ``"package.module:name"`` or ``"file.py:name"``. If it
-        has parameters called ``shape`` and ``classes``, it gets those of the data.
+        A name from `dsgd_bench.problems.torch_models`, or a function or class that
+        returns a module, as ``"package.module:name"`` or ``"file.py:name"``. If it has
+        parameters named ``shape`` or ``classes``, it receives them from the data.
     shape : tuple of int
-        Shape of one sample, such as (3, 32, 32); flat if nothing is said.
+        Shape of one sample, such as (3, 32, 32). Samples are flat by default.
     data : str
         ``"digits"``, ``"generated"``, ``"mnist"``, ``"fashion-mnist"`` or
-        ``"cifar-10"``; see `dsgd_bench.problems.data`. Or ``"text"``, whose every next
-        byte is to be predicted; see `dsgd_bench.problems.text`.
+        ``"cifar-10"`` (see `dsgd_bench.problems.data`), or ``"text"`` for next-byte
+        prediction (see `dsgd_bench.problems.text`).
     folder : str
-        Where published data lie; see `dsgd_bench.problems.catalog`.
+        Folder of the published data sets; see `dsgd_bench.problems.catalog`.
     file : str
-        A file in LIBSVM format, instead of `data`; with ``"text"`` one in UTF-8, by
-        default the documentation that comes with Python.
+        Path of a LIBSVM file to use instead of `data`. With ``"text"``, the path of a
+        UTF-8 text, which defaults to Python's built-in documentation.
     length : int
-        Bytes of a sample of text.
+        Sequence length of text samples, in bytes.
     samples, features, classes : int
         Size of generated data.
     seed : int
-        Seed of the first model, of generated data, and of what the module draws.
+        Seed of the initial model, generated data and the module's random numbers.
     dtype : str
-        ``"float32"`` or ``"float64"``: that of the parameters, whatever they had.
+        ``"float32"`` or ``"float64"``. The parameters are converted to this type.
     device : Host
-        Where module, data, model and gradient lie.
+        Device that stores the module, data, model and gradient.
 
     Raises
     ------
     ConfigError
-        If PyTorch is missing, the module cannot be made or used, and for settings and
-        data as in `dsgd_bench.problems.mlp`.
+        If PyTorch is missing, the module cannot be built or used, or the settings or
+        data are invalid as in `dsgd_bench.problems.mlp`.
     """
     element = dtype_of(dtype)
     try:
         from dsgd_bench.problems import torch_problem
-    except (ImportError, OSError) as error:  # the latter: a library of it is missing
+    except (ImportError, OSError) as error:  # OSError: a shared library is missing
         raise ConfigError(
             "problem.kind = 'torch' needs PyTorch, which cannot be loaded "
             f"({error}): pip install 'dsgd-bench[torch]', or choose another problem"

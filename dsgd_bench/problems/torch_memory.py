@@ -1,10 +1,10 @@
-"""What a problem and PyTorch share: memory, by DLPack, and on a GPU the order of work.
+"""Zero-copy memory sharing with PyTorch through DLPack, and CUDA stream ordering.
 
-Parameters and their gradients are views of flat vectors: nothing is copied between the
-two. On a GPU, torch works on a stream of its own, because its backward pass starts
-kernels from threads of its own, for which CUDA's per-thread default stream would be
-another stream. That stream first waits for what the caller's has been given, and is
-finished when the loss has been read from it.
+Parameters and their gradients are views of flat vectors, so nothing is copied. On a
+GPU, PyTorch runs on a dedicated stream, because autograd launches kernels from its own
+threads, each of which has a different per-thread default stream. The dedicated stream
+first waits for the work queued on the caller's stream. Reading the loss synchronizes
+it.
 """
 
 import warnings
@@ -21,24 +21,24 @@ from dsgd_bench.arrays import Array, Host, on_gpu
 from dsgd_bench.errors import GpuError
 
 KEPT = 8
-"""Flat vectors whose views are kept: algorithms take turns with two or three."""
+"""Flat vectors whose views are cached. Algorithms alternate between two or three."""
 
 
 def shared(array: NDArray[Any]) -> torch.Tensor:
-    """Return a tensor in the memory of `array`, which may be for reading only."""
+    """Return a tensor that shares memory with `array`, which may be read-only."""
     try:
         return torch.from_dlpack(array)
-    except BufferError:  # NumPy before 2.1 hands nothing out that is for reading only
+    except BufferError:  # NumPy before 2.1 cannot export read-only arrays
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
             return torch.from_numpy(array)
 
 
 def allow_tf32(allowed: bool) -> None:
-    """Let a GPU round float32 to TF32 where it multiplies, or not.
+    """Enable or disable TF32 in GPU matrix multiplications and convolutions.
 
-    By the names that all versions have: since PyTorch 2.9 there are others, too, but
-    code that then asks for the old ones, as its compiler does, gets an error.
+    This uses the flags that all PyTorch versions have. PyTorch 2.9 added new flags, but
+    setting them breaks code that reads the old ones, such as PyTorch's compiler.
     """
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
@@ -47,7 +47,7 @@ def allow_tf32(allowed: bool) -> None:
 
 
 def address(x: NDArray[Any]) -> int:
-    """Return where the first element of `x` lies."""
+    """Return the memory address of the first element of `x`."""
     if on_gpu(x):
         return int(x.data.ptr)  # type: ignore[attr-defined]
     return int(x.__array_interface__["data"][0])
@@ -55,29 +55,29 @@ def address(x: NDArray[Any]) -> int:
 
 @dataclass(frozen=True)
 class Flat:
-    """A flat vector as torch sees it: whole, and in the shapes of the parameters."""
+    """Tensor views of a flat vector: the whole vector, and one view per parameter."""
 
     whole: torch.Tensor
     parts: list[torch.Tensor]
 
 
 class Views:
-    """Parameters whose values and gradients lie in whatever flat vectors are in use.
+    """Binds parameters and their gradients to the flat vectors currently in use.
 
-    Views are made once for every vector and kept, by address; a kept view keeps its
-    memory alive, so no other vector can come to lie there.
+    The views of each vector are created once and cached by address. A cached view keeps
+    its memory alive, so another vector cannot be allocated at the same address.
 
     Parameters
     ----------
     parameters : iterable of torch.nn.Parameter
-        In the order in which they lie in the flat vector.
+        Parameters in their order in the flat vector.
 
     Attributes
     ----------
     parameters : list of torch.nn.Parameter
         The parameters, in that order.
     slices : list of slice
-        Where each of them lies.
+        Slice of each parameter in the flat vector.
     """
 
     def __init__(self, parameters: Iterable[torch.nn.Parameter]) -> None:
@@ -104,7 +104,7 @@ class Views:
         return model.parts
 
     def collect(self, out: Array) -> None:
-        """Let backward passes add their gradients up in `out`, from zero."""
+        """Zero `out` and make backward passes accumulate their gradients in it."""
         gradient = self._of(out)
         if gradient is not self._gradient:
             # `.data` gives each part a version counter of its own, and keeps the cached
@@ -151,23 +151,23 @@ class Views:
         return self._kept[where]
 
     def forget(self) -> None:
-        """Let go of all vectors but the ones in use."""
+        """Clear the view cache, which releases all vectors except the bound ones."""
         self._kept.clear()
         self._model = self._gradient = None
 
 
 class Place:
-    """Where torch works: on the host, or on the GPU of `device`, in the right order.
+    """PyTorch's execution context: the device and, on a GPU, the CUDA stream.
 
     Parameters
     ----------
     device : Host
-        Where the flat vectors lie.
+        Device that stores the flat vectors.
 
     Attributes
     ----------
     device : torch.device
-        The same for torch.
+        The equivalent PyTorch device.
     """
 
     def __init__(self, device: Host) -> None:
@@ -180,7 +180,7 @@ class Place:
             self._event = device.xp.cuda.Event(disable_timing=True)
 
     def _limit_memory(self) -> None:
-        """Let torch have as much of the GPU as CuPy may: others may be on it, too."""
+        """Apply CuPy's memory limit to PyTorch, since the GPU may be shared."""
         limit = self._host.xp.get_default_memory_pool().get_limit()
         if limit:
             _, total = self._host.xp.cuda.runtime.memGetInfo()
@@ -189,14 +189,15 @@ class Place:
 
     @contextmanager
     def working(self) -> Iterator[None]:
-        """Return a block in which torch works after all that this thread has started.
+        """Order the PyTorch work in this context after this thread's queued GPU work.
 
-        Reading a value from the GPU is what completes it, so a block must end so.
+        The context does not synchronize, so it must end by reading a value from the
+        GPU.
 
         Raises
         ------
         GpuError
-            If torch is left without memory there.
+            If PyTorch runs out of GPU memory.
         """
         if self.device.type == "cpu":
             yield
@@ -208,16 +209,16 @@ class Place:
             with torch.cuda.stream(self._stream):
                 yield
         except torch.cuda.OutOfMemoryError as error:
-            said = ". ".join(str(error).split(". ")[:2])  # then come its allocations
+            said = ". ".join(str(error).split(". ")[:2])  # omit the memory statistics
             raise GpuError(f"PyTorch says: {said}") from None
 
     def seed(self, value: int) -> None:
-        """Let what modules draw next be a function of `value`, as dropout does."""
+        """Seed PyTorch's random number generators, which dropout uses, for example."""
         torch.default_generator.manual_seed(value)
         if self.device.type == "cuda":
             torch.cuda.default_generators[self.device.index].manual_seed(value)
 
     def staging(self, count: int) -> torch.Tensor:
-        """Return host memory for so many positions, from which a GPU copies freely."""
+        """Allocate a host buffer for `count` indices, pinned if a GPU is used."""
         pinned = self.device.type == "cuda"
         return torch.empty(count, dtype=torch.int64, pin_memory=pinned)

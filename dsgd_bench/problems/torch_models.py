@@ -1,7 +1,7 @@
-"""Modules that are ready to use as ``problem.module``, by their names.
+"""Built-in PyTorch modules for the ``problem.module`` setting.
 
-They are here to try the kind ``torch``, and to compare with: each is the network of the
-problem of that name, its parameters in the same order.
+They serve as examples of the ``torch`` kind and as baselines. Each has the architecture
+and parameter order of the native problem of the same name.
 """
 
 import math
@@ -15,7 +15,7 @@ from torch import nn
 def mlp(
     shape: tuple[int, ...], classes: int, hidden: tuple[int, ...] = (64,)
 ) -> nn.Module:
-    """Return fully connected layers with max(0, z) between them."""
+    """Return a multilayer perceptron with ReLU activations."""
     widths = [math.prod(shape), *hidden, classes]
     layers: list[nn.Module] = [nn.Flatten()]
     for n, m in pairwise(widths):
@@ -24,7 +24,7 @@ def mlp(
 
 
 def lenet(shape: tuple[int, ...], classes: int) -> nn.Module:
-    """Return two convolutions, pooled, and three fully connected layers."""
+    """Return LeNet: two convolutions with pooling and three fully connected layers."""
     channels, height, width = shape
     return nn.Sequential(
         nn.Conv2d(channels, 6, 5, padding=2),
@@ -43,11 +43,11 @@ def lenet(shape: tuple[int, ...], classes: int) -> nn.Module:
 
 
 class Block(nn.Module):
-    """Two convolutions of 3 x 3 beside a shortcut without parameters.
+    """Residual block with two 3 x 3 convolutions and a parameter-free shortcut.
 
-    Where the block halves the image, the shortcut takes every second row and column,
-    and channels of zeros are added behind (K. He et al., "Deep residual learning for
-    image recognition", arXiv:1512.03385, section 4.2, option A).
+    If the block halves the resolution, the shortcut takes every second row and column
+    and appends zero channels (K. He et al., "Deep residual learning for image
+    recognition", arXiv:1512.03385, section 4.2, option A).
     """
 
     def __init__(self, before: int, channels: int, stride: int) -> None:
@@ -60,7 +60,7 @@ class Block(nn.Module):
         self.added = channels - before
 
     def forward(self, h: torch.Tensor) -> torch.Tensor:
-        """Return the next layer's input, given this one's."""
+        """Apply the residual block to `h`."""
         inner = torch.relu(self.norm_one(self.one(h)))
         inner = self.norm_two(self.two(inner))
         if self.added:
@@ -91,4 +91,4 @@ MODELS: dict[str, Callable[..., nn.Module]] = {
     "lenet": lenet,
     "resnet20": resnet20,
 }
-"""Every ready module by its name."""
+"""Built-in modules by name."""

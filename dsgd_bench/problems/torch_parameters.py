@@ -62,11 +62,11 @@ class ParameterGuard:
 
     @contextmanager
     def using(self, x: Array, *, isolated: bool = False) -> Iterator[None]:
-        """Return a block in which the module computes with the model `x`.
+        """Bind the module's parameters to the model `x` within this context.
 
         With `isolated`, the module works on a copy that is then compared with `x`.
         That also detects in-place writes through ``.data``, but allocates. Otherwise
-        only those parameters are copied that an isolated block has seen written.
+        only parameters that were written in an earlier isolated context are copied.
 
         Raises
         ------

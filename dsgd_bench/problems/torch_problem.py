@@ -1,20 +1,20 @@
-"""A PyTorch module as a problem.
+"""Adapter that exposes a PyTorch module as a `Problem`.
 
-Formula   f(x) = mean over samples of -log softmax(module(input))[label]; of text, the
-          mean over all its bytes, of which the module reads the numbers (int64)
-Model     x = the parameters that the module trains, in the order in which it names
-          them, one flat vector; what it does not train stays as it was made
-Start     as the module's own code draws it, from seeded generators
+Formula   f(x) = mean over samples of -log softmax(module(input))[label]; for text, the
+          mean over all bytes, which the module receives as int64 token indices
+Model     x = the trainable parameters in the module's order, as one flat vector;
+          frozen parameters keep their initial values
+Start     the module's own initialization, with seeded generators
 Optimum   unknown
 
-What a module draws while it computes (dropout) is a function of the trial's seed and of
-the batch. Buffers stay on their rank. Running statistics, such as batch norm's, are
+Random numbers in the forward pass (dropout) depend only on the trial's seed and the
+batch. Buffers are local to each rank. Running statistics, such as batch norm's, are
 re-estimated from training samples before a model is evaluated, unless they are frozen.
-The module must not change its own trainable parameters. Convolutions of float32
-are not rounded to TF32, unless the study or the module's own code says so; for bfloat16
-the module runs under torch's autocast.
+The module must not change its own trainable parameters. Float32 convolutions use TF32
+only if the study or the module's own code enables it. With bfloat16 precision, the
+module runs under `torch.autocast`.
 
-PyTorch allocates what lies between the layers in every step.
+PyTorch allocates the activations in every step.
 """
 
 import random
@@ -42,13 +42,13 @@ from dsgd_bench.problems.torch_parameters import ParameterGuard
 from dsgd_bench.spec import own_code
 
 SEED_BITS = 2**64 - 1
-"""Those of a seed that torch takes."""
+"""Bit mask that limits a seed to the range that PyTorch accepts."""
 
 CHUNK = 256
 """Samples evaluated at a time, which bounds the memory that evaluation needs."""
 
 ESTIMATED = 4096
-"""Training samples, at most, from which running statistics are estimated."""
+"""Maximum number of training samples used to estimate running statistics."""
 
 SETTLING_PASSES = 100
 """Training passes that adapt statistics with an unknown update rule to a model."""
@@ -65,7 +65,7 @@ PROBE_STEP = 1e-3
 
 @dataclass(frozen=True)
 class _Workspace:
-    """Buffers for one batch size; `positions` on the host are seen by NumPy too."""
+    """Buffers for one batch size. `seen` is a NumPy view of `positions`."""
 
     seen: NDArray[np.int64]
     positions: torch.Tensor
@@ -77,27 +77,27 @@ class _Workspace:
 class TorchProblem:
     """Classification by a PyTorch module; see `Problem` for the methods.
 
-    There may be a label for every element of a sample, as in text.
+    A sample may have one label per element, as in language modeling.
 
     Parameters
     ----------
     module : str
-        Where the module comes from, as the setting of that name says.
+        Value of the problem setting ``module``.
     data : Data
         Training and held-out samples, on the host.
     shape : tuple of int
-        Shape of one sample; empty for flat ones.
+        Shape of one sample, or empty for flat samples.
     seed : int
-        Seed of the first model and of what the module draws.
+        Seed of the initial model and of the module's random numbers.
     dtype : numpy.dtype
-        Element type of model and gradient.
+        Element type of the model and the gradient.
     device : Host
-        Where they lie.
+        Device that stores the model and the gradient.
 
     Raises
     ------
     ConfigError
-        If the module cannot be made, or not be used with these data.
+        If the module cannot be built or does not work with these data.
     """
 
     def __init__(
@@ -145,13 +145,13 @@ class TorchProblem:
     def _moved(
         self, inputs: Array, labels: NDArray[np.int64]
     ) -> tuple[torch.Tensor, torch.Tensor]:
-        """Return samples where the module is; on the host they are the same memory."""
+        """Return the samples on the module's device, without a copy on the host."""
         place = self._place.device
         samples = shared(inputs).view(len(inputs), *self._shape)
         return samples.to(place), shared(labels).to(place)
 
     def initial(self) -> Array:
-        """Return the first model as a new array: the same on every rank."""
+        """Return the initial model, identical on every rank, as a new array."""
         return self._device.put(self._start)
 
     def gradient(
@@ -177,10 +177,10 @@ class TorchProblem:
                 self._views.collect(out)
                 loss = cross_entropy(*_rows(self._scores(work.inputs), work.labels))
                 self._backward.run(loss, ready)
-            return float(loss.item())  # on a GPU: complete
+            return float(loss.item())  # item() synchronizes the GPU stream
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
-        """Evaluate models by training samples and by those held out; see `Problem`."""
+        """Compute each model's training loss and held-out accuracy; see `Problem`."""
         training = self._inputs, self._labels
         some = drawn(self.samples, sample, self._seed)
         if some is not None:
@@ -221,10 +221,10 @@ class TorchProblem:
 
     @contextmanager
     def _evaluation_mode(self) -> Iterator[None]:
-        """Return a block in evaluation mode, with buffers that fit the bound model."""
+        """Enter evaluation mode, with buffers re-estimated for the bound model."""
         self._seed_draws(self._seed)
         with self._buffers.counters_preserved():
-            # Shows the guard writes that only happen in training mode.
+            # This pass lets the guard detect writes that happen only in training mode.
             self._scores(self._batch(self._probe_batch)[0])
             with torch.no_grad():
                 self._estimate_buffers()
@@ -279,7 +279,7 @@ class TorchProblem:
     def _chunks(
         self, inputs: torch.Tensor, labels: torch.Tensor
     ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-        """Yield scores and labels of some samples at a time."""
+        """Yield logits and labels for `CHUNK` samples at a time."""
         chunks = zip(inputs.split(CHUNK), labels.split(CHUNK), strict=True)
         for some, right in chunks:
             yield self._scores(some.clone()), right  # a module may work in place
@@ -293,7 +293,7 @@ class TorchProblem:
         if not self._buffers.norms:
             return
         self._seed_draws(self._seed)
-        # Evenly from everywhere: files may be sorted by class.
+        # Use a strided subsample, because files may be sorted by class.
         step = -(-self.samples // ESTIMATED)
         some = self._inputs[::step]
         with self._buffers.averaging():
@@ -409,19 +409,19 @@ def _global_generator_states() -> tuple[object, ...]:
 
 
 def _numbers(inputs: torch.Tensor) -> torch.Tensor:
-    """Return inputs as modules take them: text is held in bytes, and read as int64."""
+    """Convert byte tokens to int64, and return floating-point inputs unchanged."""
     return inputs if inputs.is_floating_point() else inputs.long()
 
 
 def _rows(
     scores: torch.Tensor, labels: torch.Tensor
 ) -> tuple[torch.Tensor, torch.Tensor]:
-    """Return a row of scores for every label, and the labels."""
+    """Flatten the logits to one row per label, and the labels to an int64 vector."""
     return scores.flatten(0, -2), labels.flatten().long()
 
 
 def _checked_shape(shape: tuple[int, ...], features: int) -> tuple[int, ...]:
-    """Return the shape of a sample, flat if none is asked for."""
+    """Validate and return the shape of a sample, which is flat by default."""
     if not shape:
         return (features,)
     if min(shape) < 1 or int(np.prod(shape)) != features:
@@ -437,6 +437,6 @@ def _torch_dtype(dtype: np.dtype[Any]) -> torch.dtype:
 
 
 def _keep_precision(precision: str) -> None:
-    """Compute what was asked for, the same every time; the module's code may differ."""
+    """Select deterministic cuDNN and the TF32 mode; the module may override both."""
     torch.backends.cudnn.deterministic = True
     allow_tf32(precision == "tf32")

@@ -1,4 +1,4 @@
-"""From the setting ``module`` to a module: found, made and checked."""
+"""Lookup, construction and validation of the module in the ``module`` setting."""
 
 import inspect
 import random
@@ -14,24 +14,24 @@ from dsgd_bench.spec import own_code
 
 
 def made(name: str, shape: tuple[int, ...], classes: int, seed: int) -> torch.nn.Module:
-    """Return a new module: the same on every rank, on the host, ready to be moved.
+    """Build the module on the host, identically on every rank.
 
     Parameters
     ----------
     name : str
-        What the setting ``module`` says.
+        Value of the ``module`` setting.
     shape : tuple of int
         Shape of one sample.
     classes : int
-        Classes of the data.
+        Number of classes in the data.
     seed : int
-        Seed of the generators from which its parameters are drawn.
+        Seed of the generators that initialize the parameters.
 
     Raises
     ------
     ConfigError
-        If there is no such function or class, it fails, or what it returns is no
-        module with real parameters of one type on one device.
+        If the function or class does not exist, raises an exception, or does not
+        return a module with real-valued parameters of one dtype on one device.
     """
     build = found(name)
     wanted = {"shape": shape, "classes": classes}
@@ -57,7 +57,7 @@ def found(name: str) -> Callable[..., Any]:
     Raises
     ------
     ConfigError
-        If there is none.
+        If it does not exist or is not callable.
     """
     if name in MODELS:
         return MODELS[name]
@@ -77,7 +77,7 @@ def found(name: str) -> Callable[..., Any]:
 
 
 def _check(module: Any, name: str) -> None:
-    """Refuse what cannot be one flat vector of real numbers on one device."""
+    """Reject a module whose parameters cannot form one real vector on one device."""
     if not isinstance(module, torch.nn.Module):
         raise ConfigError(
             f"problem setting module = {name!r} returns a {type(module).__name__}; it "

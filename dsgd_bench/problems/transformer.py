@@ -1,14 +1,14 @@
-"""A small language model: a transformer that predicts every next byte of a text.
+"""Small byte-level transformer language model.
 
 Formula   h = E[byte] + P[position]; then in each layer
           h <- h + attention(norm(h) W_1) W_2;  h <- h + max(0, norm(h) W_3) W_4
           scores = norm(h) W_5;  f(x) = mean of -log softmax(scores)[next byte]
 Model     x = (E, P, then W_1 to W_4 of each layer, W_5), one flat vector; each W is
           followed by its bias
-Start     E and P normal with variance 1 / width, each W with variance 2 / inputs
-Source    A. Vaswani et al., "Attention is all you need", NeurIPS 2017; normalized
-          before each block as by A. Radford et al., "Language models are unsupervised
-          multitask learners", 2019
+Start     E and P normal with variance 1 / width, each W with variance 2 / fan-in
+Source    A. Vaswani et al., "Attention is all you need", NeurIPS 2017; pre-norm blocks
+          as in A. Radford et al., "Language models are unsupervised multitask
+          learners", 2019
 Optimum   unknown; the loss is not convex
 
 A sample is an excerpt of the text. The loss is in nats per byte: perplexity is
@@ -29,37 +29,37 @@ from dsgd_bench.problems.layers.attention import Attention, Embedding, StreamNor
 from dsgd_bench.spec.ranges import Few, Layers
 
 WIDENED = 4
-"""Width between W_3 and W_4, over that of the stream."""
+"""Ratio of the feed-forward width (between W_3 and W_4) to the model width."""
 
 
 class Transformer(Classifier):
     """Prediction of the next byte by a transformer; see `Problem` for the methods.
 
-    Accuracy is the share of held-out bytes that are predicted correctly.
+    Accuracy is the fraction of held-out bytes that are predicted correctly.
 
     Parameters
     ----------
     file : str
-        A text in UTF-8; without one, the documentation that comes with Python.
+        Path of a UTF-8 text. The default is Python's built-in documentation.
     length : int
-        Bytes of a sample: so far back a prediction looks at most.
+        Sequence (context) length in bytes.
     width : int
-        Numbers that stand for a byte between the layers.
+        Embedding dimension, which is the width of the residual stream.
     heads : int
-        Of each layer's attention; they divide the width.
+        Attention heads per layer. Must divide `width`.
     layers : int
-        Layers, each of attention and of two fully connected ones.
+        Number of layers, each with an attention block and a feed-forward block.
     seed : int
-        Seed of the first model.
+        Seed of the initial model.
     dtype : str
         ``"float32"`` or ``"float64"``.
     device : Host
-        Where to compute: the host.
+        Compute device. Only the host is supported.
 
     Raises
     ------
     ConfigError
-        For settings that cannot be, and where the text is missing or too short.
+        If a setting is invalid, or the text is missing or too short.
     """
 
     chunk = 64
@@ -91,7 +91,7 @@ class Transformer(Classifier):
         self._symbols = found.classes
         super().__init__(found, Setup(0.0, seed, dtype, device, recorded=False))
         self.labels = text.chapters(self.samples)
-        self.data_bytes = found.nbytes // 2 + self.labels.nbytes  # labels are inputs
+        self.data_bytes = found.nbytes // 2 + self.labels.nbytes  # labels alias inputs
 
     def build(self, builder: Builder) -> Network:
         """Build the network for one batch size."""
@@ -100,7 +100,7 @@ class Transformer(Classifier):
         )
 
     def _fetch(self, batch: Batch) -> None:
-        """Fill inputs and labels, which are bytes in memory and numbers in layers."""
+        """Fill the inputs and labels, converting the stored bytes to int64."""
         inputs = cast(NDArray[np.int64], batch.network.inputs)
         labels = batch.network.labels.reshape(inputs.shape)
         for row, sample in enumerate(batch.indices):
@@ -109,9 +109,9 @@ class Transformer(Classifier):
 
 
 class _Blocks:
-    """Builds the layers of one network around one stream.
+    """Builder for the transformer layers around one residual stream.
 
-    Each keeps what it puts out, but the memory for gradients of that is shared.
+    Each layer keeps its own activations, but the gradient buffers are shared.
     """
 
     def __init__(self, builder: Builder, length: int, width: int, heads: int) -> None:
@@ -126,7 +126,7 @@ class _Blocks:
         self.units: list[Unit] = []
 
     def network(self, layers: int, symbols: int) -> Network:
-        """Return so many layers between the embedding and the scores."""
+        """Return a network with `layers` layers between embedding and logits."""
         texts = np.zeros((self._builder.count, self._length), np.int64)
         stream = self._stream, self._back
         self.units.append(Embedding(self._builder, texts, symbols, *stream))
@@ -158,7 +158,7 @@ class _Blocks:
         self._dense(wide, self._added, self._back, self._wide_error)
 
     def _normalized(self, *, last: bool = False) -> Array:
-        """Add what the block before has computed; return the stream, normalized."""
+        """Append a residual addition and layer normalization; return the output."""
         out = self._rows(self._width)
         norm = StreamNorm(
             self._stream,
@@ -179,5 +179,5 @@ class _Blocks:
         self.units.append(Dense(rows, out, part, error=error, back=back, relu=relu))
 
     def _rows(self, columns: int) -> Array:
-        """Make a row for every position of every text of the batch."""
+        """Allocate one row for each position of each sequence in the batch."""
         return self._builder.rows(self._length * columns).reshape(-1, columns)

@@ -1,4 +1,4 @@
-"""Layers of networks, bound to memory made before, on the host or on a GPU."""
+"""Neural network layers with preallocated buffers, for the host and for GPUs."""
 
 from dsgd_bench.problems.layers.convolution import Convolution
 from dsgd_bench.problems.layers.dense import Dense

@@ -1,8 +1,8 @@
-"""Layers of a transformer, on the host: embedding, normalization, attention.
+"""Transformer layers for the host: embedding, layer normalization and attention.
 
-A row is a position in a text; the rows of a text follow each other, text after text.
-All blocks add to one matrix of rows, the *stream*, and read it normalized: h <- h +
-block(normalized h). So neither the stream nor its gradient is kept for every block.
+Each matrix row is one position of a sequence, and the sequences are stored one after
+another. All blocks update one matrix in place, the residual *stream*:
+h <- h + block(norm(h)). Neither the stream nor its gradient is stored per block.
 """
 
 import numpy as np
@@ -13,14 +13,14 @@ from dsgd_bench.arrays.layers import gather, matmul
 from dsgd_bench.problems.layers.network import Builder
 
 EPSILON = 1e-5
-"""Added to the variance of a row, which may be zero."""
+"""Added to the variance of a row to avoid division by zero."""
 
 NO_WEIGHTS = slice(0, 0)
-"""The part of the model that belongs to a layer without weights."""
+"""Empty model slice for layers without parameters."""
 
 
 class Embedding:
-    """A vector for every symbol and one for every position; see `Unit` for the methods.
+    """Token and position embeddings; see `Unit` for the methods.
 
     Formula   h = E[symbol] + P[position]
     Model     (E, P), of shape (symbols, width) and (positions, width)
@@ -29,13 +29,13 @@ class Embedding:
     Parameters
     ----------
     builder : Builder
-        Makes its memory and takes its place in the model.
+        Allocates the layer's buffers and its slice of the model.
     texts : NDArray[numpy.int64]
-        The symbols that it reads, shape (texts, positions).
+        Input tokens, shape (texts, positions).
     symbols : int
-        How many different ones there are.
+        Vocabulary size.
     out, error : array of shape (texts * positions, width)
-        The stream, which it begins, and the gradient of that.
+        The residual stream, which this layer initializes, and its gradient.
     """
 
     def __init__(
@@ -54,21 +54,21 @@ class Embedding:
         self._hot = builder.rows(length * symbols).reshape(-1, symbols)
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
-        """Draw the first vectors."""
+        """Draw the initial embeddings."""
         part = x[self.part]
         part[:] = random.normal(0.0, self._shape[-1] ** -0.5, part.shape)
 
     def forward(self, x: Array) -> None:
-        """Begin the stream."""
+        """Write the embeddings into the residual stream."""
         part, (_, length, width) = x[self.part], self._shape
         gather(part[: self._split].reshape(-1, width), self._symbols, self._out)
         texts = self._out.reshape(self._shape)
         texts += part[self._split :].reshape(length, width)
 
     def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002
-        """Add up the gradients of equal symbols, and those of equal positions."""
+        """Sum the stream's gradient by token and by position."""
         part, (_, length, width) = g[self.part], self._shape
-        # A product with rows that are 1 at their symbol; numpy.add.at takes longer.
+        # Multiplying by a one-hot matrix is faster than numpy.add.at.
         gather(self._unit, self._symbols, self._hot)
         matmul(self._hot.T, self._error, part[: self._split].reshape(-1, width))
         positions = part[self._split :].reshape(length, width)
@@ -76,27 +76,28 @@ class Embedding:
 
 
 class StreamNorm:
-    """Adds a block's output to the stream and normalizes each row of the sum.
+    """Residual addition followed by layer normalization.
 
     Formula   h <- h + added;  out = (h - mean of the row) / sqrt(variance + epsilon)
 
-    There are no scale and shift to learn (D. Groeneveld et al., "OLMo: Accelerating the
-    science of language models", 2024): the weights of the layer that follows can do the
-    same. See `Unit` for the methods.
+    There is no learned scale or shift (D. Groeneveld et al., "OLMo: Accelerating the
+    science of language models", 2024), because the next layer's weights can absorb
+    them. See `Unit` for the methods.
 
     Parameters
     ----------
     stream, out : arrays of shape (rows, width)
-        What it adds to and reads, and what it writes; `out` is used up on the way back.
+        The residual stream, updated in place, and the normalized output. `backward`
+        overwrites `out`.
     error : array, like `out`
-        The gradient of `out`; used up.
+        Gradient of `out`. Overwritten by `backward`.
     back : array, like `stream`
-        The gradient of the stream.
+        Gradient of the stream.
     added : array, like `stream`, optional
-        What the block before has computed.
+        Output of the previous block.
     last : bool
-        Whether nothing else reads the stream after this layer. Its gradient then begins
-        here; otherwise it is added to.
+        Whether this is the last layer that reads the stream. If so, `backward`
+        overwrites `back`; otherwise it accumulates into it.
     """
 
     part = NO_WEIGHTS
@@ -116,10 +117,10 @@ class StreamNorm:
         self._scales, self._means = np.empty((2, len(out), 1), out.dtype)
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
-        """Do nothing: it has no weights."""
+        """Do nothing, since the layer has no parameters."""
 
     def forward(self, x: Array) -> None:  # noqa: ARG002
-        """Compute the stream, and its normalized rows."""
+        """Update the residual stream and write its normalized rows to `out`."""
         h, out, scales = self._stream, self._out, self._scales
         if self._added is not None:
             h += self._added
@@ -132,7 +133,10 @@ class StreamNorm:
         out *= scales
 
     def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002
-        """Compute (e - mean(e) - out mean(e out)) / deviation, e being the error."""
+        """Compute the input gradient (e - mean(e) - out mean(e out)) / std.
+
+        Here e is `error`, the gradient of `out`.
+        """
         out, error, means = self._out, self._error, self._means
         error -= self._mean(error)
         np.einsum("ij,ij->i", error, out, out=means[:, 0])
@@ -146,38 +150,38 @@ class StreamNorm:
             np.add(self._back, error, out=self._back)
 
     def _mean(self, rows: Array) -> Array:
-        """Return the mean of every row, in memory that is used again."""
+        """Return the mean of each row in a reused buffer."""
         np.add.reduce(rows, axis=1, keepdims=True, out=self._means)
         self._means /= rows.shape[1]
         return self._means
 
 
 class Attention:
-    """Causal self-attention with several heads; see `Unit` for the methods.
+    """Causal multi-head self-attention; see `Unit` for the methods.
 
-    Formula   out = softmax(Q K^T / sqrt(size)) V for each head and text, where a
-              position sees itself and those before
+    Formula   out = softmax(Q K^T / sqrt(head size)) V for each head and sequence, where
+              a position attends to itself and to earlier positions
     Source    A. Vaswani et al., "Attention is all you need", NeurIPS 2017, section 3.2
 
     Parameters
     ----------
     builder : Builder
-        Makes its memory.
+        Allocates the layer's buffers.
     rows : array of shape (texts * positions, 3 * width)
-        Q, K and V side by side, each of them head by head.
+        Q, K and V concatenated along the columns, each ordered by head.
     out : array of shape (texts * positions, width)
-        What it writes, head by head.
+        Output, with the heads concatenated.
     heads : int
-        How many; they divide the width.
+        Number of heads. Must divide the width.
     slopes : array of shape (texts, heads, positions, positions)
-        Room on the way back, which several layers may share.
+        Scratch buffer for the backward pass, which layers may share.
     error, back : arrays, like `out` and `rows`
-        The gradient of `out`, and where that of `rows` goes.
+        Gradient of `out`, and output buffer for the gradient of `rows`.
     """
 
     part = NO_WEIGHTS
 
-    def __init__(  # noqa: PLR0913 (it is bound to its memory)
+    def __init__(  # noqa: PLR0913 (every buffer is an argument)
         self,
         builder: Builder,
         rows: Array,
@@ -200,27 +204,27 @@ class Attention:
         self._scale = self._out.shape[-1] ** -0.5
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
-        """Do nothing: it has no weights."""
+        """Do nothing, since the layer has no parameters."""
 
     def forward(self, x: Array) -> None:  # noqa: ARG002
-        """Compute how much each position takes from which, and the sums."""
+        """Compute the attention weights and the weighted sums of the values."""
         (q, k, v), weights, sums = self._inputs, self._weights, self._sums
         np.matmul(q, k.swapaxes(-1, -2), out=weights)
         weights *= self._scale
         weights += self._later
-        # Softmax ignores a common shift; with the largest at 0, exp cannot overflow.
+        # Softmax is shift-invariant; subtracting the maximum prevents overflow in exp.
         weights -= np.maximum.reduce(weights, axis=-1, keepdims=True, out=sums)
         np.exp(weights, out=weights)
         weights /= np.add.reduce(weights, axis=-1, keepdims=True, out=sums)
         np.matmul(weights, v, out=self._out)
 
     def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002
-        """Compute the gradients of Q, K and V from that of the output."""
+        """Compute the gradients of Q, K and V from the output gradient."""
         (q, k, v), (dq, dk, dv) = self._inputs, self._back
         weights, slopes, error = self._weights, self._slopes, self._error
         np.matmul(weights.swapaxes(-1, -2), error, out=dv)
         np.matmul(error, v.swapaxes(-1, -2), out=slopes)
-        # The sum over a row of weights times slopes is that of output times error.
+        # The row sums of weights * slopes equal the row sums of output * error.
         np.einsum("bhts,bhts->bht", self._out, error, out=self._sums[..., 0])
         slopes -= self._sums
         slopes *= weights
@@ -230,7 +234,7 @@ class Attention:
 
 
 def _by_head(rows: Array, length: int, parts: int, heads: int) -> Array:
-    """Return a view of shape (parts, texts, heads, positions, size of a head)."""
+    """Return a view of shape (parts, texts, heads, positions, head size)."""
     return rows.reshape(
         -1, length, parts, heads, rows.shape[1] // parts // heads
     ).transpose(2, 0, 3, 1, 4)

@@ -1,23 +1,23 @@
-"""Convolution: every output pixel is a weighted sum over a neighborhood.
+"""2-D convolution layer, implemented with im2col and matrix multiplication.
 
 Formula   Y[o, p] = sum over taps t and channels c of W[o, t, c] X[c, stride p + t]
-Taps      size x size around the pixel; pixels beyond the edge count as zero
-Weights   W has shape (channels out, taps, channels in), taps row by row
+Taps      the size x size kernel offsets around a pixel, with zero padding
+Weights   W has shape (channels out, taps, channels in), taps in row-major order
 Start     normal with variance 2 / (taps * channels in)
 
-Everything is a product of matrices with the *columns* of some maps, shape (taps *
-channels, pixels): the neighborhood of each pixel (K. Chellapilla, S. Puri and
+The *columns* of feature maps are their im2col matrix, of shape (taps * channels,
+pixels), which holds the neighborhood of each pixel (K. Chellapilla, S. Puri and
 P. Simard, "High performance convolutional neural networks for document processing",
-2006). On the host the columns of one row of pixels, or of a part of it, are made at a
-time, so that they stay in the cache, and each thread has rows of its own. On the way
-back the columns of the output's gradient D serve twice,
+2006). On the host, columns are built for at most one row of pixels at a time, so that
+they stay in the cache, and the rows are divided among the threads. The backward pass
+uses the columns of the output gradient D twice:
 
     dX = flipped W * columns(D)        dW = flipped (columns(D) * X^T)
 
-"flipped" being the taps in reverse order. Where every second pixel is computed, or dX
-is not wanted, the columns of X are made again instead: dW = D * columns(X)^T, and
+Here "flipped" reverses the order of the taps. For a strided convolution, or if dX is
+not needed, the columns of X are rebuilt instead: dW = D * columns(X)^T, and
 
-    dX = sum over taps of (W^T * D), each put back where the tap took it from
+    dX = sum over taps of (W^T * D), each scattered to the tap's input pixels (col2im)
 """
 
 from collections.abc import Sequence
@@ -32,38 +32,38 @@ from dsgd_bench.problems.layers.maps import Maps, Room
 from dsgd_bench.problems.layers.team import team
 
 PIECE_BYTES = 640 * 1024
-"""Bytes of columns that are made at a time on the host: about the L2 cache."""
+"""Bytes of im2col columns built at a time on the host, about the L2 cache size."""
 
 Piece = tuple[int, slice]
-"""A row of pixels, and which part of it, in all images."""
+"""A pixel row index and a slice of that row, which spans all images."""
 
 
 class Convolution:
-    """A convolution without bias between two maps; see `Unit` for the methods.
+    """A 2-D convolution without bias; see `Unit` for the methods.
 
-    Reads zeros at the edges of `source`, whose pad is at least half its size; leaves
-    anything at those of `target`, but wants zeros there on the way back.
+    The padding of `source` must be zero and at least ``size // 2`` wide. `forward`
+    leaves the padding of `target` undefined, but `backward` requires it to be zero.
 
     Parameters
     ----------
     source, target : Maps
-        What it reads, and what it writes; spaced alike.
+        Input and output, with the same spatial layout.
     part : slice
-        Where its weights lie in the model.
+        Slice of the model that holds the weights.
     room : Room
-        Memory for columns.
+        Scratch memory for the im2col columns.
     size : int
-        Height and width of the neighborhood, odd.
+        Kernel height and width. Must be odd.
     back : Maps, optional
-        Receives the gradient of `source`, and is like it; nothing where it is not
-        used. At the edges it is left with anything.
+        Output for the gradient of `source`, with the same shape, or None if it is not
+        needed. Its padding is left undefined.
     adds : bool
-        Whether the gradient is added to what `back` holds.
+        Whether the gradient is accumulated into `back` instead of overwriting it.
     precision : str
-        How a GPU multiplies; see `dsgd_bench.arrays.layers.matmul`.
+        Precision of GPU matrix products; see `dsgd_bench.arrays.layers.matmul`.
     """
 
-    def __init__(  # noqa: PLR0913 (it is bound to its memory)
+    def __init__(  # noqa: PLR0913 (every buffer is an argument)
         self,
         source: Maps,
         target: Maps,
@@ -92,13 +92,13 @@ class Convolution:
         self._sums: Array = np.zeros_like(self._products)
 
     def _reserve(self) -> None:
-        """Choose how much is done at a time and by whom, and make sure of the room."""
+        """Split the work into pieces, assign them to threads, and reserve scratch."""
         source, item = self._source, self._source.flat.itemsize
         rows = self._size**2 * max(self._c_in, self._c_out if self._back else 0)
         if self._on_gpu:
             self._shares: list[Sequence[Piece]] = [[]]
             self._elements = (rows + self._c_in) * source.length
-            if self._precision != "float32":  # else: no columns
+            if self._precision != "float32":  # the float32 kernel needs no im2col
                 self._room.reserve((self._elements,))
             return
         height, _, length = source.rows.shape
@@ -115,11 +115,11 @@ class Convolution:
 
     @property
     def fan_in(self) -> int:
-        """Values that one output value is made of."""
+        """Number of inputs to each output value."""
         return self._size**2 * self._c_in
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
-        """Draw the first weights."""
+        """Draw the initial weights."""
         w = x[self.part]
         w[:] = random.normal(0.0, np.sqrt(2 / self.fan_in), w.shape)
 
@@ -145,7 +145,7 @@ class Convolution:
         matmul(W, columns, self._target.flat, self._precision)
 
     def backward(self, x: Array, g: Array) -> None:
-        """Compute the gradient of the weights and of the input from the output's."""
+        """Compute the weight and input gradients from the output gradient."""
         W, dW = x[self.part].reshape(self._shape), g[self.part].reshape(self._shape)
         if self._on_gpu:
             self._backward_on_gpu(W, dW)
@@ -167,13 +167,13 @@ class Convolution:
             self._put_back(flipped, columns, back[y, :, part], thread)
 
     def _backward_weights(self, thread: int, pieces: Sequence[Piece]) -> None:
-        """Compute the gradient of the weights alone."""
+        """Compute only the weight gradient."""
         for number, (y, part) in enumerate(pieces):
             columns = self._columns(self._source, y, part, thread)
             self._multiply(columns, self._target.rows[y, :, part].T, number, thread)
 
     def _backward_on_gpu(self, W: Array, dW: Array) -> None:
-        """Do the same on a GPU; sums of the weights' gradient are always in float32."""
+        """Run `backward` on a GPU. The weight gradient never uses reduced precision."""
         on_maps().weigh(self._source, self._target, self._how, dW)
         if self._back is None:
             return
@@ -184,14 +184,14 @@ class Convolution:
         self._put_back(self._flip(W), columns, self._back.flat, 0)
 
     def _flip(self, W: Array) -> Array:
-        """Return the weights as the way back takes them."""
+        """Return the weights, flipped and transposed for the backward pass."""
         self._flipped[...] = W[:, ::-1].transpose(2, 1, 0)
         return self._flipped.reshape(self._c_in, -1)
 
     def _multiply(
         self, columns: Array, values: Array, number: int, thread: int
     ) -> None:
-        """Add ``columns * values`` to a thread's sum; its first piece has number 0."""
+        """Add ``columns @ values`` to a thread's sum, which piece 0 overwrites."""
         total, product = self._sums[thread], self._products[thread]
         if number == 0:
             matmul(columns, values, total)
@@ -219,14 +219,14 @@ class Convolution:
         back += product
 
     def _columns(self, maps: Maps, y: int, part: slice, thread: int) -> Array:
-        """Return the columns of a part of a row of pixels, in a thread's room."""
+        """Build the im2col columns of one piece in the thread's scratch memory."""
         taken = maps.windows(self._size)[y, ..., part]
         (columns,) = self._room.take(taken.shape, start=thread * self._elements)
         np.copyto(columns, taken)
         return columns.reshape(-1, taken.shape[-1])
 
     def _columns_on_gpu(self, maps: Maps) -> Array:
-        """Return the columns of all elements."""
+        """Build the im2col columns of all elements, including the padding."""
         rows = self._size**2 * maps.shape.channels
         (columns,) = self._room.take((rows, maps.length))
         on_maps().fill_columns(maps, self._size, columns)

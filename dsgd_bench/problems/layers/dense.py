@@ -1,6 +1,6 @@
 """A fully connected layer.
 
-Formula   out = h W + b, with or without max(0, .); W has shape (in, out)
+Formula   out = h W + b, optionally followed by ReLU; W has shape (in, out)
 Model     (W, b)
 Start     W normal with variance 2 / in, b = 0 (K. He et al., "Delving deep into
           rectifiers", ICCV 2015, section 2.2)
@@ -24,20 +24,21 @@ class Dense:
     Parameters
     ----------
     rows, out : array of shape (images, in), (images, out)
-        What it reads and writes.
+        Input and output.
     part : slice
-        Where W, then b lie in the model.
+        Slice of the model that holds W followed by b.
     error : array, like `out`
-        The gradient of `out`; used up. May be `out` itself where there is no ReLU.
+        Gradient of `out`, which `backward` may overwrite. Without ReLU, it may be
+        `out` itself.
     back : array, like `rows`, optional
-        Receives the gradient of `rows`; nothing where it is not used.
+        Output for the gradient of `rows`, or None if it is not needed.
     relu : bool
-        Whether a ReLU follows; then `out` is used up on the way back.
+        Whether to apply ReLU. If so, `backward` may overwrite `out`.
     precision : str
-        How a GPU multiplies; see `dsgd_bench.arrays.layers.matmul`.
+        Precision of GPU matrix products; see `dsgd_bench.arrays.layers.matmul`.
     """
 
-    def __init__(  # noqa: PLR0913 (it is bound to its memory)
+    def __init__(  # noqa: PLR0913 (every buffer is an argument)
         self,
         rows: Array,
         out: Array,
@@ -53,7 +54,7 @@ class Dense:
         self._relu, self._precision = relu, precision
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
-        """Draw the first weights."""
+        """Draw the initial weights and zero the bias."""
         W, b = self._split(x)
         W[...] = random.normal(0.0, np.sqrt(2 / len(W)), W.shape)
         b.fill(0.0)
@@ -65,7 +66,7 @@ class Dense:
         (bias_relu if self._relu else add_bias)(self._out, b)
 
     def backward(self, x: Array, g: Array) -> None:
-        """Compute the gradients of W, b and the input from the output's."""
+        """Compute the gradients of W, b and the input from the output gradient."""
         (W, _), (dW, db) = self._split(x), self._split(g)
         if self._relu:
             bias_relu_backward(self._error, self._out, db)
@@ -76,7 +77,7 @@ class Dense:
             matmul(self._error, W.T, self._back, self._precision)
 
     def _split(self, x: Array) -> tuple[Array, Array]:
-        """Return W and b, or what belongs to them, as views."""
+        """Return views of W and b in a model or gradient vector."""
         n, m = self._rows.shape[1], self._out.shape[1]
         part = x[self.part]
         return part[: n * m].reshape(n, m), part[n * m :]

@@ -1,14 +1,14 @@
-"""Feature maps of a batch of images in memory, and room for what lies between layers.
+"""Padded memory layout of feature maps, and scratch memory shared by layers.
 
-Channels come first, so that what is done to a channel is done to one long vector. Rows
-end with `pad` zeros and images with `pad` rows of zeros; what is left of a row is then
-the end of the row before it, also zeros. So the neighbor of every pixel in one
-direction is at one distance in memory, across the edge of the image, too, and a
-convolution's input for one tap is the same memory shifted.
+The channel is the outermost axis, so each channel is one contiguous vector. Each row
+ends with `pad` zeros and each image with `pad` rows of zeros. The padding at the end of
+a row also serves as the left padding of the next row. A pixel's neighbor in a given
+direction is therefore at a constant offset, even at the image border, and the input of
+a convolution for one kernel tap is a shifted view of the same memory.
 
-On a GPU images follow, then rows and columns. On the host images come last, behind rows
-and columns: a row of pixels of all images is then one long vector, and no arithmetic is
-spent on the edges, which are a fifth of the maps of 8 x 8 pixels.
+The axis order is (channel, image, row, column) on a GPU and (channel, row, column,
+image) on the host. There, one pixel row of all images is contiguous, so no arithmetic
+is wasted on the padding, which is a fifth of an 8 x 8 feature map.
 """
 
 from dataclasses import dataclass
@@ -26,15 +26,15 @@ from dsgd_bench.arrays.maps import Place
 
 @dataclass(frozen=True)
 class Shape:
-    """What one image is after some layer, and the zeros at its edges.
+    """Shape and zero padding of the feature maps of one image.
 
     Attributes
     ----------
     channels, height, width : int
-        Maps of one image, and their size in pixels.
+        Number of feature maps, and their size in pixels.
     pad : int
-        Columns and rows of zeros between rows and images: half the size of the
-        largest convolution that reads it, rounded down.
+        Number of zero columns between rows, and of zero rows between images. It is
+        ``size // 2`` for the largest convolution that reads the maps.
     """
 
     channels: int
@@ -44,12 +44,12 @@ class Shape:
 
     @property
     def row(self) -> int:
-        """Elements from one row to the next."""
+        """Number of elements in a row, including the padding."""
         return self.width + self.pad
 
     @property
     def image(self) -> int:
-        """Elements from one image to the next, in one channel."""
+        """Number of elements in one channel of one image, including the padding."""
         return (self.height + self.pad) * self.row
 
     @property
@@ -59,27 +59,27 @@ class Shape:
 
 
 class Maps(kernels.Maps):
-    """Feature maps of `count` images, all zero.
+    """Zero-initialized feature maps of `count` images.
 
     Parameters
     ----------
     shape : Shape
-        What one image is.
+        Shape of one image.
     count : int
-        Images.
+        Number of images.
     device : Host
-        Where it is to lie.
+        Device on which to allocate.
     dtype : dtype
         Element type.
 
     Attributes
     ----------
     flat : array of shape (channels, count * shape.image)
-        Everything, the zeros at the edges included; contiguous.
+        Contiguous array of all elements, including the padding.
     rows : array of shape (height, channels, width * count)
-        Rows of pixels of all images, a view; on the host only.
+        View of the pixel rows of all images. Host only.
     pixels : array of shape (channels, count, height, width)
-        The pixels alone, a view.
+        View of the pixels without the padding.
     """
 
     def __init__(
@@ -88,9 +88,9 @@ class Maps(kernels.Maps):
         self.shape, self.count = shape, count
         self.length = count * shape.image
         self._images_last = device.kind == "cpu"
-        # Elements from one column to the next.
+        # Stride between columns, in elements.
         self._column = count if self._images_last else 1
-        # A tap reaches so far beyond the first and the last pixel.
+        # Maximum offset by which a kernel tap reads beyond the first and last pixels.
         reach = shape.pad * (shape.row + 1) * self._column
         self._margin = -(-reach // 16) * 16
         size = shape.channels * self.length
@@ -107,14 +107,14 @@ class Maps(kernels.Maps):
 
     @property
     def nbytes(self) -> int:
-        """Bytes of memory, the zeros at the edges included."""
+        """Size in bytes, including the padding."""
         return self._whole.nbytes
 
     def _spaced(self, dy: int, dx: int) -> Array:
-        """Return the pixel at (`dy`, `dx`) from every one, edges included, as a view.
+        """Return a view of all elements, including padding, shifted by (`dy`, `dx`).
 
-        At the edges of a channel that may be anything, but for pixels of the image and
-        their neighbors at most `pad` pixels away it is what is there.
+        Values are valid at image pixels for shifts of at most `pad`. At padding
+        positions they may be arbitrary.
         """
         shape = self.shape
         start = self._margin + (dy * shape.row + dx) * self._column
@@ -127,13 +127,13 @@ class Maps(kernels.Maps):
 
     @cached_property
     def rows(self) -> Array:
-        """See the attributes: made when first used, which is never on a GPU."""
+        """View of the pixel rows, created lazily because GPUs never use it."""
         shape = self.shape
         spaced = self.flat.reshape(shape.channels, shape.height + shape.pad, -1)
         return spaced.transpose(1, 0, 2)[: shape.height, :, : shape.width * self.count]
 
     def windows(self, size: int) -> Array:
-        """Return the neighborhoods of the pixels in `rows`, as a view for reading.
+        """Return a read-only sliding-window view of the pixels in `rows`.
 
         Its shape is (height, size, size, channels, width * count).
         """
@@ -151,7 +151,7 @@ class Maps(kernels.Maps):
         return self._windows[size]
 
     def neighbors(self, dy: int, dx: int, stride: int) -> Array:
-        """Return the pixel at (`dy`, `dx`) from every `stride`-th one, as a view.
+        """Return a view of every `stride`-th pixel, shifted by (`dy`, `dx`).
 
         Its shape is (channels, count, height / stride, width / stride), rounded up.
         """
@@ -159,18 +159,18 @@ class Maps(kernels.Maps):
         return self._spaced(dy, dx)[:, :, :height:stride, :width:stride]
 
     def clear_edges(self, channels: slice) -> None:
-        """Set what lies between the rows and images of some channels to zero."""
+        """Zero the padding of the given channels."""
         self._below[channels] = 0
         self._beside[channels] = 0
 
 
 class Room:
-    """One block of memory that layers take turns to use, as large as the largest asks.
+    """Scratch memory that layers use in turn, sized for the largest request.
 
     Parameters
     ----------
     device : Host
-        Where it is to lie.
+        Device on which to allocate.
     dtype : dtype
         Element type.
     """
@@ -185,15 +185,15 @@ class Room:
         return self._memory.nbytes
 
     def reserve(self, *shapes: tuple[int, ...]) -> None:
-        """Make sure that arrays of these shapes fit together; before the first use."""
+        """Grow the buffer to hold all of these shapes at once; call before `take`."""
         size = sum(map(prod, shapes))
         if size > self._memory.size:
             self._memory = self._xp.empty(size, self._memory.dtype)
 
     def take(self, *shapes: tuple[int, ...], start: int = 0) -> list[Array]:
-        """Return an array of each shape, side by side, with anything in them.
+        """Return adjacent uninitialized arrays with the given shapes.
 
-        Threads that work at the same time take theirs from different elements on.
+        Concurrent threads must pass `start` offsets that keep their arrays disjoint.
         """
         arrays = []
         for shape in shapes:

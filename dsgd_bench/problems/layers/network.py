@@ -1,4 +1,4 @@
-"""A network bound to its memory: layers in order, and what they work on."""
+"""Sequential network with preallocated buffers, its builder and the layer protocol."""
 
 from math import prod
 from typing import Any, Protocol
@@ -12,50 +12,50 @@ from dsgd_bench.problems.layers.maps import Maps, Room, Shape
 
 
 class Unit(Protocol):
-    """One layer, bound to the memory that it reads and writes.
+    """A layer that is bound to its input and output buffers.
 
-    Nothing is allocated by `forward` and `backward`.
+    `forward` and `backward` do not allocate buffers.
 
     Attributes
     ----------
     part : slice
-        Where its weights lie in the model; empty without any.
+        Slice of the model that holds the layer's parameters. May be empty.
     """
 
     part: slice
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
-        """Write the first weights into a model on the host."""
+        """Write the initial parameters into the model `x`, which is on the host."""
 
     def forward(self, x: Array) -> None:
         """Compute the output with the weights in the model `x`."""
 
     def backward(self, x: Array, g: Array) -> None:
-        """Write the gradient of the weights into `g`; compute the input's, if any."""
+        """Write the parameter gradient into `g`, and the input gradient if needed."""
 
 
 class Builder:
-    """Deals out memory and places in the model while a network is built.
+    """Allocator of buffers and model slices during the construction of a network.
 
     Parameters
     ----------
     count : int
-        Samples of a batch.
+        Batch size.
     device : Host
-        Where memory is to lie.
+        Device on which to allocate.
     dtype : numpy.dtype
         Element type.
     precision : str
-        How a GPU multiplies; see `dsgd_bench.arrays.layers.matmul`.
+        Precision of GPU matrix products; see `dsgd_bench.arrays.layers.matmul`.
 
     Attributes
     ----------
     dimension : int
-        Elements of the model so far.
+        Number of model parameters assigned so far.
     shapes : list of tuple of int
-        Those of its parameters.
+        Shapes of the parameter tensors assigned so far.
     room : Room
-        Memory that the layers share.
+        Scratch memory shared by the layers.
     """
 
     def __init__(
@@ -74,24 +74,24 @@ class Builder:
 
     @property
     def nbytes(self) -> int:
-        """Bytes of memory dealt out so far, the room included."""
+        """Bytes allocated so far, including the scratch memory."""
         return self._dealt + self.room.nbytes
 
     def part(self, *shapes: tuple[int, ...]) -> slice:
-        """Return the place of the next parameters in the model, given their shapes."""
+        """Assign the next slice of the model to parameters with the given shapes."""
         start = self.dimension
         self.dimension += sum(map(prod, shapes))
         self.shapes += shapes
         return slice(start, self.dimension)
 
     def maps(self, shape: Shape) -> Maps:
-        """Make maps for the batch."""
+        """Allocate feature maps for the batch."""
         maps = Maps(shape, self.count, self.device, self.dtype)
         self._dealt += maps.nbytes
         return maps
 
     def rows(self, width: int) -> Array:
-        """Make one row for each sample."""
+        """Allocate an uninitialized matrix with one row per sample."""
         rows: Array = self.device.xp.empty((self.count, width), self.dtype)
         self._dealt += rows.nbytes
         return rows
@@ -103,21 +103,21 @@ class Network:
     Parameters
     ----------
     builder : Builder
-        What made its memory.
+        The builder that allocated the buffers.
     units : list of Unit
         The layers, first to last.
     inputs : array of shape (images, features), or Maps
-        What the first layer reads; whole numbers where it looks something up.
+        Input of the first layer. An embedding layer takes integers.
     scores : array of shape (images, classes)
-        What the last layer writes, and then their gradient. There may be several rows
-        for each sample, one after the other.
+        Logits from the last layer, later overwritten by their gradient. A sample may
+        have several consecutive rows.
 
     Attributes
     ----------
     labels : NDArray[numpy.int64]
-        Class of each row of scores, in the same memory.
+        Class of each row of `scores`, on the network's device.
     loss : NDArray[numpy.float64]
-        The mean loss of the batch, then each row's; in the same memory.
+        Mean loss of the batch followed by each row's loss, on the network's device.
     """
 
     def __init__(
@@ -134,17 +134,17 @@ class Network:
         self.loss: NDArray[np.float64] = xp.zeros(count + 1, np.float64)
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
-        """Write the first model into `x`, which lies on the host."""
+        """Write the initial model into `x`, which must be on the host."""
         for unit in self.units:
             unit.initialize(x, random)
 
     def forward(self, x: Array) -> None:
-        """Compute the scores of the inputs."""
+        """Compute the logits of the inputs."""
         for unit in self.units:
             unit.forward(x)
 
     def compute_loss(self) -> None:
-        """Compute the loss of the scores, and their gradient in their place."""
+        """Compute the cross-entropy loss and overwrite `scores` with its gradient."""
         cross_entropy(self.scores, self.labels, self.loss)
 
     def backward(self, x: Array, g: Array) -> None:

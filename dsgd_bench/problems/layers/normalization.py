@@ -1,18 +1,18 @@
-"""Batch normalization, what is added to it, and the ReLU behind both: one layer.
+"""Fused batch normalization, residual addition and ReLU.
 
 Formula   out = max(0, gamma (y - mean) / sqrt(variance + eps) + beta + shortcut)
-Mean      over the batch and the pixels, for each channel; variance likewise, divided by
-          their number (S. Ioffe and C. Szegedy, ICML 2015, Algorithm 1)
+Mean      per channel, over the batch and the pixels, as is the (biased) variance
+          (S. Ioffe and C. Szegedy, ICML 2015, Algorithm 1)
 Start     gamma = 1, beta = 0
 
-The statistics are those of this rank's batch, computed in two passes: the variance is
-the mean square of what is left when the mean is taken away. No running statistics are
-kept, as they are no part of the model that ranks exchange; before a model is evaluated
-they are taken from training data, at that very model (Y. Wu and J. Johnson, "Rethinking
-'Batch' in BatchNorm", arXiv:2105.07576, section 3).
+The statistics come from the rank's local batch, and the variance uses the two-pass
+algorithm. No running statistics are kept, because they are not part of the model that
+ranks exchange. Instead, they are estimated from training data for each model that is
+evaluated (Y. Wu and J. Johnson, "Rethinking 'Batch' in BatchNorm", arXiv:2105.07576,
+section 3).
 
-On the host a few channels are worked on at a time, so that they stay in the cache, and
-each thread has channels of its own.
+On the host, the channels are divided among the threads and processed in blocks that
+stay in the cache.
 """
 
 from collections.abc import Sequence
@@ -29,25 +29,25 @@ EPS = 1e-5
 """Added to the variance, as in He et al. and in PyTorch."""
 
 BLOCK_BYTES = 1024 * 1024
-"""Bytes of channels that are worked on at a time on the host. A quarter of it would fit
-a smaller cache, but threads then spend more time on handing over Python's lock."""
+"""Bytes of channels processed at a time on the host. A quarter of this would fit a
+smaller cache, but the threads would spend more time passing the GIL."""
 
 
 class Shortcut:
-    """The identity around two layers; of fewer pixels and more channels if need be.
+    """Parameter-free residual connection, with optional downsampling.
 
-    Where the shapes differ, every second pixel (or so) is taken and channels of zeros
-    are added behind: option A of K. He et al., "Deep residual learning for image
-    recognition", arXiv:1512.03385, section 4.2. It has no weights.
+    If the shapes differ, it takes every `stride`-th pixel and appends zero channels.
+    This is option A of K. He et al., "Deep residual learning for image recognition",
+    arXiv:1512.03385, section 4.2.
 
     Parameters
     ----------
     source : Maps
-        Where it begins.
+        Input of the residual block.
     back : Maps
-        Receives the gradient of `source`; like it in shape.
+        Output for the gradient of `source`, with the same shape.
     stride : int
-        Which pixels it takes.
+        Subsampling factor.
     """
 
     def __init__(self, source: Maps, back: Maps, stride: int = 1) -> None:
@@ -55,7 +55,7 @@ class Shortcut:
 
     @property
     def is_identity(self) -> bool:
-        """Whether it takes everything as it is."""
+        """Whether the shortcut passes its input on without subsampling."""
         return self.stride == 1
 
     def add(self, channels: slice, out: Maps) -> None:
@@ -67,7 +67,7 @@ class Shortcut:
         out.pixels[channels.start : channels.start + len(taken)] += taken
 
     def put_back(self, error: Maps) -> None:
-        """Write the gradient of the input; for an identity `back` is `error` itself."""
+        """Write the input gradient. For an identity, `back` is already `error`."""
         if self.is_identity:
             return
         self.back.flat[...] = 0
@@ -81,25 +81,24 @@ class Normalization:
     Parameters
     ----------
     values : Maps
-        What it reads, with anything at the edges. Used up: between `forward` and
-        `backward` it holds what the way back needs, after that the gradient of what
-        was read, with zeros at the edges.
+        Input, with arbitrary padding. `forward` overwrites it with intermediate values
+        for the backward pass, and `backward` with the zero-padded input gradient.
     out : Maps
-        What it writes, with zeros at the edges. Used up by `backward`.
+        Zero-padded output. `backward` may overwrite it.
     error : Maps
-        The gradient of `out`, with anything at the edges; on return that of the
-        shortcut.
+        Gradient of `out`, with arbitrary padding. After `backward`, it holds the
+        gradient of the shortcut.
     part : slice
-        Where gamma, then beta lie in the model.
+        Slice of the model that holds gamma followed by beta.
     shortcut : Shortcut, optional
-        What is added before the ReLU.
+        Residual connection that is added before the ReLU.
 
     Attributes
     ----------
     mean, variance : array of shape (channels,)
         Statistics of the last batch.
     learned : bool
-        Whether `forward` takes the statistics of its batch; else those that are there.
+        Whether `forward` computes batch statistics instead of using the stored ones.
     """
 
     def __init__(
@@ -175,7 +174,7 @@ class Normalization:
         )
 
     def _center(self, block: slice) -> None:
-        """Take the mean of some channels away, and leave zeros at the edges."""
+        """Subtract the mean from a block of channels and zero their padding."""
         z = self._values.flat[block]
         mean, variance = self.mean[block], self.variance[block]
         if self.learned:
@@ -189,7 +188,7 @@ class Normalization:
             variance /= self._n
 
     def backward(self, x: Array, g: Array) -> None:
-        """Compute the gradients of gamma, beta, shortcut and input from the output's.
+        """Compute the gradients of gamma, beta, the shortcut and the input.
 
         With d = df/dout (out > 0), z = y - mean, s = 1 / sqrt(variance + eps):
         dbeta = sum d; dgamma = s sum d z; df/dy = gamma s (d - mean d - s^2 z mean d z)
@@ -222,7 +221,7 @@ class Normalization:
         for block in blocks:
             z, out = self._values.flat[block], self._out.flat[block]
             d, s = self._error.flat[block], self._scale[block]
-            np.greater(out, 0, out=out)  # at the edges never
+            np.greater(out, 0, out=out)  # the ReLU mask, which is 0 in the padding
             d *= out
             np.add.reduce(d, axis=1, out=dbeta[block])
             np.vecdot(d, z, out=dgamma[block])
@@ -238,6 +237,6 @@ class Normalization:
             self._shortcut.put_back(self._error)
 
     def _split(self, x: Array) -> tuple[Array, Array]:
-        """Return gamma and beta, or what belongs to them, as views."""
+        """Return views of gamma and beta in a model or gradient vector."""
         both = x[self.part].reshape(2, -1)
         return both[0], both[1]

@@ -1,4 +1,4 @@
-"""Pooling: fewer pixels than before, or one per map."""
+"""Pooling layers: convolution with 2 x 2 pooling, flattening and global averaging."""
 
 from dataclasses import replace
 from functools import partial
@@ -16,7 +16,7 @@ from dsgd_bench.problems.layers.quartered import QuarteredConvolution
 from dsgd_bench.problems.layers.team import team
 
 Kind = Literal["max", "average"]
-"""What is made of four pixels."""
+"""Reduction applied to each 2 x 2 window."""
 
 
 def check_kind(kind: str) -> None:
@@ -29,37 +29,37 @@ def check_kind(kind: str) -> None:
 
 
 class PooledConvolution:
-    """Convolution, pooling of 2 x 2 pixels, bias and ReLU; see `Unit` for the methods.
+    """Fused convolution, 2 x 2 pooling, bias and ReLU; see `Unit` for the methods.
 
-    Formula: ``out = max(0, P(W * source) + b)`` with P the largest or the mean of four
-    pixels that no other four share. For the largest this is what pooling behind the
-    ReLU would be, at a quarter of the work. Of equal pixels the first counts as the
-    largest, row by row. For W see `Convolution`; b starts at 0.
+    Formula: ``out = max(0, P(W * source) + b)``, where P is the maximum or mean over
+    non-overlapping 2 x 2 windows. Max pooling gives the same result before the ReLU as
+    after it, with a quarter of the work. Ties go to the first pixel in row-major order.
+    See `Convolution` for W. The bias b is initialized to 0.
 
     Parameters
     ----------
     builder : Builder
-        Makes its memory.
+        Allocates the layer's buffers.
     source : Maps
-        What it reads, of even height and width; on a GPU with zeros at the edges, at
-        least half of `size`.
+        Input, of even height and width. On a GPU it needs zero padding of at least
+        ``size // 2``.
     channels : int
-        Maps that it puts out.
+        Number of output channels.
     size : int
-        Height and width of the neighborhood, odd, at most 5.
+        Kernel height and width. Must be odd and at most 5.
     back : Maps, optional
-        Receives the gradient of `source`, and is like it; nothing where it is not
-        used.
+        Output for the gradient of `source`, with the same shape, or None if it is not
+        needed.
     kind : str
         ``"max"`` or ``"average"``.
 
     Attributes
     ----------
     out : Maps
-        What it writes, of half the height and width; on the host with anything at the
-        edges. Used up by `backward`.
+        Output, of half the height and width. Its padding is undefined on the host.
+        `backward` may overwrite it.
     error : Maps
-        The gradient of `out`, with zeros at the edges.
+        Gradient of `out`, with zero padding.
     """
 
     def __init__(
@@ -107,7 +107,7 @@ class PooledConvolution:
         return self.out.flat.shape, self.out.flat.shape
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
-        """Draw the first weights, and set the bias to 0."""
+        """Draw the initial weights and zero the bias."""
         w, b = x[self._weights], x[self._bias]
         w[:] = random.normal(0.0, np.sqrt(2 * b.size / w.size), w.shape)
         b.fill(0.0)
@@ -131,14 +131,14 @@ class PooledConvolution:
         np.maximum(out, 0, out=out)
 
     def _together(self, quarters: Array, out: Array) -> None:
-        """Compute the largest or the sum of each four pixels."""
+        """Compute the maximum or the sum of each 2 x 2 window."""
         together = np.add if self._average else np.maximum
         together(quarters[0], quarters[1], out=out)
         for quarter in quarters[2:]:
             together(out, quarter, out=out)
 
     def backward(self, x: Array, g: Array) -> None:
-        """Compute the gradients of W, b and the input from the output's."""
+        """Compute the gradients of W, b and the input from the output gradient."""
         db = g[self._bias]
         if self._on_gpu:
             on_maps().pool_back(
@@ -164,7 +164,7 @@ class PooledConvolution:
         if self._average:
             np.multiply(left, 0.25, out=quarters)
             return
-        self._together(quarters, out)  # the largest again, without bias and ReLU
+        self._together(quarters, out)  # recompute the maxima without bias and ReLU
         for quarter in quarters:
             np.equal(quarter, out, out=hit)
             np.multiply(left, hit, out=quarter)
@@ -172,14 +172,14 @@ class PooledConvolution:
 
 
 class Flattening:
-    """Maps as one row per image, channel by channel; see `Unit` for the methods.
+    """Flattens feature maps to one CHW row per image; see `Unit` for the methods.
 
     Parameters
     ----------
     values, error : Maps
-        What it reads, and the gradient of it.
+        Input and its gradient.
     rows, row_errors : array of shape (images, channels * height * width)
-        What it writes, and the gradient of it.
+        Output and its gradient.
     """
 
     part = slice(0, 0)
@@ -194,28 +194,29 @@ class Flattening:
         self._row_errors = row_errors.reshape(images).transpose(1, 0, 2, 3)
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
-        """Do nothing: it has no weights."""
+        """Do nothing, since the layer has no parameters."""
 
     def forward(self, x: Array) -> None:  # noqa: ARG002
-        """Copy the pixels."""
+        """Copy the pixels into the rows."""
         self._rows[...] = self._values
 
     def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002
-        """Copy their gradient back."""
+        """Copy the gradient of the rows back into feature maps."""
         self._error[...] = self._row_errors
 
 
 class GlobalAverage:
-    """The mean of every map, one row per image; see `Unit` for the methods.
+    """Global average pooling, to one row per image; see `Unit` for the methods.
 
     Parameters
     ----------
     values : Maps
-        What it reads, with zeros at the edges.
+        Input, with zero padding.
     error : Maps
-        Receives its gradient, the same for every pixel; at the edges nothing.
+        Output for the input gradient, which is constant within each feature map. Its
+        padding is not written.
     rows, row_errors : array of shape (images, channels)
-        What it writes, and the gradient of it; that is used up.
+        Output and its gradient. `backward` overwrites `row_errors`.
     """
 
     part = slice(0, 0)
@@ -231,10 +232,10 @@ class GlobalAverage:
         self._pixels = shape.pixels
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
-        """Do nothing: it has no weights."""
+        """Do nothing, since the layer has no parameters."""
 
     def forward(self, x: Array) -> None:  # noqa: ARG002
-        """Compute the means."""
+        """Compute the mean of each feature map."""
         if on_gpu(self._rows):
             on_maps().map_means(self._maps, self._rows)
             return
@@ -242,6 +243,6 @@ class GlobalAverage:
         self._rows *= 1 / self._pixels
 
     def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002
-        """Spread their gradient over the pixels."""
+        """Distribute the gradient of each mean evenly over its pixels."""
         self._row_errors *= 1 / self._pixels
         self._error[...] = self._row_errors.T[:, :, None, None]

@@ -1,15 +1,15 @@
-"""Convolution before pooling, on the host: four pixels that are pooled are channels.
+"""Space-to-depth convolution for the host, used before 2 x 2 pooling.
 
-The pixels of some maps at even rows and columns, those at even rows and odd columns,
-and so on, make four maps of half the height and width. Between such *quarters* a
-convolution of 5 x 5 is one of 3 x 3 with four times the channels on either side, in
-which 25 of 36 weights are not zero: pixel (2 Y + y, 2 X + x) takes from
-(2 Y + y + dy, 2 X + x + dx), which is pixel (y + dy, x + dx) mod 2 of four, and
-floor((y + dy, x + dx) / 2) away among the quarters.
+Splitting feature maps by the parity of row and column gives four *quarters* of half
+the height and width, which are stored as separate channels. On quarters, a 5 x 5
+convolution becomes a 3 x 3 convolution with four times as many input and output
+channels, in which 25 of every 36 weights are nonzero. Output pixel (2 Y + y, 2 X + x)
+reads input pixel (2 Y + y + dy, 2 X + x + dx), which is in quarter
+(y + dy, x + dx) mod 2, at offset floor((y + dy, x + dx) / 2) from (Y, X).
 
-That is 1.44 times the arithmetic, but there are a third of the columns to copy,
-products have four times as many rows, and pixels to compare lie in whole vectors. The
-gradient of LeNet took 1.8 times as long when it was computed pixel by pixel.
+This takes 1.44 times the arithmetic, but im2col copies a third as much data, the matrix
+products have four times as many rows, and pooling compares contiguous vectors. Without
+it, the LeNet gradient takes 1.8 times as long.
 """
 
 from dataclasses import replace
@@ -23,26 +23,26 @@ from dsgd_bench.problems.layers.maps import Maps
 from dsgd_bench.problems.layers.network import Builder
 
 QUARTERS = ((0, 0), (0, 1), (1, 0), (1, 1))
-"""Row and column of each pixel among the four, in the order of the channels."""
+"""Row and column of each quarter within a 2 x 2 window, in channel order."""
 
 LARGEST = 5
-"""Height and width of the largest convolution that is one of 3 x 3 between quarters."""
+"""Largest kernel size that maps to a 3 x 3 convolution on quarters."""
 
 
 class Quarters:
-    """Maps in quarters.
+    """Space-to-depth copy of feature maps, split into four quarters.
 
     Parameters
     ----------
     builder : Builder
-        Makes its memory.
+        Allocates the buffer.
     whole : Maps
-        The maps as they are, of even height and width.
+        Original feature maps, of even height and width.
 
     Attributes
     ----------
     maps : Maps
-        The quarters; the channels of each follow those of the one before.
+        The four quarters, concatenated along the channel axis.
     """
 
     def __init__(self, builder: Builder, whole: Maps) -> None:
@@ -57,12 +57,12 @@ class Quarters:
         ]
 
     def fill(self) -> None:
-        """Copy the pixels."""
+        """Copy the pixels from the original maps into the quarters."""
         for there, here in self._pairs:
             here[...] = there
 
     def put_back(self) -> None:
-        """Copy the pixels to where they are taken from."""
+        """Copy the pixels from the quarters into the original maps."""
         for there, here in self._pairs:
             there[...] = here
 
@@ -73,24 +73,24 @@ class QuarteredConvolution:
     Parameters
     ----------
     builder : Builder
-        Makes its memory.
+        Allocates the layer's buffers.
     source : Maps
-        What it reads, of even height and width.
+        Input, of even height and width.
     channels : int
-        Maps of its output.
+        Number of output channels.
     part : slice
-        Where its weights lie in the model; see `Convolution`.
+        Slice of the model that holds the weights; see `Convolution`.
     size : int
-        Height and width of the neighborhood, odd, at most `LARGEST`.
+        Kernel height and width. Must be odd and at most `LARGEST`.
     back : Maps, optional
-        Receives the gradient of `source`, and is like it; nothing where it is not
-        used.
+        Output for the gradient of `source`, with the same shape, or None if it is not
+        needed.
 
     Attributes
     ----------
     target : Maps
-        The quarters of its output, with anything at the edges; on the way back the
-        gradient of them, with zeros at the edges.
+        Output quarters, with undefined padding. For `backward`, it must hold their
+        gradient, with zero padding.
     """
 
     def __init__(
@@ -127,8 +127,8 @@ class QuarteredConvolution:
         self._W[self._places] = x[self._part]
         self._convolution.forward(self._W)
 
-    def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002 (kept by `forward`)
-        """Compute the gradient of the weights and of the input from the output's."""
+    def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002 (`forward` saved W)
+        """Compute the weight and input gradients from the output gradient."""
         self._convolution.backward(self._W, self._dW)
         # Any mode but "raise" lets take write to its destination without a copy.
         self._dW.take(self._places, out=self._shares, mode="clip")
@@ -138,23 +138,23 @@ class QuarteredConvolution:
 
 
 def places(channels: int, inputs: int, size: int) -> NDArray[np.intp]:
-    """Return where each weight stands among those between quarters.
+    """Return the indices of each weight in the expanded 3 x 3 kernel on quarters.
 
     Parameters
     ----------
     channels, inputs : int
-        Maps that the convolution puts out, and takes.
+        Numbers of output and input channels of the original convolution.
     size : int
-        Its height and width.
+        Height and width of the original kernel.
 
     Returns
     -------
     array of shape (4, channels * size**2 * inputs)
-        One row for each pixel of four that is computed.
+        One row for each output quarter.
     """
     shape = 4, channels, 3, 3, 2, 2, inputs
     every = np.arange(np.prod(shape)).reshape(shape)
-    # Moves of the quarters and pixels of four, together: rows and columns of pixels.
+    # Merge the 3 x 3 offsets and the 2 x 2 quarters into a 6 x 6 grid of pixels.
     every = every.transpose(0, 1, 2, 4, 3, 5, 6).reshape(4, channels, 6, 6, inputs)
     first = (LARGEST - size) // 2
     rows = [

@@ -1,7 +1,7 @@
-"""Fully connected networks of many models at once, each on its own batch; on the host.
+"""Batched MLP gradients of many models, each with its own mini-batch, on the host.
 
-The operations are those of `dense.Dense` and `arrays.layers.cross_entropy`, in the same
-order, with one more axis in front: every model gets the bits that it would get alone.
+The operations and their order match `dense.Dense` and `arrays.layers.cross_entropy`,
+with an extra leading axis. Each result is bit for bit the same as for a single model.
 """
 
 from collections.abc import Iterator, Sequence
@@ -25,9 +25,9 @@ def gradients(
     Parameters
     ----------
     widths : sequence of int
-        Features, the widths of the hidden layers, and classes.
+        Number of features, widths of the hidden layers, and number of classes.
     models, out : arrays of shape (count, dimension)
-        A model in each row, and room for its gradient.
+        One model per row, and the output for their gradients.
     inputs, labels : arrays of shape (count, batch, features), (count, batch)
         The samples of each model.
     """
@@ -57,7 +57,7 @@ def _layers(widths: Sequence[int], rows: Array) -> Iterator[tuple[Array, Array]]
 
 
 def _cross_entropy(scores: Array, labels: NDArray[np.int64]) -> NDArray[np.float64]:
-    """Return every model's mean loss; `scores` become their gradients."""
+    """Return each model's mean loss, and overwrite `scores` with its gradient."""
     count, batch = labels.shape
     labeled = np.arange(count)[:, None], np.arange(batch), labels
     scores -= scores.max(axis=2, keepdims=True)

@@ -1,7 +1,7 @@
-"""Convolution at every second pixel, or every third: fewer output pixels than input.
+"""Strided 2-D convolution layer.
 
-For formula and weights see `dsgd_bench.problems.layers.convolution`. On the host each
-thread has images of its own.
+See `dsgd_bench.problems.layers.convolution` for the formula and the weight layout. On
+the host, the images are divided among the threads.
 """
 
 from functools import partial
@@ -19,12 +19,12 @@ from dsgd_bench.problems.layers.team import team
 class StridedConvolution:
     """A convolution at every `stride`-th pixel; see `Unit` for the methods.
 
-    The arguments are like those of `Convolution`, but `target` is of ``1 / stride`` the
-    height and width of `source`, rounded up, and what `back` holds is always added to.
-    A GPU multiplies in the type of the model.
+    The arguments are as for `Convolution`, except that the height and width of `target`
+    are divided by `stride` (rounded up) and the gradient is always accumulated into
+    `back`. On a GPU, it computes in the model's dtype, never in reduced precision.
     """
 
-    def __init__(  # noqa: PLR0913 (it is bound to its memory)
+    def __init__(  # noqa: PLR0913 (every buffer is an argument)
         self,
         source: Maps,
         target: Maps,
@@ -50,13 +50,13 @@ class StridedConvolution:
             self._sums = np.empty((len(self._shares), *weights), target.flat.dtype)
 
     def _shapes(self, images: range) -> tuple[tuple[int, ...], tuple[int, ...]]:
-        """Return the shapes of columns, and of the output without its edges."""
+        """Return the shapes of the im2col columns and of the unpadded output."""
         _, _, height, width = self._target.pixels.shape
         some = height, width, len(images)
         return (len(self._taps), self._c_in, *some), (self._c_out, *some)
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
-        """Draw the first weights."""
+        """Draw the initial weights."""
         w = x[self.part]
         w[:] = random.normal(0.0, np.sqrt(2 * self._c_out / w.size), w.shape)
 
@@ -75,7 +75,7 @@ class StridedConvolution:
         _some(self._target.pixels, images)[...] = values
 
     def backward(self, x: Array, g: Array) -> None:
-        """Compute the gradient of the weights, and add that of the input."""
+        """Compute the weight gradient and accumulate the input gradient."""
         if self._on_gpu:
             self._backward_on_gpu(x, g)
             return
@@ -103,7 +103,7 @@ class StridedConvolution:
             on_maps().convolve_back(W, self._target, self._back, self._how, True)
 
     def _columns(self, images: range) -> list[Array]:
-        """Return columns of some images, and room for their output."""
+        """Return the im2col columns of `images` and a buffer for their output."""
         before, after = self._shapes(range(images.start)), self._shapes(images)
         columns, values = self._room.take(*after, start=sum(map(prod, before)))
         for (dy, dx), part in zip(self._taps, columns, strict=True):
@@ -112,7 +112,7 @@ class StridedConvolution:
 
 
 def _some(pixels: Array, images: range) -> Array:
-    """Return the pixels of some images, these last, as they lie in memory."""
+    """Return a view of `images` with the image axis last, as it is in memory."""
     return pixels[:, images.start : images.stop].transpose(0, 2, 3, 1)
 
 

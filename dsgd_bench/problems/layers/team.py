@@ -1,11 +1,11 @@
-"""Threads that share the work of one layer on the host.
+"""Thread pool that parallelizes each layer on the host.
 
-The products of a convolution are narrow, and a library of linear algebra that shares
-out each of them gains nothing: its threads meet thousands of times in a gradient, and
-what lies between the products stays with one thread. So a layer deals out images or
-channels instead, and the threads meet once per layer and direction. NumPy lets go of
-Python's lock in its inner loops. What each thread does is set by their number alone,
-so results repeat bit for bit for one number.
+Multithreaded BLAS does not speed up the narrow matrix products of a convolution. Its
+threads synchronize thousands of times per gradient, and the work between the products
+remains serial. Instead, each layer divides images or channels among the threads, which
+synchronize once per layer and pass. NumPy releases the GIL in its inner loops. The
+division depends only on the thread count, so results are reproducible bit for bit for
+a given count.
 """
 
 from collections.abc import Callable, Sequence
@@ -23,45 +23,45 @@ T = TypeVar("T")
 
 
 class Team:
-    """Threads that work on the parts of a layer at the same time.
+    """A thread pool that processes the parts of a layer in parallel.
 
     Parameters
     ----------
     count : int
-        How many, that of the caller included. The others start when first needed.
+        Number of threads, including the caller. The others start on first use.
     """
 
     def __init__(self, count: int) -> None:
         self.count = count
-        # What is computed while a model diverges is no news; threads do not inherit it.
+        # Overflow is expected on divergence. Threads do not inherit NumPy's errstate.
         quiet = partial(np.seterr, over="ignore", invalid="ignore")
         self._others = ThreadPoolExecutor(max(1, count - 1), initializer=quiet)
 
     def deal(self, things: Sequence[T]) -> list[Sequence[T]]:
-        """Return the things in one row for each thread that gets any, in order."""
+        """Split `things` into at most `count` contiguous, non-empty chunks."""
         n, count = len(things), min(len(things), self.count)
         return [things[k * n // count : (k + 1) * n // count] for k in range(count)]
 
     def share(self, work: Callable[[int, T], None], parts: Sequence[T]) -> None:
-        """Call ``work(k, parts[k])`` for all k, each in a thread; wait for all.
+        """Call ``work(k, parts[k])`` for each k in parallel, and wait for all calls.
 
         Parameters
         ----------
         work : callable
-            Writes nowhere where the others read or write.
+            Must not write to memory that another call reads or writes.
         parts : sequence
-            At most `count`.
+            At most `count` work items.
         """
         others = [self._others.submit(work, k, parts[k]) for k in range(1, len(parts))]
         try:
             work(0, parts[0])
         finally:
-            wait(others)  # they still write, even if the first one failed
+            wait(others)  # the other threads keep writing even if this one failed
         for other in others:
             other.result()
 
     def alone(self) -> AbstractContextManager[Any]:
-        """Return a block in which linear algebra starts no threads of its own."""
+        """Return a context manager that limits BLAS to one thread."""
         if self.count == 1:
             return nullcontext()
         block: AbstractContextManager[Any] = self._libraries.limit(
@@ -76,5 +76,5 @@ class Team:
 
 @cache
 def team() -> Team:
-    """Return the threads of this process: as many as linear algebra may have."""
+    """Return the process-wide pool, sized to the configured BLAS thread count."""
     return Team(environment.threads())
