@@ -1,12 +1,12 @@
-"""Vectors on the host or on a GPU: in-place operations, and the way between the two.
+"""In-place vector operations on the host or a GPU, and host-device transfers.
 
-Nothing of a model's size is ever allocated. On the host, an operation that needs an
-intermediate result goes through the vector in blocks that stay in the cache; on a GPU
-it is one kernel. Either way memory is read and written once however many terms there
-are. `dsgd_bench.arrays.cuda`, the only door to CuPy, is loaded when a GPU is asked for.
+The operations never allocate model-sized temporaries. On the host, an operation that
+needs intermediate results processes the vector in cache-sized blocks. On a GPU, it is
+one fused kernel. In both cases, memory is read and written once for any number of
+terms. The CuPy adapter, `dsgd_bench.arrays.cuda`, is imported only if a GPU is used.
 
-What a kernel writes is complete only once `finish` was called, or another function here
-that says so: MPI, other threads and other processes must not look before.
+Kernels run asynchronously. MPI, other threads and other processes must not read their
+output before a call to `finish` or to another function that is documented as blocking.
 """
 
 from functools import cache
@@ -56,22 +56,22 @@ def device(
     local_rank: int = 0,
     precision: str = "float32",
 ) -> Host:
-    """Return the memory to compute in: ``"cpu"``, or ``"cuda"``, a GPU of this host.
+    """Return the compute device: the host or one of its GPUs.
 
     Parameters
     ----------
     kind : str
-        As above.
+        ``"cpu"`` or ``"cuda"``.
     local_rank : int
-        Number of this rank on its host: ranks are dealt to the GPUs in turn.
+        Node-local rank. Ranks are assigned to GPUs round-robin.
     precision : str
-        How a GPU multiplies matrices of float32: ``"float32"``, ``"tf32"`` or
+        Precision of float32 matrix products on a GPU: ``"float32"``, ``"tf32"`` or
         ``"bfloat16"``.
 
     Raises
     ------
     ConfigError
-        If there is no such GPU, CuPy is missing, or driver and CuPy do not fit.
+        If no suitable GPU exists, or CuPy is missing or incompatible with the driver.
     """
     if kind == "cpu":
         return HOST
@@ -81,7 +81,7 @@ def device(
 
 
 def finish(x: NDArray[Any]) -> None:
-    """Wait until all that this thread has started on the device of `x` is done."""
+    """Wait for all work that this thread has queued on the device of `x`."""
     if on_gpu(x):
         from dsgd_bench.arrays import cuda
 
@@ -89,15 +89,15 @@ def finish(x: NDArray[Any]) -> None:
 
 
 def host(x: NDArray[Any]) -> NDArray[Any]:
-    """Return `x` itself if it lies on the host, else a copy there, complete."""
+    """Return `x` if it is on the host, or else make a blocking copy to the host."""
     return x.get() if on_gpu(x) else x  # type: ignore[attr-defined]
 
 
 def copy(values: NDArray[Any], out: NDArray[Any]) -> None:
-    """Copy `values` to `out`, whatever memory they lie in; complete on return.
+    """Copy `values` to `out`, on or between any devices, and block until done.
 
-    Both are contiguous and of one type and size. `values` and `out` on a GPU are of
-    this process, or mapped into it.
+    Both arrays must be contiguous and have the same dtype and size. GPU arrays must be
+    owned by this process or mapped into it.
     """
     if not on_gpu(values) and not on_gpu(out):
         np.copyto(out, values)
@@ -108,9 +108,9 @@ def copy(values: NDArray[Any], out: NDArray[Any]) -> None:
 
 
 def load(values: NDArray[Any], out: NDArray[Any]) -> None:
-    """Start to copy host `values` to `out`, in order with this thread's kernels.
+    """Queue a copy of host `values` to `out`, ordered with this thread's kernels.
 
-    `values` may change as soon as this returns.
+    The caller may modify `values` as soon as this function returns.
     """
     if not on_gpu(out):
         np.copyto(out, values)
@@ -122,7 +122,7 @@ def load(values: NDArray[Any], out: NDArray[Any]) -> None:
 
 @cache
 def gpu() -> "Kernels":
-    """Return the kernels of this process's GPU, compiled when one is first called."""
+    """Return the GPU kernels of this process, which are compiled on first use."""
     from dsgd_bench.arrays import cuda
 
     return cuda.kernels()

@@ -1,7 +1,7 @@
-"""Matrix products on a GPU: how cuBLAS is called, and nothing is allocated.
+"""Matrix multiplication on a GPU with cuBLAS, into preallocated arrays.
 
-Like `kernels.py` this file knows no CuPy; it is given cuBLAS's ``gemmEx``. cuBLAS
-counts columns first: what it takes for the transpose of an array here is the array.
+Like `kernels.py`, this module does not import CuPy; the caller passes in cuBLAS's
+``gemmEx``. cuBLAS is column-major, so it sees a C-contiguous array as its transpose.
 """
 
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from dsgd_bench.arrays.kernels import Kernels, address
 from dsgd_bench.arrays.vectors import Array
 
 Gemm = Callable[..., None]
-"""``gemmEx`` without its handle."""
+"""``cublasGemmEx`` with the handle argument already bound."""
 
 AS_IT_IS, TRANSPOSED = 0, 1
 REAL_32, REAL_64, BFLOAT_16 = 0, 1, 14
@@ -23,7 +23,7 @@ ANY_ALGORITHM = -1
 """Values of cuBLAS's and CUDA's enumerations."""
 
 PRECISIONS = ("float32", "tf32", "bfloat16")
-"""How float32 may be multiplied; see `Blas.matmul`."""
+"""Supported precisions of float32 matrix products; see `Blas.matmul`."""
 
 
 def layout(x: Array) -> tuple[int, int]:
@@ -35,26 +35,26 @@ def layout(x: Array) -> tuple[int, int]:
 
 
 class Blas:
-    """Multiplies matrices.
+    """Matrix multiplication through ``cublasGemmEx``.
 
     Parameters
     ----------
     kernels : Kernels
-        Make bfloat16 of float32, and keep the memory for it.
+        Provides the conversion to bfloat16 and its scratch memory.
     gemm : callable
         See `Gemm`.
     """
 
     def __init__(self, kernels: Kernels, gemm: Gemm) -> None:
         self._kernels, self._gemm = kernels, gemm
-        # cuBLAS reads both factors from the host, in the type of the sums.
+        # cuBLAS reads alpha and beta from host memory, in the compute type.
         self._factors = {char: np.array([1, 0], char) for char in "fd"}
 
     def matmul(self, a: Array, b: Array, out: Array, precision: str) -> None:
         """Compute ``out <- a b``; see `dsgd_bench.arrays.layers.matmul`.
 
-        With ``"tf32"`` the factors of float32 lose 13 bits on the way to the tensor
-        cores, with ``"bfloat16"`` 16; float64 is always multiplied as it is.
+        Float32 inputs to the tensor cores lose 13 mantissa bits with ``"tf32"`` and 16
+        with ``"bfloat16"``. Float64 always uses full precision.
         """
         (rows, columns), inner = out.shape, a.shape[1]
         char = out.dtype.char
@@ -68,7 +68,7 @@ class Blas:
             a, b = self._rounded("a", a), self._rounded("b", b)
         one = self._factors[char].ctypes.data
         zero = one + out.itemsize
-        # out^T = b^T a^T, and these are what cuBLAS sees
+        # Compute out^T = b^T a^T, because column-major cuBLAS sees the transposes.
         self._gemm(
             *(flip_b, flip_a, columns, rows, inner),
             *(one, address(b), kind, lead_b, address(a), kind, lead_a),
@@ -76,7 +76,7 @@ class Blas:
         )
 
     def _rounded(self, name: str, x: Array) -> NDArray[Any]:
-        """Return `x`, in the order in which it lies in memory, as bfloat16."""
+        """Return `x` as a flat bfloat16 array, in its memory order."""
         rounded = self._kernels.scratch(f"bfloat16 {name}", x.size, np.uint16)
         self._kernels.to_bfloat16(x, rounded)
         return rounded

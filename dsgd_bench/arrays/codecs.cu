@@ -1,18 +1,18 @@
-// What codecs write and read on a GPU: the bytes that `codecs.py` writes with NumPy.
+// GPU compression kernels, with the same wire formats as the NumPy code in `codecs.py`.
 //
-// This goes on where `kernels.cu` ends; both are compiled as one text. Coded bytes begin
-// at a multiple of 4; vectors are parts of others and begin at any element, so nothing
-// goes in packs.
+// This file is appended to `kernels.cu` and compiled with it. Encoded buffers are 4-byte
+// aligned. Vectors may be slices that start at any element, so these kernels do not use
+// vectorized loads or stores.
 
 using Bits = unsigned long long;
 
-// The bits of |x|, which are in the order of the numbers; NaN comes last.
+// Bit pattern of |x|. It sorts in the same order as the magnitudes, with NaN last.
 __device__ Bits size_of(float x) { return __float_as_uint(x) & 0x7fffffffu; }
 __device__ Bits size_of(double x) { return __double_as_longlong(x) & 0x7fffffffffffffffll; }
 
-// --- 16 bits; NaN stays NaN
+// --- 16-bit formats; NaN is preserved
 
-// The upper half of single precision, to the nearest, ties away from zero
+// Convert to bfloat16, rounding to nearest with ties away from zero.
 __device__ unsigned short bfloat16_of(float x)
 {
     const unsigned bits = __float_as_uint(x);
@@ -21,17 +21,18 @@ __device__ unsigned short bfloat16_of(float x)
 
 __device__ float from_bfloat16(unsigned bits) { return __uint_as_float(bits << 16); }
 
-// IEEE half precision, to the nearest, ties to even, rounded once whatever the type of x
+// Convert to IEEE half precision, rounding to nearest with ties to even. Taking a double
+// avoids double rounding for either element type.
 __device__ unsigned short half_of(double x)
 {
-    constexpr int lacking = 52 - 10;  // bits of the fraction
+    constexpr int lacking = 52 - 10;  // mantissa bits that are dropped
     constexpr Bits one = 1, infinity = 0x7c00, exponent = one << 52;
     const Bits size = size_of(x), sign = __double_as_longlong(x) >> 48 & 0x8000;
     if (size > 2047 * exponent)
         return sign | infinity | 0x200;
     if (size >= (1023 + 16) * exponent)
         return sign | infinity;
-    if (size < (1023 - 14) * exponent)  // a multiple of 2^-24, the last bit of 2^28
+    if (size < (1023 - 14) * exponent)  // subnormal: adding 2^28 rounds to steps of 2^-24
         return sign | (__double_as_longlong(fabs(x) + (1 << 28)) & 0x7ff);
     const Bits bits = size - (1023 - 15) * exponent, odd = bits >> lacking & 1;
     return sign | (bits + (one << (lacking - 1)) - 1 + odd) >> lacking;
@@ -72,11 +73,11 @@ template <typename T> __global__ void read_half(Index n, const unsigned short* c
         x[i] = from_half(coded[i]);
 }
 
-// --- signs: a scale in single precision, then a bit per element, the first one highest
+// --- sign compression: a float32 scale, then one bit per element, most significant first
 
 constexpr int scale_bytes = 4;
 
-// Write the bits; sizes[part] <- sum over the part's elements of |x|
+// Write the sign bits, and sizes[part] <- sum of |x| over the part's elements.
 template <typename T>
 __global__ void write_signs(Index n, const T* x, unsigned char* coded, double* sizes)
 {
@@ -93,7 +94,7 @@ __global__ void write_signs(Index n, const T* x, unsigned char* coded, double* s
     });
 }
 
-// Write the mean of all |x|, by one thread: parts are few
+// Write the mean of |x|. One thread is enough, because there are few partial sums.
 __global__ void write_scale(Index n, Index parts, const double* sizes, float* coded)
 {
     double sum = 0;
@@ -102,7 +103,7 @@ __global__ void write_scale(Index n, Index parts, const double* sizes, float* co
     *coded = sum / (n > 0 ? n : 1);
 }
 
-// x <- scale or -scale, computed as NumPy does, which matters where the scale is infinite
+// x <- scale or -scale. The arithmetic matches NumPy's, even for an infinite scale.
 template <typename T>
 __global__ void read_signs(Index n, const unsigned char* coded, T* x)
 {
@@ -113,15 +114,16 @@ __global__ void read_signs(Index n, const unsigned char* coded, T* x)
     }
 }
 
-// --- the largest elements: their places, then their values in single precision
+// --- top-k by magnitude: the indices, then the values as float32
 
 constexpr int digits = 256;
 
-// The least of the largest sizes is found digit by digit, the highest first.
+// State of the radix selection of the k-th largest magnitude (the threshold). It finds
+// one 8-bit digit per pass, most significant first.
 struct Search {
-    Bits least;  // as far as it was found
-    Bits above;  // how many sizes are larger than all that begin so
-    Bits counts[digits];  // how many begin so, by their next digit
+    Bits least;  // prefix of the threshold found so far
+    Bits above;  // number of magnitudes with a larger prefix
+    Bits counts[digits];  // histogram of the next digit among those with this prefix
 };
 
 template <typename T>
@@ -143,7 +145,8 @@ __global__ void count_digits(Index n, Index shift, const T* x, Search* search)
             atomicAdd(search->counts + k, Bits(counts[k]));
 }
 
-// Choose the digit with which `count` sizes are as large, by one block of `digits` threads
+// Select the next digit of the `count`-th largest magnitude. Launch one block of `digits`
+// threads.
 __global__ void choose_digit(Index count, Index shift, Search* search)
 {
     __shared__ Bits counts[digits];
@@ -159,7 +162,8 @@ __global__ void choose_digit(Index count, Index shift, Search* search)
     search->above = above;
 }
 
-// Sizes above the least are counted in the lower half, those as large in the upper one.
+// A tally counts magnitudes above the threshold in its low 32 bits, and magnitudes equal
+// to the threshold in its high 32 bits.
 constexpr Index equal = 1ll << 32;
 
 __device__ Index tally(Bits size, Bits least)
@@ -167,7 +171,7 @@ __device__ Index tally(Bits size, Bits least)
     return size > least ? 1 : size == least ? equal : 0;
 }
 
-// tallies[part] <- how many elements of the part are above the least, or as large
+// tallies[part] <- numbers of the part's elements above and equal to the threshold
 template <typename T>
 __global__ void count_largest(Index n, const T* x, const Search* search, Index* tallies)
 {
@@ -175,9 +179,9 @@ __global__ void count_largest(Index n, const T* x, const Search* search, Index* 
     column_sums(n, 1, 1, tallies, [=](Index i) { return tally(size_of(x[i]), least); });
 }
 
-// Write the `count` largest in their order; of those as large as the least, the first.
-// Grid y: the same parts, no more than a block has threads. A thread has elements that
-// follow each other, and begins to write behind all that others find before them.
+// Write the `count` largest elements in index order. Ties at the threshold go to the
+// lowest indices. Grid y: the same parts as in count_largest, at most blockDim.x of them.
+// Each thread scans a contiguous range and gets its output offset from a prefix sum.
 template <typename T>
 __global__ void write_largest(Index n, Index count, const T* x, const Search* search,
                               const Index* tallies, int* places)
@@ -220,7 +224,7 @@ __global__ void write_largest(Index n, Index count, const T* x, const Search* se
     }
 }
 
-// Put them in their places; x is 0 elsewhere
+// Scatter the values to their indices. The caller has zeroed x.
 template <typename T> __global__ void read_largest(Index count, const int* places, T* x)
 {
     const float* const values = reinterpret_cast<const float*>(places + count);

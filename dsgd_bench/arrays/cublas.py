@@ -1,8 +1,8 @@
-"""cuBLAS called directly: through CuPy it does not let itself be recorded.
+"""Direct ctypes binding to cuBLAS, which allows CUDA graph capture.
 
-CuPy 14 refuses calls of cuBLAS while a stream is recorded; the library itself does not
-mind as long as it has its memory. So this takes the library that CuPy has loaded, with
-a handle and memory for each thread.
+CuPy 14 rejects cuBLAS calls during stream capture, although cuBLAS supports them if it
+has a preallocated workspace. This module calls the library that CuPy has loaded, with
+one handle and workspace per thread.
 """
 
 import ctypes
@@ -17,28 +17,28 @@ from dsgd_bench.arrays.kernels import address
 from dsgd_bench.errors import ConfigError
 
 WORKSPACE_BYTES = 32 * 1024**2
-"""What NVIDIA recommends for the largest GPUs."""
+"""cuBLAS workspace size that NVIDIA recommends for its largest GPUs."""
 
 GEMM = (
-    *(ctypes.c_void_p, ctypes.c_int, ctypes.c_int),  # handle, transposed or not
-    *(ctypes.c_int, ctypes.c_int, ctypes.c_int),  # sizes
-    *(ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_int),  # factor, A
+    *(ctypes.c_void_p, ctypes.c_int, ctypes.c_int),  # handle, transa, transb
+    *(ctypes.c_int, ctypes.c_int, ctypes.c_int),  # m, n, k
+    *(ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_int),  # alpha, A
     *(ctypes.c_void_p, ctypes.c_int, ctypes.c_int),  # B
-    *(ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_int),  # factor, C
-    *(ctypes.c_int, ctypes.c_int),  # type of the sums, algorithm
+    *(ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_int),  # beta, C
+    *(ctypes.c_int, ctypes.c_int),  # compute type, algorithm
 )
 """Types of the arguments of ``cublasGemmEx``."""
 
 
 class Cublas:
-    """``gemmEx`` for the calling thread and its stream.
+    """Callable that runs ``cublasGemmEx`` on the calling thread's stream.
 
     Parameters
     ----------
     stream : callable
         Returns the address of the calling thread's stream.
     memory : callable
-        Returns as many bytes of the GPU, as an array, as it is told.
+        Allocates a GPU array of the given number of bytes.
     """
 
     def __init__(
@@ -51,14 +51,14 @@ class Cublas:
         self._own = threading.local()
 
     def __call__(self, *words: Any) -> None:
-        """Call ``cublasGemmEx`` with everything but the handle."""
+        """Call ``cublasGemmEx`` with this thread's handle and the given arguments."""
         own, stream = self._own, self._stream()
         if getattr(own, "stream", None) != stream:
             self._turn_to(stream)
         _check("cublasGemmEx", self._gemm(own.handle, *words))
 
     def _turn_to(self, stream: int) -> None:
-        """Use another stream from now on; the first time, make a handle."""
+        """Bind this thread's handle to `stream`, creating the handle on first use."""
         own, library = self._own, self._library
         if not hasattr(own, "handle"):
             own.handle = ctypes.c_void_p()
@@ -77,12 +77,12 @@ class Cublas:
 
 
 def loaded(name: str, maps: Path = Path("/proc/self/maps")) -> str:
-    """Return the path of a library that this process has loaded, by its name's start.
+    """Return the path of a loaded shared library whose file name starts with `name`.
 
     Raises
     ------
     ConfigError
-        If it has not.
+        If this process has not loaded such a library.
     """
     for line in maps.read_text(encoding="utf-8", errors="replace").splitlines():
         path = line.partition("/")[2]

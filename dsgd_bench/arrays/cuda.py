@@ -1,8 +1,8 @@
-"""The door to CuPy: one GPU per process, and one stream per thread.
+"""CuPy adapter, with one GPU per process and one CUDA stream per thread.
 
-Every thread has a stream of its own (CUDA's per-thread default stream), so the
-copies of a communication thread overlap with the gradient; a thread that hands
-something over to MPI, a thread or a process finishes its stream first.
+Each thread uses CUDA's per-thread default stream, so a communication thread's copies
+overlap with the gradient computation. A thread must synchronize its stream before it
+passes data to MPI, another thread or another process.
 """
 
 import os
@@ -30,12 +30,12 @@ from dsgd_bench.arrays.vectors import Host
 from dsgd_bench.errors import ConfigError, GpuError
 
 MPS_PIPE = "/tmp/nvidia-mps"
-"""Folder in which the Multi-Process Service listens, unless its variable says other."""
+"""Default pipe directory of NVIDIA's Multi-Process Service (MPS)."""
 
 LAYERS = Path(__file__).with_name("layers.cu")
 
 BFLOAT16_SINCE = 80
-"""Compute capability of the first GPUs that multiply TF32 and bfloat16."""
+"""Minimum compute capability for TF32 and bfloat16 matrix products."""
 
 prepare_environment()
 check_installed()
@@ -55,23 +55,23 @@ class Gpu(Host):
     Parameters
     ----------
     local_rank : int
-        Number of this rank on its host.
+        Node-local rank.
     precision : str
-        How matrices of float32 are multiplied: ``"float32"``, ``"tf32"`` or
-        ``"bfloat16"``; sums are float32.
+        Precision of float32 matrix products: ``"float32"``, ``"tf32"`` or
+        ``"bfloat16"``. Accumulation is always in float32.
 
     Attributes
     ----------
     number : int
-        Of the GPU among those that this process sees.
+        Device index among the GPUs visible to this process.
     sharing : int
-        Ranks on this GPU, as `divide` was told.
+        Number of ranks that share this GPU, as passed to `divide`.
 
     Raises
     ------
     ConfigError
-        If there is no GPU, it does not have the precision, or the driver is older than
-        CuPy needs.
+        If there is no GPU, it does not support the precision, or the driver is too
+        old for CuPy.
     """
 
     kind = "cuda"
@@ -86,11 +86,11 @@ class Gpu(Host):
 
     @property
     def place(self) -> str:
-        """The PCI address: two ranks of a host with the same one share the GPU."""
+        """PCI bus ID. Ranks on one host with the same ID share the GPU."""
         return str(cupy.cuda.Device(self.number).pci_bus_id)
 
     def divide(self, ranks: int, share: float) -> None:
-        """Take a part of the memory, if `ranks` of them have `share` of it together."""
+        """Limit this rank's memory pool to ``share / ranks`` of the GPU's memory."""
         self.sharing = ranks
         _, total = cupy.cuda.runtime.memGetInfo()
         cupy.get_default_memory_pool().set_limit(size=int(share * total / ranks))
@@ -109,19 +109,19 @@ class Gpu(Host):
             )
 
     def use(self) -> None:
-        """Make this thread compute here."""
+        """Make this GPU the calling thread's current device."""
         cupy.cuda.Device(self.number).use()
 
     def put(self, values: ArrayLike) -> NDArray[Any]:
-        """Return a copy of host `values` in this memory."""
+        """Return a copy of host `values` on this GPU."""
         return cupy.array(values)  # type: ignore[no-any-return]
 
     def finish(self) -> None:
-        """Wait until all that this thread has started here is done."""
+        """Wait for all work that this thread has queued on the GPU."""
         finish()
 
     def describe(self) -> dict[str, Any]:
-        """Return what provenance wants to know."""
+        """Return GPU and CUDA details for the provenance record."""
         runtime = cupy.cuda.runtime
         properties = runtime.getDeviceProperties(self.number)
         return {
@@ -138,7 +138,7 @@ class Gpu(Host):
 
     @contextmanager
     def guard(self, rank: int) -> Iterator[None]:
-        """Say in one sentence what `rank` lacks, if its memory does not suffice."""
+        """Convert out-of-memory errors to a `GpuError` that names `rank`."""
         try:
             yield
         except (*SHORT_OF_MEMORY, GpuError) as error:
@@ -155,17 +155,17 @@ class Gpu(Host):
 
 SHORT_OF_MEMORY = (
     cupy.cuda.memory.OutOfMemoryError,
-    cupy.cuda.runtime.CUDARuntimeError,  # what is shared or pinned is not in the pool
+    cupy.cuda.runtime.CUDARuntimeError,  # IPC and pinned memory bypass the pool
 )
 
 
 def _is_memory(error: Exception) -> bool:
-    """Tell whether memory is what `error` is about."""
+    """Return whether the message of `error` mentions memory."""
     return "memory" in str(error).lower()
 
 
 def _count() -> int:
-    """Return how many GPUs this process sees."""
+    """Return the number of GPUs visible to this process."""
     runtime = cupy.cuda.runtime
     try:
         return int(runtime.getDeviceCount())
@@ -186,7 +186,7 @@ def _count() -> int:
 
 
 def _mps() -> bool:
-    """Tell whether NVIDIA's Multi-Process Service is there; else ranks take turns."""
+    """Return whether NVIDIA MPS is running. Without it, ranks time-slice the GPU."""
     folder = os.environ.get("CUDA_MPS_PIPE_DIRECTORY", MPS_PIPE)
     return (Path(folder) / "control").exists()
 
@@ -200,12 +200,12 @@ def _gib(nbytes: int) -> str:
 
 
 def finish() -> None:
-    """Wait until all that this thread has started is done."""
+    """Synchronize this thread's stream."""
     cupy.cuda.get_current_stream().synchronize()
 
 
 def start_copy(values: NDArray[Any], out: NDArray[Any]) -> None:
-    """Start to copy `values` to `out` on this thread's stream, for `finish` to end."""
+    """Queue a copy of `values` to `out` on this thread's stream; see `finish`."""
     cupy.cuda.runtime.memcpyAsync(
         address(out),
         address(values),
@@ -222,9 +222,9 @@ def copy(values: NDArray[Any], out: NDArray[Any]) -> None:
 
 
 class _Slot:
-    """Pinned memory on its way to the GPU.
+    """Pinned staging buffer for a host-to-device copy.
 
-    From other memory the driver may read after the call has returned.
+    Without staging, the driver could read the caller's memory after the call returns.
     """
 
     def __init__(self, nbytes: int) -> None:
@@ -233,13 +233,13 @@ class _Slot:
 
 
 class _Slots(threading.local):
-    """Two of each thread, used in turn, so that one fills while the other is sent."""
+    """Per-thread double buffer: one slot is filled while the other is transferred."""
 
     def __init__(self) -> None:
         self.slots: list[_Slot] = []
 
     def take(self, nbytes: int) -> _Slot:
-        """Return a slot that is free again, of at least so many bytes."""
+        """Return a slot of at least `nbytes` bytes, waiting until it is free."""
         if len(self.slots) < 2:
             self.slots.append(_Slot(nbytes))
             return self.slots[-1]
@@ -255,7 +255,7 @@ _SLOTS = _Slots()
 
 
 def load(values: NDArray[Any], out: NDArray[Any]) -> None:
-    """Start to copy host `values` to `out`; see `dsgd_bench.arrays.load`."""
+    """Queue a copy of host `values` to `out`; see `dsgd_bench.arrays.load`."""
     if not values.size:
         return
     slot = _SLOTS.take(values.nbytes)
@@ -285,7 +285,7 @@ def kernels() -> Kernels:
 
 @cache
 def map_kernels() -> MapKernels:
-    """Return the kernels for maps of this process's GPU; compiled when first called."""
+    """Return this process's feature map kernels, which are compiled on first use."""
     module = cupy.RawModule(
         code=LAYERS.read_text(encoding="utf-8"),
         options=maps.OPTIONS,
@@ -296,7 +296,7 @@ def map_kernels() -> MapKernels:
 
 @cache
 def blas() -> Blas:
-    """Return matrix products on this process's GPU."""
+    """Return the `Blas` instance for this process's GPU."""
     cupy.cuda.device.get_cublas_handle()  # loads the library
     return Blas(
         kernels(),
@@ -308,7 +308,7 @@ def blas() -> Blas:
 
 
 def compile_all() -> None:
-    """Compile all kernels and wake cuBLAS, before a clock starts."""
+    """Compile the kernels of `kernels` and initialize cuBLAS before timing starts."""
     kernels().compile_all()
     one = cupy.ones((1, 1), "float32")
     blas().matmul(one, one, cupy.empty_like(one), "float32")
@@ -316,16 +316,16 @@ def compile_all() -> None:
 
 
 class RecordingError(Exception):
-    """Work that cannot be recorded, and why."""
+    """CUDA graph capture failed."""
 
 
 def record(work: Callable[[], None]) -> Any:
-    """Record what `work` starts on this thread's stream, without doing it.
+    """Capture the GPU operations of `work` in a CUDA graph, without running them.
 
     Raises
     ------
     RecordingError
-        If something in it does not let itself be recorded.
+        If an operation does not support stream capture.
     """
     stream = cupy.cuda.get_current_stream()
     unable = (NotImplementedError, RuntimeError, cupy.cuda.runtime.CUDARuntimeError)
@@ -341,19 +341,19 @@ def record(work: Callable[[], None]) -> Any:
 
 
 def replay(graph: Any) -> None:
-    """Start what was recorded, on this thread's stream."""
+    """Launch a captured CUDA graph on this thread's stream."""
     graph.launch(cupy.cuda.get_current_stream())
 
 
 class Allocations(cupy.cuda.MemoryHook):  # type: ignore[misc]
-    """Watches what this thread allocates on the GPU, as a ``with`` block.
+    """Context manager that tracks this thread's GPU allocations.
 
     Attributes
     ----------
     count : int
-        Arrays that were made.
+        Number of allocations.
     peak : int
-        Bytes in use at once beyond those at the start.
+        Peak number of bytes in use, relative to the start.
     """
 
     name = "dsgd-bench allocations"
@@ -364,13 +364,13 @@ class Allocations(cupy.cuda.MemoryHook):  # type: ignore[misc]
         self.count = self.peak = 0
 
     def malloc_postprocess(self, **_: Any) -> None:
-        """Note one allocation; CuPy calls this."""
+        """Record one allocation. CuPy calls this hook."""
         self.count += 1
         self.peak = max(self.peak, self._pool.used_bytes() - self._before)
 
 
 def describe() -> dict[str, str]:
-    """Return what this GPU and the libraries for it are, for people."""
+    """Return human-readable descriptions of the GPU and the CUDA versions."""
     device = cupy.cuda.Device()
     facts = cupy.cuda.runtime.getDeviceProperties(device.id)
     version = cupy.cuda.runtime.runtimeGetVersion()

@@ -1,4 +1,4 @@
-"""What must be right before CuPy is loaded: its caches, its streams, one copy of it."""
+"""Setup before CuPy is imported: kernel cache, streams and installation check."""
 
 import os
 import re
@@ -12,10 +12,10 @@ INSTALL = "pip install 'dsgd-bench[cuda12]' or [cuda13], as the driver has it"
 
 
 def _cache_folder() -> str | None:
-    """Return a folder of this host and user alone, None if it cannot be had.
+    """Return a node-local cache folder owned by this user, or None if unavailable.
 
-    CuPy's own choice is the home folder, which on a cluster all ranks share; and code
-    that another user could have written must not be loaded.
+    CuPy's default is in the home folder, which all ranks of a cluster share. Ownership
+    is checked so that CuPy does not load code that another user could have written.
     """
     folder = Path(tempfile.gettempdir()) / f"dsgd-bench-{os.getuid()}" / "cupy"
     try:
@@ -30,7 +30,7 @@ def _cache_folder() -> str | None:
 
 
 def prepare_environment() -> None:
-    """Set what CuPy reads when it is imported, unless the user has set it."""
+    """Set the environment variables that CuPy reads on import, unless already set."""
     os.environ.setdefault("CUPY_CUDA_PER_THREAD_DEFAULT_STREAM", "1")
     if "CUPY_CACHE_DIR" not in os.environ and "CUPY_CACHE_IN_MEMORY" not in os.environ:
         folder = _cache_folder()
@@ -41,7 +41,7 @@ def prepare_environment() -> None:
 
 
 def check_installed() -> None:
-    """Refuse several CuPy packages at once: their files overwrite each other's."""
+    """Reject multiple installed CuPy packages, which overwrite each other's files."""
     names = {dist.metadata["Name"] or "" for dist in metadata.distributions()}
     found = sorted(
         name for name in names if re.fullmatch(r"cupy(-cuda\d+x|-rocm.*)?", name)

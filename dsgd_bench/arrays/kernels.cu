@@ -1,22 +1,23 @@
-// What happens to models and layers on a GPU, each in one pass over memory.
+// Fused CUDA kernels for model updates and dense layers, each in one pass over memory.
 //
-// Compiled at run time by CuPy (NVRTC, C++17, without contraction to fused multiply-adds,
-// so an elementwise kernel rounds as NumPy does); `kernels.py` launches it. Nothing is
-// included: the tests compile the same text for the host, where it meets NumPy.
+// CuPy compiles this file at run time (NVRTC, C++17), and `kernels.py` launches the
+// kernels. FMA contraction is disabled so that elementwise kernels round as NumPy does.
+// There are no includes, because the tests also compile this source for the host and
+// compare it with NumPy.
 //
-// n: elements of a vector. Scalars come as double and are rounded to the vector's type
-// first, as NumPy does with Python's numbers.
+// n is the number of elements of a vector. Scalars are passed as double and first rounded
+// to the vector's type, as NumPy does with Python scalars.
 
 using Index = long long;
 
-// --- vectors: 16 bytes at a time where all of them allow it
+// --- elementwise kernels, with 16-byte loads and stores where alignment allows
 
 template <typename T> struct alignas(16) Pack {
     static constexpr int width = 16 / sizeof(T);
     T item[width];
 };
 
-// How a kernel uses a vector; what it only writes is not read first.
+// Access modes of a kernel's vectors. Write-only vectors are not loaded.
 template <typename T> struct In {
     static constexpr bool read = true, written = false;
     const T* at;
@@ -60,8 +61,9 @@ __device__ Index everybody()
     return static_cast<Index>(gridDim.x) * blockDim.x;
 }
 
-// Call f(i, element of each vector) for every i < n. Between a head and a tail, elements
-// go in packs; vectors that are not equally far from a multiple of 16 bytes are all head.
+// Call f(i, element i of each vector) for every i < n. Elements between a scalar head and
+// tail are processed in 16-byte packs. If the vectors have different offsets from 16-byte
+// alignment, all elements are processed as scalars.
 template <typename T, typename F, typename First, typename... Rest>
 __device__ void each(Index n, F f, First first, Rest... rest)
 {
@@ -113,7 +115,7 @@ template <typename T> __global__ void average_both(Index n, T* x, T* y)
         n, [](Index, T& x, T& y) { x = y = (x + y) * T(0.5); }, InOut<T>{x}, InOut<T>{y});
 }
 
-// What the optimizer does to one element; the formulas are those of optimizer.py.
+// SGD update of one element; see optimizer.py for the formulas.
 template <typename T> struct Rule {
     T lr, momentum, decay;
     bool nesterov;
@@ -154,7 +156,7 @@ __global__ void update(Index n, double lr, double momentum, double decay, Index 
         InOut<T>{u});
 }
 
-// Adam, biases corrected; the formulas are those of updates.py
+// Adam with bias correction; see updates.py for the formulas.
 template <typename T>
 __global__ void adam(Index n, double rate_, double root_, double beta1_, double beta2_,
                      double epsilon_, double decay_, double keep_, double scale,
@@ -174,14 +176,14 @@ __global__ void adam(Index n, double rate_, double root_, double beta1_, double 
         InOut<T>{x}, In<T>{g}, InOut<T>{m}, InOut<T>{v});
 }
 
-// z <- x / w, w one element
+// z <- x / w, where w has one element
 template <typename T> __global__ void debias(Index n, const T* x, const T* w_, T* z)
 {
     const T w = *w_;
     each<T>(n, [=](Index, T& z, T x) { z = x / w; }, Out<T>{z}, In<T>{x});
 }
 
-// y <- y + a x, though others add to y from other GPUs
+// y <- y + a x, atomically, because other GPUs may add to y concurrently
 template <typename T> __global__ void accumulate(Index n, double a_, const T* x, T* y)
 {
     const T a = a_;
@@ -217,7 +219,7 @@ __global__ void compensate_adaptively(Index n, double strength_, double memory_,
         InOut<T>{g}, InOut<T>{mean_square}, In<T>{x}, In<T>{before});
 }
 
-// y <- x as bfloat16, to the nearest, ties to even; what is no number stays none
+// y <- x as bfloat16, rounded to nearest with ties to even; NaN is preserved
 __global__ void to_bfloat16(Index n, const float* x, unsigned short* y)
 {
     for (Index i = me(); i < n; i += everybody()) {
@@ -229,8 +231,8 @@ __global__ void to_bfloat16(Index n, const float* x, unsigned short* y)
 
 // --- layers
 
-// out[k] <- rows[indices[k]]; U: a unit of memory, `width` of which make a row. A warp
-// has a row; grid y shares out its units.
+// out[k] <- rows[indices[k]]. A row consists of `width` words of type U. Each warp copies
+// one row, and grid y divides the words of a row among blocks.
 template <typename U>
 __global__ void gather(Index batch, Index width, Index samples, const U* rows,
                        const Index* indices, U* out)
@@ -261,17 +263,17 @@ __global__ void bias_relu(Index n, Index columns, T* h, const T* b)
         n,
         [=](Index i, T& h) {
             const T sum = h + b[static_cast<unsigned>(i) % width];
-            h = sum < 0 ? T(0) : sum;  // what is no number stays none
+            h = sum < 0 ? T(0) : sum;  // propagates NaN
         },
         InOut<T>{h});
 }
 
-// The largest block of the kernels below.
+// Maximum block size of the kernels below.
 constexpr int most_threads = 1024;
 
-// out[part, column] <- sum over the part's rows of f(place). `lanes`, a power of two, is
-// how many columns a block has; its threads take turns at the rows. Grid x: columns;
-// grid y: parts of equally many rows. Sums are taken in an order that is always the same.
+// out[part, column] <- sum of f(flat index) over the part's rows. Each block handles
+// `lanes` columns (a power of two), with the rows interleaved among its threads.
+// Grid x: column tiles; grid y: equal parts of the rows. The summation order is fixed.
 template <typename T, typename F>
 __device__ void column_sums(Index rows, Index columns, int lanes, T* out, F f)
 {
@@ -321,7 +323,7 @@ template <typename T, typename F> __device__ T over_warp(T value, F f)
     return value;
 }
 
-// loss[0] <- mean of loss[1], ..., loss[n], by one block
+// loss[0] <- mean of loss[1], ..., loss[n], computed by a single block
 __device__ void mean_of(Index n, double* loss)
 {
     __shared__ double sums[most_threads];
@@ -341,7 +343,7 @@ __device__ void mean_of(Index n, double* loss)
 __global__ void mean_loss(Index n, double* loss) { mean_of(n, loss); }
 
 // scores <- (softmax(scores) - onehot(labels)) / batch, loss[1 + row] <- -log softmax at
-// the label; a warp has a row. If there is but one block, loss[0] <- their mean.
+// the label. Each warp handles one row. A single-block launch also sets loss[0] <- mean.
 template <typename T>
 __global__ void cross_entropy(Index batch, Index classes, T* scores, const Index* labels,
                               double* loss)

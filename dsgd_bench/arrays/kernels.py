@@ -1,7 +1,7 @@
-"""How the kernels of `kernels.cu` and `codecs.cu` are launched: grids and arguments.
+"""Launchers for the CUDA kernels in `kernels.cu` and `codecs.cu`.
 
-This file knows no CuPy. It is given the compiled functions, so that tests can hand it
-the same kernels compiled for the host.
+This module does not import CuPy. The caller passes in the compiled functions, so tests
+can substitute the same kernels compiled for the host.
 """
 
 import threading
@@ -17,13 +17,13 @@ from dsgd_bench.arrays.vectors import AdamRule, Array, Rule
 Bytes: TypeAlias = NDArray[np.uint8]
 
 Launch: TypeAlias = Callable[[tuple[int, ...], tuple[int, ...], tuple[Any, ...]], None]
-"""Takes grid, block and arguments, like `cupy.RawKernel`."""
+"""A kernel, called with grid, block and arguments like `cupy.RawKernel`."""
 
 TYPES = {"f": "float", "d": "double"}
-"""NumPy's character of each type of vectors: its name in C."""
+"""C type name for the NumPy type character of each supported dtype."""
 
 UNITS = {16: "uint4", 8: "unsigned long long", 4: "unsigned int", 1: "unsigned char"}
-"""Bytes that are gathered at a time: name in C."""
+"""C type name for each word size, in bytes, that the gather kernel can copy."""
 
 ON_VECTORS = (
     "axpy",
@@ -52,43 +52,43 @@ ON_VECTORS = (
     "write_largest",
     "read_largest",
 )
-"""Kernels that there are for every type."""
+"""Kernel templates that are instantiated for each of `TYPES`."""
 
 THREADS = 256
 PACK = 16
-"""Threads of a block; bytes that a thread moves at a time."""
+"""Threads per block, and bytes per vectorized load or store."""
 
 WARP = 32
 MOST_THREADS = 1024
 MOST_BLOCKS = 1 << 20
 MOST_BLOCKS_Y = 65_535
-"""Limits of a launch, the first of `MOST_BLOCKS` our own: blocks go on in strides."""
+"""Launch limits. `MOST_BLOCKS` is a chosen cap; grid-stride loops cover the rest."""
 
 ROWS_PER_TURN = 16
-"""Rows that a thread adds up before it pays to add in several parts."""
+"""Rows per thread above which a column sum is split among several blocks."""
 
 PARTS = 256
-"""Blocks that share a sum over rows."""
+"""Maximum number of blocks that share a reduction."""
 
 ONE_BLOCK = 256
-"""Rows, of 32 classes each, up to which one block does the loss and its mean: a second
-launch would take longer."""
+"""Largest number of rows, counted per 32 classes, for which a single block computes
+both the losses and their mean. Up to this size, a second launch would be slower."""
 
 DIGIT = 8
-"""Bits of a number that are compared at a time to find the largest ones."""
+"""Bits per pass of the radix selection that implements top-k."""
 
 COUNTING = 1024
-"""Blocks that count digits at most: each adds what it found to the same 256 numbers."""
+"""Maximum number of histogram blocks, which all add to the same 256 counters."""
 
 FILES = tuple(Path(__file__).with_name(name) for name in ("kernels.cu", "codecs.cu"))
-"""The text of all kernels, one after the other."""
+"""CUDA source files, concatenated in this order for compilation."""
 
 OPTIONS = ("-std=c++17", "--fmad=false")
-"""For the compiler: `kernels.cu` says why."""
+"""Compiler options. FMA contraction is off so that kernels round as NumPy does."""
 
 
 def expressions() -> Iterator[str]:
-    """Yield the names of all kernels as C++ writes them."""
+    """Yield the C++ name expression of each kernel instantiation."""
     for name in ON_VECTORS:
         yield from (f"{name}<{kind}>" for kind in TYPES.values())
     yield from (f"gather<{unit}>" for unit in UNITS.values())
@@ -96,15 +96,15 @@ def expressions() -> Iterator[str]:
 
 
 class Kernels:
-    """Launches the kernels; what they do is described where they are called.
+    """Kernel launchers. The callers document the operations in full.
 
-    Nothing is complete on return, and nothing is checked: arguments are contiguous and
-    fit each other.
+    Launches are asynchronous and arguments are not validated. Arrays must be contiguous
+    and have matching sizes and dtypes.
 
     Parameters
     ----------
     function : callable
-        Returns the kernel of a C++ name.
+        Returns the compiled kernel for a C++ name expression.
     empty : callable
         ``empty(size, dtype)`` returns a new vector.
     """
@@ -117,10 +117,10 @@ class Kernels:
         self._function, self._empty = function, empty
         self._functions: dict[str, Launch] = {}
         self._by_type: dict[tuple[str, str], Launch] = {}
-        self._own = threading.local()  # as the stream is each thread's own
+        self._own = threading.local()  # each thread has its own stream
 
     def compile_all(self) -> None:
-        """Compile all kernels now, before a clock starts."""
+        """Compile all kernels now, so that compilation is not timed."""
         for expression in expressions():
             self._get(expression)
 
@@ -130,7 +130,7 @@ class Kernels:
         return self._functions[expression]
 
     def _of(self, name: str, x: Array) -> Launch:
-        """Return the kernel for vectors like `x`."""
+        """Return the kernel instantiated for the dtype of `x`."""
         key = name, x.dtype.char
         found = self._by_type.get(key)
         if found is None:
@@ -138,16 +138,16 @@ class Kernels:
         return found
 
     def _each(self, name: str, x: Array, *arguments: Any) -> None:
-        """Launch a kernel on vectors like `x`, with a thread for every pack of it."""
+        """Launch an elementwise kernel with one thread per `PACK` bytes of `x`."""
         n = x.size
         if n:
             blocks = min(-(-x.nbytes // (THREADS * PACK)), MOST_BLOCKS)
             self._of(name, x)((blocks,), (THREADS,), (n, *arguments))
 
     def scratch(self, name: str, size: int, dtype: DTypeLike) -> NDArray[Any]:
-        """Return memory of this thread, made anew only where it was too small.
+        """Return a thread-local scratch buffer, reallocated only if it is too small.
 
-        What was too small is kept, too: recorded work may go on using it.
+        Outgrown buffers are kept alive, because CUDA graphs may still use them.
         """
         kept = self._own.__dict__.setdefault("kept", {})
         outgrown = self._own.__dict__.setdefault("outgrown", [])
@@ -175,11 +175,11 @@ class Kernels:
         self._each("descend", x, float(lr), float(decay), x, g)
 
     def update(self, x: Array, g: Array, u: Array, rule: Rule) -> None:
-        """Move `x` by a gradient with momentum; see `updates.update`."""
+        """Apply a momentum SGD step to `x`; see `updates.update`."""
         self._each("update", x, *_scalars(rule), x, g, u)
 
     def adam(self, x: Array, g: Array, m: Array, v: Array, rule: AdamRule) -> None:
-        """Move `x` as Adam does; see `updates.adam`."""
+        """Apply an Adam step to `x`; see `updates.adam`."""
         self._each("adam", x, *map(float, rule), x, g, m, v)
 
     def debias(self, x: Array, w: Array, z: Array) -> None:
@@ -191,7 +191,7 @@ class Kernels:
         self._each("accumulate", y, float(a), x, y)
 
     def compensate(self, g: Array, x: Array, before: Array, strength: float) -> None:
-        """Bring a late gradient up to date; see `updates.compensate`."""
+        """Apply delay compensation to a stale gradient; see `updates.compensate`."""
         self._each("compensate", g, float(strength), g, x, before)
 
     def compensate_adaptively(
@@ -202,37 +202,37 @@ class Kernels:
         mean_square: Array,
         rates: tuple[float, float, float],
     ) -> None:
-        """Do so at the rate of `updates.compensate_adaptively`."""
+        """Apply adaptive delay compensation; see `updates.compensate_adaptively`."""
         scalars = map(float, rates)
         self._each("compensate_adaptively", g, *scalars, g, x, before, mean_square)
 
     def to_bfloat16(self, x: Array, out: NDArray[np.uint16]) -> None:
-        """Round float32 to bfloat16, kept as 16-bit words."""
+        """Round float32 to bfloat16, stored as uint16."""
         n = x.size
         if n:
             blocks = min(-(-n // THREADS), MOST_BLOCKS)
             self._get("to_bfloat16")((blocks,), (THREADS,), (n, x, out))
 
-    # --- codecs; `coded` has the bytes that `exchanges.codecs` describes
+    # --- codecs; `coded` uses the wire formats defined in `exchanges.codecs`
 
     def write_bfloat16(self, x: Array, coded: Bytes) -> None:
-        """Write the upper half of every element in single precision."""
+        """Encode each element as bfloat16, the upper 16 bits of a float32."""
         self._each("write_bfloat16", x, x, coded)
 
     def read_bfloat16(self, coded: Bytes, out: Array) -> None:
-        """Read what `write_bfloat16` wrote."""
+        """Decode the output of `write_bfloat16`."""
         self._each("read_bfloat16", out, coded, out)
 
     def write_half(self, x: Array, coded: Bytes) -> None:
-        """Write every element in half precision."""
+        """Encode each element in IEEE half precision."""
         self._each("write_half", x, x, coded)
 
     def read_half(self, coded: Bytes, out: Array) -> None:
-        """Read what `write_half` wrote."""
+        """Decode the output of `write_half`."""
         self._each("read_half", out, coded, out)
 
     def write_signs(self, x: Array, coded: Bytes) -> None:
-        """Write the mean absolute value, and the sign of every element."""
+        """Encode the mean absolute value and the sign of each element."""
         parts = min(-(-x.size // (8 * THREADS)), PARTS)
         sizes = self.scratch("sizes", PARTS, np.float64)
         if parts:
@@ -241,11 +241,11 @@ class Kernels:
         self._get("write_scale")((1,), (1,), (x.size, parts, sizes, coded))
 
     def read_signs(self, coded: Bytes, out: Array) -> None:
-        """Read what `write_signs` wrote."""
+        """Decode the output of `write_signs`."""
         self._each("read_signs", out, coded, out)
 
     def write_largest(self, x: Array, coded: Bytes, count: int) -> None:
-        """Write the places of the `count` largest elements, then their values."""
+        """Encode the top `count` elements by magnitude: indices, then values."""
         if not count:
             return
         search = self.scratch("search", 2 + (1 << DIGIT), np.uint64)
@@ -262,7 +262,7 @@ class Kernels:
         self._of("write_largest", x)(grid, (THREADS,), everything)
 
     def read_largest(self, coded: Bytes, out: Array, count: int) -> None:
-        """Read what `write_largest` wrote; all other elements are zero."""
+        """Decode the output of `write_largest`, and zero all other elements."""
         out.fill(0.0)
         if count:
             blocks = min(-(-count // THREADS), MOST_BLOCKS)
@@ -293,7 +293,7 @@ class Kernels:
         self._each("add_bias", h, b.size, h, b)
 
     def bias_relu(self, h: Array, b: Array) -> None:
-        """Add `b` to every row, and cut at 0; see `layers.bias_relu`."""
+        """Add `b` to every row and apply ReLU; see `layers.bias_relu`."""
         self._each("bias_relu", h, b.size, h, b)
 
     def bias_backward(self, error: Array, db: Array) -> None:
@@ -301,11 +301,11 @@ class Kernels:
         self._sum("bias_backward", error, db, error)
 
     def bias_relu_backward(self, error: Array, h: Array, db: Array) -> None:
-        """Do so where `h` is positive; see `layers.bias_relu_backward`."""
+        """Apply the ReLU mask and sum the rows; see `layers.bias_relu_backward`."""
         self._sum("bias_relu_backward", error, db, error, h)
 
     def _sum(self, name: str, error: Array, db: Array, *arguments: Array) -> None:
-        """Launch a sum over rows, in parts that are summed in turn if rows are many."""
+        """Launch a sum over rows, as a two-stage reduction if there are many rows."""
         columns = db.size
         if not columns:
             return
@@ -327,7 +327,7 @@ class Kernels:
     def cross_entropy(
         self, scores: Array, labels: NDArray[np.int64], loss: NDArray[np.float64]
     ) -> None:
-        """Turn scores into their gradient; see `layers.cross_entropy`."""
+        """Compute the loss and its gradient in place; see `layers.cross_entropy`."""
         batch, classes = scores.shape
         kernel = self._of("cross_entropy", scores)
         arguments = (batch, classes, scores, labels, loss)
@@ -346,7 +346,7 @@ def _scalars(rule: Rule) -> tuple[float, float, float, int, float]:
 
 
 def address(x: Any) -> int:
-    """Return where the first element of `x` lies, on the host or on a GPU."""
+    """Return the address of the first element of a host or GPU array."""
     return int(x.ctypes.data if isinstance(x, np.ndarray) else x.data.ptr)
 
 

@@ -1,19 +1,20 @@
-// What networks on pictures do on a GPU; `maps.py` launches it.
+// CUDA kernels for convolutional networks, launched by `maps.py`.
 //
-// Compiled at run time by CuPy, with contraction to fused multiply-adds. Nothing is
-// included, and names differ from those of `kernels.cu`: the tests compile both files
+// CuPy compiles this file at run time, with FMA contraction enabled. It has no includes
+// and no names that clash with `kernels.cu`, because the tests compile both files
 // together for the host.
 //
-// Maps lie channel by channel: `length` elements each, `image` of them for an image,
-// `row` for a row, of which the first `height` rows and `width` columns are pixels and
-// the rest is zero. Pointers are to the first pixel; before it and after the last one
-// there is memory, so that every tap of a pixel can be read.
+// Feature maps are stored channel by channel, with strides of `length` elements per
+// channel, `image` per image and `row` per row. The first `height` rows and `width`
+// columns of an image are pixels, and the rest is zero padding. Pointers address the
+// first pixel. Margins before the first and after the last pixel keep every tap (offset
+// within the convolution window) in bounds.
 //
-// All sums are taken in an order that is always the same.
+// All sums use a fixed order, so results are reproducible.
 
 using Index = long long;
 
-// Where an element of some maps is in its image.
+// Coordinates of a feature map element, and whether it is a pixel or padding.
 struct Spot {
     int image, y, x;
     bool pixel;
@@ -25,10 +26,10 @@ __device__ Spot spot_of(int m, int length, int image, int row, int height, int w
     return {n, y, x, m < length && y < height && x < width};
 }
 
-// The most threads of a block that takes sums.
+// Maximum block size of kernels that call block_sum.
 constexpr int summing = 256;
 
-// The sum of a block's values, for all its threads; blockDim is a power of two.
+// Sum a value over the block and return it to all threads. blockDim must be a power of 2.
 template <typename S> __device__ S block_sum(S value)
 {
     __shared__ S sums[summing];
@@ -45,15 +46,17 @@ template <typename S> __device__ S block_sum(S value)
 
 // --- convolutions
 
-constexpr int convolving = 128;  // threads of a block
-constexpr int maps_together = 16;  // output maps that a thread computes
-constexpr int depth = 32;  // input maps whose weights are loaded at a time
+constexpr int convolving = 128;  // threads per block
+constexpr int maps_together = 16;  // output channels computed by each thread
+constexpr int depth = 32;  // input channels whose weights are loaded at a time
 
-// out[o, m] <- (adds: +) sum over taps and c of W[o, tap, c] in[c, place of the tap].
+// out[o, m] <- sum over taps and c of W[o, tap, c] in[c, position of the tap]. With
+// `adds`, the sum is accumulated into out.
 //
-// The place is (multiply (y, x) + sign tap) / divide, and where that leaves a remainder
-// the tap counts nothing: divide = 1 for a convolution of some stride, multiply = 1 and
-// sign = -1 for its gradient. Grid x: elements; grid y: output maps.
+// The position is (multiply (y, x) + sign tap) / divide, and a tap is skipped if the
+// division has a remainder. The forward pass uses multiply = stride, divide = 1 and
+// sign = 1. The input gradient uses multiply = 1, divide = stride and sign = -1.
+// Grid x: elements; grid y: output channels.
 template <typename T, int columns>
 __global__ void convolve(Index size, Index inputs, Index outputs, Index in_length,
                          Index in_image, Index in_row, Index length, Index image,
@@ -136,13 +139,13 @@ __global__ void convolve(Index size, Index inputs, Index outputs, Index in_lengt
     }
 }
 
-constexpr int weighing = 256;  // threads of a block
-constexpr int tile = 16;  // maps of either kind that a block combines
-constexpr int groups = 4;  // groups of threads that share out the elements
+constexpr int weighing = 256;  // threads per block
+constexpr int tile = 16;  // input channels, and output channels, per block
+constexpr int groups = 4;  // thread groups among which a block divides its elements
 
-// out[part, o, tap, c] <- sum over the part's elements m of d[o, m] in[c, place of tap]:
-// the gradient of the weights, in parts. Grid x: tiles of o and c; grid y: parts, of
-// which every one makes `groups`.
+// Partial sums of the weight gradient: out[part, o, tap, c] <- sum over the part's
+// elements m of d[o, m] in[c, position of the tap]. Grid x: tiles of o and c; grid y:
+// subsets of the elements, each of which produces `groups` parts.
 template <typename T, int size>
 __global__ void weigh(Index inputs, Index outputs, Index in_length, Index in_image,
                       Index in_row, Index length, Index image, Index row, Index height,
@@ -150,7 +153,7 @@ __global__ void weigh(Index inputs, Index outputs, Index in_length, Index in_ima
 {
     constexpr int taps = size * size, reach = size / 2;
     constexpr int some = size <= 3 ? 32 : 8;  // elements at a time
-    constexpr int rows = size <= 3 ? 4 : 1;  // of d that a thread combines at a time
+    constexpr int rows = size <= 3 ? 4 : 1;  // rows of d per thread at a time
     constexpr int turns = tile / 4 / rows;
     __shared__ T xs[taps][tile][some + 1];
     __shared__ T ds[tile][some + 1];
@@ -210,7 +213,8 @@ __global__ void weigh(Index inputs, Index outputs, Index in_length, Index in_ima
     }
 }
 
-// columns[tap, c, m] <- in[c, m + tap]. Grid x: elements; grid y: taps and channels.
+// im2col: columns[tap, c, m] <- in[c, m + tap].
+// Grid x: elements; grid y: taps and channels.
 template <typename T>
 __global__ void fill_columns(Index size, Index channels, Index length, Index row,
                              const T* in, T* columns)
@@ -224,7 +228,7 @@ __global__ void fill_columns(Index size, Index channels, Index length, Index row
 
 // --- batch normalization; grid x: slices of a channel, grid y: channels
 
-// Where a slice of a channel begins and ends.
+// Bounds of this block's slice of a channel.
 __device__ int slice_start(Index length)
 {
     return static_cast<int>(length * blockIdx.x / gridDim.x);
@@ -235,7 +239,7 @@ __device__ int slice_end(Index length)
     return static_cast<int>(length * (blockIdx.x + 1) / gridDim.x);
 }
 
-// parts[c, slice] <- pixels, mean, sum of squared distances from it
+// parts[c, slice] <- pixel count, mean, and sum of squared deviations from the mean
 template <typename T>
 __global__ void take_statistics(Index length, Index image, Index row, Index height,
                                 Index width, const T* values, T* parts)
@@ -263,9 +267,10 @@ __global__ void take_statistics(Index length, Index image, Index row, Index heig
     part[2] = squares;
 }
 
-// out <- max(0, gamma (values - mean) / sqrt(variance + eps) + beta + shortcut), zero
-// where there is no pixel. If learned, mean and variance are first made of the parts.
-// shortcut: 0 none, else every so many-th pixel of `before`, whose channels may be fewer.
+// out <- max(0, gamma (values - mean) / sqrt(variance + eps) + beta + shortcut), with
+// zero padding. If `learned`, the mean and variance are first combined from `parts`.
+// `shortcut` is the stride at which `before` is sampled, or 0 for no shortcut. `before`
+// may have fewer channels.
 template <typename T>
 __global__ void normalize(Index length, Index image, Index row, Index height, Index width,
                           Index learned, Index shortcut, Index channels_before,
@@ -300,7 +305,7 @@ __global__ void normalize(Index length, Index image, Index row, Index height, In
         if (has_before && at.pixel)
             value += before[c * length_before + at.image * image_before +
                             at.y * shortcut * row_before + at.x * shortcut];
-        value = value < 0 ? T(0) : value;  // what is no number stays none
+        value = value < 0 ? T(0) : value;  // propagates NaN
         out[c * length + m] = at.pixel ? value : T(0);
     }
 }
@@ -328,7 +333,8 @@ __global__ void take_sums(Index length, const T* values, const T* out, const T* 
     part[1] = product;
 }
 
-// error <- d; values <- their gradient; dgamma, dbeta. n: pixels of a channel
+// Batch norm backward pass: error <- d (see take_sums), values <- input gradient, and
+// dgamma and dbeta. n is the number of pixels in a channel.
 template <typename T>
 __global__ void normalize_back(Index length, Index image, Index row, Index height,
                                Index width, Index n, double eps, T* values, const T* out,
@@ -359,7 +365,7 @@ __global__ void normalize_back(Index length, Index image, Index row, Index heigh
 
 // --- pooling
 
-// out <- max(0, largest or mean of 2 x 2 pixels + b), zero where there is no pixel.
+// out <- max(0, (maximum or mean of each 2 x 2 window) + b), with zero padding.
 // Grid x: elements of out; grid y: channels
 template <typename T>
 __global__ void pool(Index average, Index in_length, Index in_image, Index in_row,
@@ -384,7 +390,7 @@ __global__ void pool(Index average, Index in_length, Index in_image, Index in_ro
     out[c * length + m] = value;
 }
 
-// error <- error where out > 0, else 0; values <- their gradient, pixel by pixel
+// Pooling backward pass: error <- error where out > 0, else 0; values <- input gradient
 template <typename T>
 __global__ void pool_back(Index average, Index in_length, Index in_image, Index in_row,
                           Index length, Index image, Index row, Index height,
@@ -410,7 +416,7 @@ __global__ void pool_back(Index average, Index in_length, Index in_image, Index 
         v[places[k]] = average ? d * T(0.25) : k == largest ? d : T(0);
 }
 
-// out[c] <- sum of x[c, :]; a block has a channel
+// out[c] <- sum of x[c, :], with one block per channel
 template <typename T> __global__ void channel_sums(Index length, const T* x, T* out)
 {
     T sum = 0;
@@ -421,7 +427,7 @@ template <typename T> __global__ void channel_sums(Index length, const T* x, T* 
         out[blockIdx.x] = sum;
 }
 
-// rows[n, c] <- mean over pixels of values[c, n]; one thread has a map of an image.
+// rows[n, c] <- mean over pixels of values[c, n], with one block per image and channel.
 // Grid x: images; grid y: channels
 template <typename T>
 __global__ void map_means(Index count, Index channels, Index length, Index image,
@@ -436,11 +442,11 @@ __global__ void map_means(Index count, Index channels, Index length, Index image
         rows[n * channels + c] = sum / T(pixels);
 }
 
-// --- pictures and penalty
+// --- image augmentation and L2 regularization
 
-// Copy pictures in flat rows to maps, each moved by (rows, columns) and mirrored as
-// `moves`, shape (3, count), says; what comes in over an edge is zero.
-// Grid x: elements of maps; grid y: channels
+// Copy flat images into feature maps. `moves`, of shape (3, count), holds each image's
+// vertical shift, horizontal shift and flip flag. Shifted images are padded with zeros.
+// Grid x: feature map elements; grid y: channels
 template <typename T>
 __global__ void place_pictures(Index count, Index channels, Index length, Index image,
                                Index row, Index height, Index width, const T* rows,
@@ -463,7 +469,7 @@ __global__ void place_pictures(Index count, Index channels, Index length, Index 
     values[c * length + m] = value;
 }
 
-// parts[block] <- sum of squares of its share of x
+// parts[block] <- sum of squares of the block's elements of x
 template <typename T> __global__ void square_sums(Index n, const T* x, double* parts)
 {
     double sum = 0;
@@ -475,7 +481,7 @@ template <typename T> __global__ void square_sums(Index n, const T* x, double* p
         parts[blockIdx.x] = sum;
 }
 
-// loss[0] <- loss[0] + factor * sum of parts; one block
+// loss[0] <- loss[0] + factor * sum of the partial sums, computed by a single block
 __global__ void add_penalty(Index parts, double factor, const double* sums, double* loss)
 {
     double sum = 0;

@@ -1,8 +1,8 @@
-"""What the layers of a network do, on the host or on a GPU, into arrays made before.
+"""Neural network primitives for the host or a GPU, with preallocated outputs.
 
-Arrays are contiguous, of shape (rows, columns) unless said; a row is a sample, or a
-place in a picture. On a GPU each is one kernel, or two where a reduction is large;
-sums are taken in a set order, so results repeat bit for bit.
+Unless stated otherwise, arrays are contiguous and have shape (rows, columns), where a
+row is a sample or a position in an image. On a GPU, each operation is one kernel, or
+two for a large reduction. Sums use a fixed order, so results repeat bit for bit.
 """
 
 from functools import cache
@@ -25,10 +25,10 @@ def matmul(a: Array, b: Array, out: Array, precision: str = "float32") -> None:
     a, b : arrays of shape (m, k), (k, n)
         Contiguous, or the transposes of contiguous arrays.
     out : array of shape (m, n)
-        Contiguous; neither `a` nor `b`.
+        Contiguous. Must not alias `a` or `b`.
     precision : str
-        How a GPU multiplies float32: ``"float32"``, ``"tf32"`` or ``"bfloat16"``, sums
-        in float32; see `dsgd_bench.arrays.cuda.Gpu`.
+        Precision of float32 products on a GPU: ``"float32"``, ``"tf32"`` or
+        ``"bfloat16"``, with float32 accumulation; see `dsgd_bench.arrays.cuda.Gpu`.
     """
     if on_gpu(out):
         from dsgd_bench.arrays import cuda
@@ -44,12 +44,12 @@ def gather(rows: NDArray[Any], indices: NDArray[np.int64], out: NDArray[Any]) ->
     Parameters
     ----------
     rows : array of shape (samples, ...)
-        Of any type; labels may be gathered too.
+        Source of any dtype, so labels can be gathered too.
     indices : array of shape (batch,)
-        Where `rows` lie, int64; see `dsgd_bench.arrays.load`. One that does not exist
-        is taken for the nearest one that does.
+        Int64 indices on the same device as `rows`; see `dsgd_bench.arrays.load`.
+        Out-of-range indices are clipped.
     out : array of shape (batch, ...)
-        Of the type of `rows`.
+        Output with the dtype of `rows`.
     """
     if on_gpu(out):
         gpu().gather(rows, indices, out)
@@ -91,14 +91,14 @@ def bias_relu_backward(error: Array, h: Array, db: Array) -> None:
     error : array of shape (rows, columns)
         df/dh on entry, df/d(h before the bias) on return.
     h : array of shape (rows, columns)
-        What `bias_relu` put out; used up.
+        Output of `bias_relu`. May be overwritten.
     db : array of shape (columns,)
         df/db on return.
     """
     if on_gpu(error):
         gpu().bias_relu_backward(error, h, db)
         return
-    # The slope of max(0, z); sign(h) takes thirty times as long.
+    # The derivative of ReLU; sign(h) takes thirty times as long.
     error *= np.greater(h, 0, out=h)
     np.add.reduce(error, axis=0, out=db)
 
@@ -114,15 +114,15 @@ def cross_entropy(
         On return ``(softmax(scores) - onehot(labels)) / batch``.
     labels : array of shape (batch,)
         Class of each row, int64.
-    loss : array of shape (batch + 1,), float64, all in one memory
-        On return the mean, then the loss of each row; on a GPU not before `finish`, or
-        ``float(loss[0])``.
+    loss : array of shape (batch + 1,), float64
+        Receives the mean loss followed by each row's loss. All three arrays must be on
+        one device. On a GPU, it is valid only after `finish` or ``float(loss[0])``.
     """
     if on_gpu(scores):
         gpu().cross_entropy(scores, labels, loss)
         return
     rows = np.arange(len(labels))
-    # Softmax ignores a common shift; with the largest score at 0, exp cannot overflow.
+    # Softmax is shift-invariant; subtracting the maximum prevents overflow in exp.
     scores -= scores.max(axis=1, keepdims=True)
     right = scores[rows, labels]
     np.exp(scores, out=scores)
@@ -137,7 +137,7 @@ def cross_entropy(
 
 @cache
 def on_maps() -> "MapKernels":
-    """Return the kernels of this process's GPU, compiled when one is first called."""
+    """Return this process's feature map kernels, which are compiled on first use."""
     from dsgd_bench.arrays import cuda
 
     kernels: Any = cuda.map_kernels()

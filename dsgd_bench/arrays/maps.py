@@ -1,10 +1,10 @@
-"""How the kernels of `layers.cu` are launched: what networks on pictures do on a GPU.
+"""Launchers for the convolutional network kernels in `layers.cu`.
 
-Like `kernels.py` this file knows no CuPy; it is given the compiled functions. On the
-host, NumPy does the same in `dsgd_bench.problems.layers`.
+Like `kernels.py`, this module does not import CuPy; the caller passes in the compiled
+functions. The NumPy equivalents for the host are in `dsgd_bench.problems.layers`.
 
-Maps are arrays of shape (channels, elements) with room before and behind; `Place` says
-how images, rows and pixels lie in them.
+Feature maps are arrays of shape (channels, elements), with a readable margin before and
+after them. `Place` describes the layout of images, rows and pixels in a channel.
 """
 
 from collections.abc import Callable, Iterator
@@ -17,27 +17,27 @@ from dsgd_bench.arrays.kernels import TYPES, Kernels, Launch
 from dsgd_bench.arrays.vectors import Array
 
 THREADS = 256
-"""Threads of a block, but for convolutions."""
+"""Threads per block, except in the `convolve` kernel."""
 
 CONVOLVING = 128
 MAPS_TOGETHER = 16
 TILE = 16
 GROUPS = 4
-"""As in `layers.cu`: threads of a convolution, and what they share."""
+"""Block size and tiling of the convolution kernels. Must match `layers.cu`."""
 
 MANY = 1 << 16
-"""Elements of a channel from which a thread computes two of them at a time."""
+"""Minimum channel length at which each convolution thread computes two elements."""
 
 SLICE = 4096
 MOST_SLICES = 128
-"""Elements of a channel that one block reduces; blocks that share a channel at most."""
+"""Channel elements reduced by one block, and maximum number of blocks per channel."""
 
 WEIGHING_BLOCKS = 264
-"""Blocks that should share the gradient of the weights: two for each part of a large
-GPU."""
+"""Target number of blocks for a weight gradient: two per streaming multiprocessor of a
+large GPU."""
 
 SIZES = (1, 3, 5)
-"""Heights and widths of convolutions that there are kernels for."""
+"""Convolution kernel sizes (height and width) supported on a GPU."""
 
 ON_MAPS = (
     *(f"convolve<{{}}, {columns}>" for columns in (1, 2)),
@@ -54,14 +54,14 @@ ON_MAPS = (
     "place_pictures<{}>",
     "square_sums<{}>",
 )
-"""Kernels that there are for every type."""
+"""Kernel templates that are instantiated for each of `TYPES`."""
 
 OPTIONS = ("-std=c++17",)
-"""For the compiler."""
+"""Compiler options."""
 
 
 def expressions() -> Iterator[str]:
-    """Yield the names of all kernels as C++ writes them."""
+    """Yield the C++ name expression of each kernel instantiation."""
     for name in ON_MAPS:
         yield from (name.format(kind) for kind in TYPES.values())
     yield "add_penalty"
@@ -69,16 +69,16 @@ def expressions() -> Iterator[str]:
 
 @dataclass(frozen=True)
 class Place:
-    """How images lie in a channel.
+    """Memory layout of the images within one channel.
 
     Attributes
     ----------
     length : int
-        Elements of a channel.
+        Number of elements in a channel, including the padding.
     image, row : int
-        Elements from one image, and from one row, to the next.
+        Strides between images and between rows, in elements.
     height, width : int
-        Rows and columns of pixels; what is left is zero.
+        Image size in pixels. The remaining elements are zero padding.
     """
 
     length: int
@@ -89,37 +89,37 @@ class Place:
 
     @property
     def all(self) -> tuple[int, ...]:
-        """All of it, in the order in which kernels take it."""
+        """All fields, in the order of the kernel arguments."""
         return self.length, self.image, self.row, self.height, self.width
 
     @property
     def spacing(self) -> tuple[int, ...]:
-        """What is needed to read."""
+        """Channel, image and row strides, which kernels need for their inputs."""
         return self.length, self.image, self.row
 
     @property
     def pixels(self) -> int:
-        """Pixels of a channel."""
+        """Number of pixels in a channel over all images, without the padding."""
         return self.length // self.image * self.height * self.width
 
 
 @dataclass(frozen=True)
 class Taps:
-    """How a convolution reads: its size, and which pixels it is taken at."""
+    """Kernel size and stride of a convolution."""
 
     size: int
     stride: int = 1
 
 
 class MapKernels:
-    """Launches the kernels; nothing is complete on return, and nothing is checked.
+    """Asynchronous launchers for the feature map kernels, without argument checks.
 
     Parameters
     ----------
     function : callable
-        Returns the kernel of a C++ name.
+        Returns the compiled kernel for a C++ name expression.
     kernels : Kernels
-        Sum over rows, and keep memory for intermediate sums.
+        Provides the sum over rows and the scratch memory for partial sums.
     """
 
     def __init__(self, function: Callable[[str], Launch], kernels: Kernels) -> None:
@@ -127,7 +127,7 @@ class MapKernels:
         self._functions: dict[str, Launch] = {}
 
     def compile_all(self) -> None:
-        """Compile all kernels now, before a clock starts."""
+        """Compile all kernels now, so that compilation is not timed."""
         for expression in expressions():
             self._get(expression)
 
@@ -152,12 +152,12 @@ class MapKernels:
     def convolve_back(
         self, W: Array, error: "Maps", back: "Maps", taps: Taps, adds: bool
     ) -> None:
-        """Compute or add the gradient of its input."""
+        """Compute a convolution's input gradient, or accumulate it if `adds`."""
         _, _, outputs = W.shape
         strides = 1, taps.size**2 * outputs
         self._convolve(W, error, back, taps.size, (1, taps.stride, -1), strides, adds)
 
-    def _convolve(  # noqa: PLR0913, PLR0917 (what the kernel takes)
+    def _convolve(  # noqa: PLR0913, PLR0917 (mirrors the kernel's arguments)
         self,
         W: Array,
         source: "Maps",
@@ -178,7 +178,7 @@ class MapKernels:
         self._of(f"convolve<{{}}, {columns}>", W)(grid, (CONVOLVING,), arguments)
 
     def weigh(self, source: "Maps", error: "Maps", taps: Taps, dW: Array) -> None:
-        """Compute the gradient of its weights, shape (out, taps, in)."""
+        """Compute a convolution's weight gradient, shape (out, taps, in)."""
         outputs, _, inputs = dW.shape
         place = error.place
         tiles = -(-outputs // TILE) * -(-inputs // TILE)
@@ -195,7 +195,7 @@ class MapKernels:
         self._kernels.bias_backward(partial, dW.reshape(dW.size))
 
     def fill_columns(self, maps: "Maps", size: int, columns: Array) -> None:
-        """Write the neighborhood of every element: (taps * channels, elements)."""
+        """Write the im2col matrix, of shape (taps * channels, elements)."""
         channels, length = maps.flat.shape
         grid = (-(-length // THREADS), size**2 * channels)
         arguments = (size, channels, length, maps.place.row, maps.flat, columns)
@@ -213,7 +213,7 @@ class MapKernels:
         size = slices * channels * numbers
         return self._kernels.scratch(f"statistics {char}", size, maps.flat.dtype)
 
-    def normalize(  # noqa: PLR0913 (what the kernel takes)
+    def normalize(  # noqa: PLR0913 (mirrors the kernel's arguments)
         self,
         values: "Maps",
         out: "Maps",
@@ -224,7 +224,7 @@ class MapKernels:
         learned: bool,
         shortcut: tuple["Maps", int] | None,
     ) -> None:
-        """Compute batch normalization, shortcut and ReLU; the statistics if learned."""
+        """Apply batch norm, shortcut and ReLU, with batch statistics if `learned`."""
         grid, place = self._slices(values), values.place
         parts = self._parts(values, 3)
         if learned:
@@ -236,7 +236,7 @@ class MapKernels:
         arrays = (values.flat, parts, *weights, before.flat, *statistics, out.flat)
         self._of("normalize<{}>", parts)(grid, (THREADS,), (*sizes, *arrays))
 
-    def normalize_back(  # noqa: PLR0913 (what the kernel takes)
+    def normalize_back(  # noqa: PLR0913 (mirrors the kernel's arguments)
         self,
         values: "Maps",
         out: "Maps",
@@ -261,7 +261,7 @@ class MapKernels:
     # --- pooling
 
     def pool(self, values: "Maps", out: "Maps", b: Array, *, average: bool) -> None:
-        """Compute pooling of 2 x 2, bias and ReLU."""
+        """Apply 2 x 2 pooling, bias and ReLU."""
         sizes = (int(average), *values.place.spacing, *out.place.all)
         self._of("pool<{}>", b)(
             _everywhere(out), (THREADS,), (*sizes, values.flat, b, out.flat)
@@ -270,7 +270,7 @@ class MapKernels:
     def pool_back(
         self, values: "Maps", out: "Maps", error: "Maps", db: Array, *, average: bool
     ) -> None:
-        """Compute the gradient of the bias, and of `values` in its place."""
+        """Compute the bias gradient, and overwrite `values` with its gradient."""
         sizes = (int(average), *values.place.spacing, *out.place.all)
         arrays = (values.flat, out.flat, error.flat)
         self._of("pool_back<{}>", db)(_everywhere(out), (THREADS,), (*sizes, *arrays))
@@ -278,21 +278,21 @@ class MapKernels:
         self._of("channel_sums<{}>", db)((len(db),), (THREADS,), arguments)
 
     def map_means(self, maps: "Maps", rows: Array) -> None:
-        """Compute the mean of every map, one row per image."""
+        """Compute the global average of each feature map, one row per image."""
         place, (count, channels) = maps.place, rows.shape
         pixels = place.height * place.width
         sizes = (count, channels, place.length, place.image, pixels)
-        # a map of this kind is small: one warp
+        # These feature maps are small, so one warp per map is enough.
         self._of("map_means<{}>", rows)(
             (count, channels), (32,), (*sizes, maps.flat, rows)
         )
 
-    # --- pictures and penalty
+    # --- image augmentation and L2 regularization
 
     def place_pictures(
         self, rows: Array, moves: NDArray[np.int64], maps: "Maps"
     ) -> None:
-        """Copy pictures to maps, moved and mirrored."""
+        """Copy images into feature maps, applying the shifts and flips in `moves`."""
         sizes = (len(rows), len(maps.flat), *maps.place.all)
         arguments = (*sizes, rows, moves, maps.flat)
         self._of("place_pictures<{}>", rows)(_everywhere(maps), (THREADS,), arguments)
@@ -307,12 +307,12 @@ class MapKernels:
 
 
 class Maps:
-    """What kernels need to know of some maps: see `problems.layers.Maps`."""
+    """The feature map attributes that kernels use; see `problems.layers.Maps`."""
 
     flat: Array
     place: Place
 
 
 def _everywhere(maps: Maps) -> tuple[int, int]:
-    """Return a grid with a thread for each element of some maps."""
+    """Return a grid with one thread per element of `maps`."""
     return -(-maps.place.length // THREADS), len(maps.flat)

@@ -1,7 +1,7 @@
-"""Memory that a GPU shares: with MPI, through pinned pages; with others' GPUs, by IPC.
+"""Pinned host memory for staging MPI transfers, and GPU memory shared by CUDA IPC.
 
-The other half of the door to CuPy. Addresses here are unified ones, so a copy between
-any two of them is one call.
+This module and `cuda.py` are the only ones that import CuPy. With unified virtual
+addressing, a copy between any two of these buffers is a single call.
 """
 
 from collections.abc import Iterator, Sequence
@@ -17,14 +17,14 @@ from dsgd_bench.arrays.cuda import start_copy
 from dsgd_bench.arrays.kernels import address
 
 CHUNK_BYTES = 4 * 2**20
-"""Bytes that are copied, and sent, at a time: long enough to reach the full rate of
-either, short enough that copying the next chunk hides behind sending this one."""
+"""Chunk size of pipelined transfers: large enough for full copy and send bandwidth, and
+small enough that copying the next chunk overlaps with sending the current one."""
 
 PORTABLE_AND_MAPPED = 1 | 2
 LAZY_PEER_ACCESS = 1
 
 Handle = bytes
-"""What another process opens a vector by."""
+"""CUDA IPC handle with which another process opens a vector."""
 
 
 def chunks(x: NDArray[Any]) -> Sequence[slice]:
@@ -34,14 +34,14 @@ def chunks(x: NDArray[Any]) -> Sequence[slice]:
 
 
 def pinned(like: NDArray[Any]) -> NDArray[Any]:
-    """Return a host vector of the size and type of `like` that never leaves memory."""
+    """Return a pinned (page-locked) host vector with the size and dtype of `like`."""
     return cupyx.empty_pinned(like.size, like.dtype)  # type: ignore[no-any-return]
 
 
 def arriving(values: NDArray[Any], out: NDArray[Any]) -> Iterator[slice]:
-    """Copy `values` from the GPU to pinned `out`; yield every chunk once it is there.
+    """Copy `values` from the GPU to pinned `out`, and yield each chunk as it arrives.
 
-    All copies are started at once, so the next chunks come while the caller works.
+    All copies are queued at once, so later chunks transfer while the caller works.
     """
     stream = cupy.cuda.get_current_stream()
     events = []
@@ -54,17 +54,17 @@ def arriving(values: NDArray[Any], out: NDArray[Any]) -> Iterator[slice]:
 
 
 class Mapped:
-    """Host memory that a GPU computes on in place, through the bus.
+    """Mapped (zero-copy) host memory, which GPU kernels access directly over the bus.
 
     Parameters
     ----------
     memory : NDArray
-        Contiguous; registered with the driver until `close`.
+        Contiguous host array, registered with the driver until `close`.
 
     Attributes
     ----------
     view : array
-        The same memory, as CuPy sees it.
+        CuPy view of the same memory.
     """
 
     def __init__(self, memory: NDArray[Any]) -> None:
@@ -73,27 +73,27 @@ class Mapped:
         self.view = _view(self._address, memory.size, memory.dtype, memory)
 
     def close(self) -> None:
-        """Give the registration back; the memory must still be there."""
+        """Unregister the memory, which must still be allocated."""
         runtime.hostUnregister(self._address)
         del self.view
 
 
 class Shared:
-    """A vector on this GPU that other processes of this host can open.
+    """A GPU vector that other processes on this host can open through CUDA IPC.
 
     Parameters
     ----------
     length : int
-        Elements, zeros at first.
+        Number of elements, which are initialized to zero.
     dtype : dtype
-        Of its elements.
+        Element type.
 
     Attributes
     ----------
     vector : array
-        The vector. It has an allocation of its own, as IPC shares whole allocations.
+        The vector. It has its own allocation, because IPC shares whole allocations.
     handle : bytes
-        What `opened` takes.
+        IPC handle to pass to `Opened`.
     """
 
     def __init__(self, length: int, dtype: DTypeLike) -> None:
@@ -105,18 +105,18 @@ class Shared:
         self.handle: Handle = runtime.ipcGetMemHandle(self._address)
 
     def close(self) -> None:
-        """Free the memory, once no process has it open any more."""
+        """Free the memory. All other processes must have closed it first."""
         del self.vector
         runtime.free(self._address)
 
 
 class Opened:
-    """Another process's `Shared` vector; parameters as it has them.
+    """Another process's `Shared` vector, opened by its handle, length and dtype.
 
     Attributes
     ----------
     vector : array
-        The vector, in the other's memory.
+        View of the other process's memory.
     """
 
     def __init__(self, handle: Handle, length: int, dtype: DTypeLike) -> None:
@@ -124,7 +124,7 @@ class Opened:
         self.vector = _view(self._address, length, np.dtype(dtype))
 
     def close(self) -> None:
-        """Let go of the other's memory."""
+        """Unmap the other process's memory."""
         del self.vector
         runtime.ipcCloseMemHandle(self._address)
 

@@ -1,7 +1,7 @@
-"""Work on a GPU recorded once, then started as a whole: CUDA graphs.
+"""Capture and replay of GPU work with CUDA graphs.
 
-Launching a kernel from Python takes longer than most kernels of a small network run. A
-recorded step is started by one call, however many kernels it has.
+Most kernels of a small network take less time to run than to launch from Python. A
+captured step is launched with one call, regardless of its number of kernels.
 """
 
 from collections import OrderedDict
@@ -12,19 +12,19 @@ from dsgd_bench.arrays import Array, Host
 from dsgd_bench.io import printing
 
 KEPT = 512
-"""Recordings kept: algorithms alternate between a few models and gradients, and a
-gradient in parts has as many recordings as layers."""
+"""Maximum number of cached graphs. Algorithms alternate between a few model and
+gradient buffers, and a layer-by-layer gradient needs one graph per layer."""
 
 
 class Recorder:
-    """Does work that is a function of the arrays it reads and writes, and repeats it.
+    """LRU cache of CUDA graphs for work that depends only on its arrays.
 
     Parameters
     ----------
     device : Host
-        Where the work is done; on the host it is simply done.
+        Compute device. On the host, work always runs directly.
     enabled : bool
-        Whether to record at all.
+        Whether to capture graphs.
     """
 
     def __init__(self, device: Host, *, enabled: bool = True) -> None:
@@ -34,24 +34,24 @@ class Recorder:
 
     @property
     def recordings(self) -> int:
-        """How many recordings there are."""
+        """Number of cached graphs."""
         return len(self._recorded)
 
     def __call__(
         self, name: Hashable, x: Array, out: Array, work: Callable[[], None]
     ) -> None:
-        """Do `work`, or start its recording.
+        """Run `work` directly, or replay its CUDA graph.
 
         Parameters
         ----------
         name : hashable
-            Which work it is. The first time nothing is recorded: kernels are compiled
-            then, and memory is made.
+            Identifies the work. The first call with each name is not captured, because
+            it compiles kernels and allocates buffers.
         x, out : Array
-            What it reads and writes besides memory that stays the same.
+            Input and output. All other buffers must be the same in every call.
         work : callable
-            Starts kernels on the thread's stream; allocates, copies to the host and
-            waits for nothing.
+            Launches kernels on this thread's stream. It must not allocate, copy to the
+            host or synchronize.
         """
         if not self._enabled or name not in self._warm:
             work()

@@ -1,9 +1,9 @@
-"""Randomness by address: the same (seed, purpose, rank, step) gives the same numbers.
+"""Counter-based random numbers, determined by (seed, purpose, rank, step).
 
 Philox (J. Salmon et al., "Parallel random numbers: as easy as 1, 2, 3", SC 2011) is a
-counter-based generator, so a draw needs no history. Two algorithms that ask for the
-slowdown of rank 3 in step 812 get the same answer however often each asked before, and
-nothing has to be saved for a restart.
+counter-based generator, so a draw does not depend on earlier draws. For example, all
+algorithms get the same slowdown for rank 3 in step 812, however many numbers they drew
+before. No generator state has to be saved for a restart.
 """
 
 import zlib
@@ -17,7 +17,7 @@ BLOCK = 1024
 """Steps drawn at once by `Draws`."""
 
 Sample = Callable[[np.random.Generator, int], NDArray[np.float64]]
-"""Draws so many numbers at once from a generator."""
+"""Function that draws a given number of values from a generator."""
 
 
 def generator(
@@ -30,10 +30,10 @@ def generator(
     seed : int
         Seed of the trial.
     purpose : str
-        What the numbers are for: ``"batches"``, ``"slowdown"``, ``"neighbor"``, ...
+        Name of the stream, such as ``"batches"``, ``"slowdown"`` or ``"neighbor"``.
     rank, step : int
-        Address of the draw. Streams of neighboring steps do not overlap as long as one
-        stream yields fewer than 2**66 numbers.
+        Select the starting counter. Streams of consecutive steps do not overlap as
+        long as each yields fewer than 2**66 numbers.
     """
     key = np.array([seed, zlib.crc32(purpose.encode())], dtype=np.uint64)
     counter = np.array([0, step, rank, 0], dtype=np.uint64)
@@ -45,16 +45,16 @@ def _uniform(random: np.random.Generator, count: int) -> NDArray[np.float64]:
 
 
 class Draws:
-    """One number per step: a pure function of (seed, rank, step).
+    """One random number per step, as a pure function of (seed, purpose, rank, step).
 
-    Making a generator costs several microseconds, so steps are drawn `BLOCK` at a time.
+    Creating a generator takes several microseconds, so `BLOCK` steps are drawn at once.
 
     Parameters
     ----------
     seed, purpose, rank
-        Address, as of `generator`.
+        Select the stream; see `generator`.
     sample : callable, optional
-        Which numbers; uniform ones in [0, 1) by default.
+        Distribution to draw from. The default is uniform on [0, 1).
     """
 
     def __init__(

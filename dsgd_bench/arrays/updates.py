@@ -1,8 +1,8 @@
-"""What algorithms do to whole models, each in one pass over memory.
+"""Fused model updates (SGD, Adam, averaging), each in one pass over memory.
 
-On a GPU each of these is one kernel. On the host a result that several terms make up
-goes through blocks that stay in the cache, and `Scratch` holds what lies between; on a
-GPU nothing lies between, and the scratch passed stays empty.
+On a GPU, each update is one kernel and the scratch arguments are unused. On the host,
+an update with several terms is computed in cache-sized blocks, with the intermediate
+results in `Scratch`.
 """
 
 import math
@@ -15,7 +15,7 @@ from dsgd_bench.arrays import AdamRule, Array, Rule, Scratch, axpy, blocks, gpu,
 
 
 class Pair(NamedTuple):
-    """The two blocks that an update needs on the host."""
+    """The two scratch blocks that an update needs on the host."""
 
     step: Scratch
     decayed: Scratch
@@ -27,8 +27,8 @@ class Pair(NamedTuple):
 
 
 def norm(x: Array) -> float:
-    """Return the Euclidean norm of `x`: infinite where a square overflows its type."""
-    # NumPy hands vectors on a GPU to CuPy; the number is awaited
+    """Return the Euclidean norm of `x`, or infinity if a square overflows the dtype."""
+    # NumPy dispatches GPU arrays to CuPy, and float() waits for the result.
     return math.sqrt(sum(float(np.dot(x[part], x[part])) for part in blocks(x)))
 
 
@@ -49,19 +49,19 @@ def descend(x: Array, g: Array, lr: float, decay: float, scratch: Scratch) -> No
 
 
 def update(x: Array, g: Array, u: Array, rule: Rule, scratch: Pair) -> None:
-    """Compute ``u <- mu u + d``, ``d = scale g + wd x``; move `x` by it, in place.
+    """Apply a momentum SGD step to `x` in place, without modifying `g`.
 
-    Heavy ball: ``x <- x - lr u``; Nesterov: ``x <- x - lr (d + mu u)``. `g` is left as
-    it was.
+    First, ``d = scale g + wd x`` and ``u <- mu u + d``. Then heavy-ball momentum sets
+    ``x <- x - lr u``, and Nesterov momentum sets ``x <- x - lr (d + mu u)``.
 
     Parameters
     ----------
     x, g, u : arrays of shape (dim,)
         Model, gradient and velocity.
     rule : Rule
-        lr, mu, wd, which of the two, and scale.
+        The hyperparameters lr, mu, wd and scale, and the Nesterov flag.
     scratch : Pair
-        Made for `x`.
+        Scratch blocks created for `x`.
     """
     if on_gpu(x):
         gpu().update(x, g, u, rule)
@@ -84,7 +84,7 @@ def update(x: Array, g: Array, u: Array, rule: Rule, scratch: Pair) -> None:
 def _decayed(
     x: Array, g: Array, part: slice, decay: float, scale: float, scratch: Pair
 ) -> Array:
-    """Return a part of ``scale g + decay x``, on the host; `scratch.step` is free."""
+    """Return a block of ``scale g + decay x``; the caller may reuse `scratch.step`."""
     gradient, out = g[part], scratch.decayed[part]
     if scale != 1.0:
         gradient = np.multiply(gradient, scale, out=out)
@@ -95,7 +95,7 @@ def _decayed(
 
 
 def adam(x: Array, g: Array, m: Array, v: Array, rule: AdamRule, scratch: Pair) -> None:
-    """Move `x` by a gradient as Adam does, in place; `g` is left as it was.
+    """Apply an Adam step to `x` in place, without modifying `g`.
 
     With ``d = scale g + decay x``:  ``m <- b1 m + (1 - b1) d``,
     ``v <- b2 v + (1 - b2) d d``,  ``x <- keep x - rate m / (root sqrt(v) + epsilon)``.
@@ -103,11 +103,11 @@ def adam(x: Array, g: Array, m: Array, v: Array, rule: AdamRule, scratch: Pair) 
     Parameters
     ----------
     x, g, m, v : arrays of shape (dim,)
-        Model, gradient, and the running means of the gradient and of its square.
+        Model, gradient, and the first and second moment estimates.
     rule : AdamRule
-        The numbers of this step.
+        Coefficients of this step.
     scratch : Pair
-        Made for `x`.
+        Scratch blocks created for `x`.
     """
     if on_gpu(x):
         gpu().adam(x, g, m, v, rule)
@@ -134,7 +134,7 @@ def adam(x: Array, g: Array, m: Array, v: Array, rule: AdamRule, scratch: Pair) 
 
 
 def average_both(x: Array, y: Array) -> None:
-    """Compute ``x, y <- (x + y) / 2`` in place; on a GPU either may be a neighbor's."""
+    """Compute ``x, y <- (x + y) / 2`` in place; either may be a peer's GPU memory."""
     if on_gpu(x):
         gpu().average_both(x, y)
         return
@@ -142,11 +142,11 @@ def average_both(x: Array, y: Array) -> None:
         mean, other = x[part], y[part]
         mean += other
         np.multiply(mean, 0.5, out=other)
-        mean *= 0.5  # halved twice, since copying within the cache is slower
+        mean *= 0.5  # multiplying again is faster than an in-cache copy
 
 
 def debias(x: Array, w: Array, z: Array) -> None:
-    """Compute ``z <- x / w``, the push-sum model; `w` has one element, where x lies."""
+    """Compute the push-sum model ``z <- x / w``; `w` is one element on x's device."""
     if on_gpu(x):
         gpu().debias(x, w, z)
         return
@@ -154,10 +154,10 @@ def debias(x: Array, w: Array, z: Array) -> None:
 
 
 def accumulate(a: float, x: Array, y: Array, scratch: Scratch) -> None:
-    """Compute ``y <- y + a x``, on a GPU atomically, element by element.
+    """Compute ``y <- y + a x``, with elementwise atomic additions on a GPU.
 
-    So on a GPU other processes may do the same to `y`, mapped into them, at the same
-    time. On the host it is `axpy`: there MPI has accumulate operations.
+    Other processes that have mapped the GPU vector `y` may accumulate concurrently. On
+    the host this is a plain `axpy`, since MPI provides the atomic accumulate there.
     """
     if on_gpu(y):
         gpu().accumulate(a, x, y)
@@ -166,13 +166,13 @@ def accumulate(a: float, x: Array, y: Array, scratch: Scratch) -> None:
 
 
 EPSILON = 1e-7
-"""Keeps the adaptive compensation finite where all gradients were 0."""
+"""Keeps adaptive delay compensation finite where all gradients have been 0."""
 
 
 def compensate(
     g: Array, x: Array, before: Array, strength: float, scratch: Pair
 ) -> None:
-    """Compute ``g <- g + strength g g (x - before)`` in place, elementwise."""
+    """Apply elementwise delay compensation, ``g <- g + strength g g (x - before)``."""
     if on_gpu(g):
         gpu().compensate(g, x, before, strength)
         return
@@ -193,18 +193,18 @@ def compensate_adaptively(
     rates: tuple[float, float],
     scratch: Pair,
 ) -> None:
-    """Compute `compensate` with ``strength / sqrt(M + EPSILON)``, in place.
+    """Apply `compensate` in place with the strength ``strength / sqrt(M + EPSILON)``.
 
     Parameters
     ----------
     g, x, before : arrays of shape (dim,)
-        Gradient, the model it is brought to, and the model it was taken at.
+        Stale gradient, current model, and the model at which `g` was computed.
     mean_square : array of shape (dim,)
-        M; first ``M <- memory M + (1 - memory) g g``.
+        The moving average M, first updated as ``M <- memory M + (1 - memory) g g``.
     rates : (float, float)
-        Strength and memory.
+        The coefficients ``strength`` and ``memory``.
     scratch : Pair
-        Made for `g`.
+        Scratch blocks created for `g`.
     """
     if on_gpu(g):
         gpu().compensate_adaptively(g, x, before, mean_square, (*rates, EPSILON))
@@ -227,11 +227,10 @@ def compensate_adaptively(
 
 
 def add_up(vectors: Sequence[Array]) -> None:
-    """Compute ``x_0 <- sum_i x_i`` in place; the others are used up.
+    """Compute ``x_0 <- sum_i x_i`` in place; the other vectors may be overwritten.
 
-    Pairs are added, then pairs of sums: the same bits every time, and with n vectors
-    log2 n roundings instead of n, so the sum of equal vectors of a power of two is
-    exact.
+    Pairwise summation is reproducible bit for bit and has log2 n levels of rounding
+    instead of n. The sum of n equal vectors is exact if n is a power of two.
     """
     while len(vectors) > 1:
         for one, other in zip(vectors[::2], vectors[1::2], strict=False):
@@ -240,7 +239,7 @@ def add_up(vectors: Sequence[Array]) -> None:
 
 
 def spread(vectors: Sequence[Array], scale: float) -> None:
-    """Compute ``x_i <- scale x_0`` for every i in place. On the host."""
+    """Compute ``x_i <- scale x_0`` in place for every i, on the host."""
     first, *others = vectors
     for other in others:
         np.multiply(first, scale, out=other)

@@ -1,6 +1,7 @@
-"""What a vector and its memory are, on the host or on a GPU; knows no other file here.
+"""Basic types for host and GPU vectors: arrays, scratch blocks, devices, update rules.
 
-`dsgd_bench.arrays` passes all of it on, and adds what depends on where a vector lies.
+This module imports no other module of the package. `dsgd_bench.arrays` re-exports it
+and adds the operations that dispatch on a vector's device.
 """
 
 from collections.abc import Sequence
@@ -12,22 +13,22 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 Array = NDArray[np.floating[Any]]
-"""A model, gradient or buffer: one flat, contiguous vector, of NumPy or of CuPy."""
+"""A model, gradient or buffer: a flat, contiguous NumPy or CuPy vector."""
 
 BLOCK_BYTES = 128 * 1024
-"""Bytes of one vector that are worked on at a time; several of them fit the L2 cache.
+"""Bytes of a vector processed at a time, so that several blocks fit in the L2 cache.
 
-Measured for the average of two models of 100 MiB: two to three times as fast as whole
-vectors."""
+For the average of two 100 MiB models, blocking was measured to be two to three times as
+fast as operating on whole vectors."""
 
 
 def on_gpu(x: NDArray[Any]) -> bool:
-    """Tell whether `x` lies on a GPU."""
+    """Return whether `x` is a GPU array."""
     return not isinstance(x, np.ndarray)
 
 
 def blocks(x: NDArray[Any]) -> Sequence[slice]:
-    """Return slices that cover `x`: of at most `BLOCK_BYTES`, on a GPU a single one."""
+    """Split `x` into slices of at most `BLOCK_BYTES`, or into one slice on a GPU."""
     step = BLOCK_BYTES // x.itemsize
     if x.size <= step or on_gpu(x):  # a loop would cost more than the arithmetic
         return (slice(0, x.size),)
@@ -35,13 +36,13 @@ def blocks(x: NDArray[Any]) -> Sequence[slice]:
 
 
 class Scratch:
-    """One block of memory for intermediate results, made before the clock starts.
+    """One block of memory for intermediate results, allocated before timing starts.
 
-    On a GPU, where the operations here need none, it is made when first asked for.
+    On a GPU, where this package's operations do not need it, it is allocated lazily.
     """
 
     def __init__(self, like: Array) -> None:
-        size = blocks(like)[0].stop  # no other is larger
+        size = blocks(like)[0].stop  # the first block is the largest
         self._like, self._size = like[:0], size
         self._block: Array | None = None
         if not on_gpu(like):
@@ -54,7 +55,7 @@ class Scratch:
 
 
 class Host:
-    """Host memory, and NumPy to work on it.
+    """The CPU device (host memory and NumPy), and the base class of GPU devices.
 
     Attributes
     ----------
@@ -63,7 +64,7 @@ class Host:
     xp : module
         ``numpy`` or ``cupy``.
     precision : str
-        How matrices are multiplied, see `dsgd_bench.arrays.layers.matmul`.
+        Precision of matrix products; see `dsgd_bench.arrays.layers.matmul`.
     """
 
     kind = "cpu"
@@ -71,52 +72,52 @@ class Host:
     precision = "float32"
 
     def describe(self) -> dict[str, Any]:
-        """Return what provenance wants to know."""
+        """Return device details for the provenance record."""
         return {}
 
     @property
     def place(self) -> str:
-        """What tells it from others of its host: ranks with the same one share it."""
+        """Device identifier within a host. Ranks with the same one share the device."""
         return self.kind
 
     def divide(self, ranks: int, share: float) -> None:
-        """Take a part of the memory, if `ranks` of them have `share` of it together."""
+        """Limit this rank to ``share / ranks`` of a GPU's memory; a no-op on a CPU."""
 
     def guard(self, rank: int) -> AbstractContextManager[None]:  # noqa: ARG002
-        """Say in one sentence what `rank` lacks, if its memory does not suffice."""
+        """Return a context that converts GPU out-of-memory errors to `GpuError`."""
         return nullcontext()
 
     def put(self, values: ArrayLike) -> NDArray[Any]:
-        """Return a copy of host `values` in this memory."""
+        """Return a copy of host `values` on this device."""
         return np.array(values)
 
     def use(self) -> None:
-        """Make this thread compute here."""
+        """Make this the calling thread's current device."""
 
     def finish(self) -> None:
-        """Wait until all that this thread has started here is done."""
+        """Wait for all work that this thread has queued on the device."""
 
 
 HOST = Host()
 
 
 class AdamRule(NamedTuple):
-    """One step of Adam; `dsgd_bench.trial.optimizer` has the formulas.
+    """Coefficients of one Adam step; see `dsgd_bench.trial.optimizer` for formulas.
 
     Attributes
     ----------
     rate : float
-        The learning rate over 1 - beta1^t.
+        Bias-corrected learning rate, lr / (1 - beta1^t).
     root : float
-        1 over the square root of 1 - beta2^t.
+        Bias correction of the second moment, 1 / sqrt(1 - beta2^t).
     beta1, beta2, epsilon : float
-        As in the formulas.
+        The standard Adam hyperparameters.
     decay : float
-        Of the weights, as part of the gradient.
+        Weight decay that is added to the gradient (L2 regularization).
     keep : float
-        Share of the weights that is kept apart from the gradient.
+        Factor applied to the weights, for decoupled weight decay (AdamW).
     scale : float
-        What the gradient is multiplied by first.
+        Factor applied to the gradient first.
     """
 
     rate: float
@@ -130,9 +131,9 @@ class AdamRule(NamedTuple):
 
 
 class Rule(NamedTuple):
-    """How a gradient moves a model; `dsgd_bench.trial.optimizer` has the formulas.
+    """Hyperparameters of one SGD step; see `dsgd_bench.trial.optimizer` for formulas.
 
-    `scale` is what the gradient is multiplied by first.
+    The gradient is multiplied by `scale` first.
     """
 
     lr: float
