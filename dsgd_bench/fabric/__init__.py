@@ -1,1 +1,1 @@
-"""How ranks meet: verbs, windows and what is built on them."""
+"""The communication layer: RMA windows, messages and collectives between ranks."""

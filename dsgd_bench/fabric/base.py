@@ -1,9 +1,8 @@
-"""What a fabric is: the verbs through which ranks meet, on MPI or in virtual time.
+"""Protocols of the communication layer, implemented on MPI and in the simulator.
 
-`fabric.mpi` measures, `fabric.virtual` simulates and is stricter. Everything built
-above windows (the room `exchanges`) exists once and runs on both, so the protocol that
-thousands of hostile virtual schedules have tried to break is the one that runs on the
-cluster.
+`fabric.mpi` runs on real hardware; `fabric.virtual` simulates, with stricter checks.
+The `exchanges` package uses only these protocols, so the code that is tested under
+thousands of adversarial simulated schedules is the code that runs on the cluster.
 """
 
 from collections.abc import Callable
@@ -21,142 +20,143 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 BACK_OFF_SECONDS = (0.0, 0.0, 0.0, 5e-6, 10e-6, 20e-6, 50e-6, 100e-6)
-"""Seconds between the tries of a rank that wants a lock; the last one repeats."""
+"""Delays between successive attempts to acquire a lock; the last one repeats."""
 
 
 ANY = -1
-"""Index of all words of a rank."""
+"""Wildcard index that matches every control word of a rank."""
 
 
 class Window(Protocol):
-    """Memory of every rank that the others reach one-sidedly, epoch always open.
+    """An RMA window with a permanently open passive-target epoch.
 
-    What a `VectorWindow` and a `WordWindow` have in common. `get`, `put`, `fetch` and
-    `accumulate` only start: their local buffer belongs to the fabric until `flush` of
-    that rank. `get` and `put` are atomic for no unit at all, `fetch` and `accumulate`
-    are atomic per element. On one element only sums beside fetches, or only
-    `WordWindow.compare_and_swap`, may ever be used.
+    This is the common base of `VectorWindow` and `WordWindow`. `get`, `put`, `fetch`
+    and `accumulate` are non-blocking: do not touch their local buffer until the target
+    rank has been flushed. `get` and `put` are not atomic, even per element; `fetch` and
+    `accumulate` are atomic per element. A given element may be accessed either with
+    sums and fetches or with `WordWindow.compare_and_swap`, but never with both.
     """
 
     @property
     def memory(self) -> NDArray[Any]:
-        """The part of this rank, where transfers read and write it."""
+        """The local window memory, which transfers read and write."""
 
     def get(self, rank: int, part: slice, out: NDArray[Any]) -> None:
-        """Start to copy a part of the memory of `rank` to `out`."""
+        """Start copying a slice of the window of `rank` into `out`."""
 
     def put(self, values: NDArray[Any], rank: int, part: slice) -> None:
-        """Start to copy `values` to a part of the memory of `rank`."""
+        """Start copying `values` into a slice of the window of `rank`."""
 
     def fetch(self, rank: int, part: slice, out: NDArray[Any]) -> None:
         """Start a `get` that is atomic per element."""
 
     def accumulate(self, values: NDArray[Any], rank: int, part: slice) -> None:
-        """Start to add `values` to a part of the memory of `rank`."""
+        """Start adding `values` to a slice of the window of `rank`."""
 
     def flush(self, rank: int) -> None:
-        """Wait until all that was started on the memory of `rank` is done."""
+        """Wait for all outstanding operations that target `rank` to complete."""
 
     def sync(self) -> None:
-        """Let this rank see what others have written to its memory."""
+        """Make writes by other ranks to the local window visible to this rank."""
 
     def free(self) -> None:
-        """Give the memory back; collective."""
+        """Free the window; collective."""
 
 
 class VectorWindow(Window, Protocol):
-    """A window that holds vectors of a model's type, on the host or on a GPU.
+    """A window of vectors with the model's dtype, on the host or on a GPU.
 
-    `getting` is a `get` that can be waited for by itself: it returns what waits. The
-    vector that `within_reach` returns is exchanged by computing on it, and complete
-    after `flush`.
+    Callers may compute directly on the array that `within_reach` returns, instead of
+    transferring it. Such accesses are complete after `flush`.
     """
 
     @property
     def local(self) -> NDArray[Any]:
-        """The same as `memory`, as this rank's vectors see it: on the GPU, if there."""
+        """A view of `memory` for local computation; a device array on a GPU."""
 
     def within_reach(self, rank: int) -> NDArray[Any] | None:
-        """Return the vector of another rank if this one can compute on it."""
+        """Return the vector of `rank` if it is directly accessible, else None."""
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
-        """Start a `get`; return what waits for it alone."""
+        """Start a `get` and return a function that waits for that transfer."""
 
 
 class WordWindow(Window, Protocol):
-    """A window that holds control words, 64-bit integers on the host: locks, counters.
+    """A window of control words: 64-bit host integers such as locks and counters.
 
-    `add` and `compare_and_swap` are atomic. `rest` waits between two tries of a word
-    that was `seen` to be taken.
+    `add` and `compare_and_swap` are atomic.
     """
 
     def within_reach(self, rank: int) -> NDArray[Any] | None:
-        """Return the words of another rank if they are memory of this one, too.
+        """Return the words of `rank` if they are in shared memory, else None.
 
-        For words that a lock guards: nothing that is done to them there is atomic.
+        Direct access is not atomic, so use it only for words that a lock protects.
         """
 
     def add(self, value: int, rank: int, index: int) -> int:
-        """Add to a word; return what it was before. Complete on return."""
+        """Add `value` to a word and return its previous value; blocking."""
 
     def adding(self, value: int, rank: int, index: int) -> Callable[[], int | None]:
-        """Start to add to a word; return what gives the sum, or None if it is not here.
+        """Start adding `value` to a word and return a function that polls the result.
 
-        It is called until it has given the sum.
+        The function returns the new value, or None while the operation is pending. The
+        caller must keep polling until it receives the value.
         """
 
     def read(self, rank: int, index: int) -> int:
-        """Return a word."""
+        """Return the current value of a word."""
 
     def compare_and_swap(self, old: int, new: int, rank: int, index: int) -> int:
-        """Replace a word if it is `old`; return what it was. Complete on return."""
+        """Set a word to `new` if it equals `old`; block and return its prior value."""
 
     def rest(self, rank: int, index: int, seen: int, seconds: float) -> None:
-        """Wait between two tries of a word that was `seen`, `seconds` by polling.
+        """Back off before retrying a word whose last observed value was `seen`.
 
-        With `ANY` as index, of all words of the rank, whatever was seen.
+        Implementations that poll sleep for `seconds`. If `index` is `ANY`, the wait
+        applies to all words of `rank` and `seen` is ignored.
         """
 
 
 class Messages(Protocol):
-    """Two-sided messages of vectors; between two ranks they arrive in the order sent.
+    """A channel for two-sided messages, delivered in order for each pair of ranks.
 
-    `send` and `receive` only start: their buffer belongs to the fabric until `wait`.
-    One thread per rank uses one of these at a time.
+    `send` and `receive` are non-blocking: do not touch their buffer until `wait`
+    returns. Only one thread per rank may use a channel at a time.
     """
 
     def send(self, values: NDArray[Any], rank: int) -> None:
         """Start sending `values` to `rank`."""
 
     def send_words(self, words: NDArray[Any], rank: int) -> None:
-        """Start sending control words: headers, versions, time stamps.
+        """Start sending control words, such as headers, versions or timestamps.
 
-        As `send`; but where a simulated model stands for a larger one they do not grow.
+        Unlike in `send`, the size is not scaled up when a simulation uses a small model
+        as a proxy for a larger one.
         """
 
     def receive(self, out: NDArray[Any], rank: int) -> None:
-        """Start receiving the next message of `rank`, of exactly the size of `out`."""
+        """Start receiving the next message from `rank`; its size must match `out`."""
 
     def arrive(self) -> None:
-        """Wait until all that is to be received is here; sends may be under way."""
+        """Wait for all posted receives; sends may still be in flight."""
 
     def wait(self) -> None:
-        """Wait until all that was started is done; on shared cores, by polling."""
+        """Wait for all sends and receives; poll if cores are oversubscribed."""
 
     def take(self, out: NDArray[Any]) -> tuple[int, int]:
-        """Wait for the next message of any rank; return that rank and the elements.
+        """Receive the next message from any rank; return its source and element count.
 
-        What this rank has started to send meanwhile need not be done.
+        This call blocks, but it does not wait for this rank's outstanding sends.
         """
 
     def close(self) -> None:
-        """Give the channel back; collective."""
+        """Free the channel; collective."""
 
 
 class Notifications(Protocol):
-    """Integers that a sender never waits for, and a receiver awaits with a timeout.
+    """A channel for integers, with non-blocking sends and receives that time out.
 
-    They are control words: not counted as traffic, and not ordered.
+    Notifications are unordered and, like control words, are not counted as traffic.
     """
 
     def send(self, value: int, rank: int) -> None:
@@ -170,40 +170,41 @@ class Notifications(Protocol):
 
 
 class Helper(Protocol):
-    """A helper of the training thread: a thread on MPI, a greenlet in virtual time."""
+    """A background worker: a thread under MPI, a greenlet in the simulator."""
 
     def start(self, work: Callable[[], None]) -> None:
-        """Begin `work`; the last one must have been joined."""
+        """Start running `work`; the previous task must have been joined."""
 
     def join(self) -> None:
-        """Wait for `work` to end; raise what it raised."""
+        """Wait for the task to finish and re-raise its exception, if any."""
 
     def check(self) -> None:
-        """Raise now what the work raised, if it has failed."""
+        """Re-raise the task's exception if it has failed, without waiting."""
 
     def close(self) -> None:
-        """Give the thread back."""
+        """Shut down the thread."""
 
 
 class Fabric(Protocol):
-    """One rank's way to the others.
+    """The interface through which one rank communicates with the others.
 
     Attributes
     ----------
     kind : str
         ``"mpi"`` (measured) or ``"virtual"`` (simulated).
     rank, size : int
-        The number of this rank, from 0, and how many there are.
+        This rank's zero-based index, and the number of ranks.
     ledger : Ledger
-        Where the fabric books time and traffic.
+        Step timers and traffic counters, which the fabric updates.
     offsets : list of float
-        Every rank's clock minus rank 0's in seconds; zeros until `clock_offset`.
+        Each rank's clock minus rank 0's, in seconds; zero until `clock_offset` runs.
     near : frozenset of int
-        Ranks whose windows are plain memory for this one, itself among them.
+        Ranks whose windows are in shared memory with this rank, including itself.
     reach : frozenset of int
-        Ranks whose vectors of `zeros_like` this one may read, itself among them.
+        Ranks whose `zeros_like` vectors this rank can read directly, including itself.
     broken : bool
-        Some rank failed: no collective can end any more, and nothing is closed.
+        Whether a rank has failed. Collectives then cannot complete, so resources are
+        not freed.
     """
 
     kind: str
@@ -215,67 +216,67 @@ class Fabric(Protocol):
 
     @property
     def offsets(self) -> list[float]:
-        """Every rank's clock minus rank 0's in seconds."""
+        """Each rank's clock minus rank 0's, in seconds."""
 
     @property
     def broken(self) -> bool:
-        """Whether some rank failed, so that no collective can end any more."""
+        """Whether a rank has failed, so that collectives can no longer complete."""
 
     def now(self) -> float:
-        """Return this rank's clock in seconds; only differences mean anything."""
+        """Return this rank's clock in seconds, from an arbitrary origin."""
 
     def pause(self, seconds: float) -> None:
-        """Let `seconds` pass without using the processor."""
+        """Sleep for `seconds` without using the CPU."""
 
     def until(self, done: Callable[[], bool]) -> None:
-        """Wait until ``done()``, which other ranks bring about in memory."""
+        """Wait until other ranks' writes to shared memory make ``done()`` true."""
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
-        """Send part k of `values` to rank k; part k of `out` is what that sent here.
+        """Send block k of `values` to rank k and receive its block in `out`.
 
-        Both are as many equal parts, one after the other, as there are ranks. Every
-        rank waits for all.
+        Both arrays consist of one equal-sized contiguous block per rank; block k of
+        `out` comes from rank k. This is a blocking collective.
         """
 
     def all_gather(self, values: NDArray[Any]) -> None:
-        """Send this rank's part of `values` to all, and receive theirs in the others.
+        """Gather every rank's block of `values` on all ranks, in place.
 
-        These are as many equal parts, one after the other, as there are ranks. Every
-        rank waits for all.
+        The array consists of one equal-sized contiguous block per rank. This is a
+        blocking collective.
         """
 
     def zeros_like(self, x: Array) -> Array:
-        """Make a vector like `x`, of zeros, where `average` is quickest; collective.
+        """Allocate zeros like `x` in the memory that is fastest to average; collective.
 
-        The ranks in `reach` may read and write it. The memory stays the fabric's: the
-        vector is lent for as long as the algorithm runs.
+        The ranks in `reach` may read and write the vector. The fabric owns the memory,
+        which stays valid while the algorithm runs.
         """
 
     def peers(self, x: Array) -> dict[int, Array]:
-        """Return the vectors of the ranks in `reach` that were made when `x` was.
+        """Return the vectors that ranks in `reach` allocated collectively with `x`.
 
-        By rank, `x` itself among them. Who writes them, and when, is agreed on by
-        words: nothing here waits.
+        The result is keyed by rank and includes `x`. Access is not synchronized:
+        callers coordinate their writes through control words.
         """
 
     def reclaim(self) -> None:
-        """Take back all vectors of `zeros_like`, for the next algorithm; collective."""
+        """Release all `zeros_like` vectors for the next algorithm; collective."""
 
     def average(self, x: Array) -> None:
-        """Replace `x` by its mean over all ranks, in place; everyone waits."""
+        """Average `x` over all ranks in place, with a blocking all-reduce."""
 
     def averaging(self, x: Array) -> AbstractContextManager[None]:
-        """Start `average` on entry and finish it on exit; `x` is lent meanwhile."""
+        """Average `x` during a ``with`` block, which must not touch `x`."""
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
-        """Open a window of a vector of `length` zeros on every rank; collective.
+        """Create a window with a zero vector of `length` on each rank; collective.
 
-        Its elements are of the type of `like`, and it will be used with vectors that
-        lie where `like` does.
+        The window has the dtype of `like`, and is used with vectors on the same device
+        as `like`.
         """
 
     def words(self, count: int) -> WordWindow:
-        """Open a window of `count` control words, all 0, on every rank; collective."""
+        """Create a window with `count` zeroed control words per rank; collective."""
 
     def messages(self) -> Messages:
         """Open a channel for two-sided messages; collective."""
@@ -284,18 +285,18 @@ class Fabric(Protocol):
         """Open a channel for notifications; collective."""
 
     def helper(self) -> Helper:
-        """Make a helper, which works while the training thread computes."""
+        """Create a helper that runs concurrently with the training thread."""
 
     def mutex(self) -> AbstractContextManager[object]:
-        """Make a lock between this rank's helper and its training thread."""
+        """Create a lock shared by this rank's helper and training thread."""
 
     def barrier(self) -> None:
-        """Wait for all ranks. For the harness, never while the clock runs."""
+        """Wait for all ranks; for the harness only, outside the timed region."""
 
     def nodes(self) -> list[str]:
-        """Return every rank's host, by rank, two of one name made distinct.
+        """Return the host name of each rank; for the harness only.
 
-        For the harness.
+        Different hosts that share a name are given distinct names.
         """
 
     def clock_offset(self) -> tuple[float, float]:
@@ -303,32 +304,32 @@ class Fabric(Protocol):
 
     @property
     def progress_running(self) -> bool:
-        """Whether a thread keeps the library answering while this rank computes."""
+        """Whether a thread drives MPI progress while this rank computes."""
 
     def start_progress(self) -> None:
-        """Start that thread."""
+        """Start the progress thread."""
 
     def gather(self, value: object) -> list[Any]:
-        """Return the `value` of all ranks, by rank, on every rank. For the harness."""
+        """All-gather `value` into a list ordered by rank; for the harness only."""
 
     def agree(self, value: T, rule: Callable[[list[T]], R]) -> R:
-        """Return what `rule` makes of the values of all ranks, by rank, on every rank.
+        """All-gather `value` and return `rule` applied to the list, ordered by rank.
 
-        The same rule everywhere. Where ranks share a process it is computed once, so
-        thousands of them do not each look at thousands of values.
+        All ranks must pass the same rule. Ranks that share a process evaluate it only
+        once, which avoids a cost that is quadratic in the number of ranks.
         """
 
 
 def ends_well(fabric: Fabric, kind: type[BaseException] | None) -> bool:
-    """Tell whether a block that ends with exception `kind` may meet the others.
+    """Return whether collective cleanup is safe after an exit with exception `kind`.
 
-    A failed rank frees nothing: freeing is collective, and the others would wait.
+    A failed rank frees nothing, because freeing is collective and would block.
     """
     return not fabric.broken and (kind is None or issubclass(kind, GeneratorExit))
 
 
 class Resource:
-    """Something that is closed when its ``with`` block ends, on every rank alike."""
+    """Base class of context managers that all ranks close collectively on exit."""
 
     _fabric: Fabric
 
@@ -345,12 +346,12 @@ class Resource:
             self.close()
 
     def close(self) -> None:
-        """Give everything back; collective."""
+        """Free all resources; collective."""
         raise NotImplementedError
 
 
 def check_vector(x: NDArray[Any]) -> None:
-    """Refuse what MPI would read as something else.
+    """Reject arrays whose layout or dtype MPI would misinterpret.
 
     Raises
     ------

@@ -1,13 +1,12 @@
-"""What a ledger notes of every step: the one table of its columns.
+"""Definitions of the per-step columns that the ledger records.
 
-A field below is a column. Its name and default are what code books on; its unit,
-meaning and earlier names are what a trace says of it. The row of a step, the notes that
-a new step forgets, the variables of a trace and `docs/trace-format.md` follow from the
-fields: a new column is a field here, and a line where it is booked.
+Each dataclass field below is a column. Code updates it by name, starting from its
+default; its unit, description and former names become trace metadata. The row layout,
+the values reset after each step, the trace variables and `docs/trace-format.md` are all
+derived from the fields. To add a column, add a field here and the code that updates it.
 
-They are fields and not strings in a list, so that a misspelt account is an error of the
-type checker; and a row is read by `operator.attrgetter`, which is as quick as the names
-written out.
+Columns are fields rather than strings so that the type checker catches misspelled
+names.
 """
 
 from collections.abc import Iterator
@@ -21,22 +20,22 @@ NAN = float("nan")
 
 
 class Column(Struct, frozen=True):
-    """One number of every step.
+    """Metadata of a value that is recorded for every step.
 
     Attributes
     ----------
     name : str
-        Of the variable of a trace, and of what code books on.
+        Name of the trace variable and of the attribute that code updates.
     unit : str
         ``"s"``, ``"byte"``, ``"count"`` or ``"1"``.
     doc : str
-        What it means, in a few words.
+        Short description.
     former : tuple of str
-        Names that traces of earlier schemas have for it.
+        Names of the column in earlier trace schemas.
     stored : bool
-        Whether it is a variable of the trace; else merging uses it up.
+        Whether the column is a trace variable. If not, it is only used during merging.
     start : float
-        What it is before anything is booked or noted.
+        Initial value.
     """
 
     name: str
@@ -50,7 +49,7 @@ class Column(Struct, frozen=True):
 def _column(
     unit: str, doc: str, *, start: float = 0.0, former: str = "", stored: bool = True
 ) -> Any:
-    """Return a field that begins at `start`; `former` lists earlier names."""
+    """Return a field with the default `start`; `former` lists earlier names."""
     told = {
         "unit": unit,
         "doc": doc,
@@ -67,7 +66,7 @@ def _note(unit: str, doc: str, **told: Any) -> Any:
 
 @dataclass
 class Spans:
-    """Seconds by what they were spent on, since the ledger was opened: the accounts."""
+    """Cumulative seconds spent in each time category."""
 
     compute: float = _column("s", "computing the gradient, emulated time included")
     injected: float = _column("s", "slowdown injected into the gradient, as realized")
@@ -87,15 +86,15 @@ class Spans:
 
 @dataclass
 class Traffic:
-    """Bytes and messages by one rule for all: what was handed over to be sent.
+    """Byte and message counters, which count the payload submitted for transfer.
 
-    ``out`` leaves this rank, whichever rank started the transfer on it as origin;
-    ``in`` is what this rank received or fetched. Control words (locks, versions) do not
-    count.
+    ``out`` counts data that this rank sent or put, and ``in`` counts data that it
+    received or fetched. A pairwise average is counted only by the rank that initiates
+    it. Control words (locks, versions) are not counted.
 
-    Where a simulated model stands for a larger one, `scale` is bytes on the wire per
-    byte of a vector; and the vectors of collectives grow with the model to the power of
-    `growth`.
+    When a simulation uses a small model as a proxy for a larger one, `scale` is the
+    number of bytes on the wire per byte of a vector. The payload of collectives grows
+    as the model size to the power of `growth`.
     """
 
     bytes_out: float = _column("byte", "bytes handed over to be sent", start=0)
@@ -107,25 +106,25 @@ class Traffic:
 
     @contextmanager
     def growing(self, power: float) -> Iterator[None]:
-        """Send, in a block, vectors that grow with the model to a `power`."""
+        """Scale payloads as the model size to the given `power` within the block."""
         self.growth = power
         yield
         self.growth = 1.0
 
     def sent(self, nbytes: float, messages: int = 1) -> None:
-        """Book `nbytes` handed over to be sent."""
+        """Count `nbytes` as submitted for sending."""
         self.bytes_out += nbytes
         self.messages_out += messages
 
     def received(self, nbytes: float, messages: int = 1) -> None:
-        """Book `nbytes` received or fetched."""
+        """Count `nbytes` as received or fetched."""
         self.bytes_in += nbytes
         self.messages_in += messages
 
 
 @dataclass(kw_only=True)
 class Notes:
-    """What may be noted about one step, and is forgotten with it; NaN where unknown."""
+    """Per-step values, which are reset after each step; NaN if unknown."""
 
     injected_asked: float = _column("s", "slowdown as asked for")
     dropped: float = _column("count", "messages that a server did not apply")
@@ -153,14 +152,14 @@ def _columns(record: type[Any]) -> tuple[Column, ...]:
             start=each.metadata["start"],
         )
         for each in fields(record)
-        if each.metadata  # all but the scale of the traffic
+        if each.metadata  # skips `scale` and `growth` of `Traffic`
     )
 
 
 ACCOUNTS, TRAFFIC, NOTES = map(_columns, (Spans, Traffic, Notes))
 
 OTHER = Column("other", "s", "the rest of the step")
-"""What is left of a step; computed when shards are merged, so no column of a row."""
+"""Unattributed step time. It is computed when shards are merged, so rows omit it."""
 
 ROW = (
     Column("start", "s", "start of the step since the common start"),
@@ -176,8 +175,8 @@ ROW = (
     *TRAFFIC,
     *NOTES,
 )
-"""A row of the ledger, in this order."""
+"""The columns of a ledger row, in order."""
 
 COLUMNS = tuple(column.name for column in ROW)
 SPANS = tuple(column.name for column in ACCOUNTS)
-"""Where the training thread's time goes; what is left of a step is 'other'."""
+"""Time categories of the training thread; the remainder of a step is 'other'."""

@@ -1,7 +1,7 @@
-"""The ledger of one rank: where the time of every step went, and what crossed the wire.
+"""Per-rank step timers and traffic counters.
 
-All accounts only ever grow; closing a step notes by how much. So another thread may
-book on an account of its own while a step is being closed, and nothing gets lost.
+All totals only increase, and closing a step records the increments. Another thread can
+therefore add to its own timers while a step is being closed, without losing updates.
 """
 
 from collections import Counter
@@ -31,10 +31,11 @@ Record = Callable[["Ledger"], tuple[float, ...]]
 
 
 def _written_out() -> tuple[Record, Record, Callable[["Ledger"], None]]:
-    """Return what reads the totals, reads the notes and forgets them.
+    """Generate functions that read the totals, read the notes and reset the notes.
 
-    They are compiled from the table of columns, as `dataclass` makes ``__init__``:
-    closing a step takes 1.6 us so, and 3.3 with `operator.attrgetter` and ``map``.
+    The code is generated from the column table, as `dataclass` generates ``__init__``.
+    Closing a step then takes 1.6 us, versus 3.3 us with `operator.attrgetter` and
+    ``map``.
     """
     spent = [f"training.{column.name}" for column in ACCOUNTS]
     sent = [
@@ -62,7 +63,7 @@ def _written_out() -> tuple[Record, Record, Callable[["Ledger"], None]]:
         f"\ndef forget(ledger, nan=nan):\n    {blank}\n    {' = '.join(zeros)} = 0.0"
     )
     made: dict[str, Any] = {"nan": NAN}
-    exec(text, made)  # nothing but names of our own columns
+    exec(text, made)  # safe: built only from the column names in `columns`
     return made["totals"], made["noted"], made["forget"]
 
 
@@ -70,24 +71,24 @@ totals_of, noted_in, forget_notes = _written_out()
 
 
 class Updating:
-    """Books what the training thread does in a ``with`` block on `update`.
+    """Context manager that attributes the training thread's time to `update`.
 
-    One object per ledger, entered in every step, also within itself: the algorithm may
-    call the optimizer in a block of an exchange, and only the outermost block counts.
-    Another thread books on `Ledger.overlapped` by itself. A block is one pass over the
-    model, as far as simulated networks price it.
+    Each ledger has one instance, which is entered in every step. It is reentrant,
+    because an algorithm may call the optimizer inside an exchange; only the outermost
+    block is timed. Other threads add to `Ledger.overlapped` directly. The simulator's
+    cost model treats a block as one pass over the model.
 
     Parameters
     ----------
     ledger : Ledger
-        Whose clock and account these are.
+        The ledger that provides the clock and the timer.
     passing : callable, optional
-        Lets the time of so many passes over the model go by, where none does by itself.
+        Advances virtual time by the cost of a given number of passes over the model.
 
     Attributes
     ----------
     passes : float
-        What the block that ends next counts as.
+        Number of passes to attribute to the next block that exits.
     """
 
     __slots__ = ("_depth", "_ledger", "_pass", "_started", "passes")
@@ -114,45 +115,46 @@ class Updating:
 
 @dataclass
 class Ledger(Notes):
-    """The accounts of one rank and the rows that closing a step adds.
+    """The timers and counters of one rank, and one row for each completed step.
 
-    What is noted about a step are the attributes of `Notes`.
+    The values that are reset after each step are inherited from `Notes`.
 
     Attributes
     ----------
     now : callable
-        The fabric's clock, in seconds; only differences mean anything.
+        The fabric's clock in seconds, from an arbitrary origin.
     devices : callable
-        Bytes that this host's network devices have sent and received, if known.
+        Returns the bytes sent and received by this host's network devices, or NaN.
     energy : callable
-        Joules that this host has used, if known.
+        Returns the energy used by this host in joules, or NaN.
     training : Spans
-        What the training thread did; its spans and 'other' add up to the step.
+        Timers of the training thread. With 'other', they add up to the step time.
     overlapped : Spans
-        Communication overlapped with the gradient, by a helper thread: not part of
-        the sum.
+        Timers of the helper thread, which communicates during gradient computation.
+        They do not count toward the step time.
     updating : Updating
-        A block of the training thread that is booked on `update`.
+        Attributes a block of the training thread to `update`.
     copying : context manager
-        The same for a block that only copies or scales a vector, which a simulated
-        network prices lower.
+        Like `updating`, for a block that only copies or scales a vector. Such a block
+        is cheaper in the simulator's cost model.
     computing : context manager
-        A block around an emulated gradient, which a simulated network may prolong.
+        Wraps an emulated gradient computation, which the simulator may prolong.
     coded : callable or None
-        Where a simulated network prices codecs: takes the name of one, and the bytes
-        of the vectors that it has written and read in the open block of `updating`.
+        Set if the simulator models the cost of compression. Takes a codec name and the
+        bytes of the vectors encoded and decoded in the current `updating` block.
     counts : Counter
-        What else happened, by name: lock retries, mixed reads.
+        Other events by name, such as lock retries and torn reads.
     exchanges : Counter
-        Averagings started, by neighbor.
+        Number of pairwise averages initiated, by neighbor.
     free_since : float
-        When this rank was last done with a collective or an exchange, or with a step:
-        emulated computing counts from here, so it hides no communication before it.
+        End time of this rank's last collective, exchange or step. Emulated computation
+        is timed from here, so that it cannot hide earlier communication.
     rows : list of tuples
-        One tuple per closed step, in the order of `COLUMNS`. A writer may take rows
-        from the beginning while new ones are appended.
+        One tuple per completed step, in the order of `COLUMNS`. A writer may remove
+        rows from the front while new ones are appended.
     failure : Exception or None
-        Why a writer cannot keep the rows; the step that is closed next raises it.
+        The error of a writer that could not store rows; the next `close_step` raises
+        it.
     """
 
     now: Callable[[], float]
@@ -178,16 +180,16 @@ class Ledger(Notes):
         self._longest = 0.0
 
     def open(self, step: int = 0, elapsed: float = 0.0) -> None:
-        """Start the clock: the next step begins now.
+        """Start the clock and begin the next step.
 
-        Where a run goes on after a stop, `step` steps and `elapsed` seconds lie before.
+        For a resumed run, `step` and `elapsed` are the steps and seconds completed.
         """
         self.rows.clear()
         self.counts.clear()
         self.exchanges.clear()
         self.steps = step
         forget_notes(self)
-        # a run that goes on has lost what the devices said before
+        # a resumed run has lost the device readings from its original start
         self._devices_before = (NAN, NAN) if step else self.devices()
         self._energy_before = NAN if step else self.energy()
         self._begun = self.free_since = self.now()
@@ -195,10 +197,10 @@ class Ledger(Notes):
         self._last = totals_of(self)
 
     def drained(self) -> dict[str, float]:
-        """Return bytes and joules, now that all has arrived.
+        """Return byte and energy totals, once all in-flight data has arrived.
 
-        The bytes of the drain were booked since the last step was closed; the others
-        are what this host's devices sent, received and used since the clock started.
+        The drain bytes are counted from the end of the last step. The link bytes and
+        the energy (joules) come from this host's devices and cover the whole run.
         """
         names = [column.name for column in TRAFFIC]
         totals = dict(zip(names, totals_of(self)[-len(names) :], strict=True))
@@ -213,7 +215,7 @@ class Ledger(Notes):
         }
 
     def exchanged(self, nbytes: int, neighbor: int) -> None:
-        """Book one averaging with `neighbor`: `nbytes` each way, moved by this rank."""
+        """Record a pairwise average with `neighbor`: `nbytes` in each direction."""
         traffic = self.traffic
         traffic.bytes_out += nbytes
         traffic.bytes_in += nbytes
@@ -222,20 +224,20 @@ class Ledger(Notes):
         self.exchanges[neighbor] += 1
 
     def averaged(self, age: float) -> None:
-        """Note the age, in steps, of a model that was averaged in."""
+        """Record the age, in steps, of an averaged model; keep the step's maximum."""
         if not self.age >= age:  # NaN: the first of this step
             self.age = age
 
     def waited(self, rank: int, seconds: float) -> None:
-        """Note for whom was waited: of several in a step, the one it took longest."""
+        """Record a wait for `rank`; keep the rank with the step's longest wait."""
         if not (self.waited_for == self.waited_for and seconds <= self._longest):
             self.waited_for, self._longest = rank, seconds
 
     def met(self, start: float, end: float) -> None:
-        """Note one collective: entered at `start`, left at `end` (clock seconds).
+        """Record a collective entered at `start` and left at `end` (clock seconds).
 
-        How much of it was waiting, and for whom, only the other ranks' clocks can
-        tell: `trace.merge` splits it. Until then all of it is booked as transfer.
+        All of the time is attributed to transfer here. Finding the waiting time and the
+        late rank requires the other ranks' timestamps, so `trace.merge` does it later.
         """
         if self.meeting_start != self.meeting_start:
             self.meeting_start = start - self.origin
@@ -244,12 +246,12 @@ class Ledger(Notes):
         self.training.transfer += end - start
 
     def close_step(self, *, loss: float, samples: int) -> float:
-        """Note one step that ends now; return the seconds since the clock started.
+        """End the current step and return the seconds since the clock started.
 
         Raises
         ------
         Exception
-            The `failure`, if the rows that were taken could not be kept.
+            The stored `failure`, if the writer could not store earlier rows.
         """
         end = self.now()
         self.loss, self.samples = loss, samples
@@ -273,4 +275,4 @@ class Ledger(Notes):
 
 
 monotonic = perf_counter
-"""This host's monotonic clock in seconds; read often, so no Python lies around it."""
+"""The host's monotonic clock in seconds; an alias, as a wrapper would add overhead."""

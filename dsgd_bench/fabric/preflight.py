@@ -1,14 +1,14 @@
-"""Does a target that computes still answer? Measured at the start of every run.
+"""Preflight test for asynchronous (passive-target) RMA progress.
 
-The MPI standard promises no progress for a rank that computes. Where an operation waits
-for its target, an asynchronous algorithm waits for the slow rank after all, and a
-comparison that does not know it is worth nothing. So every run times put, get,
-accumulate and fetch-and-op against a target that calls no MPI, on the same node and on
-another if there is one; where they wait, it starts the progress thread and times again.
-The verdict goes into the trace.
+The MPI standard does not guarantee progress while the target rank computes. If an RMA
+operation blocks on its target, an asynchronous algorithm waits for the straggler after
+all, which invalidates the comparison. Every run therefore starts by timing put, get,
+accumulate and fetch-and-op against a target that makes no MPI calls, both within a node
+and, if possible, between nodes. If an operation blocks, the run starts the progress
+thread and measures again. The result is stored in the trace.
 
-One operation per busy phase: after a first one that blocked, the rest would be quick
-and hide it.
+Only one operation is timed per busy phase, because the operations that follow a blocked
+one would complete quickly and hide the problem.
 """
 
 from collections.abc import Callable
@@ -22,41 +22,41 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric, VectorWindow, WordWindow
 
 BUSY_SECONDS = 0.06
-"""Seconds a target computes while the operation is timed."""
+"""Time for which the target computes while an operation is timed."""
 
 HEAD_START_SECONDS = 0.005
-"""Seconds the target gets to become busy."""
+"""Delay before the origin starts, so that the target is already computing."""
 
 PHASES = 2
-"""Busy phases per operation; the quickest counts, a waiting target delays them all."""
+"""Busy phases per operation. The fastest counts, since blocking delays all of them."""
 
 CHANCES = 3
-"""Measurements with the progress thread before the verdict is that a target waits: it
-would wait in each, while a thread gets its core too late only now and then."""
+"""Attempts with the progress thread before concluding that operations block. A lack of
+progress shows in every attempt, whereas a thread is only sometimes scheduled late."""
 
 LENGTH = 1024
-"""Elements of the vector that is moved, 8 bytes each."""
+"""Number of 8-byte elements in the test vector."""
 
 MODES = ("auto", "thread", "none")
 
 PASSIVE: Literal["passive"] = "passive"
 WITH_THREAD: Literal["with-thread"] = "with-thread"
 WAITS: Literal["waits"] = "waits"
-"""A target that computes answers by itself, thanks to the progress thread, or not."""
+"""Verdicts: RMA progresses unaided, only with the progress thread, or not at all."""
 
 
 class Answer(Struct, frozen=True, omit_defaults=True):
-    """How a target that computes answered one operation.
+    """The result of timing one RMA operation against a busy target.
 
     Attributes
     ----------
     seconds : float
-        Of the quickest.
+        Duration of the fastest attempt.
     verdict : str
         `PASSIVE`, `WITH_THREAD` or `WAITS`.
     seconds_without_thread : float or None
-        The same before the progress thread was started; None if it was not started
-        for what was found, and in traces left out.
+        Duration before the progress thread was started. None, and omitted from traces,
+        unless the thread was started because of this test.
     """
 
     seconds: float
@@ -65,14 +65,14 @@ class Answer(Struct, frozen=True, omit_defaults=True):
 
 
 class Pair(Struct, frozen=True):
-    """What was found between two ranks.
+    """The preflight results for one pair of ranks.
 
     Attributes
     ----------
     origin, target : int
-        Ranks; the target computes.
+        The rank that issues the operations, and the rank that computes.
     operations : dict of str to Answer
-        Of put, get, accumulate and fetch-and-op.
+        Results for put, get, accumulate and fetch-and-op.
     """
 
     origin: int
@@ -86,19 +86,19 @@ class Pair(Struct, frozen=True):
 
 
 class Verdict(Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """What the preflight found; equal on every rank, and kept in the trace as JSON.
+    """The preflight result, identical on all ranks and stored in the trace as JSON.
 
     Attributes
     ----------
     thread : bool
         Whether the progress thread runs.
     busy_s : float or None
-        Seconds that targets computed; None, and left out, where nothing was measured.
+        Seconds for which targets computed; None, and omitted, if nothing was measured.
     pairs : dict of str to Pair
-        By class: ``same_node``, ``other_node``. Empty for one rank, and simulated ones.
+        Keyed by ``same_node`` or ``other_node``. Empty for one rank or a simulation.
     trial : str
-        The earlier trial of the same run that has measured it, on the same cores of the
-        same hosts; empty, and left out, where this one has.
+        The earlier trial of the same run, on the same cores and hosts, whose result is
+        reused. Empty, and omitted, if this trial took the measurement.
     """
 
     thread: bool
@@ -108,29 +108,29 @@ class Verdict(Struct, frozen=True, omit_defaults=True, kw_only=True):
 
 
 Operations: TypeAlias = dict[str, Callable[[], object]]
-"""Name -> a one-sided operation, complete on return."""
+"""Blocking RMA operations by name."""
 
 
 def preflight(fabric: Fabric, mode: str = "auto") -> Verdict:
-    """Measure whether busy targets answer; see to it that they do. Collective.
+    """Test asynchronous RMA progress and start a progress thread if needed; collective.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     mode : str
-        ``"thread"``: start the progress thread whatever is found; ``"auto"``: where an
-        operation waits; ``"none"``: never.
+        When to start the progress thread: ``"thread"`` always, ``"auto"`` if an
+        operation blocks, ``"none"`` never.
 
     Returns
     -------
     Verdict
-        Equal on every rank.
+        Identical on all ranks.
 
     Raises
     ------
     ConfigError
-        If there is no such mode.
+        If `mode` is unknown.
     """
     if mode not in MODES:
         raise ConfigError(
@@ -154,7 +154,7 @@ def preflight(fabric: Fabric, mode: str = "auto") -> Verdict:
 
 
 def _pairs(nodes: list[str]) -> dict[str, tuple[int, int]]:
-    """Choose rank 0 and the first rank on its node, and the first one elsewhere."""
+    """Pair rank 0 with the first other rank on its node and the first remote rank."""
     pairs: dict[str, tuple[int, int]] = {}
     for rank in range(1, len(nodes)):
         same = nodes[rank] == nodes[0]
@@ -163,7 +163,7 @@ def _pairs(nodes: list[str]) -> dict[str, tuple[int, int]]:
 
 
 def _combine(before: Pair, after: Pair) -> Pair:
-    """Keep what was found without the thread beside what was found with it."""
+    """Combine the results from before and after starting the progress thread."""
     operations = {}
     for name, found in after.operations.items():
         alone = before.operations[name]
@@ -204,7 +204,7 @@ def _measure(fabric: Fabric, origin: int, target: int) -> Pair:
 
 
 def has_waited(seconds: float) -> bool:
-    """Tell whether an operation that took so long has waited for its busy target."""
+    """Return whether a duration shows that an operation blocked on its busy target."""
     return seconds > BUSY_SECONDS / 2
 
 
@@ -218,14 +218,14 @@ def answers(
     fabric : Fabric
         This rank's fabric.
     operations : dict
-        Name -> what `origin` does to `target`, complete on return.
+        Blocking operations by name, which `origin` performs on `target`.
     origin, target : int
-        Ranks.
+        The rank that issues the operations, and the rank that computes.
 
     Returns
     -------
     dict
-        Name -> seconds of the quickest; equal on all ranks.
+        Shortest duration of each operation in seconds; identical on all ranks.
     """
     seconds: dict[str, list[float]] = {}
     for name, operation in operations.items():
@@ -239,7 +239,7 @@ def answers(
                 started = fabric.now()
                 operation()
                 spent = fabric.now() - started
-            if phase:  # the first one only connects
+            if phase:  # phase 0 only sets up the connection
                 seconds.setdefault(name, []).append(spent)
     fabric.barrier()
     measured = fabric.gather(seconds)[origin]
@@ -247,7 +247,7 @@ def answers(
 
 
 def _compute(fabric: Fabric, seconds: float) -> None:
-    """Compute without a single MPI call, as a gradient does."""
+    """Keep the CPU busy without calling MPI, like a gradient computation."""
     matrix = np.eye(96)
     end = fabric.now() + seconds
     while fabric.now() < end:

@@ -1,24 +1,24 @@
-"""Slow links in software: chosen ranks or pairs exchange no faster than they may.
+"""Software emulation of slow links, with added latency and limited bandwidth.
 
-A wrapper over any fabric, for clusters whose network may not be changed. What the
-real network does, it still does; an operation over a slow link ends when it would have
-by itself, but not before the slow link has carried it. So the slower of the two counts,
-and what overlaps with computing on a real slow link overlaps here.
+This wrapper works over any fabric and is meant for clusters whose network cannot be
+reconfigured. Data still travels over the real network, and an operation completes when
+both the real transfer and the emulated one have finished. Communication that would
+overlap with computation on a real slow link also overlaps here.
 
-The slow link of a rank is a port for each direction, that of a pair a wire for each
-direction. Bytes pass through one after the other at `rate`; at the far end a message
-arrives `seconds` later, which occupies nothing. A message through several ports is in
-all of them at once, as in a switch that cuts through. A one-sided operation is two
-messages, there and back, one of them without data: so the request of a get queues
-behind a put, as it does in a real link.
+A slow rank has one port per direction, and a slow pair has one link per direction. Each
+serializes bytes at the bandwidth `rate`. A message then arrives after the latency
+`seconds`, which does not occupy the port. A message occupies all ports on its path at
+once, as with cut-through switching. An RMA operation is a request and a reply, one of
+which has no payload, so the request of a get queues behind a put as on a real link.
 
-What is known of a port is what this rank sends through it. Two-sided messages tell
-their receivers when they left, so ports are exact for them; one-sided operations of
-several origins on one slow target each find its ports free. They wait at `flush`,
-messages at `arrive` and `wait`, collectives before they return: for those, every rank
-adds what a ring all-reduce takes through the slowest link, 2 (n - 1) messages and
-2 (n - 1) / n of the bytes, or half of it for an all-gather or an all-to-all.
-Collectives that are under way together follow each other.
+Each rank knows only its own traffic through a port. Two-sided messages carry their
+departure time, so their port contention is exact. RMA operations from different origins
+to one slow target do not contend with each other.
+
+RMA operations are delayed in `flush`, messages in `arrive` and `wait`, and collectives
+before they return. For a collective, every rank adds the time of a ring all-reduce over
+the slowest link: 2 (n - 1) messages and 2 (n - 1) / n of the bytes, or half of that
+time for an all-gather or an all-to-all. Concurrent collectives are serialized.
 """
 
 from collections.abc import Iterator
@@ -41,14 +41,15 @@ from dsgd_bench.spec.trial import SlowLinksSpec
 
 
 def slowed(fabric: Fabric, settings: SlowLinksSpec) -> Fabric:
-    """Return `fabric` with slow links, or itself where no link is slow.
+    """Wrap `fabric` with slow links, or return it unchanged if no link is slow.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric.
     settings : SlowLinksSpec
-        Which links, and how slow. No ranks and no pairs named: all are meant.
+        The slow links with their latency and bandwidth. If it lists neither ranks nor
+        pairs, all links are slow.
     """
     if fabric.size == 1 or not (settings.seconds or settings.rate):
         return fabric
@@ -56,33 +57,33 @@ def slowed(fabric: Fabric, settings: SlowLinksSpec) -> Fabric:
 
 
 class SlowLinks(WrappedFabric):
-    """A fabric some links of which are slow.
+    """A fabric wrapper that delays transfers over the selected links.
 
     Parameters
     ----------
     fabric : Fabric
-        What really carries everything.
+        The fabric that performs the transfers.
     settings : SlowLinksSpec
-        Which links, and how slow.
+        The slow links with their latency and bandwidth.
     """
 
     def __init__(self, fabric: Fabric, settings: SlowLinksSpec) -> None:
         super().__init__(fabric)
         self._ports = SlowPorts(fabric, settings)
-        # What is read in memory would not be slow. On ranks without a slow link, too:
-        # exchanges have two forms, and all ranks take the same.
+        # Shared-memory reads would bypass the delay. Disable them even on ranks without
+        # a slow link, because all ranks must use the same variant of an exchange.
         self.reach = frozenset({fabric.rank})
-        self._ring_until = -np.inf  # when started collectives are through
+        self._ring_until = -np.inf  # when the pending collectives finish sending
 
     def average(self, x: Array) -> None:
-        """Replace `x` by its mean over all ranks, in place; everyone waits."""
+        """Average `x` over all ranks in place, with a blocking all-reduce."""
         self._fabric.average(x)
         done = self._fabric.now()
         self._meet(done, done + self._ring(x.nbytes))
 
     @contextmanager
     def averaging(self, x: Array) -> Iterator[None]:
-        """Start `average` on entry and finish it on exit; `x` is lent meanwhile."""
+        """Average `x` during a ``with`` block, which must not touch `x`."""
         n = self._fabric.size
         entered = max(self._fabric.now(), self._ring_until)
         self._ring_until = entered + 2 * (n - 1) / n * x.nbytes * self._ports.per_byte
@@ -92,12 +93,12 @@ class SlowLinks(WrappedFabric):
         self._meet(self._fabric.now(), due)
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
-        """Send part k of `values` to rank k; part k of `out` is what that sent here."""
+        """Send block k of `values` to rank k and receive its block in `out`."""
         self._fabric.all_to_all(values, out)
         self._pass_half_a_ring(values.nbytes)
 
     def all_gather(self, values: NDArray[Any]) -> None:
-        """Send this rank's part of `values` to all, and receive theirs."""
+        """Gather every rank's block of `values` on all ranks, in place."""
         self._fabric.all_gather(values)
         self._pass_half_a_ring(values.nbytes)
 
@@ -110,17 +111,17 @@ class SlowLinks(WrappedFabric):
         return 2 * (n - 1) * (self._ports.seconds + nbytes / n * self._ports.per_byte)
 
     def _meet(self, since: float, until: float) -> None:
-        """Prolong the collective that ended at `since`; it is transfer, as the rest."""
+        """Extend a collective from `since` to `until`; count the delay as transfer."""
         if until > since:
             self._ports.pause_until(until)
             self._fabric.ledger.met(since, self._fabric.now())
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
-        """Open a window of a vector of `length` zeros on every rank; collective."""
+        """Create a window with a zero vector of `length` on each rank; collective."""
         return SlowVectorWindow(self._ports, self._fabric.vectors(length, like))
 
     def words(self, count: int) -> WordWindow:
-        """Open a window of `count` control words on every rank; collective."""
+        """Create a window with `count` control words per rank; collective."""
         return SlowWordWindow(self._ports, self._fabric.words(count))
 
     def messages(self) -> Messages:

@@ -1,6 +1,6 @@
-"""The slow ports and wires of one rank: when what is sent through them has passed.
+"""Completion times of transfers over one rank's emulated slow links.
 
-The arithmetic of `slow_links`, which says what is slow and why; nothing is sent here.
+This module implements the timing model described in `slow_links`. It sends no data.
 """
 
 import threading
@@ -13,7 +13,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.spec.trial import SlowLinksSpec
 
 WORD = 8
-"""Bytes of a control word."""
+"""Size of a control word in bytes."""
 
 BITS = 8
 
@@ -21,21 +21,21 @@ OUT, IN = "out", "in"
 
 
 class SlowPorts:
-    """Which links of a rank are slow, and until when each of them is busy.
+    """The slow links of a rank and the time until which each is busy.
 
     Parameters
     ----------
     fabric : Fabric
         This rank's fabric, for its clock.
     settings : SlowLinksSpec
-        Which links, and how slow.
+        The slow links with their latency and bandwidth.
 
     Attributes
     ----------
     seconds : float
-        By which a message arrives later.
+        Added latency per message.
     per_byte : float
-        Seconds that a byte takes.
+        Serialization time in seconds per byte.
     """
 
     def __init__(self, fabric: Fabric, settings: SlowLinksSpec) -> None:
@@ -52,11 +52,11 @@ class SlowPorts:
         self._lock = threading.Lock()  # helper threads send, too
 
     def is_slow(self, rank: int) -> bool:
-        """Tell whether operations between this rank and `rank` are slow."""
+        """Return whether the path between this rank and `rank` is slow."""
         return bool(self._between(self._rank, rank))
 
     def _between(self, source: int, target: int) -> list[Hashable]:
-        """Return the slow ports and wires on the way from `source` to `target`."""
+        """Return the slow ports and links on the path from `source` to `target`."""
         if source == target:
             return []
         ports: list[Hashable] = []
@@ -71,23 +71,23 @@ class SlowPorts:
     def carry(
         self, source: int, target: int, nbytes: int, start: float | None = None
     ) -> float:
-        """Send bytes through the slow ports; return when the last one has passed.
+        """Reserve the slow ports for a message and return when its last byte leaves.
 
         Parameters
         ----------
         source, target : int
-            Ranks; one of them is this one.
+            Sending and receiving rank; one of them is this rank.
         nbytes : int
             Size of the message.
         start : float, optional
-            When it begins at the earliest; by default now.
+            Earliest start time; by default the current time.
         """
         return self._through(self._between(source, target), nbytes, start)
 
     def receive(self, source: int, nbytes: int, sent: float) -> float:
-        """Return when a message that left its sender at `sent` is here, all of it.
+        """Return the arrival time of a message whose last byte left at `sent`.
 
-        The sender knows of all ports but this rank's own.
+        The sender has already accounted for all ports except this rank's incoming one.
         """
         own = (IN, self._rank)
         ports = [port for port in self._between(source, self._rank) if port == own]
@@ -95,7 +95,7 @@ class SlowPorts:
         return self._through(ports, nbytes, start) + self.seconds
 
     def round_trip(self, rank: int, there: int, back: int) -> float:
-        """Return when an operation on `rank` is done that sends and fetches bytes."""
+        """Return when an RMA operation with `there` bytes out, `back` in, completes."""
         own = self._rank
         asked = self.carry(own, rank, there or WORD) + self.seconds
         return (self.carry(rank, own, back, asked) if back else asked) + self.seconds
@@ -112,7 +112,7 @@ class SlowPorts:
         return start + took
 
     def pause_until(self, time: float) -> None:
-        """Wait until the clock shows `time`, without using the processor."""
+        """Sleep until the clock reaches `time`."""
         left = time - self._fabric.now()
         if left > 0.0:
             self._fabric.pause(left)

@@ -1,4 +1,4 @@
-"""Windows and messages over slow links: each transfer ends when its link has let it."""
+"""Window and message wrappers that delay transfers over emulated slow links."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -12,14 +12,14 @@ from dsgd_bench.fabric.slow_ports import SlowPorts
 
 
 class SlowWindow:
-    """`base.Window` whose transfers with slow ranks take their time until `flush`.
+    """`base.Window` whose `flush` waits for the emulated slow transfers to finish.
 
     Parameters
     ----------
     ports : SlowPorts
         The slow links of this rank.
     window : Window
-        What really carries everything; freed with this one.
+        The window that performs the transfers; freed together with the wrapper.
     """
 
     def __init__(self, ports: SlowPorts, window: Window) -> None:
@@ -75,7 +75,7 @@ class SlowVectorWindow(SlowWindow):
         return self._vectors.local
 
     def within_reach(self, rank: int) -> NDArray[Any] | None:
-        # what is computed on directly would not be slow
+        # direct memory access would bypass the delay
         return None if self._ports.is_slow(rank) else self._vectors.within_reach(rank)
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
@@ -124,7 +124,7 @@ class SlowWordWindow(SlowWindow):
 
     @contextmanager
     def _word(self, rank: int) -> Iterator[None]:
-        """Let an operation on one word take its time; it ends the others before it."""
+        """Delay a word operation until it and all earlier operations are complete."""
         self._begin(rank)
         yield
         if rank in self._due:
@@ -132,10 +132,10 @@ class SlowWordWindow(SlowWindow):
 
 
 class SlowMessages:
-    """`base.Messages` that arrive from slow ranks when their link has let them.
+    """`base.Messages` that delays delivery over slow links.
 
-    Before every message over a slow link goes a stamp, on a channel of its own: when
-    the last byte leaves the sender, on rank 0's clock.
+    Each message over a slow link is preceded by a timestamp on a separate channel. It
+    gives the time, on rank 0's clock, at which the last byte leaves the sender.
     """
 
     def __init__(self, ports: SlowPorts, fabric: Fabric) -> None:
@@ -169,9 +169,10 @@ class SlowMessages:
         self._ports.pause_until(self._arrived())
 
     def _arrived(self) -> float:
-        """Return when the last expected message is here, those that left first first.
+        """Return the arrival time of the last expected message.
 
-        Each waits for its own link, and for the others in this rank's own port.
+        Each message is delayed by its own link, and then queues in order of departure
+        at this rank's incoming port.
         """
         latest = -np.inf
         for stamp, rank, nbytes in sorted(

@@ -1,7 +1,7 @@
-"""Forms of traffic: who sends how many models to whom, without any algorithm.
+"""Communication patterns as traffic matrices, independent of any algorithm.
 
-`dsgd_bench.fabric.mpi.bare_traffic` has each of them as one would write it by hand, so
-that what a library and a network make of it can be told from what an algorithm does.
+`dsgd_bench.fabric.mpi.bare_traffic` implements each pattern with raw MPI calls, which
+separates the cost of the library and the network from the overhead of an algorithm.
 """
 
 from collections.abc import Callable
@@ -14,15 +14,15 @@ Floats = NDArray[np.float64]
 
 
 class Form(Struct, frozen=True):
-    """One form of traffic.
+    """A communication pattern.
 
     Attributes
     ----------
     summary : str
-        What every rank does, in a few words.
+        Short description.
     models : callable
-        Number of ranks to the models that cross the links, of shape (ranks, ranks),
-        from the rank of the row to that of the column.
+        Maps the number of ranks to a traffic matrix of shape (ranks, ranks). Entry
+        (i, j) is the volume that rank i sends to rank j, in units of the model size.
     """
 
     summary: str
@@ -30,7 +30,7 @@ class Form(Struct, frozen=True):
 
 
 def to_others(ranks: int, *distances: int) -> Floats:
-    """Return a model from each rank to the ranks at these distances up the ring."""
+    """Return the traffic matrix for sends to the ranks at the given ring offsets."""
     found = np.zeros((ranks, ranks))
     for distance in {distance % ranks for distance in distances} - {0}:
         found += np.roll(np.eye(ranks), distance, axis=1)
@@ -38,14 +38,14 @@ def to_others(ranks: int, *distances: int) -> Floats:
 
 
 def one_message(ranks: int) -> Floats:
-    """Return a model from the first rank to the second."""
+    """Return the traffic matrix for a single send from rank 0 to rank 1."""
     found = np.zeros((ranks, ranks))
     found[0, 1] = 1.0
     return found
 
 
 def pairs(ranks: int) -> Floats:
-    """Return a model each way between the ranks 0 and 1, 2 and 3, and so on."""
+    """Return the traffic matrix for swaps between ranks 0 and 1, 2 and 3, and so on."""
     found = np.zeros((ranks, ranks))
     for rank in range(ranks - ranks % 2):
         found[rank, rank ^ 1] = 1.0
@@ -53,7 +53,7 @@ def pairs(ranks: int) -> Floats:
 
 
 def to_last(ranks: int) -> Floats:
-    """Return a model from every rank to the last one."""
+    """Return the traffic matrix in which all other ranks send to the last rank."""
     found = np.zeros((ranks, ranks))
     found[:-1, -1] = 1.0
     return found
@@ -74,4 +74,4 @@ FORMS = {
     ),
     "server": Form("all send to the last one", to_last),
 }
-"""Every form by its name."""
+"""The communication patterns by name."""

@@ -1,4 +1,4 @@
-"""A fabric around another one: what a wrapper does not change is handed on."""
+"""Base class for fabric wrappers."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -20,16 +20,11 @@ from dsgd_bench.fabric.base import (
 
 
 class WrappedFabric:
-    """`base.Fabric` that hands everything on to the fabric below.
+    """`base.Fabric` that delegates every operation to another fabric.
 
-    A wrapper derives from it and changes what it is for. Each verb is written out, so
-    that the type checker sees a verb that is missing; ``__getattr__`` would hide it,
-    and costs more. What is read in every step is kept here.
-
-    Parameters
-    ----------
-    fabric : Fabric
-        The one below.
+    Subclasses override the operations that they change. Each method is written out so
+    that the type checker detects a missing one; ``__getattr__`` would hide the omission
+    and is slower. Attributes that are read in every step are copied to the wrapper.
     """
 
     def __init__(self, fabric: Fabric) -> None:
@@ -111,4 +106,4 @@ class WrappedFabric:
         return self._fabric.agree(value, rule)
 
     def close(self) -> None:
-        """Give back what this wrapper made; the fabric below stays open. Collective."""
+        """Free the wrapper's resources, but not the wrapped fabric; collective."""

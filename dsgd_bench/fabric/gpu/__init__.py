@@ -1,1 +1,1 @@
-"""Vectors in the memory of GPUs, and how they reach other ranks."""
+"""Transports for vectors in GPU memory: host staging, CUDA IPC and GPU-aware MPI."""

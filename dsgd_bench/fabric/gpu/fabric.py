@@ -1,20 +1,23 @@
-"""A fabric for vectors on a GPU: how they reach the others, chosen once and recorded.
+"""The fabric for GPU vectors, and the selection of its transport.
 
-Two ways exist for windows and two for messages and collectives:
+The transport is chosen once per run and recorded. Windows use ``staged`` or ``ipc``;
+messages and collectives use ``staged`` or ``gpu-aware``.
 
 ``staged``
-    MPI sees pinned host memory. A window lies there, and the GPU computes on its own
-    part in place; other vectors are copied, in chunks beside their transfer.
+    MPI only sees pinned host memory. Windows are allocated there, and the GPU computes
+    in place on its rank's part. Other vectors are copied in chunks, overlapped with
+    the transfer.
 ``ipc``
-    Windows lie on the GPUs, and kernels work on those of neighbors: one host only.
+    Windows are in GPU memory, and kernels access the neighbors' windows through CUDA
+    IPC. This requires a single host.
 ``gpu-aware``
-    Messages and collectives are handed to MPI as they are. Not windows: no library
-    performs all of their operations on a GPU's memory. ``MPI_Iallreduce`` is always
-    staged: CUDA-aware Open MPI reduces its buffers on the CPU and crashes, so support
-    cannot be tested at run time.
+    Messages and collectives pass device buffers directly to MPI. Windows do not,
+    because no library supports all RMA operations on GPU memory. ``MPI_Iallreduce`` is
+    always staged: CUDA-aware Open MPI reduces its buffers on the CPU and crashes, so
+    support cannot be tested at run time.
 
-Whatever is chosen, this thread's work on the GPU is finished before anybody else may
-see its result: before a library call, and before and after a helper's work.
+With every transport, a thread synchronizes with the GPU before its results become
+visible to others: before an MPI call, and before and after a helper's task.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -41,7 +44,7 @@ if TYPE_CHECKING:
 Asked = Literal["auto", "staged", "gpu-aware", "ipc"]
 
 PROBE = 1024
-"""Elements that are sent to prove a way."""
+"""Number of elements sent to test a transport."""
 
 ROUNDS, ADDITIONS = 4, 25
 """Rounds of the IPC atomicity test, and additions by each rank to each vector in one.
@@ -51,16 +54,16 @@ A barrier precedes every round, so that the kernels of different ranks overlap."
 
 @dataclass(frozen=True)
 class Transport:
-    """How vectors on the GPU reach the others.
+    """The transports for vectors in GPU memory.
 
     Attributes
     ----------
     windows : str
         ``"staged"`` or ``"ipc"``.
     messages : str
-        ``"staged"`` or ``"gpu-aware"``; collectives, too.
+        ``"staged"`` or ``"gpu-aware"``; also applies to collectives.
     why : str
-        In a few words, what was found.
+        Short reason for the choice.
     """
 
     windows: str
@@ -71,24 +74,24 @@ class Transport:
 def on_gpus(fabric: Fabric, gpu: Gpu, asked: Asked) -> "DeviceFabric":
     """Return a fabric for vectors on this rank's `gpu`; collective.
 
-    `fabric` is one of MPI: simulated ranks compute on the host.
+    `fabric` must be an MPI fabric, because simulated ranks compute on the host.
 
     Raises
     ------
     ConfigError
-        If a way is asked for that does not work here.
+        If the requested transport does not work on this system.
     """
     mpi = cast("MpiFabric", fabric)
     return DeviceFabric(mpi, gpu, choose(mpi, gpu, asked))
 
 
 def choose(fabric: "MpiFabric", gpu: Gpu, asked: Asked) -> Transport:
-    """Prove which ways work between these ranks, and choose; collective.
+    """Test the transports between these ranks and choose among them; collective.
 
     Raises
     ------
     ConfigError
-        As `on_gpus`.
+        If the requested transport does not work on this system.
     """
     if asked == "staged":
         return Transport("staged", "staged", "asked for")
@@ -110,7 +113,7 @@ def choose(fabric: "MpiFabric", gpu: Gpu, asked: Asked) -> Transport:
 def _no_ipc(fabric: Fabric) -> str:
     """Return why windows cannot be shared by IPC; empty if they can.
 
-    A rank that fails says so, and goes on meeting the others.
+    A rank that fails reports the error but still takes part in every collective.
     """
     if len(set(fabric.nodes())) > 1:
         return "the ranks are on several hosts"
@@ -181,10 +184,10 @@ def _add(
 
 
 def _unaware(fabric: "MpiFabric", gpu: Gpu) -> str:
-    """Return why vectors on a GPU cannot be handed to MPI; empty if they can.
+    """Return why GPU buffers cannot be passed to MPI; empty if they can.
 
-    A library that is not aware of GPUs would crash on the first one, so it is asked
-    before it is tried.
+    A library that is not GPU-aware would crash on the first device buffer, so support
+    is queried before it is tested.
     """
     if not all(fabric.gather(fabric.claims_gpu())):
         return "the MPI library takes no vectors on a GPU"
@@ -202,21 +205,16 @@ def _unaware(fabric: "MpiFabric", gpu: Gpu) -> str:
 
 
 class DeviceFabric(WrappedFabric):
-    """A fabric whose vectors lie on a GPU.
+    """A fabric for vectors in GPU memory.
 
     Parameters
     ----------
     fabric : MpiFabric
-        What reaches the other ranks.
+        The fabric over all ranks.
     gpu : Gpu
-        This rank's.
+        This rank's GPU.
     transport : Transport
-        As `choose` returned it, the same on every rank.
-
-    Attributes
-    ----------
-    gpu, transport
-        As above.
+        The result of `choose`, identical on all ranks.
     """
 
     def __init__(self, fabric: "MpiFabric", gpu: Gpu, transport: Transport) -> None:
@@ -228,10 +226,10 @@ class DeviceFabric(WrappedFabric):
         fabric.attach_gpu(gpu.use)
 
     def average(self, x: Array) -> None:
-        """Replace `x` by its mean over all ranks, in place; everyone waits.
+        """Average `x` over all ranks in place, with a blocking all-reduce.
 
-        Staged, a chunk is summed while the next one is copied to the host and the last
-        one back.
+        The staged transport is pipelined: one chunk is reduced while the next is copied
+        to the host and the previous one is copied back.
         """
         self.gpu.finish()
         if not on_gpu(x):
@@ -252,7 +250,7 @@ class DeviceFabric(WrappedFabric):
         self.gpu.finish()
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
-        """Send part k of `values` to rank k; part k of `out` is what that sent here."""
+        """Send block k of `values` to rank k and receive its block in `out`."""
         self.gpu.finish()
         if self._aware or not on_gpu(values):
             self._fabric.all_to_all(values, out)
@@ -265,7 +263,7 @@ class DeviceFabric(WrappedFabric):
             arrays.copy(found, out)
 
     def all_gather(self, values: NDArray[Any]) -> None:
-        """Send this rank's part of `values` to all, and receive theirs."""
+        """Gather every rank's block of `values` on all ranks, in place."""
         self.gpu.finish()
         if self._aware or not on_gpu(values):
             self._fabric.all_gather(values)
@@ -279,9 +277,9 @@ class DeviceFabric(WrappedFabric):
             arrays.copy(host, values)
 
     def averaging(self, x: Array) -> AbstractContextManager[None]:
-        """Start `average` on entry and finish it on exit; `x` is lent meanwhile.
+        """Average `x` during a ``with`` block, which must not touch `x`.
 
-        Staged under every transport: see the module's docstring.
+        This is staged with every transport; see the module docstring.
         """
         self.gpu.finish()
         if not on_gpu(x):
@@ -300,13 +298,13 @@ class DeviceFabric(WrappedFabric):
 
     @contextmanager
     def _transfer(self) -> Iterator[None]:
-        """Book the block as transfer, on the training thread."""
+        """Attribute the block's time to the training thread's transfer timer."""
         started = self._fabric.now()
         yield
         self._fabric.ledger.training.transfer += self._fabric.now() - started
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
-        """Open a window of a vector of `length` zeros on every rank; collective."""
+        """Create a window with a zero vector of `length` on each rank; collective."""
         if not on_gpu(like):
             return self._fabric.vectors(length, like)
         if self.transport.windows == "ipc":
@@ -321,14 +319,15 @@ class DeviceFabric(WrappedFabric):
         return StagedMessages(self._mpi)
 
     def helper(self) -> Helper:
-        """Make a helper that works beside the training thread, on its own stream."""
+        """Create a helper thread with its own CUDA stream."""
         return _FinishingHelper(self._fabric.helper(), self.gpu)
 
 
 class _Finished:
-    """`base.Messages` of a GPU-aware library, which has streams of its own.
+    """`base.Messages` for a GPU-aware MPI library, which uses its own CUDA streams.
 
-    What is sent has been computed, and what is overwritten is not read any more.
+    Each operation first synchronizes with the GPU, so that send buffers are complete
+    and no kernel is still reading a receive buffer.
     """
 
     def __init__(self, messages: Messages, gpu: Gpu) -> None:
@@ -362,7 +361,7 @@ class _Finished:
 
 
 class _FinishingHelper:
-    """`base.Helper` that sees finished work only, and leaves only finished work."""
+    """`base.Helper` that synchronizes with the GPU before and after each task."""
 
     def __init__(self, helper: Helper, gpu: Gpu) -> None:
         self._helper, self._gpu = helper, gpu

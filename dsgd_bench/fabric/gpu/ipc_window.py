@@ -1,7 +1,7 @@
-"""A window in the memory of GPUs: neighbors on one host reach it by CUDA IPC.
+"""RMA windows in GPU memory, shared between the ranks of one host through CUDA IPC.
 
-Transfers are copies by the GPU, and sums are atomic per element; the target's process
-takes no part. Words such as locks and versions stay in windows of MPI.
+Transfers are GPU copies and accumulation is atomic per element; the target process is
+not involved. Control words such as locks and versions remain in MPI windows.
 """
 
 from collections.abc import Callable
@@ -17,15 +17,15 @@ from dsgd_bench.fabric.base import Fabric
 class PeerWindow:
     """`base.VectorWindow` in GPU memory.
 
-    Operations go through the stream of the calling thread, which `flush` and `sync`
-    finish: only then may other threads or ranks look.
+    Operations are enqueued on the calling thread's stream. Other threads and ranks may
+    read their results only after `flush` or `sync` has synchronized that stream.
 
     Parameters
     ----------
     fabric : Fabric
-        All of its ranks are on one host.
+        A fabric whose ranks are all on one host.
     length : int
-        Elements per rank, zeros at first.
+        Number of elements per rank, initialized to zero.
     dtype : dtype
         ``float32`` or ``float64``.
     """
@@ -44,7 +44,7 @@ class PeerWindow:
         self._scratch = Scratch(self.memory)
 
     def within_reach(self, rank: int) -> NDArray[Any] | None:
-        """Return the vector of `rank`, where it lies: kernels may work on it."""
+        """Return the mapped vector of `rank`, which kernels can access directly."""
         return self._vector(rank)
 
     def get(self, rank: int, part: slice, out: NDArray[Any]) -> None:
@@ -66,14 +66,14 @@ class PeerWindow:
     def _vector(self, rank: int) -> NDArray[Any]:
         return self.memory if rank == self._fabric.rank else self._opened[rank].vector
 
-    def flush(self, rank: int) -> None:  # noqa: ARG002 (the stream is one for all)
+    def flush(self, rank: int) -> None:  # noqa: ARG002 (one stream serves all targets)
         cuda.finish()
 
     def sync(self) -> None:
         cuda.finish()
 
     def free(self) -> None:
-        """Let go of the others' memory, then free one's own; collective."""
+        """Unmap the other ranks' memory, then free the local memory; collective."""
         cuda.finish()
         self._fabric.barrier()
         for opened in self._opened.values():

@@ -1,10 +1,10 @@
-"""Vectors on a GPU and an MPI library that knows host memory only: pinned staging.
+"""Staging of GPU vectors through pinned host memory, for MPI without GPU support.
 
-A vector is copied through a pinned buffer of its own, in chunks, so that the copy of
-the next chunk hides behind the transfer of this one. Nothing is handed to MPI before it
-is complete, and nothing is complete on the GPU before `flush`, `arrive` or `wait`
-returns. Buffers are made when a vector is first seen, from CuPy's pool of pinned
-memory, which the warm-up has filled.
+Each vector has its own pinned buffer and is copied in chunks, so that copying one chunk
+overlaps with transferring the previous one. A chunk is passed to MPI only after its
+copy has finished. Received data is valid on the GPU only after `flush`, `arrive` or
+`wait` returns. Buffers are allocated on first use from CuPy's pinned memory pool, which
+the warm-up has filled.
 """
 
 from collections.abc import Callable
@@ -26,17 +26,17 @@ if TYPE_CHECKING:
 
 
 Pair = tuple[NDArray[Any], NDArray[Any]]
-"""A pinned buffer, and the vector on the GPU that it stands for."""
+"""A pinned buffer and the GPU vector that it stages."""
 
 
 class Staging:
-    """Pinned buffers, one for every vector on the GPU that passes through."""
+    """A cache of pinned host buffers, one per staged GPU vector."""
 
     def __init__(self) -> None:
         self._buffers: dict[tuple[int, int, str], NDArray[Any]] = {}
 
     def __getitem__(self, x: NDArray[Any]) -> NDArray[Any]:
-        """Return the buffer of `x`, of its size and type."""
+        """Return the pinned buffer for `x`, with the same size and dtype."""
         key = address(x), x.nbytes, x.dtype.char
         if key not in self._buffers:
             self._buffers[key] = memory.pinned(x)
@@ -44,10 +44,9 @@ class Staging:
 
 
 class StagedMessages:
-    """`base.Messages` whose vectors may lie on a GPU; both ends must do the same.
+    """`base.Messages` that stages GPU vectors; both ends must stage in the same way.
 
-    A vector travels in as many messages as it has chunks. What lies on the host goes
-    as it is.
+    A GPU vector is sent as one message per chunk. Host vectors are sent directly.
     """
 
     def __init__(self, fabric: "MpiFabric") -> None:
@@ -61,7 +60,7 @@ class StagedMessages:
             self._messages.send(values, rank)
             return
         host = self._staging[values]
-        if host.ctypes.data in self._on_their_way:  # to another rank, and still whole
+        if host.ctypes.data in self._on_their_way:  # already staged for another rank
             for part in memory.chunks(values):
                 self._messages.send(host[part], rank)
             return
@@ -101,15 +100,15 @@ class StagedMessages:
 
 
 class MappedWindow:
-    """`base.VectorWindow` in host memory, whose own part the GPU computes on in place.
+    """`base.VectorWindow` in host memory that is mapped into the GPU's address space.
 
-    `local` is the window's memory as the GPU sees it. Transfers between ranks stay on
-    the host; where a vector on the GPU takes part in one, it is staged.
+    `local` is the device view of this rank's memory. Transfers between ranks use host
+    memory, so GPU vectors that take part in them are staged.
 
     Parameters
     ----------
     window : VectorWindow
-        Of the fabric below; freed with this one.
+        The underlying host window; freed together with this one.
     """
 
     def __init__(self, window: VectorWindow) -> None:
@@ -143,7 +142,7 @@ class MappedWindow:
         self._start(self._window.accumulate, values, rank, part)
 
     def _landing_of(self, out: NDArray[Any], rank: int) -> NDArray[Any]:
-        """Return where MPI shall write what goes to `out`; `flush` copies it there."""
+        """Return the host buffer that receives for `out`; `flush` copies it over."""
         if not on_gpu(out):
             return out
         host = self._staging[out]
@@ -157,9 +156,10 @@ class MappedWindow:
         rank: int,
         part: slice,
     ) -> None:
-        """Start a put or a sum, chunk after chunk where `values` are on the GPU.
+        """Start a put or accumulate, in chunks if `values` is on the GPU.
 
-        What is on its way to another rank is in its buffer, and still the same.
+        A vector that is already in flight to another rank cannot have changed, so its
+        staging buffer is reused without another copy.
         """
         if not on_gpu(values):
             operation(values, rank, part)
@@ -192,5 +192,5 @@ class MappedWindow:
 
 
 def _landing(host: NDArray[Any], out: NDArray[Any]) -> Callable[[], None]:
-    """Return what starts to copy what has arrived in `host` to the GPU."""
+    """Return a callback that starts copying `host` into `out` on the GPU."""
     return lambda: cuda.start_copy(host, out)

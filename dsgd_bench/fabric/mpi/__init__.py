@@ -1,1 +1,1 @@
-"""The measured fabric: windows, messages and threads of MPI."""
+"""The MPI fabric: RMA windows, messages and helper threads on real hardware."""

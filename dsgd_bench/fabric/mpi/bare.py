@@ -1,9 +1,8 @@
-"""What `bench` and `probe` compare with: averaging by hand, windows made otherwise.
+"""Raw-MPI baselines for `bench` and `probe`: averaging and ``MPI_Win_create`` windows.
 
-The pairwise averaging has no accounts, no spans, no retries, no checks, two ranks: what
-one would write for just this one exchange, in its best form. Everything that
-can be made before is: views, targets, buffers. The waiting side of a lock spins, as it
-has a core of its own.
+The pairwise averaging is an optimized special case for two ranks, without timers,
+counters, back-off or checks. Views, target specifications and buffers are prepared in
+advance. Locks busy-wait, since each rank has a dedicated core.
 """
 
 import time
@@ -17,12 +16,12 @@ from dsgd_bench.fabric.mpi.communicator import Communicator
 from dsgd_bench.fabric.mpi.counts import check_count
 
 POLL_SECONDS = 1e-3
-"""Between two polls of a rank that idles."""
+"""Interval between the polls of an idle rank."""
 
 
 @dataclass(frozen=True)
 class Block:
-    """Part of the model that is averaged at a time, as NumPy and as MPI see it."""
+    """A block of the model to average, as NumPy views and MPI buffer specifications."""
 
     ours: Array
     theirs: Array
@@ -32,14 +31,14 @@ class Block:
 
 
 class BareMean:
-    """Steps with the mean of all gradients, by the library's all-reduce.
+    """Raw-MPI baseline for an SGD step that averages gradients with an all-reduce.
 
     Parameters
     ----------
     comm : MPI.Intracomm
         All ranks.
     x : array of shape (dim,)
-        A model, for shape and type.
+        Template for the model's shape and dtype.
     """
 
     def __init__(self, comm: MPI.Intracomm, x: Array) -> None:
@@ -53,11 +52,11 @@ class BareMean:
         np.subtract(x, self._sum, out=x)
 
     def close(self) -> None:
-        """Do nothing: all memory is this rank's own."""
+        """Do nothing, since there are no MPI resources to free."""
 
 
 class BarePair:
-    """Two replicas, one per rank, in a window of ``MPI_Win_allocate``.
+    """Raw-MPI baseline for pairwise averaging in an ``MPI_Win_allocate`` window.
 
     Parameters
     ----------
@@ -94,7 +93,7 @@ class BarePair:
         comm.Barrier()
 
     def blocks(self, nbytes: int) -> list[Block]:
-        """Cut the model into blocks of at most `nbytes`, for `average`."""
+        """Split the model into blocks of at most `nbytes`, for `average`."""
         size, kind = self.memory.size, self._type
         length = max(1, nbytes // self.memory.itemsize)
         found = []
@@ -106,7 +105,7 @@ class BarePair:
         return found
 
     def average(self, blocks: list[Block]) -> None:
-        """x_0, x_1 <- (x_0 + x_1) / 2, moved by this rank, atomic at both ends."""
+        """Set x_0, x_1 <- (x_0 + x_1) / 2 with RMA, holding the locks of both ranks."""
         models, neighbor = self._models, self._neighbor
         self._lock(0)
         self._lock(1)
@@ -124,7 +123,7 @@ class BarePair:
         self._unlock(0)
 
     def step(self, g: Array, out: Array, lr: float) -> None:
-        """Average at once; then x <- x - lr g under the lock, and copy it to `out`."""
+        """Average in one block, then set x <- x - lr g under lock and copy to `out`."""
         self.average(self._whole)
         self._lock(self._rank)
         self._models.Sync()
@@ -156,19 +155,19 @@ class BarePair:
 
 
 def created(fabric: Communicator, nbytes: int, unit: int) -> MPI.Win:
-    """Make a window over memory of our own, by ``MPI_Win_create``; collective.
+    """Create a window over user memory with ``MPI_Win_create``; collective.
 
-    Libraries cannot map such memory into other ranks, so a target that computes keeps
-    them waiting even on the same node. Only the probe uses it, to show the difference.
+    Libraries cannot map such memory into other ranks, so RMA blocks on a busy target
+    even within a node. Only the probe uses this window, to show the difference.
     """
-    memory = np.zeros(nbytes, np.uint8)  # the window keeps it
+    memory = np.zeros(nbytes, np.uint8)  # the window holds a reference
     return MPI.Win.Create(memory, unit, comm=fabric.comm)
 
 
 def idle(comm: MPI.Intracomm) -> None:
-    """Wait for the other ranks almost asleep: no core, no memory traffic; collective.
+    """Wait in a sleeping barrier that uses almost no CPU or memory bandwidth.
 
-    The library is still entered every `POLL_SECONDS`, so a target keeps answering.
+    MPI is still called every `POLL_SECONDS`, so RMA to this rank makes progress.
     """
     request = comm.Ibarrier()
     while not request.Test():

@@ -1,4 +1,4 @@
-"""Forms of traffic in bare calls of MPI: no accounts, no checks, no helper thread."""
+"""Raw-MPI baselines of the communication patterns, without timers or helper threads."""
 
 from collections.abc import Callable, Sequence
 from math import inf
@@ -12,14 +12,14 @@ from dsgd_bench.fabric.mpi.counts import check_count
 
 
 class BareTraffic:
-    """Buffers and a window for every form in `dsgd_bench.fabric.traffic`.
+    """Raw-MPI implementations of the patterns in `dsgd_bench.fabric.traffic`.
 
     Parameters
     ----------
     comm : MPI.Intracomm
         At least two ranks; collective.
     nbytes : int
-        Of a model.
+        Model size in bytes.
     """
 
     def __init__(self, comm: MPI.Intracomm, nbytes: int) -> None:
@@ -27,7 +27,7 @@ class BareTraffic:
         self._comm = comm
         self._next, self._last = (comm.rank + 1) % comm.size, comm.size - 1
         self._before = (comm.rank - 1) % comm.size
-        # written once, so that they have pages of their own
+        # write the buffers once so that their pages are allocated
         self._out = np.full(nbytes // 4, 0.0, np.float32)
         self._into = [np.full_like(self._out, 0.0) for _ in range(2)]
         self._window = MPI.Win.Allocate(self._out.nbytes, 4, comm=comm)
@@ -36,7 +36,7 @@ class BareTraffic:
         self._window.Lock_all(MPI.MODE_NOCHECK)
 
     def calls(self, form: str) -> Callable[[], None]:
-        """Return what this rank does in a form of that name; collective to call."""
+        """Return the collective function that runs the pattern named `form`."""
         found: Callable[[], None] = getattr(self, "_" + form.replace("-", "_"))
         return found
 
@@ -76,7 +76,7 @@ class BareTraffic:
         self._comm.Allreduce(MPI.IN_PLACE, self._out, op=MPI.SUM)
 
     def _server(self) -> None:
-        """Two buffers in turns: a model is asked for while the one before arrives."""
+        """Send to the last rank, which receives with double buffering."""
         comm = self._comm
         if comm.rank != self._last:
             comm.Send(self._out, self._last)
@@ -103,25 +103,25 @@ def measure(
     warm_up: int = 1,
     enough: float = inf,
 ) -> dict[str, list[float]]:
-    """Time forms of traffic in turns, in random order; collective.
+    """Time communication patterns, interleaved in random order; collective.
 
     Parameters
     ----------
     fabric : Communicator
-        This rank, of at least two.
+        This rank's communicator, with at least two ranks.
     forms : sequence of str
-        Names out of `dsgd_bench.fabric.traffic.FORMS`.
+        Keys of `dsgd_bench.fabric.traffic.FORMS`.
     nbytes : int
-        Of a model.
+        Model size in bytes.
     iterations, warm_up : int
-        Samples of each form that count, and that come before.
+        Number of recorded samples and of warm-up samples per pattern.
     enough : float
-        Seconds after which no further samples are taken; one of each form always is.
+        Time budget in seconds. At least one sample of each pattern is always taken.
 
     Returns
     -------
     dict of str to list of float
-        Seconds of the slowest rank, the same on every rank.
+        The slowest rank's time for each sample, in seconds; identical on all ranks.
     """
     traffic = BareTraffic(fabric.comm, nbytes)
     found: dict[str, list[float]] = {form: [] for form in forms}

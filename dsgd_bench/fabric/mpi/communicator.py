@@ -1,7 +1,7 @@
-"""One rank of an MPI communicator: its number, which ranks are near, how it waits.
+"""MPI communicator wrapper with node locality and oversubscription-aware waiting.
 
-Where ranks share cores a waiting rank gives its core away, because spinning ranks keep
-the one that they wait for from running.
+On oversubscribed cores a waiting rank yields the CPU, because busy-waiting would keep
+the awaited rank from running.
 """
 
 import ctypes
@@ -15,25 +15,25 @@ from dsgd_bench.fabric.ledger import monotonic
 from dsgd_bench.host import cgroups, environment, identity, placement
 
 YIELD_SECONDS = 5e-3
-"""Seconds that a waiting rank on a shared core polls its request, yielding the core
-after each poll: a rank that wakes meanwhile runs at once."""
+"""Initial period in which a waiting rank on a shared core yields after each poll rather
+than sleeping. A rank that wakes up during this period can run immediately."""
 
 POLL_SECONDS, LONGEST_POLL_SECONDS = 0.2e-3, 20e-3
-"""Least and most seconds between two polls after that: then some rank is slow, and
-cores are needed.
+"""Minimum and maximum sleep between polls after `YIELD_SECONDS`. Such a long wait means
+that some rank is slow and needs the cores.
 
-Both `YIELD_SECONDS` and the least were measured with 16 ranks on 2 cores, 20 ms apart:
-against spinning in the library, or sleeping from the start, the mean step was 1 to 4 ms
-shorter.
+`YIELD_SECONDS` and the minimum were measured with 16 ranks on 2 cores, 20 ms apart. The
+mean step was 1 to 4 ms shorter than with busy-waiting in the library or with sleeping
+from the start.
 """
 
 POLL_SHARE = 0.01
-"""Share of the time already waited that passes until the next poll.
+"""Sleep between polls, as a fraction of the time already waited.
 
-Ranks that poll at the least interval all the time take cores from the one that they
-wait for: with 16 on 2 cores it worked half as fast. With a share of 0.02 or 0.05 it is
-hardly faster than with this one, and a barrier ends later by 10 % of the wait and more:
-it has several rounds, and each waits for a poll.
+Ranks that always poll at the minimum interval take CPU time from the awaited rank: with
+16 ranks on 2 cores it ran at half speed. A fraction of 0.02 or 0.05 barely speeds it up
+further, and delays a barrier by 10 % of the wait or more, because each of the barrier's
+rounds waits for a poll.
 """
 
 PROGRESS_DELAY_SECONDS = 1e-3
@@ -42,34 +42,34 @@ MPI. Most libraries need no progress within a node, so short waits avoid the cal
 
 
 class Communicator:
-    """What windows and messages need of a rank; `MpiFabric` is one with accounts.
+    """The per-rank state that windows and messages need; base class of `MpiFabric`.
 
     Parameters
     ----------
     comm : MPI.Intracomm
-        Ranks that take part; duplicated, so nothing else can interfere.
+        The participating ranks. It is duplicated to isolate the fabric's traffic.
 
     Attributes
     ----------
     comm : MPI.Intracomm
-        The duplicate.
+        The duplicated communicator.
     rank, size : int
-        The number of this rank, from 0, and how many there are.
+        This rank's zero-based index, and the number of ranks.
     near : frozenset of int
-        Ranks whose windows are plain memory for this one, itself among them.
+        Ranks whose windows are in shared memory with this rank, including itself.
     node_ranks : int
-        Ranks of this node.
+        Number of ranks on this node.
     node_cores : float
-        Cores that the ranks of this machine may use together.
+        Total number of cores available to the ranks on this machine.
     crowded : bool
-        Whether some of them share a core.
+        Whether those cores are oversubscribed.
     beats : int
-        Meetings that ended: a sign of life for the watchdog.
+        Number of completed waits and collectives; a heartbeat for the watchdog.
     """
 
     def __init__(self, comm: MPI.Intracomm) -> None:
         self.now = monotonic
-        # the library's collectives would spin while others still import
+        # blocking collectives would busy-wait while other ranks are still importing
         self._poll(comm.Ibarrier().Test)
         self.comm = comm.Dup()
         self.rank, self.size = self.comm.rank, self.comm.size
@@ -82,14 +82,14 @@ class Communicator:
 
     @property
     def library(self) -> str:
-        """Name and version of the MPI library, as it gives them."""
+        """The name and version that the MPI library reports."""
         return MPI.Get_library_version().partition("\n")[0].strip("\0 ")
 
     def claims_gpu(self) -> bool:
-        """Return whether the library claims that it takes vectors on a GPU.
+        """Return whether the MPI library reports that it is CUDA-aware.
 
-        By the standard's list of kinds of memory (MPI 4.1), or the older question that
-        MPICH and Open MPI answer, asked of the very file that is loaded.
+        This checks the memory allocation kinds of MPI 4.1, and then the older
+        ``MPIX_Query_cuda_support`` of MPICH and Open MPI in the loaded shared library.
         """
         if "cuda" in (self.comm.Get_info().get("mpi_memory_alloc_kinds") or ""):
             return True
@@ -99,9 +99,10 @@ class Communicator:
         return bool(ask())
 
     def _cores(self) -> tuple[float, bool]:
-        """Return how many cores this machine's ranks have, and whether some share one.
+        """Return this machine's usable cores and whether they are oversubscribed.
 
-        A machine is a running kernel: containers on one have names of their own.
+        A machine is identified by its running kernel, because containers on one machine
+        have different host names.
         """
         own = identity.kernel(), placement.cpus(), cgroups.quotas()
         here = [one for one in self.comm.allgather(own) if one[0] == own[0]]
@@ -111,9 +112,10 @@ class Communicator:
         return placement.usable(allowed, quotas), bool(shared) or emulated
 
     def _near(self, node: MPI.Comm) -> frozenset[int]:
-        """Return the ranks whose windows are plain memory here: those of this node.
+        """Return the ranks on this node, whose windows are in shared memory.
 
-        All of them for Intel MPI, whose one-sided requests fail tests of mpi4py.
+        With Intel MPI, return all ranks. This avoids its request-based RMA operations,
+        which fail mpi4py's tests.
         """
         if "Intel" in self.library:
             return frozenset(range(self.size))
@@ -123,7 +125,7 @@ class Communicator:
         )
 
     def pause(self, seconds: float) -> None:
-        """Sleep; with 0, only let another rank or thread have the core."""
+        """Sleep for `seconds`; with 0, only yield the core."""
         time.sleep(seconds)
 
     def barrier(self) -> None:
@@ -139,9 +141,9 @@ class Communicator:
         self.beats += 1
 
     def until(self, done: Callable[[], bool]) -> None:
-        """Wait until ``done()``, which others bring about by storing to memory.
+        """Wait until other ranks' writes to shared memory make ``done()`` true.
 
-        With a core of its own a rank never sleeps, as in `wait`: it would notice late.
+        As in `wait`, a rank with a dedicated core never sleeps, to avoid added latency.
 
         The awaited rank may be flushing a one-sided operation on this one, which MPI
         need not complete until the target enters the library. So the wait drives MPI
@@ -166,9 +168,10 @@ class Communicator:
         self.beats += 1
 
     def next_source(self, comm: MPI.Intracomm) -> int:
-        """Wait until a message is there to be received; return the rank that sent it.
+        """Wait for an incoming message and return its source, without receiving it.
 
-        A receive from any source would do, but MPICH 5.0.2 over UCX and TCP loses it.
+        A receive from ``MPI_ANY_SOURCE`` would be simpler, but MPICH 5.0.2 over UCX and
+        TCP loses the message.
         """
         status = MPI.Status()
         if not self.crowded:
@@ -179,7 +182,7 @@ class Communicator:
         return status.source
 
     def _poll(self, done: Callable[[], bool]) -> None:
-        """Poll until it is done: yield the core at first, then sleep ever longer."""
+        """Poll `done`, first yielding the core and then sleeping with back-off."""
         began = self.now()
         while not done():
             waited = self.now() - began
@@ -190,5 +193,5 @@ class Communicator:
 
 
 def poll_interval(waited: float) -> float:
-    """Return the seconds until the next poll of a rank that has `waited` so long."""
+    """Return the sleep before the next poll, after `waited` seconds of waiting."""
     return min(max(POLL_SECONDS, POLL_SHARE * waited), LONGEST_POLL_SECONDS)

@@ -1,8 +1,9 @@
-"""The measured fabric: MPI windows, collectives and threads, and their accounts.
+"""The MPI fabric: windows, collectives and threads, with time and traffic accounting.
 
-Windows come from ``MPI_Win_allocate`` and stay in one ``MPI_Win_lock_all`` epoch for
-life; operations complete by ``MPI_Win_flush``. ``MPI_Win_create`` or a lock around each
-operation would silently wait for a computing target (measured on MPICH and Open MPI).
+Windows are created by ``MPI_Win_allocate`` and stay in one ``MPI_Win_lock_all`` epoch
+for their lifetime; ``MPI_Win_flush`` completes operations. With ``MPI_Win_create`` or a
+lock per operation, RMA silently blocks on a busy target (measured on MPICH and Open
+MPI).
 """
 
 import pickle
@@ -34,16 +35,16 @@ from dsgd_bench.fabric.mpi.window import MpiVectorWindow, MpiWordWindow
 from dsgd_bench.host import energy, identity, network_counters, placement
 
 SWITCH_SECONDS = 1e-3
-"""Seconds a Python thread may keep the interpreter while another one wants it."""
+"""GIL switch interval: how long a thread may hold the GIL while another one waits."""
 
 ROUND_TRIPS = 50
-"""Messages there and back by which two clocks are compared."""
+"""Number of ping-pong round trips used to estimate a clock offset."""
 
 ABORT_DELAY_SECONDS = 0.2
-"""Seconds in which a launcher reads what a rank has printed before it ends the job."""
+"""Delay before an abort, so that the launcher can read the rank's output."""
 
 PROGRESS_PERIOD_SECONDS = 1e-3
-"""Seconds between two visits of the progress thread to the MPI library."""
+"""Interval between the progress thread's calls into the MPI library."""
 
 MIB = 2**20
 
@@ -57,14 +58,14 @@ THREAD_LEVELS = {
 
 @dataclass(frozen=True)
 class Transport:
-    """How vectors in host memory reach the other ranks of a node.
+    """The intra-node transport for vectors in host memory.
 
     Attributes
     ----------
     vectors : str
-        ``"shared"``, by loads and stores, or ``"mpi"``.
+        ``"shared"`` for loads and stores in shared memory, or ``"mpi"``.
     why : str
-        In a few words, what was found.
+        Short reason for the choice.
     """
 
     vectors: Literal["shared", "mpi"]
@@ -72,22 +73,22 @@ class Transport:
 
 
 def world() -> "MpiFabric":
-    """Return the fabric of all ranks that were started together."""
+    """Return a fabric over ``MPI_COMM_WORLD``."""
     return MpiFabric(MPI.COMM_WORLD)
 
 
 class MpiFabric(Communicator):
-    """One rank's way to the others over an MPI communicator.
+    """The fabric of one rank over an MPI communicator.
 
     Parameters
     ----------
     comm : MPI.Intracomm
-        Ranks that take part; duplicated, so nothing else can interfere.
+        The participating ranks. It is duplicated to isolate the fabric's traffic.
 
     Raises
     ------
     FabricError
-        If the MPI library cannot serve several threads.
+        If the MPI library does not provide ``MPI_THREAD_MULTIPLE``.
     """
 
     kind = "mpi"
@@ -123,33 +124,33 @@ class MpiFabric(Communicator):
     def average(self, x: Array) -> None:
         """Replace `x` by its mean over all ranks (``MPI_Allreduce``, in place).
 
-        Blocking, as AllReduce-SGD has it; and with 16 ranks on 2 cores 1 to 2 ms
-        quicker than the non-blocking form, which the library serves by other means.
+        The call is blocking, as in AllReduce-SGD. With 16 ranks on 2 cores it is 1 to
+        2 ms faster than the non-blocking call, which the library implements separately.
         """
         entered = self.now()
         self.sum(x)
         self.averaged(x, entered)
 
     def sum(self, x: Array) -> None:
-        """Replace `x` by its sum over all ranks; nothing is booked."""
+        """Replace `x` by its sum over all ranks, without updating the ledger."""
         check_count(x.size)
         self._begin_together(x.nbytes)
         self.comm.Allreduce(MPI.IN_PLACE, x, op=MPI.SUM)
 
     def _begin_together(self, nbytes: int) -> None:
-        """Wait for all ranks before a long collective between nodes.
+        """Synchronize the ranks before a large inter-node collective.
 
-        A rank that comes late finds links occupied by what the others have begun.
-        Without, an all-reduce of 4 MiB took a tenth longer on four hosts at 200 Mbit/s.
+        Otherwise a late rank finds the links occupied by the others' transfers. Without
+        the barrier, a 4 MiB all-reduce took 10 % longer on four hosts at 200 Mbit/s.
         """
         if nbytes >= MIB and len(self.near) < self.size:
             self.comm.Barrier()
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
-        """Send part k of `values` to rank k; part k of `out` is what that sent here.
+        """Send block k of `values` to rank k and receive its block in `out`.
 
-        Quicker than as many messages, as `all_gather` is: by a tenth between four hosts
-        at 200 Mbit/s, by half on one node.
+        Like `all_gather`, this is faster than the equivalent point-to-point messages:
+        by a tenth between four hosts at 200 Mbit/s, and by half on one node.
         """
         entered = self.now()
         check_count(values.size // self.size)
@@ -158,7 +159,7 @@ class MpiFabric(Communicator):
         self._met_others(values.nbytes, entered)
 
     def all_gather(self, values: NDArray[Any]) -> None:
-        """Send this rank's part of `values` to all, and receive theirs."""
+        """Gather every rank's block of `values` on all ranks, in place."""
         entered = self.now()
         check_count(values.size // self.size)
         self._begin_together(values.nbytes)
@@ -166,19 +167,19 @@ class MpiFabric(Communicator):
         self._met_others(values.nbytes, entered)
 
     def _met_others(self, nbytes: int, entered: float) -> None:
-        """Book a collective in which each other rank got one part of `nbytes`."""
+        """Record a collective that sent one block of `nbytes` to each other rank."""
         others = self.size - 1
         self.met(nbytes // self.size * others, entered, others)
 
     def averaged(self, x: Array, entered: float) -> None:
-        """Book a sum that was waited for since `entered`, and make it a mean."""
+        """Record an all-reduce entered at `entered` and scale the sum to a mean."""
         done = self.met(x.nbytes, entered)
         x *= 1 / self.size
         finish(x)
         self.ledger.training.update += self.now() - done
 
     def met(self, nbytes: int, entered: float, messages: int = 1) -> float:
-        """Book a collective of `nbytes` that was entered then; return when it ended."""
+        """Record a collective of `nbytes` entered at `entered`; return its end time."""
         done = self.now()
         self.beats += 1
         if self.size > 1:
@@ -188,27 +189,27 @@ class MpiFabric(Communicator):
         return done
 
     def averaging(self, x: Array) -> "_Averaging":
-        """Start the mean on entry (``MPI_Iallreduce``), finish it on exit."""
+        """Start averaging on entry (``MPI_Iallreduce``) and complete it on exit."""
         check_count(x.size)
         return _Averaging(self, x)
 
     def zeros_like(self, x: Array) -> Array:
-        """Make a vector of zeros like `x`."""
+        """Return a vector of zeros like `x`."""
         return np.zeros_like(x)
 
     def peers(self, x: Array) -> dict[int, Array]:
-        """Return `x` alone: nothing is shared here, see `fabric.mpi.node`."""
+        """Return only `x`; shared memory is provided by `fabric.mpi.node`."""
         return {self.rank: x}
 
     def reclaim(self) -> None:
-        """Do nothing: vectors of `zeros_like` are like any others here."""
+        """Do nothing, since `zeros_like` returns ordinary arrays."""
 
     def vectors(self, length: int, like: NDArray[Any]) -> MpiVectorWindow:
-        """Open a window of a vector of `length` zeros on every rank; collective."""
+        """Create a window with a zero vector of `length` on each rank; collective."""
         return MpiVectorWindow(self, length, like.dtype)
 
     def words(self, count: int) -> MpiWordWindow:
-        """Open a window of `count` control words on every rank; collective."""
+        """Create a window with `count` control words per rank; collective."""
         return MpiWordWindow(self, count)
 
     def messages(self) -> "MpiMessages":
@@ -220,18 +221,18 @@ class MpiFabric(Communicator):
         return MpiNotifications(self)
 
     def helper(self) -> "HelperThread":
-        """Make a thread that works while the training thread computes."""
+        """Create a helper thread that runs concurrently with the training thread."""
         return HelperThread()
 
     def mutex(self) -> AbstractContextManager[object]:
-        """Make a lock between this rank's threads."""
+        """Create a lock for this rank's threads."""
         return threading.Lock()
 
     def gather(self, value: object) -> list[Any]:
-        """Return the `value` of all ranks; pickles, so for the harness only.
+        """All-gather `value` using pickle; for the harness only.
 
-        mpi4py's own form spins where ranks share cores. Behind a barrier that does not,
-        it still took 1.7 times as long as this, with 24 ranks on 2 cores.
+        mpi4py's ``allgather`` busy-waits on oversubscribed cores. Even after a sleeping
+        barrier, it took 1.7 times as long as this method with 24 ranks on 2 cores.
         """
         own = np.frombuffer(pickle.dumps(value), np.uint8)
         sizes = np.zeros(self.size, np.int32)
@@ -242,11 +243,11 @@ class MpiFabric(Communicator):
         return [pickle.loads(part.data) for part in parts]
 
     def agree(self, value: T, rule: Callable[[list[T]], R]) -> R:
-        """Return what `rule` makes of the values of all ranks, on every rank."""
+        """All-gather `value` and return `rule` applied to the list, on every rank."""
         return rule(self.gather(value))
 
     def nodes(self) -> list[str]:
-        """Return every rank's host, by rank, two of one name made distinct."""
+        """Return each rank's host name, disambiguating hosts that share a name."""
         return identity.names(self._hosts)
 
     @cached_property
@@ -256,9 +257,9 @@ class MpiFabric(Communicator):
     def clock_offset(self) -> tuple[float, float]:
         """Return this rank's clock minus rank 0's, and its error; collective.
 
-        Where ranks share the kernel's monotonic clock nothing is measured. Else the
-        message of the shortest of `ROUND_TRIPS` tells, with half its round trip as the
-        error.
+        Ranks that share rank 0's monotonic kernel clock need no measurement. Each other
+        rank uses the fastest of `ROUND_TRIPS` ping-pongs with rank 0, and reports half
+        of that round-trip time as the error.
         """
         clocks = identity.clocks(self._hosts)
         offset = (0.0, 0.0)
@@ -295,10 +296,10 @@ class MpiFabric(Communicator):
         return offset, shortest / 2
 
     def start_progress(self, period: float = PROGRESS_PERIOD_SECONDS) -> None:
-        """Start a thread that enters MPI every `period` seconds, for computing targets.
+        """Start a progress thread that calls into MPI every `period` seconds.
 
-        Measured on three libraries, only such a thread makes a busy target answer
-        across nodes everywhere.
+        In measurements with three MPI libraries, only such a thread gave asynchronous
+        inter-node RMA progress on all of them.
         """
         if self._progress is None:
             self._progress = _ProgressThread(
@@ -306,9 +307,9 @@ class MpiFabric(Communicator):
             )
 
     def part(self, ranks: Collection[int]) -> "MpiFabric | None":
-        """Return a fabric of these `ranks`, or None on the others; collective.
+        """Return a fabric over `ranks`, or None on all other ranks; collective.
 
-        Closed by its owner, before this one.
+        The caller must close the new fabric before this one.
         """
         color = 0 if self.rank in ranks else MPI.UNDEFINED
         comm = self.comm.Split(color, self.rank)
@@ -319,7 +320,7 @@ class MpiFabric(Communicator):
         return fabric
 
     def describe(self) -> dict[str, Any]:
-        """Return what provenance wants to know about MPI; collective."""
+        """Return the MPI and placement details for provenance; collective."""
         known = self._hosts
         here = placement.here(identity.names(known)[self.rank])
         places = placement.arrange(self.gather(here))
@@ -335,10 +336,10 @@ class MpiFabric(Communicator):
         }
 
     def abort(self, status: int) -> None:
-        """End the whole job with exit `status`, whatever the other ranks do.
+        """Abort the whole job with exit code `status`.
 
-        What this rank has printed is passed on first: launchers that see a job abort
-        may drop what they have not read yet.
+        This rank's output is flushed first, followed by a short delay, because
+        launchers may discard unread output when a job aborts.
         """
         sys.stdout.flush()
         sys.stderr.flush()
@@ -359,16 +360,17 @@ class MpiFabric(Communicator):
         self.comm.Free()
 
     def leave(self) -> None:
-        """Close, and end MPI in this process; collective over all ranks of the job.
+        """Close the fabric and finalize MPI; collective over all ranks of the job.
 
-        At the exit of Python it would end by itself, where nothing watches any more.
+        Otherwise MPI would be finalized at interpreter exit, where a hang goes
+        undetected.
         """
         self.close()
         MPI.Finalize()
 
 
 class _Averaging:
-    """One all-reduce in flight; the array is lent from entry to exit."""
+    """A non-blocking all-reduce; the array must not be touched inside the block."""
 
     def __init__(self, fabric: MpiFabric, x: Array) -> None:
         self._fabric = fabric
@@ -394,7 +396,7 @@ class _Averaging:
 
 
 class _ProgressThread:
-    """Enters MPI on a communicator of its own, so that targets answer while busy."""
+    """A thread that drives RMA progress by probing a private communicator."""
 
     def __init__(
         self, comm: MPI.Intracomm, period: float, select_device: Callable[[], None]

@@ -1,11 +1,11 @@
-"""The helper thread of a rank: what `base.Helper` is where time is real."""
+"""The helper thread of the MPI fabric."""
 
 import threading
 from collections.abc import Callable
 
 
 class HelperThread:
-    """`base.Helper` as one thread that waits for work; made before the clock starts."""
+    """`base.Helper` backed by one persistent thread, started with the first task."""
 
     def __init__(self) -> None:
         self._work: Callable[[], None] | None = None

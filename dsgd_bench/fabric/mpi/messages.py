@@ -1,4 +1,4 @@
-"""Two-sided messages of the measured fabric."""
+"""Two-sided (point-to-point) messages of the MPI fabric."""
 
 from collections.abc import Callable, Sequence
 from itertools import zip_longest
@@ -12,7 +12,7 @@ from dsgd_bench.fabric.mpi.counts import check_count
 
 
 class MpiMessages:
-    """`base.Messages` on a communicator of its own, so nothing else can match."""
+    """`base.Messages` on a private communicator, so no other message can match."""
 
     def __init__(self, fabric: Communicator) -> None:
         self._fabric = fabric
@@ -32,12 +32,12 @@ class MpiMessages:
         self._receives.append(self._comm.Irecv(out, rank))
 
     def arrive(self, landings: Sequence[Callable[[], None] | None] = ()) -> None:
-        """Wait until all that is to be received is here, one message after the other.
+        """Wait for all posted receives, in order.
 
         Parameters
         ----------
         landings : sequence of callable or None
-            Called once the message of the same number is here; one per message.
+            One callback per message, called when that message has arrived.
         """
         for request, landing in zip_longest(self._receives, landings):
             self._fabric.wait(request)

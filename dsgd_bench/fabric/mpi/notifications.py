@@ -1,4 +1,4 @@
-"""Notifications of the measured fabric: one integer per message, found by probing."""
+"""Notifications of the MPI fabric: one integer per message, detected by probing."""
 
 from collections import deque
 
@@ -10,7 +10,7 @@ from dsgd_bench.fabric.mpi.communicator import Communicator, poll_interval
 
 
 class MpiNotifications:
-    """`base.Notifications` on a communicator of its own."""
+    """`base.Notifications` on a private communicator."""
 
     def __init__(self, fabric: Communicator) -> None:
         self._fabric = fabric

@@ -1,4 +1,4 @@
-"""Windows of the measured fabric: plain memory on one node, requests between nodes."""
+"""MPI RMA windows: shared memory within a node, request-based RMA between nodes."""
 
 from collections import deque
 from collections.abc import Callable
@@ -15,35 +15,35 @@ from dsgd_bench.fabric.mpi.counts import MAX_INT_COUNT, check_count
 from dsgd_bench.host import shared_memory
 
 LONG = 32 * 1024
-"""Bytes from which on a transfer to another node gets a request of its own."""
+"""Minimum size in bytes at which an inter-node transfer uses request-based RMA."""
 
 PIECE, PIECE_SECONDS = 256 * 1024, 5e-3
-"""Bytes of the first pieces that a long put goes in, and what one takes at least in the
-long run: shorter ones would cost more in calls than they spare others in waiting."""
+"""Initial chunk size of a large put in bytes, and the minimum time per chunk to which
+the size adapts. Shorter chunks cost more in calls than they save in queueing delay."""
 
 Making: TypeAlias = Callable[[Communicator, int, int], MPI.Win]
-"""Makes a window of so many bytes per rank, in units of so many; collective."""
+"""Collective window factory, given the bytes per rank and the displacement unit."""
 
 NONE: frozenset[int] = frozenset()
 
 
 def allocated(fabric: Communicator, nbytes: int, unit: int) -> MPI.Win:
-    """Make a window of memory that the library chooses: ranks of the node reach it."""
+    """Create a window with ``MPI_Win_allocate``, which can use shared memory."""
     return MPI.Win.Allocate(nbytes, unit, comm=fabric.comm)
 
 
 def shared(fabric: Communicator, nbytes: int, unit: int) -> MPI.Win:
-    """Make a window of memory that all ranks have mapped: they are on one node."""
+    """Create a shared-memory window; all ranks must be on one node."""
     return MPI.Win.Allocate_shared(nbytes, unit, comm=fabric.comm)
 
 
 def mapped(
     win: MPI.Win, rank: int, length: int, dtype: np.dtype[Any]
 ) -> NDArray[Any] | None:
-    """Return the vector of a rank where it lies; None if the library does not map it.
+    """Return a direct view of the vector of `rank`, or None if it is not mapped.
 
-    For a window over several nodes some raise an error then, and others, as MPI 4.1
-    has it, tell of a memory of 0 bytes.
+    For a window that spans several nodes, some libraries raise an error, while others
+    report a size of 0 bytes as MPI 4.1 specifies.
     """
     try:
         memory = np.asarray(win.Shared_query(rank)[0])
@@ -60,22 +60,22 @@ class MpiWindow:
     Parameters
     ----------
     fabric : Communicator
-        This rank; collective over all of them.
+        This rank's communicator. The constructor is collective over it.
     length : int
-        Elements per rank, zeros at first.
+        Number of elements per rank, initialized to zero.
     dtype : dtype
-        Of the elements.
+        Element type.
     making : callable
-        How the window is made, by default of memory that the library allocates.
+        Window factory; by default the library allocates the memory.
     reach : frozenset of int
-        Ranks whose part this one reads and writes where it lies; by default the
-        library carries everything.
+        Ranks whose memory this rank accesses directly. By default all transfers go
+        through MPI.
 
     Raises
     ------
     FabricError
-        If the library keeps two copies of a window's memory, or shared memory has no
-        room for it.
+        If the library uses the separate memory model (``MPI_WIN_SEPARATE``), or the
+        window does not fit into shared memory.
     """
 
     def __init__(
@@ -99,8 +99,8 @@ class MpiWindow:
         self._near = {rank: mapped(self._win, rank, length, dtype) for rank in reach}
         self.within_reach: Callable[[int], NDArray[Any] | None] = self._near.get
         self._type = MPI.Datatype.fromcode(dtype.char)
-        # Where a call takes a microsecond, a Python frame around it counts, and so
-        # does mpi4py's search for a buffer's type.
+        # These calls take about a microsecond, so an extra Python frame or mpi4py's
+        # lookup of the buffer's datatype would be significant.
         self.flush: Callable[[int], None] = self._win.Flush
         self._begun: dict[int, list[MPI.Request]] = {}
         self._piece = PIECE // dtype.itemsize
@@ -111,7 +111,7 @@ class MpiWindow:
         self._win.Lock_all(MPI.MODE_NOCHECK)
 
     def _check_room(self, nbytes: int) -> None:
-        """Refuse what shared memory cannot hold: its ranks would die of a bus error."""
+        """Reject a window too large for shared memory, which would cause SIGBUS."""
         ranks, left = self._fabric.node_ranks, shared_memory.left()
         if ranks > 1 and left is not None and left < ranks * nbytes:
             raise FabricError(
@@ -129,10 +129,11 @@ class MpiWindow:
             self._win.Put((values, self._type), rank, self._target(part))
 
     def _put_pieces(self, values: NDArray[Any], rank: int, place: int) -> None:
-        """Put a long vector in pieces, two at a time; return when two are left.
+        """Put a large vector in chunks, with two in flight; leave the last two pending.
 
-        Over TCP what another rank sends here, words and acknowledgments too, waits for
-        all that this one has begun to send there. With pieces it waits for two of them.
+        Over TCP, another rank's operations on this rank, including control words and
+        acknowledgments, wait behind all data already queued for that rank. Chunking
+        limits this head-of-line blocking to two chunks.
         """
         under_way: deque[MPI.Request] = deque()
         start, done = 0, self._fabric.now()
@@ -142,7 +143,7 @@ class MpiWindow:
             if len(under_way) == 2:
                 self._fabric.wait(under_way.popleft())
                 done, took = self._fabric.now(), self._fabric.now() - done
-                if took < PIECE_SECONDS:  # a faster network: fewer calls will do
+                if took < PIECE_SECONDS:  # a fast network allows larger chunks
                     self._piece *= 2
             under_way.append(self._win.Rput((piece, self._type), rank, target))
             start += piece.size
@@ -151,12 +152,12 @@ class MpiWindow:
 
     def _target(self, part: slice) -> tuple[int, int, MPI.Datatype]:
         count = part.stop - part.start
-        if count > MAX_INT_COUNT:  # inline, since a call would cost on every transfer
+        if count > MAX_INT_COUNT:  # inlined to avoid a call on every transfer
             check_count(count)
         return (part.start, count, self._type)
 
     def fetch(self, rank: int, part: slice, out: NDArray[Any]) -> None:
-        # MPI ignores the origin buffer of MPI_NO_OP, mpi4py wants one all the same
+        # MPI ignores the origin buffer of MPI_NO_OP, but mpi4py requires one
         self._win.Get_accumulate(out, out, rank, self._target(part), MPI.NO_OP)
 
     def accumulate(self, values: NDArray[Any], rank: int, part: slice) -> None:
@@ -168,10 +169,10 @@ class MpiWindow:
             self._win.Accumulate((values, self._type), rank, target, MPI.SUM)
 
     def _is_long(self, values: NDArray[Any], rank: int) -> bool:
-        """Tell whether a transfer to `rank` takes so long that it is waited for apart.
+        """Return whether a transfer to `rank` should use request-based RMA.
 
-        Inside a flush the library keeps other threads of this rank waiting, and over a
-        network that is as long as the transfer.
+        During a flush the library blocks this rank's other threads, and over a network
+        the flush lasts as long as the transfer.
         """
         return values.nbytes >= LONG and rank not in self._fabric.near
 
@@ -179,7 +180,7 @@ class MpiWindow:
         self._begun.setdefault(rank, []).append(request)
 
     def _flush_far(self, rank: int) -> None:
-        """Complete all operations on `rank`; wait for long ones as for messages."""
+        """Wait for the pending requests to `rank`, then flush it."""
         for request in self._begun.pop(rank, ()):
             self._fabric.wait(request)
         self._win.Flush(rank)
@@ -200,7 +201,7 @@ class MpiVectorWindow(MpiWindow):
         return self.memory
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
-        if rank in self._fabric.near:  # done at once, and without a request
+        if rank in self._fabric.near:  # completes immediately and needs no request
             self.get(rank, part, out)
             return partial(self.flush, rank)
         request = self._win.Rget((out, self._type), rank, self._target(part))
@@ -208,7 +209,7 @@ class MpiVectorWindow(MpiWindow):
 
 
 class MpiWordWindow(MpiWindow):
-    """`base.WordWindow`, parameters as for `MpiWindow`."""
+    """`base.WordWindow` on MPI, with parameters as for `MpiWindow`."""
 
     def __init__(
         self,
@@ -252,10 +253,10 @@ class MpiWordWindow(MpiWindow):
         return self._result.item()
 
     def _keep(self, *values: int) -> None:
-        """Make buffers of `values`: lock words take few of them, so they are kept."""
+        """Cache a buffer for each value; lock words take few distinct values."""
         for value in values:
             self._buffers[value] = (np.full(1, value, np.int64), 1, self._type)
 
     def rest(self, rank: int, index: int, seen: int, seconds: float) -> None:
-        del rank, index, seen  # it takes another try to know more
+        del rank, index, seen  # only another attempt can detect a change
         self._fabric.pause(seconds)

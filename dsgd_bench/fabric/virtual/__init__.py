@@ -1,1 +1,1 @@
-"""The simulated fabric: many ranks in one process, in virtual time."""
+"""The simulated fabric: many ranks in one process, in discrete-event virtual time."""

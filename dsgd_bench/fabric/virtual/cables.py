@@ -1,8 +1,8 @@
-"""A network given cable by cable: what they connect, and the shortest ways.
+"""Custom topologies given as a list of links, with shortest-path routing.
 
-A line "from,to,rate" is a cable that carries `rate` bit/s each way. Nodes are numbers,
-switches are names, and "0-15,leaf0,10e9" connects each of 16 nodes. Without a rate a
-cable is as fast as the port of a node, `far.rate`.
+A line "from,to,rate" defines a link with `rate` bit/s in each direction. Nodes are
+numbers and switches are names; "0-15,leaf0,10e9" gives each of 16 nodes its own link to
+leaf0. The default bandwidth is the NIC bandwidth, `far.rate`.
 """
 
 from collections import Counter, defaultdict
@@ -18,33 +18,33 @@ from dsgd_bench.spec.ranges import FASTEST, MOST_RANKS, SLOWEST
 from dsgd_bench.spec.table_layouts import CABLE_RATE, NODE
 
 KEY = "network.topology.cables"
-"""What sentences call the lines."""
+"""The configuration key that error messages cite."""
 
 End: TypeAlias = range | str
-"""Nodes, each with a cable of its own, or a switch."""
+"""One end of a link: a range of nodes, each with its own link, or a switch name."""
 
 
 class Cabling:
-    """Which switches and nodes the cables of a network connect.
+    """A validated graph of the links between nodes and switches.
 
     Parameters
     ----------
     network : NetworkSpec
-        One whose topology is of kind ``cables``.
+        A network whose topology is of kind ``cables``.
     ranks : int
-        How many there are.
+        Number of ranks.
 
     Attributes
     ----------
     ports : list of (str, float)
-        For every port of the nodes that these ranks need, the switch that its cable
-        leads to, and the cable's rate in bit/s.
+        For each NIC of the nodes in use, the switch that it connects to and the link's
+        bandwidth in bit/s.
 
     Raises
     ------
     ConfigError
-        If a line is no cable, or there twice, a node has not as many cables as ports,
-        or one cannot reach another.
+        If a line is malformed or duplicated, a node does not have one link per NIC, or
+        the nodes are not all connected.
     """
 
     def __init__(self, network: NetworkSpec, ranks: int) -> None:
@@ -61,11 +61,11 @@ class Cabling:
         self._check_ways()
 
     def way(self, source: int, target: int) -> list[tuple[str, str]]:
-        """Return the cables between switches on a shortest way from port to port.
+        """Return the switch-to-switch links on a shortest path between two NICs.
 
-        Where several switches are equally near, the number of the target decides, as in
-        a fat tree: each of its digits chooses at one switch, so that ports next to each
-        other are reached on different ways.
+        Ties are broken by the target's index, as in fat-tree routing. Each of its
+        mixed-radix digits selects the next hop at one switch, so that adjacent NICs are
+        reached over different paths.
         """
         (here, _), (there, _) = self.ports[source], self.ports[target]
         steps, digits = self._steps_to(there), target
@@ -78,13 +78,13 @@ class Cabling:
         return found
 
     def rate(self, cable: tuple[str, str]) -> float:
-        """Return the bit/s of a cable between two switches."""
+        """Return the bandwidth in bit/s of a link between two switches."""
         return self._cables[cable[0]][cable[1]]
 
     def fullest(self, pairs: Iterable[tuple[int, int]]) -> list[float]:
-        """Return the seconds per byte of messages that go at once from port to port.
+        """Return the seconds per byte of concurrent messages between pairs of NICs.
 
-        Each is as slow as the fullest of its cables between switches lets it be.
+        Each message is limited by the most congested switch link on its path.
         """
         ways = [self.way(*pair) for pair in pairs]
         count = Counter(cable for way in ways for cable in way)
@@ -119,7 +119,7 @@ class Cabling:
         self._cables[one][other] = self._cables[other][one] = rate
 
     def _attach(self, nodes: range, switch: str, rate: float) -> None:
-        """Connect each of some nodes with a switch."""
+        """Connect each node in `nodes` to a switch."""
         for node in nodes:
             self._nodes[node].append((switch, rate))
             if len(self._nodes[node]) > self._rails:
@@ -144,7 +144,7 @@ class Cabling:
         return found
 
     def _check_ways(self) -> None:
-        """Refuse ports that cannot reach each other, and switches that lead nowhere."""
+        """Reject disconnected NICs and dead-end switches."""
         first = self.ports[0][0]
         reached = self._steps_to(first)
         for port, (switch, _) in enumerate(self.ports):
@@ -162,10 +162,10 @@ class Cabling:
                 )
 
     def _steps_to(self, there: str) -> dict[str, int]:
-        """Return how many cables each switch is from `there`."""
+        """Return each switch's distance in hops from `there`."""
         if there not in self._steps:
             steps, due = {there: 0}, [there]
-            for switch in due:  # which grows meanwhile
+            for switch in due:  # breadth-first search; the list grows in the loop
                 for each in self._cables.get(switch, ()):
                     if each not in steps:
                         steps[each] = steps[switch] + 1
@@ -175,12 +175,12 @@ class Cabling:
 
 
 def _read(line: str) -> tuple[End, End, float]:
-    """Read "from,to,rate".
+    """Parse a line of the form "from,to,rate".
 
     Raises
     ------
     ConfigError
-        If it is not that.
+        If the line is malformed.
     """
     with suppress(ValueError):
         cells = line.replace(" ", "").split(",")
@@ -194,12 +194,12 @@ def _read(line: str) -> tuple[End, End, float]:
 
 
 def _end(word: str) -> End:
-    """Read an end of a cable.
+    """Parse one end of a link.
 
     Raises
     ------
     ValueError
-        If it has no nodes, or none that a trial could have.
+        If the node range is malformed, empty or beyond the maximum number of ranks.
     """
     if word[:1].isalpha():
         return user_table.label(word)

@@ -1,4 +1,4 @@
-"""Flows in virtual time: who waits for a message is woken when it has passed."""
+"""Integration of the flow model with the discrete-event scheduler."""
 
 from collections.abc import Sequence
 from heapq import heappop, heappush
@@ -10,35 +10,29 @@ from dsgd_bench.fabric.virtual.scheduler import Schedule
 
 
 class Carrier:
-    """Moves the flows of a world whenever one of them starts or ends.
-
-    Parameters
-    ----------
-    world : Schedule
-        The virtual time that they pass in.
-    """
+    """Advances a simulation's flows and wakes the greenlets that wait for them."""
 
     def __init__(self, world: Schedule) -> None:
         self._world = world
         self._flows = Flows()
         self._waiting: dict[Flow, list[Task]] = {}
-        self._due: list[float] = []  # when the greenlet below runs
+        self._due: list[float] = []  # scheduled wake-up times of `_task`
         self._task: Task | None = None
 
     def send(self, links: Sequence[Link], size: float, at: float) -> Flow:
-        """Let `size` bytes start over `links`, now or later; return their flow."""
+        """Start a flow of `size` bytes over `links`, now or later, and return it."""
         flow = self._flows.start(links, size, max(at, self._world.time))
         self._come_back()
         return flow
 
     def end(self, flow: Flow) -> float:
-        """Wait until a flow has ended; return when it did."""
+        """Wait until a flow has ended and return its end time."""
         if flow.ended == inf:
             self._world.park("waits for a transfer", self._waiting.setdefault(flow, []))
         return flow.ended
 
     def _come_back(self) -> None:
-        """See to it that the flows are looked at when something is due."""
+        """Schedule the carrier's greenlet for the next flow event."""
         time = self._flows.next
         if time == inf or (self._due and self._due[0] <= time):
             return

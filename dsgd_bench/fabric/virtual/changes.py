@@ -1,4 +1,4 @@
-"""How much is left of the rate of simulated ports: others use them, or it changes."""
+"""Time-varying bandwidth of simulated NICs: background traffic and recorded traces."""
 
 from bisect import bisect_right
 from collections.abc import Sequence
@@ -15,21 +15,21 @@ from dsgd_bench.spec.ranges import FASTEST, SLOWEST
 from dsgd_bench.spec.table_layouts import LATEST_SECONDS, NODE, RATE, SECONDS
 
 LATEST = LATEST_SECONDS
-"""Seconds; the time of day, counted from 1970, is later."""
+"""Largest accepted time in seconds; Unix timestamps exceed it."""
 
 
 class Crowd:
-    """Traffic of others: a pure function of (seed, port, period)."""
+    """Random background traffic, as a pure function of (seed, port, period)."""
 
     def __init__(self, spec: BackgroundSpec, seed: int) -> None:
         self._spec, self._seed = spec, seed
         self._draws: dict[int, rng.Draws] = {}
 
     def spell(self, port: int, time: float) -> tuple[float, float]:
-        """Return the share that is ours from a moment on, and until when it is."""
+        """Return the available bandwidth fraction at `time`, and when it expires."""
         length = self._spec.period
         period = int(time // length)
-        if (period + 1) * length <= time:  # rounded down at its very end
+        if (period + 1) * length <= time:  # rounding error at a period boundary
             period += 1
         return self._left(port, period), (period + 1) * length
 
@@ -41,20 +41,20 @@ class Crowd:
 
 
 class Rates:
-    """Rates of ports that were recorded, each from one moment to the next.
+    """Recorded NIC bandwidths, piecewise constant in time.
 
-    Before its first line a port is as fast as it can be, and its last one holds to the
-    end.
+    A node has its full bandwidth before its first entry, and its last entry applies
+    until the end of the run.
 
     Parameters
     ----------
     lines : sequence of str
-        "seconds,node,rate".
+        Entries of the form "seconds,node,rate".
 
     Raises
     ------
     ConfigError
-        If a line is not that.
+        If a line is malformed.
     """
 
     def __init__(self, lines: Sequence[str]) -> None:
@@ -66,16 +66,16 @@ class Rates:
 
     @property
     def first(self) -> float:
-        """When the first line begins; 0 if there is none."""
+        """The time of the earliest entry, or 0 if there is none."""
         return min((each[0] for each in self._moments.values()), default=0.0)
 
     @property
     def last(self) -> float:
-        """When the last line begins; 0 where nothing changes after the start."""
+        """The time of the latest entry, or 0 if there is none."""
         return max((each[-1] for each in self._moments.values()), default=0.0)
 
     def of(self, node: int, most: float) -> Changing | None:
-        """Return what is left of a port of `most` bit/s; None if it never changes."""
+        """Return the available fraction of `most` bit/s over time; None if constant."""
         return partial(self._spell, node, most) if node in self._moments else None
 
     def _spell(self, node: int, most: float, time: float) -> tuple[float, float]:
@@ -88,16 +88,16 @@ class Rates:
 def changes(
     network: NetworkSpec, seed: int, per_byte: Sequence[float]
 ) -> list[Changing | None]:
-    """Return what is left of every port over time; None for those that never change.
+    """Return each port's available bandwidth fraction over time; None if constant.
 
     Parameters
     ----------
     network : NetworkSpec
-        Has the traffic of others, and the rates that were recorded.
+        Provides the background traffic and the recorded bandwidths.
     seed : int
-        Of that traffic.
+        Seed of the background traffic.
     per_byte : sequence of float
-        Seconds that a byte takes through each port.
+        Serialization time of each port, in seconds per byte.
     """
     crowd = Crowd(network.background, seed) if network.background.probability else None
     rates = Rates(network.rates)
@@ -111,18 +111,18 @@ def changes(
 
 
 def _together(one: Changing, other: Changing, time: float) -> tuple[float, float]:
-    """Return what two changes leave together."""
+    """Return the product of two bandwidth fractions and the earlier expiry time."""
     (left, until), (more, end) = one(time), other(time)
     return left * more, min(until, end)
 
 
 def _read(line: str) -> tuple[float, int, float]:
-    """Read "seconds,node,rate".
+    """Parse a line of the form "seconds,node,rate".
 
     Raises
     ------
     ConfigError
-        If it is not that.
+        If the line is malformed.
     """
     with suppress(ValueError):
         seconds, node, rate = line.split(",")

@@ -1,25 +1,26 @@
-"""What a collective costs, round by round, on ranks that share ports.
+"""Round-by-round cost model of collectives, with contention for shared NICs.
 
-R. Thakur, R. Rabenseifner and W. Gropp, "Optimization of collective communication
-operations in MPICH", IJHPCA 19 (2005). With n ranks and m bytes an all-reduce is one of
+The algorithms follow R. Thakur, R. Rabenseifner and W. Gropp, "Optimization of
+collective communication operations in MPICH", IJHPCA 19 (2005). With n ranks and m
+bytes, the all-reduce algorithms are:
 
     ring                2 (n - 1) rounds of m / n bytes, always to the next rank
     recursive-doubling  log2 n rounds of m bytes, to partners 1, 2, 4, ... apart
     rabenseifner        a reduce-scatter by halving, m/2, m/4, ... bytes, then an
                         all-gather by doubling
 
-Where n is no power of two the last two fold the extra ranks into others before, and
-unfold them afterwards: two more rounds of m bytes. Adding up is not charged: memory is
-quicker than networks.
+If n is not a power of two, the last two algorithms first fold the extra ranks into
+others and return the result to them at the end, which adds two rounds of m bytes. The
+reduction arithmetic is treated as free, since memory is faster than the network.
 
-An all-gather of n parts of m / n bytes is one of
+The all-gather algorithms, for n blocks of m / n bytes, are:
 
     half-ring           n - 1 rounds of m / n bytes, always to the next rank
-    bruck               log2 n rounds, rounded up, of all that a rank has so far
+    bruck               ceil(log2 n) rounds, forwarding the blocks gathered so far
 
-and in an all-to-all each rank sends to all others
+The all-to-all algorithm is:
 
-    at-once             parts of m / n bytes
+    at-once             each rank sends m / n bytes to every other rank concurrently
 """
 
 from collections.abc import Iterator, Mapping
@@ -32,28 +33,28 @@ from numpy.typing import NDArray
 from dsgd_bench.fabric.virtual.cables import Cabling
 
 Round = tuple[NDArray[np.int64], NDArray[np.int64], float, int]
-"""Who sends, to whom, which share of the model, and how often in a row."""
+"""A round: source ranks, target ranks, fraction of the vector sent, and repetitions."""
 
 Collective = Literal["all-reduce", "all-gather", "all-to-all"]
-"""What all ranks do together."""
+"""The supported collective operations."""
 
 ALGORITHMS: dict[Collective, tuple[str, ...]] = {
     "all-reduce": ("ring", "recursive-doubling", "rabenseifner"),
     "all-gather": ("half-ring", "bruck"),
     "all-to-all": ("at-once",),
 }
-"""How each can be done."""
+"""The algorithms available for each collective."""
 
 DISTANCES = 64
-"""Distances between ranks at which cables of an all-to-all are looked at."""
+"""Maximum number of rank offsets sampled to estimate an all-to-all's link load."""
 
 ROUNDING = 1e-12
-"""Share of a time by which two that are equal may differ."""
+"""Relative tolerance within which two times count as equal."""
 
 
 @dataclass(frozen=True)
 class Priced:
-    """An algorithm of `ALGORITHMS`, and the seconds until each rank is done with it."""
+    """An algorithm from `ALGORITHMS` and each rank's time for it, in seconds."""
 
     algorithm: str
     seconds: NDArray[np.float64]
@@ -61,21 +62,21 @@ class Priced:
 
 @dataclass(frozen=True)
 class Links:
-    """What a round costs.
+    """The link parameters that determine the cost of a round.
 
     Attributes
     ----------
     nodes, ports : array of shape (size,)
-        Every rank's node, and the port by which it leaves that.
+        The node and the NIC of each rank.
     near : (float, float)
-        Seconds, and seconds per byte, of a message within a node.
+        Latency and seconds per byte of an intra-node message.
     seconds, per_byte : array of shape (size,)
-        The same of the port of every rank, for messages between nodes: the slower end
-        counts.
+        Latency and seconds per byte of each rank's NIC. The slower end determines the
+        cost of an inter-node message.
     wires : mapping of (int, int) to (float, float)
-        The same of slow pairs of ranks: what is later, and the least per byte.
+        Extra latency and minimum seconds per byte of each slow pair of ranks.
     cabling : Cabling, optional
-        Cables between switches, which messages of a round share.
+        Links between switches, which the messages of a round share.
     """
 
     nodes: NDArray[np.int64]
@@ -89,7 +90,7 @@ class Links:
     def cost(
         self, sources: NDArray[np.int64], targets: NDArray[np.int64], nbytes: float
     ) -> NDArray[np.float64]:
-        """Return the seconds of messages that go at once; those of a port share it."""
+        """Return the durations of concurrent messages that share NIC bandwidth."""
         nodes, ports = self.nodes, self.ports
         far = nodes[sources] != nodes[targets]
         count = int(ports.max()) + 1
@@ -113,9 +114,9 @@ class Links:
         )
 
     def all_pairs(self, nbytes: float) -> NDArray[np.float64]:
-        """Return the seconds in which each rank sends each other one so many bytes.
+        """Return each rank's time when all ranks send `nbytes` to every other rank.
 
-        All at once, so what matters is the link that most has to pass.
+        The messages are concurrent, so the most heavily loaded link sets the time.
         """
         size = len(self.nodes)
         here = np.bincount(self.nodes)[self.nodes]
@@ -132,9 +133,9 @@ class Links:
         return np.full(size, latency + nbytes * max(per_byte))
 
     def _fullest_cable(self, cabling: Cabling) -> float:
-        """Return the seconds per byte where each rank sends to all others.
+        """Return the seconds per byte of the busiest switch link in an all-to-all.
 
-        Of many ranks those at `DISTANCES` from each other stand for all.
+        With many ranks, the load is extrapolated from `DISTANCES` rank offsets.
         """
         size, ranks = len(self.nodes), np.arange(len(self.nodes))
         count = min(size - 1, DISTANCES)
@@ -148,16 +149,16 @@ class Links:
 
 
 def seconds(algorithm: str, nbytes: float, links: Links) -> NDArray[np.float64]:
-    """Return when each rank is done, if all start together.
+    """Return each rank's time for a collective that all ranks start together.
 
     Parameters
     ----------
     algorithm : str
-        One in `ALGORITHMS`.
+        An algorithm name from `ALGORITHMS`.
     nbytes : float
-        What each rank has at the end.
+        Size in bytes of each rank's result.
     links : Links
-        What a round costs.
+        The link parameters.
     """
     if algorithm == "at-once":
         return links.all_pairs(nbytes / len(links.nodes))
@@ -171,7 +172,7 @@ def seconds(algorithm: str, nbytes: float, links: Links) -> NDArray[np.float64]:
             after[targets] = np.maximum(after[targets], sent)
             took = after - done
             done = after
-            if np.ptp(took) <= ROUNDING * took[0]:  # then all later ones take as long
+            if np.ptp(took) <= ROUNDING * took[0]:  # steady state: extrapolate
                 done += (times - number - 1) * took[0]
                 break
     return done
@@ -206,7 +207,7 @@ def _rabenseifner(size: int) -> Iterator[Round]:
 
 
 def _folded(size: int, exchanges: list[tuple[int, float]]) -> Iterator[Round]:
-    """Yield the rounds among a power of two of ranks, the others folded into them."""
+    """Yield the rounds among 2**k ranks, with extra ranks folded in and out."""
     core = 2 ** _log(size)
     extra = np.arange(core, size)
     if len(extra):

@@ -1,4 +1,4 @@
-"""What work takes on simulated cores: gradients beside transfers, and copies."""
+"""Simulated CPU costs: contention between gradients and transfers, and copies."""
 
 from dsgd_bench.fabric.ledger import Spans, Updating
 from dsgd_bench.fabric.virtual.ports import per_byte
@@ -6,32 +6,32 @@ from dsgd_bench.fabric.virtual.scheduler import Schedule
 from dsgd_bench.fabric.virtual.shared_links import SharedInterconnect
 
 LOST_AT_MOST = 0.5
-"""Share of the time that transfers take from a gradient: two threads share a core."""
+"""Maximum fraction of CPU time lost to transfers, as when two threads share a core."""
 
 NEGLIGIBLE = 1e-3
-"""Share of a gradient's time that is not made up for any more."""
+"""Fraction of a gradient's time below which further lost time is ignored."""
 
 COPY = 0.5
-"""What a copy or a scaling takes of an update, which multiplies and then adds."""
+"""Cost of a copy or scaling relative to an update, which multiplies and then adds."""
 
 
 class SharedCores:
-    """A ``with`` block around a gradient, which makes up for the time lost in it.
+    """Context manager that prolongs a gradient by the CPU time lost to communication.
 
-    Every byte through the ports of a node costs computing time, which its ranks lose in
-    equal parts. Beside steady traffic of r bit/s per rank, a gradient of t seconds
-    takes t / (1 - r / `NetworkSpec.cpu_rate`).
+    Every byte through a node's NICs costs CPU time, split equally among its ranks. With
+    steady traffic of r bit/s per rank, a gradient of t seconds takes
+    t / (1 - r / `NetworkSpec.cpu_rate`).
 
     Parameters
     ----------
     world : Schedule
-        The virtual time.
+        The simulation's scheduler.
     network : SharedInterconnect
-        What moves the bytes.
+        The network that carries the traffic.
     rank : int
-        The one that computes.
+        The rank that computes the gradient.
     account : Spans
-        Where the time is booked, as computing: no measured rank can tell it from that.
+        The timers. Lost time counts as computation, as it would in a real measurement.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class SharedCores:
         self._since = self._passed = 0.0
 
     def _lost(self) -> float:
-        """Return the seconds that were lost since this was asked last."""
+        """Return the CPU seconds lost since the previous call."""
         since, before = self._since, self._passed
         self._since = now = self._world.time
         self._passed = self._network.passed(self._node, now)
@@ -61,9 +61,9 @@ class SharedCores:
 
 
 class Copying:
-    """A block of `Updating` that counts as `COPY` of a pass over the model.
+    """An `Updating` block that costs the fraction `COPY` of a pass over the model.
 
-    At the full price SWIFT, half of whose passes are such, was simulated too slow.
+    Half of SWIFT's passes are copies, so at full cost it would be simulated too slow.
     """
 
     def __init__(self, updating: Updating) -> None:

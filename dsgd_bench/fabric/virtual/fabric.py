@@ -1,20 +1,20 @@
-"""The simulated fabric: many ranks in one process, in virtual time, stricter than MPI.
+"""The simulated fabric: a discrete-event simulation of many ranks in one process.
 
-Ranks are greenlets over a heap of events: code that blocks on MPI blocks here, and
-while it does, others run. One seed gives one schedule; other seeds order simultaneous
-events differently and stretch every delay, so a thousand seeds are a thousand hostile
-networks. What MPI leaves undefined and usually forgives raises `FabricError` here:
+Each rank is a greenlet. Code that blocks under MPI also blocks here, while other ranks
+run. A seed determines the schedule; different seeds reorder simultaneous events and
+apply different jitter, so each seed tests another adversarial interleaving. In strict
+mode, misuse that MPI leaves undefined and often tolerates raises `FabricError`:
 
-- a buffer touched while it is lent to the fabric (receive buffers hold NaN meanwhile),
-- memory read through a window that was closed,
-- ranks that call different collectives, or leave while others wait in one,
-- a deadlock, with what every rank waits for.
+- touching the buffer of a pending operation (receive buffers hold NaN until then),
+- accessing a window after it was freed,
+- calling mismatched collectives, or exiting while other ranks wait in one,
+- a deadlock, which is reported with the state of each rank.
 
-One-sided transfers arrive in pieces, so a read without protection comes out torn.
+RMA transfers are delivered in pieces, so an unprotected read can be torn.
 
-Over an `Interconnect` the same ranks are priced, not tried: nothing is poisoned, torn
-or checked, so that thousands of them run on a laptop. Times are virtual and never share
-a table with measured ones.
+With an `Interconnect`, the simulator models cost instead of testing correctness. It
+skips poisoning, tearing and the expensive checks, so that thousands of ranks can run on
+a laptop. Times are virtual and must not be mixed with measured ones.
 """
 
 from collections.abc import Callable
@@ -48,7 +48,7 @@ from dsgd_bench.fabric.virtual.strict_window import (
 )
 
 GLANCE_SECONDS = 1e-6
-"""Seconds between two looks at what others store to memory."""
+"""Virtual polling interval of a wait on shared memory."""
 
 __all__ = [
     "HelperGreenlet",
@@ -60,7 +60,7 @@ __all__ = [
 
 
 class World(Schedule):
-    """The virtual time that `size` ranks share; see `Schedule` for its parameters."""
+    """A simulation of `size` ranks; see `Schedule` for the parameters."""
 
     def __init__(
         self,
@@ -73,18 +73,18 @@ class World(Schedule):
             network.carrier = Carrier(self)
 
     def run(self, work: Callable[["VirtualFabric"], Any]) -> list[Any]:
-        """Run ``work(fabric)`` as every rank; return what each returned, by rank.
+        """Run ``work(fabric)`` on every rank and return the results, ordered by rank.
 
         Raises
         ------
         FabricError
-            If the ranks break a rule of MPI, or wait for each other forever.
+            If the ranks violate MPI semantics, deadlock or livelock.
         """
         return self.run_ranks(lambda rank: work(VirtualFabric(self, rank)))
 
 
 class VirtualFabric(VirtualRank):
-    """One rank's way to the others in a `World`."""
+    """The fabric of one simulated rank in a `World`."""
 
     kind = "virtual"
     progress_running = False
@@ -102,11 +102,11 @@ class VirtualFabric(VirtualRank):
             account = self.ledger.training
             self.ledger.computing = SharedCores(world, network, rank, account)
         self.offsets = world.zeros
-        self.near = frozenset({rank})  # the others are as far as a network can be
+        self.near = frozenset({rank})  # all other ranks count as remote
         self.reach = frozenset(range(self.size) if world.network.one_node else {rank})
         self._shared: dict[int, list[Array]] = {}
         self._channels = 0
-        self._coding = 0.0  # seconds; an event for every part would be n^2 in a step
+        self._coding = 0.0  # seconds, batched: an event per block costs n^2 per step
         self.pause = world.sleep  # a zero pause still lets others run
 
     def now(self) -> float:
@@ -114,42 +114,42 @@ class VirtualFabric(VirtualRank):
         return self.world.time
 
     def _coded(self, codec: str, encoded: int, decoded: int) -> None:
-        """Add what a codec has taken to the pass over the model that is under way."""
+        """Add a codec's time to the current pass over the model."""
         network = self.world.network
         if isinstance(network, Interconnect):
             self._coding += network.coding(codec, encoded, decoded)
 
     def _update(self, passes: float) -> None:
-        """Let the time of passes over a model go by, and that of their codecs."""
+        """Sleep for `passes` passes over the model plus the accumulated codec time."""
         world, coding = self.world, self._coding
         self._coding = 0.0
         if isinstance(world.network, Interconnect):
             world.sleep(passes * world.network.update(self.rank, world.time) + coding)
 
     def average(self, x: Array) -> None:
-        """Replace `x` by its mean over all ranks, in place; everyone waits."""
+        """Average `x` over all ranks in place, with a blocking all-reduce."""
         with self.averaging(x):
             pass
 
     def averaging(self, x: Array) -> "_Averaging":
-        """Start the mean on entry, finish it on exit; `x` holds NaN in between."""
+        """Average `x` during a ``with`` block; in strict mode it holds NaN inside."""
         return _Averaging(self, x)
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
-        """Send part k of `values` to rank k; part k of `out` is what that sent here."""
+        """Send block k of `values` to rank k and receive its block in `out`."""
         n = self.size
         found = self._together("all-to-all", values.nbytes, values.reshape(n, -1))
         out.reshape(n, -1)[:] = found[:, self.rank]
 
     def all_gather(self, values: NDArray[Any]) -> None:
-        """Send this rank's part of `values` to all, and receive theirs."""
+        """Gather every rank's block of `values` on all ranks, in place."""
         parts = values.reshape(self.size, -1)
         parts[:] = self._together("all-gather", values.nbytes, parts[self.rank])
 
     def _together(
         self, kind: Collective, nbytes: int, own: NDArray[Any]
     ) -> NDArray[Any]:
-        """Let all ranks meet; return what they brought along, stacked by rank."""
+        """Run a collective and return all contributions, stacked by rank."""
         collective = _Collective(self, kind, nbytes, own)
         values, meeting = collective.end(), collective.meeting
         if meeting.result is None:
@@ -160,12 +160,12 @@ class VirtualFabric(VirtualRank):
         return cast(NDArray[Any], meeting.result)
 
     def until(self, done: Callable[[], bool]) -> None:
-        """Wait until ``done()``, which other ranks bring about in memory."""
+        """Wait until other ranks' writes to shared memory make ``done()`` true."""
         while not done():
             self.world.sleep(GLANCE_SECONDS)
 
     def zeros_like(self, x: Array) -> Array:
-        """Make a vector of zeros like `x`; collective where ranks reach each other."""
+        """Allocate zeros like `x`; collective if the ranks share memory."""
         if len(self.reach) == 1:
             return np.zeros_like(x)
         parts = self._side_by_side(x.size, x.dtype)
@@ -173,17 +173,17 @@ class VirtualFabric(VirtualRank):
         return parts[self.rank]
 
     def peers(self, x: Array) -> dict[int, Array]:
-        """Return the vectors of the ranks in reach that were made when `x` was."""
+        """Return the vectors that ranks in `reach` allocated together with `x`."""
         if len(self.reach) == 1:
             return {self.rank: x}
         return dict(enumerate(self._shared[id(x)]))
 
     def reclaim(self) -> None:
-        """Forget the vectors of `zeros_like`."""
+        """Release the `zeros_like` vectors."""
         self._shared.clear()
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
-        """Open a window of a vector of `length` zeros on every rank; collective."""
+        """Create a window with a zero vector of `length` on each rank; collective."""
         parts = self._side_by_side(length, like.dtype)
         network = self.world.network
         if isinstance(network, Interconnect):
@@ -191,7 +191,7 @@ class VirtualFabric(VirtualRank):
         return StrictVectorWindow(self, parts, network)
 
     def words(self, count: int) -> WordWindow:
-        """Open a window of `count` control words on every rank; collective."""
+        """Create a window with `count` control words per rank; collective."""
         parts = self._side_by_side(count, np.int64)
         network = self.world.network
         if isinstance(network, Interconnect):
@@ -199,7 +199,7 @@ class VirtualFabric(VirtualRank):
         return StrictWordWindow(self, parts, network)
 
     def _side_by_side(self, length: int, dtype: DTypeLike) -> list[NDArray[Any]]:
-        """Return zeros for all ranks, by rank: parts of one array, near each other."""
+        """Return a zero vector for each rank, as adjacent slices of one array."""
         meeting = self.meet("window", length)
         lengths = self.finish(meeting)
         if meeting.result is None:
@@ -218,19 +218,19 @@ class VirtualFabric(VirtualRank):
         return VirtualNotifications(self)
 
     def helper(self) -> "HelperGreenlet":
-        """Make a greenlet that works while the training one computes."""
+        """Create a helper greenlet that runs concurrently with training."""
         return HelperGreenlet(self.world)
 
     def mutex(self) -> "Mutex":
-        """Make a lock between this rank's greenlets."""
+        """Create a lock for this rank's greenlets."""
         return Mutex(self.world)
 
     def gather(self, value: object) -> list[Any]:
-        """Return the `value` of all ranks: one list for all, not to be changed."""
+        """All-gather `value` into a list that all ranks share and must not modify."""
         return self.agree(value, list)
 
     def agree(self, value: T, rule: Callable[[list[T]], R]) -> R:
-        """Return what `rule` makes of the values of all ranks; computed once."""
+        """All-gather `value` and return `rule` applied to the list, computed once."""
         meeting = self.meet("gather", value)
         values = self.finish(meeting)
         if meeting.result is None:
@@ -238,7 +238,7 @@ class VirtualFabric(VirtualRank):
         return cast(R, meeting.result[0])
 
     def nodes(self) -> list[str]:
-        """Return one name for all: there is one node."""
+        """Return the same host name for every rank."""
         return ["virtual"] * self.size
 
     def clock_offset(self) -> tuple[float, float]:
@@ -246,30 +246,30 @@ class VirtualFabric(VirtualRank):
         return (0.0, 0.0)
 
     def start_progress(self) -> None:
-        """Nothing to start: transfers progress by themselves."""
+        """Do nothing; the network model determines RMA progress."""
 
     @property
     def broken(self) -> bool:
-        """Whether some rank failed, so that no collective can end any more."""
+        """Whether a rank has failed, so that collectives can no longer complete."""
         return self.world.broken
 
     def close(self) -> None:
-        """Nothing to give back."""
+        """Do nothing; there are no resources to free."""
 
 
 class _Collective:
-    """One collective of a rank, from the moment at which it takes part.
+    """One rank's part in a collective, which the constructor enters.
 
     Parameters
     ----------
     fabric : VirtualFabric
-        This rank's.
+        This rank's fabric.
     kind : str
-        What all ranks do.
+        The collective operation.
     nbytes : int
-        What every rank has at the end.
+        Size in bytes of each rank's result.
     values : array
-        What this rank brings along.
+        This rank's contribution.
     """
 
     def __init__(
@@ -284,13 +284,13 @@ class _Collective:
             self._depart()
 
     def _price(self, entered: float) -> tuple[float, float]:
-        """Return the seconds for which links are occupied, and the latency on top."""
+        """Return the serialization time and the additional latency, in seconds."""
         fabric, network = self._fabric, self._fabric.world.network
         size = self.nbytes * network.scale
         return network.collective(self._kind, size, fabric.rank, entered)
 
     def _depart(self) -> None:
-        """Send the values on their way over shared links: all ranks are there."""
+        """Start the collective's flows, once all ranks have entered."""
         fabric, network = self._fabric, self._fabric.world.network
         if fabric.size > 1 and isinstance(network, SharedInterconnect):
             self.meeting.passage = network.start_collective(
@@ -298,7 +298,7 @@ class _Collective:
             )
 
     def end(self) -> dict[int, NDArray[Any]]:
-        """Wait until it is over; return what all ranks brought along."""
+        """Wait for completion and return the contributions of all ranks."""
         fabric, meeting = self._fabric, self.meeting
         entered = fabric.now()
         with fabric.world.in_call(fabric.rank):
@@ -316,7 +316,7 @@ class _Collective:
 
 
 class _Averaging:
-    """One all-reduce in flight; the array holds NaN from entry to exit."""
+    """A non-blocking all-reduce; in strict mode the array holds NaN until exit."""
 
     def __init__(self, fabric: VirtualFabric, x: Array) -> None:
         self._fabric = fabric
@@ -351,5 +351,5 @@ class _Averaging:
         if fabric.size > 1:
             fabric.ledger.traffic.sent(self._collective.nbytes)
             fabric.ledger.traffic.received(self._collective.nbytes)
-        with fabric.ledger.copying:  # of the sum, the mean
+        with fabric.ledger.copying:  # models scaling the sum to the mean
             np.copyto(x, meeting.result)

@@ -1,13 +1,13 @@
-"""Messages that share links side by side: each gets its fair part of every link.
+"""Max-min fair bandwidth allocation for concurrent flows over shared links.
 
-A message is a flow of bytes with a rate. Rates are max-min fair: no flow can be faster
-without slowing down one that is no faster than it (D. Bertsekas and R. Gallager, "Data
-Networks", 2nd edition, section 6.5.2). Long TCP connections behave nearly so. A flow
-that starts or ends changes the rates of those that it shares links with, of those that
-share links with these, and so on, and of no others.
+Each message is a flow of bytes. Rates are max-min fair: no flow can speed up without
+slowing a flow with an equal or lower rate (D. Bertsekas and R. Gallager, "Data
+Networks", 2nd edition, section 6.5.2). This approximates long-lived TCP connections.
+When a flow starts or ends, only the rates of flows that are connected to it through
+shared links, directly or indirectly, can change.
 
-Nothing here knows ranks or virtual time, see `carrier`: who uses `Flows` asks when
-something is due next, and lets it `advance` then.
+This module is independent of ranks and the scheduler. The caller (see `carrier`) reads
+the time of the next event from `Flows` and calls `advance` at that time.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -16,30 +16,30 @@ from math import inf
 from typing import TypeAlias
 
 Changing: TypeAlias = Callable[[float], tuple[float, float]]
-"""Takes a moment; returns the share of a link's rate that is left, and until when."""
+"""Maps a time to the available fraction of a link's bandwidth and its expiry time."""
 
 
 class Link:
-    """What flows share: one direction of a cable, or the port behind both.
+    """A capacity shared by flows: one direction of a link, or a NIC's duplex limit.
 
     Attributes
     ----------
     rate : float
-        Bytes per second.
+        Bandwidth in bytes per second.
     crowded : float
-        Share of the rate that is left where several flows meet.
+        Fraction of the bandwidth that remains when several messages contend.
     changing : callable, optional
-        The share that is left over time.
+        The available fraction of the bandwidth as a function of time.
     flows : dict of Flow to int
-        Flows that cross it now, in the order of their start, with so many messages.
+        Active flows in order of their start, each with its number of messages.
     messages : int
-        Of all these flows.
+        Total number of messages in the active flows.
     looked_at : float
-        When its next change of rate is looked at.
+        Time of the scheduled event for the next bandwidth change.
     carried : float
-        Bytes of the flows that have ended.
+        Total bytes of the completed flows.
     room, waiting : float, int
-        While rates are shared out: bytes per second that are left, and for how many.
+        During allocation, the remaining bandwidth and the messages without a rate yet.
     """
 
     def __init__(
@@ -52,11 +52,11 @@ class Link:
         self.messages = self.waiting = 0
 
     def capacity(self, messages: int) -> float:
-        """Return the bytes per second of so many messages together."""
+        """Return the total bytes per second available to concurrent `messages`."""
         return self.rate if messages < 2 else self.rate * self.crowded
 
     def passed(self, now: float) -> float:
-        """Return the bytes that have crossed it until `now`."""
+        """Return the bytes that have crossed the link up to `now`."""
         passed = self.carried
         for flow, count in self.flows.items():
             passed += count * (flow.size - flow.left + flow.rate * (now - flow.since))
@@ -64,22 +64,22 @@ class Link:
 
 
 class Flow:
-    """Bytes on their way: a message, or several of one size that go in step.
+    """A transfer of one message, or of several equal-sized messages in lockstep.
 
     Attributes
     ----------
     links : dict of Link to int
-        All that it crosses, with so many messages; without any it takes no time.
+        The links crossed, each with its message count. With none, the flow is instant.
     size, left : float
-        Bytes of a message, and those that had not passed at the time `since`.
+        Bytes per message, and the bytes that remained at the time `since`.
     rate : float
-        Bytes per second from then on.
+        Bytes per second from the time `since`.
     ended : float
-        When the last byte passed; infinity before.
+        Completion time; infinity until the flow ends.
     number, shared : int
-        The event that is its next one, and the sharing that gave it its rate.
+        Sequence numbers of its next event and of the allocation that set its rate.
     then : Flow or None
-        What starts when it ends.
+        The flow that starts when this one ends.
     """
 
     def __init__(self, links: dict[Link, int], size: float) -> None:
@@ -91,18 +91,18 @@ class Flow:
 
 
 class Passage:
-    """An operation whose bytes are under way: when it is done is known at their end.
+    """An in-flight operation whose completion time is known only when its flows end.
 
     Attributes
     ----------
     flows : tuple of Flow
-        What must have passed.
+        The flows that must end.
     wait : callable
-        Waits until a flow has ended, and returns when it did.
+        Blocks until a flow has ended and returns its end time.
     after : float
-        Seconds from then on until the operation is done.
+        Seconds from the end of the last flow to the completion of the operation.
     least : float
-        The moment before which it is not done in any case.
+        Earliest possible completion time.
     """
 
     def __init__(
@@ -115,40 +115,40 @@ class Passage:
         self.flows, self.wait, self.after, self.least = flows, wait, after, least
 
     def end(self) -> float:
-        """Wait until all has passed; return when the operation is done."""
+        """Wait for all flows and return the operation's completion time."""
         return max(max(map(self.wait, self.flows)) + self.after, self.least)
 
 
 When: TypeAlias = float | Passage
-"""When an operation is done: a moment, or what has to be waited for to know it."""
+"""A completion time, or a `Passage` that yields one when waited for."""
 
 
 def moment(when: When | None) -> float:
-    """Return when something is done that has begun; wait until that is known."""
+    """Return the completion time of an operation, blocking until it is known."""
     return when.end() if isinstance(when, Passage) else when or 0.0
 
 
 class Flows:
-    """All flows that are under way."""
+    """The active flows and the queue of their events."""
 
     def __init__(self) -> None:
         self._events: list[tuple[float, int, Flow | Link]] = []
         self._number = self._sharings = 0
-        self._busy = 0  # links that flows cross
+        self._busy = 0  # number of links with active flows
 
     @property
     def next(self) -> float:
-        """When `advance` has something to do; infinity if nothing is under way."""
+        """The time of the next event, or infinity if there is none."""
         return self._events[0][0] if self._events else inf
 
     def start(self, links: Sequence[Link], size: float, at: float) -> Flow:
-        """Let `size` bytes start over `links`, at a moment that is not over yet."""
+        """Start a flow of `size` bytes over `links` at time `at`, now or later."""
         flow = Flow(dict.fromkeys(links, 1), size)
         self._expect(at, flow)
         return flow
 
     def advance(self, now: float) -> list[Flow]:
-        """Do what is due until `now`; return the flows that ended, in their order."""
+        """Process events up to `now` and return the flows that ended, in order."""
         ended = []
         events = self._events
         while events and (time := events[0][0]) <= now:
@@ -157,7 +157,7 @@ class Flows:
                 _, number, due = heappop(events)
                 if isinstance(due, Link):
                     changed[due] = 0
-                elif number == due.number:  # else its rate has changed since
+                elif number == due.number:  # otherwise a rate change made it obsolete
                     changed.update(due.links)
                     if self._started_or_over(due, time):
                         ended.append(due)
@@ -171,7 +171,7 @@ class Flows:
         heappush(self._events, (time, self._number, due))
 
     def _started_or_over(self, flow: Flow, now: float) -> bool:
-        """Put a flow on its links, or take it off if it was there; return if it was."""
+        """Activate a new flow or remove an active one; return whether it ended."""
         if flow.rate == 0.0 and flow.links:
             for link, count in flow.links.items():
                 self._busy += not link.flows
@@ -189,7 +189,7 @@ class Flows:
         return True
 
     def _share(self, changed: Iterable[Link], now: float) -> None:
-        """Give flows their rates anew that feel a change of these links."""
+        """Recompute the rates of all flows affected by a change on these links."""
         parts: list[tuple[float, int, Link]] = []
         for link in _connected(changed, self._busy):
             link.waiting = link.messages
@@ -204,11 +204,12 @@ class Flows:
         self._fill(parts, now)
 
     def _fill(self, parts: list[tuple[float, int, Link]], now: float) -> None:
-        """Give the flows of some links their max-min fair rates.
+        """Assign max-min fair rates by progressive filling.
 
-        The link whose flows would get least gives each of them the same; what they take
-        is gone from their other links, and so on. `parts` has what a flow would get of
-        each link. That never shrinks, so an old part is only looked at too early.
+        The link with the smallest fair share gives that rate to each of its flows.
+        Their usage is subtracted from their other links, and the process repeats.
+        `parts` holds each link's fair share. Shares never decrease, so a stale heap
+        entry is merely examined early and then updated.
         """
         self._sharings += 1
         heapify(parts)
@@ -235,10 +236,10 @@ class Flows:
 
 
 def _connected(links: Iterable[Link], busy: int) -> list[Link]:
-    """Return those of these links that have flows, and all that these lead to.
+    """Return the active links that are connected to `links` through flows.
 
-    Once all `busy` links are found, the other flows lead to no further one: where each
-    worker sends to all, thousands need not be looked at.
+    The search stops once all `busy` links have been found, which avoids visiting
+    thousands of flows under all-to-all traffic.
     """
     due = [link for link in links if link.flows]
     found = dict.fromkeys(due)

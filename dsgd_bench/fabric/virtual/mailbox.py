@@ -1,4 +1,4 @@
-"""What two-sided messages are while no rank has them: letters, requests, boxes."""
+"""Matching of simulated two-sided messages with posted receives."""
 
 from collections import defaultdict, deque
 from collections.abc import Iterable
@@ -11,30 +11,30 @@ from numpy.typing import NDArray
 from dsgd_bench.fabric.virtual.flows import When
 
 Task: TypeAlias = greenlet
-"""A rank, or the communication thread of one."""
+"""The greenlet of a rank or of its communication thread."""
 
 ANYBODY = -1
-"""Source of a request that takes any rank's letter."""
+"""Wildcard source of a receive, like ``MPI_ANY_SOURCE``."""
 
 
 @dataclass(eq=False)
 class Letter:
-    """One message under way.
+    """A message in flight.
 
     Attributes
     ----------
     source, target : int
-        Whose it is, and for whom.
+        Sending and receiving rank.
     values : array
-        What it was when it was sent.
+        Copy of the payload, taken at send time.
     size : float
-        Its bytes on the wire.
+        Size on the wire in bytes.
     announced : float
-        When the target knows of it: letters are taken in that order.
+        Time at which the target learns of the message; determines the matching order.
     may_leave : bool
-        Whether it was asked for, or is kept by the library until it is.
+        Whether the send can complete, because it is eager or its receive was posted.
     left, arrives : float or Passage, optional
-        When it has left its sender, and when it is there; None before it started.
+        Departure and arrival time; None until the transfer starts.
     """
 
     source: int
@@ -50,7 +50,7 @@ class Letter:
 
 @dataclass(eq=False)
 class Request:
-    """One receive that was posted, and the letter it gets."""
+    """A posted receive and the message that it matched."""
 
     source: int
     letter: Letter | None = None
@@ -59,11 +59,11 @@ class Request:
 
 @dataclass
 class Box:
-    """What one rank was sent and has not asked for, and what it asked for.
+    """The unexpected-message queues and posted-receive queues of one rank.
 
-    No request waits here that could have a letter that waits here, so whatever is new
-    meets one other at most. Both wait by source: where all send to all, thousands are
-    under way, and looking through them for every message took nearly all of the time.
+    No queued receive matches a queued message, so each new entry matches at most one
+    existing entry. Both are queued by source, because all-to-all traffic has thousands
+    of messages in flight and a linear search would dominate the run time.
     """
 
     letters: dict[int, deque[tuple[float, int, Letter]]] = field(
@@ -76,7 +76,7 @@ class Box:
     count: int = 0
 
     def put(self, letter: Letter) -> Request | None:
-        """Hand a letter to the first request that may have it; else keep it."""
+        """Return the first receive that matches `letter`, or queue the message."""
         self.count += 1
         request: Request | None = _taken(self.requests, (letter.source, ANYBODY))
         if request is None:
@@ -85,7 +85,7 @@ class Box:
         return request
 
     def ask(self, request: Request) -> Letter | None:
-        """Hand a request the letter that was announced first; else keep it."""
+        """Return the earliest message that matches `request`, or queue the receive."""
         self.count += 1
         anybody = request.source == ANYBODY
         sources = self.letters if anybody else (request.source,)
@@ -95,17 +95,17 @@ class Box:
         return letter
 
     def sources(self) -> list[int]:
-        """Return whose letters wait, once per letter."""
+        """Return the source rank of each unmatched message."""
         return [source for source, waiting in self.letters.items() for _ in waiting]
 
 
 def _taken(waiting: dict[int, deque[Any]], sources: Iterable[int]) -> Any:
-    """Take what is first in the queues of some sources; None if nothing waits there."""
+    """Pop the earliest entry from the queues of `sources`; None if all are empty."""
     filled = [source for source in sources if source in waiting]
     if not filled:
         return None
     source = min(filled, key=lambda source: waiting[source][0])
     *_, found = waiting[source].popleft()
     if not waiting[source]:
-        del waiting[source]  # empty ones of all pairs of ranks would fill the memory
+        del waiting[source]  # empty queues for all rank pairs would exhaust memory
     return found

@@ -1,8 +1,8 @@
-"""Two-sided messages in virtual time, stricter than MPI.
+"""Simulated two-sided messages, with stricter semantics than MPI.
 
-A message is done once it has crossed the network and its receive was posted: code that
-counts on the library to keep what no rank has asked for ends in a deadlock, by name.
-Only simulated networks keep short ones, as libraries do.
+A send completes only after the message has crossed the network and its receive has been
+posted. Code that relies on MPI buffering therefore fails with a reported deadlock. Only
+an `Interconnect` sends short messages eagerly, as real libraries do.
 """
 
 from typing import Any
@@ -24,13 +24,13 @@ class VirtualMessages:
     fabric : VirtualRank
         This rank.
     channel : int
-        Number of the channel, the same on every rank.
+        Channel number, identical on all ranks.
     """
 
     def __init__(self, fabric: VirtualRank, channel: int) -> None:
         self._fabric, self._world = fabric, fabric.world
         boxes = fabric.world.boxes
-        if channel not in boxes:  # the first of the ranks makes them for all
+        if channel not in boxes:  # the first rank creates the mailboxes of all ranks
             boxes[channel] = [Box() for _ in range(fabric.size)]
         self._boxes = boxes[channel]
         self._mine = self._boxes[fabric.rank]
@@ -44,13 +44,13 @@ class VirtualMessages:
         self._send(words, rank, words.nbytes)
 
     def _send(self, values: NDArray[Any], rank: int, size: float) -> None:
-        """Start sending what has `size` bytes on the wire."""
+        """Start sending a message that has `size` bytes on the wire."""
         box, network = self._boxes[rank], self._world.network
         letter = Letter(self._fabric.rank, rank, values.copy(), size, self._world.time)
         letter.may_leave = network.keeps(size)
         if letter.may_leave or not network.on_request:
             self._carry(letter)
-        last = box.last_arrival  # none overtakes another of its sender
+        last = box.last_arrival  # messages from one sender are non-overtaking
         if isinstance(letter.arrives, float):
             letter.announced = letter.arrives = max(letter.arrives, last[letter.source])
         else:
@@ -61,7 +61,7 @@ class VirtualMessages:
             self._hand_over(letter, request)
 
     def _carry(self, letter: Letter) -> None:
-        """Let a letter cross the network from now on."""
+        """Start a message's network transfer at the current time."""
         world, now = self._world, self._world.time
         left, arrives = world.network.message(
             letter.source, letter.target, letter.size, now
@@ -71,7 +71,7 @@ class VirtualMessages:
         letter.left, letter.arrives = left, arrives
 
     def _hand_over(self, letter: Letter, request: Request) -> None:
-        """Give a request its letter; wake what waited for either."""
+        """Match a message with a receive and wake the waiters on both."""
         request.letter, letter.may_leave = letter, True
         if letter.arrives is None:
             self._carry(letter)
@@ -80,7 +80,7 @@ class VirtualMessages:
             self._world.wake(task)
 
     def _lent(self, values: NDArray[Any]) -> bytes:
-        """Return what a buffer must still hold later, where anybody looks."""
+        """Return a copy of a buffer, to detect modification; empty unless strict."""
         return values.tobytes() if self._world.strict else b""
 
     def receive(self, out: NDArray[Any], rank: int) -> None:
@@ -127,7 +127,7 @@ class VirtualMessages:
         self._sends.clear()
 
     def _letter(self, request: Request) -> Letter:
-        """Wait until the request has its letter and the letter is there."""
+        """Wait until the receive is matched and its message has arrived."""
         whose = "anybody" if request.source == ANYBODY else f"rank {request.source}"
         with self._world.in_call(self._fabric.rank):
             while request.letter is None:

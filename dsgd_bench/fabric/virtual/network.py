@@ -1,21 +1,22 @@
-"""What a simulated network charges: ports of nodes, links between them, all-reduces.
+"""LogGP cost model of a simulated network: messages, RMA operations and collectives.
 
-LogGP (A. Alexandrov et al., "LogGP: incorporating long messages into the LogP model",
-SPAA 1995), with a port for each direction of every node, as where a switch has no
-bottleneck of its own. A message to another node occupies its sender for `o`, passes
-the port out of its node at 1 / G, travels for L and passes the port into the other
-node, cut through: it can be in both at once. Messages that meet at a port go one after
-the other, so servers and shared links congest. Words and stamps slip in between.
-Between ranks of one node a message costs what shared memory does, and no port.
+The model is LogGP (A. Alexandrov et al., "LogGP: incorporating long messages into the
+LogP model", SPAA 1995) with a non-blocking switch and one port per direction on each
+NIC. An inter-node message occupies its sender for `o`, passes through the outgoing port
+at bandwidth 1 / G, travels for L and passes through the incoming port. Switching is
+cut-through, so a message can occupy both ports at once. Messages that contend for a
+port are serialized, which models congestion at servers and shared links. Control words
+and timestamps bypass the queue. Intra-node messages have the cost of shared memory and
+use no port.
 
-A one-sided operation is a request and an answer; its origin has nothing else to do
-until then. Where the network's hardware cannot perform it, the target must: at once
-if it is in a call of MPI's, else when its progress thread looks next, or, without one,
-when it calls MPI again.
+An RMA operation is a request and a reply, for which the origin waits. Without hardware
+support, the target's CPU must serve the request. It does so immediately if it is inside
+an MPI call, otherwise at the next poll of its progress thread or, if there is no such
+thread, at its next MPI call.
 
-Arithmetic on a model takes its time, too, and longer while its node sends or receives.
+Arithmetic on the model also takes time, and is slower while the node communicates.
 
-Messages that share ports side by side, and cables between switches: `shared_links`.
+See `shared_links` for concurrent bandwidth sharing and for links between switches.
 """
 
 from dataclasses import dataclass
@@ -36,27 +37,27 @@ from dsgd_bench.spec.network import LinkSpec, NetworkSpec, Operation
 from dsgd_bench.spec.trial import SlowLinksSpec
 
 CONTROL = 32
-"""Bytes on the wire up to which a message slips in between others: words, stamps."""
+"""Size in bytes up to which a message (a word or timestamp) bypasses port queues."""
 
 FETCHING = ("get", "fetch")
-"""Operations whose data come from the target."""
+"""RMA operations whose payload travels from the target to the origin."""
 
 
 @dataclass(frozen=True)
 class Network:
-    """A hostile network, for tests: latency plus size over bandwidth, and torn.
+    """An adversarial latency-bandwidth network for tests, with torn transfers.
 
     Attributes
     ----------
     latency : float
-        Seconds of every operation between two ranks.
+        Latency of every operation between two ranks, in seconds.
     bandwidth : float
         Bytes per second.
     jitter : float
-        Every delay is stretched by a factor from 1 to 1 + `jitter`, drawn by the seed.
+        Each delay is multiplied by a seeded random factor from 1 to 1 + `jitter`.
     pieces : int
-        Pieces in which a put or a get arrives, others running in between; the cost
-        of the whole is the same.
+        Number of pieces in which a put or get is delivered. Other ranks run between
+        the pieces; the total cost is unchanged.
     """
 
     latency: float = 1e-6
@@ -72,62 +73,62 @@ class Network:
     def message(
         self, source: int, target: int, nbytes: float, now: float
     ) -> tuple[float, float]:
-        """Send a message; return when it has left its sender, and when it is there."""
-        del source, target  # all are equally far
+        """Send a message and return its departure and arrival times."""
+        del source, target  # all pairs are equidistant
         there = now + self.latency + nbytes / self.bandwidth
         return there, there
 
     def keeps(self, nbytes: float) -> bool:
-        """Tell whether a message leaves before a rank has asked for it: none does."""
+        """Return False, since this network sends no message eagerly."""
         del nbytes
         return False
 
     def collective(
         self, kind: Collective, nbytes: float, rank: int, now: float
     ) -> tuple[float, float]:
-        """Return the seconds that links are occupied, and the latency on top."""
+        """Return a collective's serialization time and latency, in seconds."""
         del kind, rank, now
         return nbytes / self.bandwidth, self.latency
 
 
 class Interconnect:
-    """A network of nodes; every method returns seconds of virtual time.
+    """The cost model of a cluster network, in seconds of virtual time.
 
-    Sizes are bytes on the wire: those of a vector, as windows and messages have it, are
-    `scale` times as many, those of words are the same.
+    Methods take sizes in bytes on the wire. For vectors, this is the size in memory
+    times `scale`; control words are not scaled.
 
     Parameters
     ----------
     spec : NetworkSpec
-        Its numbers.
+        The network parameters.
     size : int
-        Ranks.
+        Number of ranks.
     model_bytes : int
-        Size of the model that is computed with; `spec.wire_bytes` is what it stands
-        for on the wire.
+        Size of the model in memory. On the wire it is a proxy for a model of
+        `spec.wire_bytes`.
     slow : SlowLinksSpec, optional
         Links that are slower than the others.
     seed : int
-        Of the traffic of others.
+        Seed of the background traffic.
 
     Attributes
     ----------
     scale : float
         Bytes on the wire per byte of a vector.
     nodes, ports : list of int
-        Every rank's node, and the port by which it leaves that.
+        The node and the NIC of each rank.
     cabling : Cabling or None
-        What connects the nodes, where cables are given one by one.
+        The topology, if it is given as an explicit list of links.
     targets_answer : bool
-        Whether targets must answer themselves: no hardware does it for them.
+        Whether RMA progress needs the target's CPU, for lack of hardware support.
     prices_updates : bool
-        Whether arithmetic on a model takes time.
+        Whether arithmetic on the model takes virtual time.
     """
 
     jitter = 0.0
     pieces = 1
-    on_request = False  # long messages cross the network when they are sent
-    one_node = False  # what ranks store and load would have no price
+    on_request = False  # large messages start at the send, not at the matching receive
+    one_node = False  # direct loads and stores would bypass the cost model
 
     def __init__(
         self,
@@ -165,7 +166,7 @@ class Interconnect:
     def message(
         self, source: int, target: int, nbytes: float, now: float
     ) -> tuple[When, When]:
-        """Send a message; return when it has left its sender, and when it is there."""
+        """Send a message and return its departure and arrival times."""
         if self.nodes[source] == self.nodes[target]:
             near = self._near
             there = now + near.overhead + nbytes * near.per_byte
@@ -173,13 +174,13 @@ class Interconnect:
         return self._carry(source, target, nbytes, now, now + self._far.overhead)
 
     def keeps(self, nbytes: float) -> bool:
-        """Tell whether a message leaves before a rank has asked for it."""
+        """Return whether a message of `nbytes` is sent eagerly."""
         return nbytes <= self.spec.eager
 
     def _carry(
         self, source: int, target: int, nbytes: float, now: float, ready: float
     ) -> tuple[float, float]:
-        """Take a message that is `ready` then from port to port."""
+        """Queue a message at its ports from `ready`; return departure and arrival."""
         slow, latency = self._slow, self._far.latency
         if slow is not None:
             latency += slow.latency(source, target)
@@ -194,11 +195,11 @@ class Interconnect:
         return left, max(arrived, left + latency)
 
     def _late(self, source: int, target: int) -> float:
-        """Return by how much a message is later than on other links."""
+        """Return the extra latency that slow links add between two ranks."""
         return self._slow.latency(source, target) if self._slow is not None else 0.0
 
     def word(self, origin: int, target: int, now: float) -> float:
-        """Start a one-sided operation on a word, as `operation` does."""
+        """Return the completion time of an RMA operation on a single word."""
         if origin == target:
             return now
         if self.nodes[origin] == self.nodes[target]:
@@ -211,9 +212,9 @@ class Interconnect:
     def operation(
         self, kind: Operation, origin: int, target: int, nbytes: float, now: float
     ) -> When:
-        """Start a one-sided operation that is answered at once; return when it is done.
+        """Start an RMA operation and return its completion time.
 
-        An operation on the own memory takes no time.
+        The target is assumed to respond immediately. Local operations take no time.
         """
         if origin == target:
             return now
@@ -231,10 +232,11 @@ class Interconnect:
         return max(done, there + far.latency + self._late(origin, target))
 
     def exchange(self, origin: int, target: int, nbytes: float, now: float) -> When:
-        """Get a model in blocks, put each back averaged; return when all is done.
+        """Start a pipelined pairwise average and return its completion time.
 
-        What comes and what goes share no port: a long model takes little more time
-        than one way, a short one is a get and then a put.
+        The model is fetched in blocks, and each averaged block is written back. The two
+        directions use different ports, so a large model takes little longer than a
+        one-way transfer, while a small one costs a get followed by a put.
         """
         here, there = self.ports[origin], self.ports[target]
         if self.nodes[origin] == self.nodes[target]:
@@ -247,15 +249,15 @@ class Interconnect:
         last = min(nbytes, BLOCK_BYTES) * per_byte
         ready = max(asked, came - last * max(nbytes / BLOCK_BYTES - 1, 0.0))
         put = self._carry(origin, target, nbytes, now, ready)[1]
-        least = now + self._far.operation("get", nbytes)  # as measured, one way
+        least = now + self._far.operation("get", nbytes)  # measured one-way cost
         return max(put, came + last + late, least) + late
 
     def update(self, rank: int, now: float) -> float:
-        """Return what one pass over a model takes that a rank starts now."""
+        """Return the duration of a pass over the model that `rank` starts `now`."""
         return self._update[self._carries(self.nodes[rank], now)]
 
     def coding(self, codec: str, encoded: int, decoded: int) -> float:
-        """Return a codec's seconds to write and to read vectors of so many bytes."""
+        """Return a codec's time to encode and decode the given numbers of bytes."""
         rates = self.spec.update.codecs.get(codec)
         if rates is None:
             return 0.0
@@ -263,7 +265,7 @@ class Interconnect:
         return seconds * self.scale
 
     def _carries(self, node: int, now: float) -> bool:
-        """Tell whether messages pass a port of a node."""
+        """Return whether any NIC of `node` is busy."""
         rails = self.spec.rails
         return any(
             self._out[port].is_busy(now) or self._in[port].is_busy(now)
@@ -271,31 +273,31 @@ class Interconnect:
         )
 
     def answers_in(self, target: int, now: float) -> float:
-        """Return the seconds until a computing target's progress thread looks."""
+        """Return the seconds until the next poll of the target's progress thread."""
         period = self.spec.poll
         if self.spec.progress != "thread" or not period:
             return 0.0
-        phase = period * target / self.size  # the threads of ranks are not in step
+        phase = period * target / self.size  # ranks poll out of phase with each other
         return period - (now - phase) % period
 
     def must_answer(self, origin: int, target: int) -> bool:
-        """Tell whether the target's processor takes part in an operation."""
+        """Return whether an RMA operation needs the target's CPU."""
         return self.targets_answer and self.nodes[origin] != self.nodes[target]
 
     def collective(
         self, kind: Collective, nbytes: float, rank: int, now: float
     ) -> tuple[float, float]:
-        """Return what a collective takes that all enter `now`, as `rank` sees it.
+        """Return the cost for `rank` of a collective that all ranks enter `now`.
 
         Returns
         -------
         tuple of float
-            Seconds for which links are occupied, and the latency on top.
+            The serialization time and the additional latency, in seconds.
         """
         if self.size == 1:
             return 0.0, 0.0
         empty = float(self._taken(kind, 0.0, now).seconds[rank])
-        if kind == "all-reduce":  # measured as a whole
+        if kind == "all-reduce":  # its latency is measured end to end
             empty = max(empty, self.spec.allreduce.seconds)
         on_links = self._on_links(kind, nbytes, rank, now)
         return max(on_links, self._capped(kind, nbytes)), empty
@@ -303,17 +305,17 @@ class Interconnect:
     def _on_links(
         self, kind: Collective, nbytes: float, rank: int, now: float
     ) -> float:
-        """Return the seconds that its bytes add to a collective, by the links alone."""
+        """Return the time that the payload adds to a collective, from links alone."""
         empty = self._taken(kind, 0.0, now).seconds[rank]
         return float(self._taken(kind, nbytes, now).seconds[rank] - empty)
 
     def _capped(self, kind: Collective, nbytes: float) -> float:
-        """Return the seconds that they add at least, by `allreduce.rate`."""
+        """Return the lower bound on the payload's time set by `allreduce.rate`."""
         rate = self.spec.allreduce.rate
         return nbytes * BITS / rate if rate and kind == "all-reduce" else 0.0
 
     def _taken(self, kind: Collective, nbytes: float, now: float) -> Priced:
-        """Return the quickest algorithm; priced once where it always takes as long."""
+        """Return the fastest algorithm and its cost; cached if bandwidth is fixed."""
         if self.spec.background.probability or self.spec.rates:
             return self._priced(kind, nbytes, now)
         if (kind, nbytes) not in self._collectives:
@@ -339,18 +341,18 @@ class Interconnect:
     def _seconds(
         self, algorithm: str, nbytes: float, links: collective_cost.Links
     ) -> NDArray[np.float64]:
-        """Return when each rank is done with a collective that meets no traffic."""
+        """Return each rank's time for a collective without competing traffic."""
         return collective_cost.seconds(algorithm, nbytes, links)
 
     def _slow_wires(self) -> dict[tuple[int, int], tuple[float, float]]:
-        """Return the wires of slow pairs between nodes: seconds, and those per byte."""
+        """Return the extra latency and seconds per byte of slow inter-node pairs."""
         found = self._slow.wires if self._slow is not None else {}
         nodes = self.nodes
         return {(a, b): each for (a, b), each in found.items() if nodes[a] != nodes[b]}
 
 
 class Costs:
-    """The numbers of one class of pairs, ready for use."""
+    """Precomputed costs of one link class, either intra-node or inter-node."""
 
     def __init__(self, link: LinkSpec) -> None:
         self.latency, self.overhead = link.latency, link.overhead
@@ -363,6 +365,6 @@ class Costs:
         self.word = self.operation("word", WORD)
 
     def operation(self, kind: Operation, size: float) -> float:
-        """Return what an operation takes where no other is under way."""
+        """Return the duration of an RMA operation without contention."""
         seconds, per_byte = self._measured.get(kind, (self._asked, self.per_byte))
         return seconds + size * per_byte

@@ -1,4 +1,4 @@
-"""Notifications in virtual time: a wait with a timeout costs no polling events."""
+"""Simulated notifications, whose timed waits need no polling events."""
 
 from functools import partial
 from heapq import heappop, heappush

@@ -1,4 +1,4 @@
-"""Ports and wires of a simulated network: who may send when, beside whom."""
+"""Queueing of messages at simulated NIC ports and slow links."""
 
 from dsgd_bench.fabric.virtual.flows import Changing
 from dsgd_bench.spec.trial import SlowLinksSpec
@@ -7,17 +7,17 @@ BITS = 8
 
 
 class Port:
-    """One direction of a node's link: a line of messages, one after the other.
+    """One direction of a NIC, which serializes messages.
 
-    A message takes the first gap that is long enough: one that is asked for now and
-    comes later does not hold up others until then.
+    A message takes the first gap that is long enough, so a reservation for a later time
+    does not delay messages that fit before it.
 
     Parameters
     ----------
     per_byte : float
-        Seconds.
+        Serialization time in seconds per byte.
     changing : callable, optional
-        The share of its rate that is left over time.
+        The available fraction of the bandwidth as a function of time.
     """
 
     def __init__(self, per_byte: float, changing: Changing | None = None):
@@ -25,21 +25,21 @@ class Port:
         self._busy: list[tuple[float, float]] = []
 
     def is_busy(self, now: float) -> bool:
-        """Tell whether a message passes, or will without being asked for again."""
+        """Return whether a transfer is in progress or already scheduled."""
         return bool(self._busy) and self._busy[-1][1] > now
 
     def price(self, now: float) -> float:
-        """Return seconds per byte at this moment."""
+        """Return the seconds per byte at time `now`."""
         if self._changing is None:
             return self.per_byte
         return self.per_byte / self._changing(now)[0]
 
     def carry(self, now: float, ready: float, size: float) -> tuple[float, float]:
-        """Let `size` bytes pass that are `ready` then; return their first and last."""
+        """Reserve the port for `size` bytes from `ready`; return start and end."""
         busy, took = self._busy, size * self.per_byte
         while busy and busy[0][1] <= now:
             del busy[0]
-        if not busy:  # as mostly
+        if not busy:  # the common case
             end = ready + took if self._changing is None else self._end(ready, took)
             busy.append((ready, end))
             return ready, end
@@ -54,7 +54,7 @@ class Port:
         return start, end
 
     def _end(self, start: float, took: float) -> float:
-        """Return when a message is through that takes `took` on an empty port."""
+        """Return the end of a transfer that needs `took` seconds at full bandwidth."""
         if self._changing is None:
             return start + took
         while True:
@@ -65,7 +65,7 @@ class Port:
             start = until
 
     def _insert(self, place: int, start: float, end: float) -> None:
-        """Note that the port is busy; neighbors that touch become one."""
+        """Insert a busy interval, merging it with adjacent intervals."""
         busy = self._busy
         if place and busy[place - 1][1] == start:
             place -= 1
@@ -77,9 +77,9 @@ class Port:
 
 
 class SlowLinks:
-    """Links that a trial makes slow, as prices: see `fabric.links` for what they mean.
+    """The cost model of a trial's slow links; see `fabric.slow_links` for semantics.
 
-    Where a rank shares its port with others of its node, these are slow, too.
+    Slowing a rank slows its NIC, and therefore all ranks that share that NIC.
     """
 
     def __init__(self, settings: SlowLinksSpec | None, ports: list[int]) -> None:
@@ -98,7 +98,7 @@ class SlowLinks:
 
     @property
     def wires(self) -> dict[tuple[int, int], tuple[float, float]]:
-        """Of every slow pair, both ways: by how much it is later, seconds per byte."""
+        """The extra latency and seconds per byte of each slow pair, per direction."""
         ends = ((a, b) for pair in self._pairs for a in pair for b in pair if a != b)
         return {
             (a, b): (self.latency(a, b) - self._late_ports(a, b), self._per_byte)
@@ -106,20 +106,20 @@ class SlowLinks:
         }
 
     def _late_ports(self, source: int, target: int) -> float:
-        """Return by how much the ports of two ranks make a message later."""
+        """Return the extra latency due to the NICs of two ranks."""
         ports = self._of[source], self._of[target]
         return max(map(self.port_latency, ports))
 
     def per_byte(self, port: int) -> float:
-        """Return what a byte takes at least through a port."""
+        """Return the minimum seconds per byte through a port."""
         return self._per_byte if port in self._ports else 0.0
 
     def port_latency(self, port: int) -> float:
-        """Return by how much messages through a port are later."""
+        """Return the extra latency of messages through a port."""
         return self._seconds if port in self._ports else 0.0
 
     def latency(self, source: int, target: int) -> float:
-        """Return by how much a message is later than on other links."""
+        """Return the extra latency of a message between two ranks."""
         if not self._seconds:
             return 0.0
         slow = self._of[source] in self._ports or self._of[target] in self._ports
@@ -127,7 +127,7 @@ class SlowLinks:
         return self._seconds if slow else 0.0
 
     def wire(self, source: int, target: int) -> Port | None:
-        """Return the wire of a slow pair, for messages from `source`."""
+        """Return the link from `source` to `target` if the pair is slow, else None."""
         if not self._pairs:
             return None
         ends = self._pairs.get(frozenset((source, target)))
@@ -135,5 +135,5 @@ class SlowLinks:
 
 
 def per_byte(rate: float) -> float:
-    """Return the seconds of a byte at `rate` bits per second; 0 is no limit."""
+    """Convert `rate` in bit/s to seconds per byte; a rate of 0 means unlimited."""
     return BITS / rate if rate else 0.0

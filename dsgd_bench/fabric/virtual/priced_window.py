@@ -1,4 +1,4 @@
-"""A window in virtual time whose operations only take what a network charges."""
+"""Simulated RMA windows that apply the network cost model, without misuse checks."""
 
 from collections.abc import Callable, Sequence
 from typing import Any, Literal, TypeAlias
@@ -16,15 +16,15 @@ from dsgd_bench.spec.network import Operation
 Kind: TypeAlias = Operation | Literal["exchange"]
 
 NO_RANK = -1
-"""In place of the rank whose words are reached in no time and unseen: a rank that must
-answer others does so whenever it reaches a word, its own included."""
+"""Sentinel that disables the fast path for local words. Without hardware progress, even
+an operation on its own words must let a rank serve pending requests."""
 
 UNPRICED = -1.0
-"""When an operation is done that has not begun: its target computes."""
+"""Sentinel completion time of an operation that is stalled on a busy target."""
 
 
 class _Priced:
-    """One operation under way: its vectors, bytes on the wire, and when it is done."""
+    """A pending RMA operation with its buffers, wire size and completion time."""
 
     def __init__(
         self,
@@ -39,20 +39,20 @@ class _Priced:
 
 
 class PricedWindow:
-    """`base.Window` whose operations take what an `Interconnect` charges.
+    """`base.Window` whose operations are timed by an `Interconnect`.
 
-    They are priced when they start, so that those under way together share ports, and
-    performed, whole, when they are done. What a target must answer that computes, and
-    has no thread to do so, starts when it calls MPI again.
+    The cost is computed when an operation starts, so concurrent operations contend for
+    ports. The data is copied in one piece on completion. If an operation needs the CPU
+    of a busy target with no progress thread, it starts at the target's next MPI call.
 
     Parameters
     ----------
     fabric : VirtualRank
         This rank.
     parts : list of array
-        The memory of every rank, by rank.
+        The window memory of each rank.
     network : Interconnect
-        What it charges.
+        The cost model.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class PricedWindow:
         return one
 
     def _price(self, kind: Kind, rank: int, nbytes: float) -> When:
-        """Return when an operation that starts now is done."""
+        """Return the completion time of an operation that starts now, or `UNPRICED`."""
         now = self._world.time
         if not self._hardware and self._network.must_answer(self._rank, rank):
             busy = not self._world.in_calls[rank]
@@ -105,7 +105,7 @@ class PricedWindow:
         return self._network.operation(kind, self._rank, rank, nbytes, now)
 
     def _answered(self, kind: Kind, rank: int, nbytes: float) -> When:
-        """Wait until a target that computed calls MPI; return when all is done."""
+        """Wait for a busy target to call MPI; return the operation's end time."""
         self._world.await_call(self._rank, rank)
         return self._charge(kind, rank, nbytes, self._world.time)
 
@@ -142,7 +142,7 @@ class PricedWindow:
                 world.sleep(left)
 
     def sync(self) -> None:
-        """Nothing to do: all see the same memory."""
+        """Do nothing, since all simulated ranks share one address space."""
 
     def free(self) -> None:
         self._fabric.finish(self._fabric.meet("free a window", None))
@@ -163,9 +163,10 @@ class PricedVectorWindow(PricedWindow):
         return self.memory
 
     def within_reach(self, rank: int) -> NDArray[Any] | None:
-        """Return the vector of another rank; charge for exchanging it until `flush`.
+        """Return the vector of `rank`; `flush` waits for the cost of exchanging it.
 
-        No rank reads it meanwhile: the one that computes on it holds both locks.
+        No other rank can observe the direct update early, because the caller holds both
+        locks.
         """
         memory = self._parts[rank]
         self._begin("exchange", rank, memory, memory)
@@ -187,9 +188,9 @@ class PricedVectorWindow(PricedWindow):
 class PricedWordWindow(PricedWindow):
     """`base.WordWindow` over an `Interconnect`, parameters as for `PricedWindow`.
 
-    Locks are taken word by word, as on MPI. A queue in their place would be a second
-    protocol, for little: in `bench simulator`, AD-PSGD without any locks and with one
-    event per exchange was 1.7 times as fast, and a queue would gain less.
+    Locks use the same word operations as on MPI. Modeling them as queues would add a
+    second protocol for little gain: in `bench simulator`, AD-PSGD with no locks at all
+    and one event per exchange was only 1.7 times as fast.
     """
 
     def __init__(
@@ -200,7 +201,7 @@ class PricedWordWindow(PricedWindow):
         self._id = id(parts)  # the same on all ranks
 
     def within_reach(self, rank: int) -> None:
-        """Return None: an operation on another rank's words has its price."""
+        """Return None, so that every remote word operation incurs its cost."""
 
     def flush(self, rank: int) -> None:
         changes = any(one.kind == "accumulate" for one in self._pending.get(rank, ()))
@@ -226,12 +227,12 @@ class PricedWordWindow(PricedWindow):
 
         def answer() -> None:
             nonlocal done
-            if not world.in_calls[rank]:  # it may have entered one at this moment
+            if not world.in_calls[rank]:  # the target may have just entered a call
                 waiting = world.stalled.setdefault(rank, [])
                 world.park(f"waits for rank {rank} to answer", waiting)
             done = moment(self._charge("word", rank, WORD, world.time))
 
-        if done == UNPRICED:  # the target computes, and so does this rank meanwhile
+        if done == UNPRICED:  # the target is busy; wait without blocking this rank
             world.spawn(answer)
         return lambda: there if UNPRICED != done <= world.time else None
 
@@ -253,7 +254,7 @@ class PricedWordWindow(PricedWindow):
         return found
 
     def _reach(self, rank: int) -> None:
-        """Let the time pass that an operation on a word takes."""
+        """Wait for the duration of an operation on a word of `rank`."""
         world = self._world
         if self._hardware:
             left = self._network.word(self._rank, rank, world.time) - world.time
@@ -268,13 +269,13 @@ class PricedWordWindow(PricedWindow):
             self._wait(done)
 
     def rest(self, rank: int, index: int, seen: int, seconds: float) -> None:
-        """Wait as if by polling every `seconds` whether a word has changed.
+        """Wait for a word to change, as if polling it every `seconds`.
 
-        In one event instead of thousands, where that takes long.
+        A long wait costs one event instead of thousands of polling events.
         """
         world = self._world
         if seconds and (index == ANY or self._parts[rank].item(index) == seen):
-            with world.in_call(self._rank):  # a rank that polls so often answers
+            with world.in_call(self._rank):  # polling also drives RMA progress
                 world.rest((self._id, rank, index), seconds)
         else:
             world.sleep(seconds)

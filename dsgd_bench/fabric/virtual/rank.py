@@ -1,4 +1,4 @@
-"""One simulated rank, and how it enters and leaves a collective."""
+"""A simulated rank and its participation in collectives."""
 
 from typing import Any
 
@@ -7,15 +7,7 @@ from dsgd_bench.fabric.virtual.scheduler import Meeting, Schedule
 
 
 class VirtualRank:
-    """What windows and messages need of a rank; `VirtualFabric` is one with accounts.
-
-    Parameters
-    ----------
-    world : Schedule
-        The virtual time that it lives in.
-    rank : int
-        Which one this is.
-    """
+    """The per-rank state that windows and messages need; base of `VirtualFabric`."""
 
     def __init__(self, world: Schedule, rank: int) -> None:
         self.world = world
@@ -45,10 +37,10 @@ class VirtualRank:
     def finish(
         self, meeting: Meeting, seconds: float = 0.0, latency: float = 0.0
     ) -> dict[int, Any]:
-        """Wait until all have entered `meeting`, and until it is through the network.
+        """Wait for all ranks to enter `meeting` and for its transfer to complete.
 
-        What takes some `seconds` there comes after what was started before; `latency`
-        occupies nothing.
+        The transfer occupies the network for `seconds`, after this rank's earlier
+        collectives. `latency` is added without occupying the network.
         """
         world = self.world
         with world.in_call(self.rank):
@@ -60,7 +52,7 @@ class VirtualRank:
         return meeting.values
 
     def all_there(self, meeting: Meeting) -> float:
-        """Wait until all have entered `meeting`; return when the last one did."""
+        """Wait for all ranks to enter `meeting`; return the last arrival time."""
         if meeting.complete_at is None:
             self.world.park(f"waits in {meeting.what}", meeting.waiting)
         return meeting.complete_at or 0.0

@@ -1,8 +1,8 @@
-"""A collective on shared links: its rounds are flows, one after the other.
+"""Conversion of a collective's rounds into consecutive flows on shared links.
 
-The messages of a round go in step, since the next round needs them all. So they are one
-flow, which takes as many shares of each link as messages cross that. A flow per message
-would be 2 n (n - 1) flows for a ring of n ranks; this way a ring is one.
+The messages of a round advance in lockstep, since the next round needs all of them.
+They are modeled as one flow that takes one share of a link per message crossing it. A
+ring of n ranks then needs a single flow instead of 2 n (n - 1).
 """
 
 from collections import Counter
@@ -15,14 +15,14 @@ from dsgd_bench.fabric.virtual.flows import Link
 
 @dataclass
 class Load:
-    """What a round asks of the links, or several rounds in a row that ask the same.
+    """The link load of one round, or of consecutive rounds with the same pattern.
 
     Attributes
     ----------
     messages : dict of Link to int
-        How many cross each link.
+        Number of messages that cross each link.
     share : float
-        Of the vector, that each of them carries.
+        Fraction of the vector that each message carries, summed over the rounds.
     """
 
     messages: dict[Link, int]
@@ -38,14 +38,14 @@ class Load:
 def loads(
     algorithm: str, nodes: list[int], route: Callable[[int, int], list[Link]]
 ) -> list[Load]:
-    """Return the rounds of a collective that leave a node, in their order.
+    """Return the link loads of a collective's inter-node rounds, in order.
 
     Parameters
     ----------
     algorithm : str
-        One in `collective_cost.ROUNDS`.
+        A key of `collective_cost.ROUNDS`.
     nodes : list of int
-        Every rank's node.
+        The node of each rank.
     route : callable
         Returns the links between two ranks of different nodes.
     """

@@ -1,4 +1,4 @@
-"""Virtual time: an event heap, greenlets as ranks, one schedule per seed."""
+"""Seeded discrete-event scheduler that runs ranks as greenlets in virtual time."""
 
 import gc
 import math
@@ -18,26 +18,26 @@ from dsgd_bench.fabric.virtual.mailbox import Box, Task
 from dsgd_bench.fabric.virtual.network import Interconnect, Network
 
 Word: TypeAlias = tuple[int, int, int]
-"""A window, a rank, and an index in its memory."""
+"""The address of a control word: window, rank and index."""
 
 SPIN_LIMIT = 10_000
-"""Events per rank in a row without a transfer, a lock taken or a meeting: a spin
-forever, if they also took `PATIENCE_SLEEPS` times as long as the longest sleep."""
+"""Consecutive events per rank without a transfer, lock acquisition or collective that
+indicate a livelock, if they also span `PATIENCE_SLEEPS` times the longest sleep."""
 
 PATIENCE_SLEEPS = 10.0
 
 NAMED = 16
-"""Ranks of which an error says what they do, at most."""
+"""Maximum number of ranks whose state an error message lists."""
 
 
 RARELY = 1_000_000
-"""Objects made between two searches for garbage while ranks run. They are thousands of
-objects each that refer to each other, and none of them is garbage before the end."""
+"""Allocations between garbage collections during a simulation. Each rank has thousands
+of objects in reference cycles, and none of them becomes garbage before the end."""
 
 
 @contextmanager
 def _rarely_collecting() -> Iterator[None]:
-    """Let Python look for garbage `RARELY` in a block."""
+    """Raise the garbage collector's threshold to `RARELY` within the block."""
     usual = gc.get_threshold()
     gc.set_threshold(RARELY, *usual[1:])
     try:
@@ -48,10 +48,10 @@ def _rarely_collecting() -> Iterator[None]:
 
 @dataclass
 class Meeting:
-    """One collective: what it is, who came with what, and when all were there.
+    """State of one collective: its kind, the contributions and the last arrival time.
 
-    `result` is what the first rank to leave makes of the values, for all; `passage` is
-    the way of the values over links that are shared.
+    The first rank to leave computes `result` for all ranks. `passage` tracks the
+    collective's flows if the network uses the flow model.
     """
 
     what: str
@@ -64,29 +64,29 @@ class Meeting:
 
 
 class Schedule:
-    """The virtual time that `size` ranks share, and who runs when.
+    """The virtual clock and event queue shared by `size` simulated ranks.
 
     Parameters
     ----------
     size : int
         Number of ranks.
     network : Network or Interconnect
-        What transfers cost. Over a `Network` the world is strict and hostile; over an
-        `Interconnect` it is lean, and nothing is checked that costs time.
+        The cost model. A `Network` selects strict mode, which is adversarial and checks
+        for misuse. An `Interconnect` selects fast mode, which skips expensive checks.
     seed : int
-        Seed of the schedule.
+        Seed that determines the jitter and the order of simultaneous events.
 
     Attributes
     ----------
     time : float
-        Virtual seconds.
+        Current virtual time in seconds.
     in_calls : list of int
-        For every rank, how many of its greenlets are in a call of the fabric's; kept
-        only where it matters.
+        For each rank, the number of its greenlets that are inside a fabric call. Only
+        tracked if RMA progress depends on the target's CPU.
     stalled : dict
-        Who waits until a rank is in one.
+        By target rank, the greenlets that wait for it to enter a fabric call.
     resting : dict
-        Who waits until a word changes, and how often it looks.
+        By control word, the greenlets that wait for a change, with their poll interval.
     """
 
     def __init__(
@@ -99,7 +99,7 @@ class Schedule:
         self.network = network or Network()
         self.strict = isinstance(self.network, Network)
         self.time = 0.0
-        self.zeros = [0.0] * size  # offsets of clocks, for all ranks
+        self.zeros = [0.0] * size  # clock offsets, shared by all ranks
         self.in_calls = [0] * size
         self.stalled: dict[int, list[Task]] = {}
         self.resting: dict[Word, list[tuple[Task, float]]] = {}
@@ -112,7 +112,7 @@ class Schedule:
         self._events: list[tuple[float, float, int, Task]] = []
         self._number = 0
         self.events = 0
-        # events; a lone rank waits for no other
+        # in events; a single rank cannot livelock
         self._spin_limit = SPIN_LIMIT * size if size > 1 else math.inf
         self._spins_from = self._spin_limit
         self._alive_at = 0.0
@@ -125,12 +125,12 @@ class Schedule:
         self.broken = False
 
     def run_ranks(self, work: Callable[[int], Any]) -> list[Any]:
-        """Run ``work(rank)`` as every rank; return what each returned, by rank.
+        """Run ``work(rank)`` for every rank and return the results, ordered by rank.
 
         Raises
         ------
         FabricError
-            If the ranks break a rule of MPI, or wait for each other forever.
+            If the ranks violate MPI semantics, deadlock or livelock.
         """
         results: list[Any] = [None] * self.size
 
@@ -147,7 +147,7 @@ class Schedule:
             with _rarely_collecting():
                 self._loop()
         except BaseException:
-            self.broken = True  # no with block may meet anybody any more
+            self.broken = True  # context managers must now skip collective cleanup
             for glet in self._ranks:
                 if glet:
                     glet.throw(GreenletExit)
@@ -164,7 +164,7 @@ class Schedule:
             raise FabricError(f"deadlock: {self._what_they_do()}")
 
     def _next(self) -> greenlet:
-        """Move the time to the next event; return who is due then."""
+        """Advance the clock to the next event and return its greenlet."""
         self.time, _, _, glet = heappop(self._events)
         self.events += 1
         if self.events > self._spins_from:
@@ -172,9 +172,9 @@ class Schedule:
         return glet
 
     def give_way(self) -> None:
-        """Give way, straight to who is due next, until it is this one's turn."""
+        """Switch directly to the next due greenlet; return when rescheduled."""
         if self.broken:
-            raise GreenletExit  # a rank that is being ended waits for no other
+            raise GreenletExit  # a rank that is being terminated must not block
         due = self._next() if self._events else self._hub
         if due is not getcurrent():
             if due:
@@ -183,20 +183,20 @@ class Schedule:
                 self._start(due)
 
     def _start(self, due: Task) -> None:
-        """Let a new greenlet run; the hub starts it.
+        """Start a new greenlet from the hub.
 
-        Else its stack would lie on top of this one's, thousands of them on each other.
+        Starting it here would nest its stack on this one's, up to thousands deep.
         """
         self._new = due
         self._hub.switch()
 
     def alive(self) -> None:
-        """Note that some rank got on with its work."""
+        """Record that a rank made progress, which resets livelock detection."""
         self._spins_from = self.events + self._spin_limit
         self._alive_at = self.time
 
     def _check_spinning(self) -> None:
-        """Give up on ranks that only spin: the slowest operation would be long over."""
+        """Report a livelock if no progress was made for far longer than any sleep."""
         if self.time - self._alive_at > PATIENCE_SLEEPS * self._longest_sleep:
             raise FabricError(f"the ranks spin forever: {self._what_they_do()}")
 
@@ -212,34 +212,34 @@ class Schedule:
         return ", ".join([*parts[:NAMED], *([f"and {more} more"] if more > 0 else [])])
 
     def draw(self) -> float:
-        """Return the schedule's next number in [0, 1)."""
+        """Return the schedule's next uniform random number in [0, 1)."""
         return (self._numbers or self._draw_more()).pop()
 
     def _draw_more(self) -> list[float]:
-        """Draw many at once: a single one takes as long as an event."""
+        """Refill the random numbers in bulk; one draw costs as much as an event."""
         numbers: list[float] = self._random.random(256).tolist()
         self._numbers = numbers
         return numbers
 
     def expect(self, time: float, glet: Task) -> None:
-        """Let a greenlet run at a moment; simultaneous ones come by chance."""
+        """Schedule a greenlet at `time`; ties are broken randomly."""
         self._number += 1
         tie = self.draw()
         heappush(self._events, (time, tie, self._number, glet))
 
     def sleep(self, seconds: float) -> None:
-        """Let `seconds` of virtual time pass; ranks that are due run meanwhile.
+        """Sleep for `seconds` of virtual time while other ranks run.
 
-        This is every event of a simulation: what it could call stands here in full.
+        This is the hot path of every simulation, so its helpers are inlined.
         """
-        if seconds > self._longest_sleep:  # noqa: PLR1730 (a call takes as long)
+        if seconds > self._longest_sleep:  # noqa: PLR1730 (avoids a call to max)
             self._longest_sleep = seconds
         if self.broken:
-            raise GreenletExit  # a rank that is being ended waits for no other
+            raise GreenletExit  # a rank that is being terminated must not block
         self.events += 1
         time, events = self.time + seconds, self._events
         due = current = getcurrent()
-        if not events or time < events[0][0]:  # no other is due before
+        if not events or time < events[0][0]:  # no other event is due earlier
             self.time = time
         else:
             self._number += 1
@@ -256,69 +256,69 @@ class Schedule:
             self._start(due)
 
     def sleep_until(self, time: float) -> None:
-        """Wait until the virtual time is `time`, if it is not yet."""
+        """Sleep until virtual time `time`, or just yield if it has passed."""
         self.sleep(max(0.0, time - self.time))
 
     def stretched(self, seconds: float) -> float:
-        """Return the time of a transfer, stretched by the schedule's jitter."""
+        """Return a transfer time with the network's random jitter applied."""
         if self.network.jitter:
             seconds *= 1 + self.network.jitter * self.draw()
         return seconds
 
     def transfer(self, seconds: float) -> None:
-        """Let the time of a transfer pass, stretched by the schedule's jitter."""
+        """Sleep for a transfer time with the network's random jitter applied."""
         self.sleep(self.stretched(seconds))
 
     def park(self, reason: str, among: list[Task] | None = None) -> None:
-        """Wait until another wakes the current greenlet, found in the list `among`."""
+        """Block the current greenlet until woken; add it to the wait list `among`."""
         if among is not None:
             among.append(getcurrent())
         self._parked[getcurrent()] = reason
         self.give_way()
 
     def wake(self, glet: Task, late: float = 0.0) -> None:
-        """Let a parked greenlet run again, now or `late` seconds later."""
+        """Reschedule a parked greenlet after a delay of `late` seconds."""
         if self._parked.pop(glet, None) is not None:
             self.expect(self.time + late, glet)
 
     def rest(self, word: Word, seconds: float) -> None:
-        """Wait until a word changes, as seen by a look at it every `seconds`."""
+        """Block until `word` changes, as if polling it every `seconds`."""
         self.resting.setdefault(word, []).append((getcurrent(), seconds))
         self.park("waits for a lock")
 
     def changed(self, window: int, rank: int, index: int) -> None:
-        """Note that a word changed; ranks that rest until it does look again soon."""
-        self._spins_from = self.events + self._spin_limit  # as `alive` does
+        """Wake the waiters on a changed word, each within its poll interval."""
+        self._spins_from = self.events + self._spin_limit  # `alive`, inlined
         self._alive_at = self.time
         if self.resting:
             for task, seconds in self.resting.pop((window, rank, index), ()):
                 self.wake(task, seconds * self.draw())
 
     def in_call(self, rank: int) -> AbstractContextManager[None]:
-        """Return a block in which the rank is in a call, and answers others."""
+        """Return a context in which `rank` is in an MPI call and makes RMA progress."""
         return self._outside if self._answers_by_itself else _InCall(self, rank)
 
     def answer(self, rank: int) -> None:
-        """Let what waits for a call of `rank` begin."""
+        """Wake the greenlets that wait for `rank` to enter an MPI call."""
         for task in self.stalled.pop(rank, ()):
             self.wake(task)
 
     def await_call(self, rank: int, target: int) -> None:
-        """Wait, in a call of `rank`, until `target` enters one or is in one."""
+        """Block `rank` inside an MPI call until `target` is inside one too."""
         if not self.in_calls[target]:
             with self.in_call(rank):
                 waiting = self.stalled.setdefault(target, [])
                 self.park(f"waits for rank {target} to answer", waiting)
 
     def spawn(self, work: Callable[[], None]) -> greenlet:
-        """Start a further greenlet, now."""
+        """Create a greenlet and schedule it at the current time."""
         glet = greenlet(work, parent=self._hub)
         self.expect(self.time, glet)
         return glet
 
 
 class _InCall:
-    """While it lasts, operations on a rank's memory are performed."""
+    """Context manager in which RMA operations that target a rank make progress."""
 
     def __init__(self, world: Schedule, rank: int) -> None:
         self._world, self._rank = world, rank
@@ -332,7 +332,7 @@ class _InCall:
 
 
 class Mutex:
-    """A lock between greenlets, in virtual time: one of threads would stop them all."""
+    """A virtual-time lock for greenlets; a thread lock would block all of them."""
 
     def __init__(self, world: Schedule) -> None:
         self._world, self._held = world, False
@@ -361,7 +361,7 @@ class HelperGreenlet:
         self._running = True
 
         def run() -> None:
-            work()  # what it raises ends the whole world
+            work()  # an exception here ends the whole simulation
             self._running = False
             if self._joiner is not None:
                 self._world.wake(self._joiner)
@@ -375,7 +375,7 @@ class HelperGreenlet:
             self._joiner = None
 
     def check(self) -> None:
-        """Nothing to raise: an error in any greenlet ends the world at once."""
+        """Do nothing; an error in any greenlet ends the simulation immediately."""
 
     def close(self) -> None:
-        """Nothing to give back."""
+        """Do nothing; there are no resources to free."""

@@ -1,8 +1,8 @@
-"""A simulated network whose messages share links side by side; `flows` has how.
+"""Flow-level network model in which concurrent messages share link bandwidth.
 
-It charges what `network.Interconnect` does where links are empty. Where they are full,
-a server's workers, the neighbors of a sender and all-reduces beside other traffic get
-their parts of a link at the same time, not one after the other.
+On idle links the costs equal those in `network.Interconnect`. Under contention, such as
+many workers sending to a server or an all-reduce competing with other traffic, messages
+share a link concurrently instead of queueing. See `flows` for the bandwidth allocation.
 """
 
 from collections import Counter
@@ -27,10 +27,10 @@ from dsgd_bench.spec.trial import SlowLinksSpec
 
 
 class SharedInterconnect(Interconnect):
-    """An `Interconnect` over links that are shared, parameters as there.
+    """An `Interconnect` with max-min fair link sharing and the same parameters.
 
-    A `World` sets its `carrier`. What has bytes to carry between nodes is a `Passage`
-    instead of a moment, since what starts later may slow it down.
+    A `World` sets its `carrier`. Inter-node transfers return a `Passage` instead of a
+    completion time, because transfers that start later can slow them down.
     """
 
     on_request = True
@@ -45,7 +45,7 @@ class SharedInterconnect(Interconnect):
         slow: SlowLinksSpec | None = None,
         seed: int = 0,
     ) -> None:
-        # ports are priced empty here: links know by themselves what changes over time
+        # the base class sees constant bandwidth; each `Link` applies its own variation
         empty = structs.replace(spec, background=BackgroundSpec(), rates=())
         super().__init__(empty, size, model_bytes=model_bytes, slow=slow)
         left = changes(spec, seed, [port.per_byte for port in self._out])
@@ -67,13 +67,13 @@ class SharedInterconnect(Interconnect):
         self._capped_until = 0.0
 
     def _link(self, port: Port, left: Changing | None) -> Link | None:
-        """Return a port of a node as a link; None where it has no limit."""
+        """Return the `Link` for a port, or None if its bandwidth is unlimited."""
         if not port.per_byte:
             return None
         return Link(1 / port.per_byte, self.spec.crowded, left)
 
     def route(self, source: int, target: int) -> list[Link]:
-        """Return what a message between two ranks of different nodes crosses."""
+        """Return the links on the route between two ranks on different nodes."""
         out, into = self.ports[source], self.ports[target]
         links = self._ends(out, into)
         wire = self._slow.wire(source, target) if self._slow is not None else None
@@ -85,17 +85,17 @@ class SharedInterconnect(Interconnect):
         return [link for link in links if link is not None]
 
     def _ends(self, out: int, into: int) -> list[Link | None]:
-        """Return what limits a message at the port out of a node, and that into one."""
+        """Return the one-way and duplex limits at the sending and receiving NICs."""
         both = self._both
         return [self._outward[out], self._inward[into], both[out], both[into]]
 
     def _carries(self, node: int, now: float) -> bool:
-        """Tell whether messages pass the port of a node now."""
+        """Return whether any NIC of `node` currently carries a flow."""
         del now
         return any(link.flows for link in self._ports_of(node))
 
     def passed(self, node: int, now: float) -> float:
-        """Return the bytes that have passed the ports of a node, out and in."""
+        """Return the total bytes sent and received so far by the NICs of `node`."""
         return fsum(link.passed(now) for link in self._ports_of(node))
 
     def _ports_of(self, node: int) -> list[Link]:
@@ -109,7 +109,7 @@ class SharedInterconnect(Interconnect):
     def message(
         self, source: int, target: int, nbytes: float, now: float
     ) -> tuple[When, When]:
-        """Send a message; return when it has left its sender, and when it is there."""
+        """Send a message and return its departure and arrival times."""
         if nbytes <= CONTROL or self.nodes[source] == self.nodes[target]:
             return super().message(source, target, nbytes, now)
         flow = self._send(source, target, nbytes, now + self._far.overhead)
@@ -120,11 +120,11 @@ class SharedInterconnect(Interconnect):
     def operation(
         self, kind: Operation, origin: int, target: int, nbytes: float, now: float
     ) -> When:
-        """Start a one-sided operation; return when it is done."""
+        """Start an RMA operation and return its completion time."""
         if nbytes <= CONTROL or self.nodes[origin] == self.nodes[target]:
             return super().operation(kind, origin, target, nbytes, now)
         far, late = self._far, self._late(origin, target)
-        least = now + far.operation(kind, nbytes)  # as measured, alone
+        least = now + far.operation(kind, nbytes)  # measured cost without contention
         one_way = far.latency + late
         asked = now + far.overhead
         if kind in FETCHING:
@@ -134,7 +134,7 @@ class SharedInterconnect(Interconnect):
         return Passage((flow,), self.carrier.end, 2 * one_way, least)
 
     def exchange(self, origin: int, target: int, nbytes: float, now: float) -> When:
-        """Get a model in blocks, put each back averaged; return when all is done."""
+        """Start a pipelined pairwise average and return its completion time."""
         if self.nodes[origin] == self.nodes[target]:
             return super().exchange(origin, target, nbytes, now)
         one_way = self._far.latency + self._late(origin, target)
@@ -148,9 +148,9 @@ class SharedInterconnect(Interconnect):
     def _on_links(
         self, kind: Collective, nbytes: float, rank: int, now: float
     ) -> float:
-        """Return the seconds that its bytes add to a collective, on empty links."""
+        """Return the time that the payload adds to a collective on idle links."""
         seconds = super()._on_links(kind, nbytes, rank, now)
-        if kind == "all-to-all":  # the rounds of the others know their cables
+        if kind == "all-to-all":  # other collectives include switch links in rounds
             each = nbytes * self.size / len(self._out)
             seconds = max(seconds, self._switches.between_all(each))
         return seconds
@@ -158,19 +158,20 @@ class SharedInterconnect(Interconnect):
     def start_collective(
         self, kind: Collective, nbytes: float, rank: int, now: float
     ) -> Passage | None:
-        """Start the rounds of a collective, which `rank` is the last one to enter.
+        """Start the flows of a collective, which `rank` is the last to enter.
 
-        Where it takes longer on empty links than its bytes between nodes explain, all
-        rounds are longer in proportion. `allreduce.rate` is the library's limit, which
-        all-reduces pass one after the other, and no load on links: as longer rounds it
-        was slowed down again by links that still had room for the true ones.
-        None is returned if no message leaves a node.
+        If its time on idle links exceeds the time of its inter-node traffic, all rounds
+        are stretched proportionally. `allreduce.rate` is a limit of the MPI library, so
+        all-reduces queue for it without loading the links; modeling it as longer rounds
+        would create contention on links that have spare capacity.
+
+        Returns None if the collective has no inter-node traffic.
         """
         seconds = self._on_links(kind, nbytes, rank, now)
         loads, per_byte = self._rounds(self._taken(kind, nbytes, 0.0).algorithm)
         if not loads or not seconds:
             return None
-        flow = self.carrier.send((), 0.0, 0.0)  # ends at once, and starts the first
+        flow = self.carrier.send((), 0.0, 0.0)  # an empty flow starts the first round
         for load in loads:
             flow.then = Flow(load.messages, load.share * seconds / per_byte)
             flow = flow.then
@@ -182,7 +183,7 @@ class SharedInterconnect(Interconnect):
     def _seconds(
         self, algorithm: str, nbytes: float, links: Links
     ) -> NDArray[np.float64]:
-        """Return when each rank is done: no sooner than the fullest links allow."""
+        """Return each rank's time, bounded below by the most heavily loaded links."""
         empty = super()._seconds(algorithm, 0.0, links)
         if not nbytes:
             return empty
@@ -200,9 +201,10 @@ class SharedInterconnect(Interconnect):
         return self._loads[algorithm]
 
     def _all_pairs(self) -> list[Load]:
-        """Return the one round of an all-to-all, at the ports.
+        """Return the single round of an all-to-all, as load on the NICs only.
 
-        Its n (n - 1) routes are too many to follow; cables are in its price.
+        Tracing its n (n - 1) routes would be too slow, so `_on_links` accounts for the
+        links between switches instead.
         """
         here = Counter(self.nodes)
         messages: Counter[Link] = Counter()
@@ -220,7 +222,7 @@ def interconnect(
     slow: SlowLinksSpec | None = None,
     seed: int = 0,
 ) -> Interconnect:
-    """Make the network of a trial, parameters as for `Interconnect`."""
+    """Create a trial's network model, with parameters as for `Interconnect`."""
     shares = spec.model == "flows" and spec.far.rate
     kind = SharedInterconnect if shares else Interconnect
     return kind(spec, size, model_bytes=model_bytes, slow=slow, seed=seed)

@@ -1,4 +1,4 @@
-"""A window in virtual time that tests its user: torn, poisoned, checked."""
+"""Simulated RMA windows for testing, with torn transfers and misuse checks."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -15,12 +15,12 @@ from dsgd_bench.fabric.virtual.rank import VirtualRank
 
 @dataclass
 class _Transfer:
-    """One operation that was started and not yet completed."""
+    """A pending RMA operation."""
 
     kind: str
     local: NDArray[Any]
     part: slice
-    lent: bytes  # what the local buffer must still hold when it completes
+    lent: bytes  # copy of the local buffer, to detect modification before completion
 
 
 class StrictWindow:
@@ -31,9 +31,9 @@ class StrictWindow:
     fabric : VirtualRank
         This rank.
     parts : list of array
-        The memory of every rank, by rank.
+        The window memory of each rank.
     network : Network
-        How long a transfer takes, and in how many pieces it arrives.
+        Determines a transfer's duration and the number of pieces in which it arrives.
     """
 
     def __init__(
@@ -102,11 +102,11 @@ class StrictWindow:
                 lent = local.tobytes()
 
     def _pass_time(self, rank: int, nbytes: int, share: float = 1.0) -> None:
-        """Let `share` of the time of one operation of `nbytes` pass."""
+        """Sleep for the fraction `share` of the time of an operation on `nbytes`."""
         self._world.transfer(share * self._seconds(rank, nbytes))
 
     def _seconds(self, rank: int, nbytes: int) -> float:
-        """Return what one operation of `nbytes` takes."""
+        """Return the duration of an operation on `nbytes`, without jitter."""
         network = self._network
         latency = 0.0 if rank == self._fabric.rank else network.latency
         return latency + nbytes / network.bandwidth
@@ -141,7 +141,7 @@ class StrictVectorWindow(StrictWindow):
         return self.memory
 
     def within_reach(self, rank: int) -> None:
-        """Return None: another rank's vector is reached by transfers only."""
+        """Return None, since other ranks' vectors are only accessible through RMA."""
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
         self.get(rank, part, out)
@@ -160,10 +160,10 @@ class StrictVectorWindow(StrictWindow):
 class StrictWordWindow(StrictWindow):
     """`base.WordWindow` in virtual time, parameters as for `StrictWindow`."""
 
-    _unknown = 0  # sums on their way
+    _unknown = 0  # calls to `adding` whose result has not been collected
 
     def within_reach(self, rank: int) -> None:
-        """Return None: another rank's words are reached by operations only."""
+        """Return None, since other ranks' words are only accessible through RMA."""
 
     def add(self, value: int, rank: int, index: int) -> int:
         before = self.read(rank, index)
@@ -208,5 +208,5 @@ class StrictWordWindow(StrictWindow):
         return found
 
     def rest(self, rank: int, index: int, seen: int, seconds: float) -> None:
-        del rank, index, seen  # polling is as on MPI
+        del rank, index, seen  # poll as the MPI fabric does
         self._world.sleep(seconds)

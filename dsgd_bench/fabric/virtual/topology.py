@@ -1,4 +1,4 @@
-"""Switches of a cluster: which cables a message crosses from node to node."""
+"""Switch topologies and routing: two-level, fat tree, dragonfly and explicit links."""
 
 from collections.abc import Callable
 from typing import TypeAlias
@@ -9,21 +9,21 @@ from dsgd_bench.fabric.virtual.ports import per_byte
 from dsgd_bench.spec.network import NetworkSpec
 
 Cable: TypeAlias = tuple[int | str, int | str]
-"""From where to where; numbers are groups of nodes."""
+"""The two ends of a directed link; integers denote groups of nodes."""
 
 
 def _two_level(here: int, there: int, target: int, ways: int) -> list[Cable]:
-    del target, ways  # there is one way, over the switch above all
+    del target, ways  # the only route is through the top switch
     return [(here, "top"), ("top", there)]
 
 
 def _fat_tree(here: int, there: int, target: int, ways: int) -> list[Cable]:
-    spine = f"spine {target % ways}"  # the same for all that is sent to a node
+    spine = f"spine {target % ways}"  # all traffic to a target uses the same spine
     return [(here, spine), (spine, there)]
 
 
 def _dragonfly(here: int, there: int, target: int, ways: int) -> list[Cable]:
-    del target, ways  # the direct one
+    del target, ways  # minimal routing uses the direct link
     return [(here, there)]
 
 
@@ -35,14 +35,14 @@ ROUTES: dict[str, Callable[[int, int, int, int], list[Cable]]] = {
 
 
 class Switches:
-    """The cables between groups of nodes; see `TopologySpec`.
+    """The links between groups of nodes in a built-in topology; see `TopologySpec`.
 
     Parameters
     ----------
     network : NetworkSpec
-        Has the topology.
+        Provides the topology.
     ports : int
-        How many all nodes have together.
+        Total number of NICs on all nodes.
     """
 
     def __init__(self, network: NetworkSpec, ports: int) -> None:
@@ -56,7 +56,7 @@ class Switches:
         self._cables: dict[Cable, Link] = {}
 
     def between(self, source: int, target: int) -> list[Link]:
-        """Return the cables on the way from one port to another."""
+        """Return the switch links on the route from one NIC to another."""
         here, there = source // self._group, target // self._group
         if self._kind == "switch" or here == there:
             return []
@@ -64,7 +64,7 @@ class Switches:
         return [self._cables.setdefault(each, Link(self._rate)) for each in route]
 
     def between_all(self, nbytes: float) -> float:
-        """Return the seconds in which every port sends to all, so many bytes in sum."""
+        """Return the switch-link time of an all-to-all with `nbytes` per NIC."""
         if self._kind == "switch":
             return 0.0
         beyond = 1 - self._group / max(self._ports, self._group)
@@ -72,20 +72,14 @@ class Switches:
 
 
 class Cables:
-    """The cables that a trial names one by one, used as `Switches` are.
-
-    Parameters
-    ----------
-    cabling : Cabling
-        What they connect.
-    """
+    """An explicit list of links, with the same interface as `Switches`."""
 
     def __init__(self, cabling: Cabling) -> None:
         self._cabling = cabling
         self._cables: dict[tuple[str, str], Link] = {}
 
     def between(self, source: int, target: int) -> list[Link]:
-        """Return the cables on the way from one port to another."""
+        """Return the switch links on the route from one NIC to another."""
         found = []
         for cable in self._cabling.way(source, target):
             if cable not in self._cables:
@@ -94,6 +88,6 @@ class Cables:
         return found
 
     def between_all(self, nbytes: float) -> float:
-        """Return 0: what a collective costs counts these cables already."""
+        """Return 0, since the collective cost model already includes these links."""
         del nbytes
         return 0.0
