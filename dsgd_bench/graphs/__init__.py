@@ -1,8 +1,8 @@
-"""Who may talk to whom: graphs, their averaging weights and their spectral gap.
+"""Communication graphs (topologies), their mixing matrices and their spectral gaps.
 
-Every graph is right for one, two and three ranks too, or refuses them: a rank is never
-its own neighbor and never listed twice, which is where published implementations go
-wrong. A single rank has no neighbors on any graph.
+Every graph either handles one, two and three ranks correctly or rejects them. There are
+no self-loops or duplicate neighbors, which are common bugs in published
+implementations. A single rank has no neighbors in any graph.
 """
 
 import inspect
@@ -40,18 +40,18 @@ GRAPHS = Offers[Callable[..., Graph]](
     },
     adopted,
 )
-"""Name -> function of the number of ranks and the arguments in the name, as text."""
+"""Registry of graph builders, called with the rank count and string arguments."""
 
 EXAMPLES = (
     *(name for name in GRAPHS if name not in ("random-regular", "erdos-renyi", "file")),
     "random-regular:3",
     "erdos-renyi:0.5",
 )
-"""One name for each of them that needs no file, for lists and tests."""
+"""An example name for each built-in graph that needs no file, for lists and tests."""
 
 
 def usage(base: str) -> str:
-    """Return how a graph's name is written, arguments in capitals."""
+    """Return the syntax of a graph name, with its arguments in upper case."""
     words = base
     for parameter in list(_signature(base).parameters.values())[1:]:
         word = f":{parameter.name.upper()}"
@@ -60,16 +60,16 @@ def usage(base: str) -> str:
 
 
 def make(name: str, size: int) -> Graph:
-    """Build the graph called `name` over `size` ranks; every rank can be reached.
+    """Build the graph called `name` over `size` ranks; it is strongly connected.
 
     Raises
     ------
     ConfigError
-        If there is no such graph, or it cannot have that many ranks.
+        If the graph is unknown or invalid, or does not support `size` ranks.
     """
     base, *words = name.split(":")
     if base not in GRAPHS:
-        from difflib import get_close_matches  # ranks never need it
+        from difflib import get_close_matches  # lazy import keeps rank start-up fast
 
         near = get_close_matches(base, GRAPHS, n=1)
         meant = f" (did you mean '{near[0]}'?)" if near else ""
@@ -87,7 +87,7 @@ def make(name: str, size: int) -> Graph:
         )
     try:
         if base != "file" and not own_code.is_known(base):
-            return _built(name, size)  # connected as it is built
+            return _built(name, size)  # connected by construction
         arguments = input_files.located([":".join(words)] if base == "file" else words)
         graph = replace(GRAPHS[base](size, *arguments), name=name)
     except ConfigError as error:
@@ -103,6 +103,6 @@ def _signature(base: str) -> inspect.Signature:
 
 @lru_cache(maxsize=8)
 def _built(name: str, size: int) -> Graph:
-    """Build a graph that its name describes; one for all ranks of a process."""
+    """Build a built-in graph, cached so that all ranks of a process share it."""
     base, *words = name.split(":")
     return replace(GRAPHS[base](size, *words), name=name)

@@ -1,4 +1,4 @@
-"""What a graph is: its edges, its averaging weights, and how fast news spread on it."""
+"""The `Graph` class: edges, mixing matrices, spectral gap and dissemination time."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -17,21 +17,16 @@ Matrix = NDArray[np.float64]
 Vector = NDArray[np.float64]
 
 Edges = tuple[Sequence[int], ...]
-"""``edges[rank]``: ascending ranks that `rank` sends to, without itself."""
+"""Adjacency lists: ``edges[rank]`` holds the sorted out-neighbors, excluding `rank`."""
 
 ITERATED = 256
-"""Ranks from which a spectral gap is sought without the whole matrix, if it can be."""
+"""Minimum number of ranks at which Arnoldi iteration is tried for the spectral gap."""
 
 
 class Others(Sequence[int]):
-    """All ranks but one, ascending, in no memory: a complete graph has many of these.
+    """The sorted sequence of all `size` ranks except `rank`, in constant memory.
 
-    Parameters
-    ----------
-    rank : int
-        Who is left out.
-    size : int
-        Number of ranks.
+    It avoids quadratic memory for the adjacency lists of a complete graph.
     """
 
     def __init__(self, rank: int, size: int) -> None:
@@ -65,25 +60,24 @@ class Others(Sequence[int]):
 
 @dataclass(frozen=True)
 class Graph:
-    """Who sends to whom, in each step of a cycle.
+    """A communication graph that is static or varies periodically with the step.
 
     Attributes
     ----------
     name : str
-        Its name in studies, arguments included: ``"random-regular:4"``.
+        The name used in studies, including arguments, such as ``"random-regular:4"``.
     phases : tuple of tuples
-        ``phases[step % period][rank]``: ascending ranks that `rank` sends to in `step`,
-        without itself. Most graphs have one phase.
+        ``phases[step % period][rank]`` holds the sorted ranks that `rank` sends to in
+        `step`, excluding itself. Most graphs have one phase.
     portions : tuple of tuples, optional
-        ``portions[rank][k]``: share of its mass that `rank` sends to
-        ``phases[0][rank][k]``. Without them all shares of a rank are equal.
+        ``portions[rank][k]`` is the fraction of its push-sum mass that `rank` sends to
+        ``phases[0][rank][k]``. By default a rank splits its mass equally.
     grid : tuple of int, optional
-        Sizes of a closed grid on which all ranks, counted row by row, send equally far;
-        empty if there is none.
+        Shape of a periodic grid, with ranks in row-major order, on which all ranks send
+        to the same offsets. Empty if the graph has no such structure.
     averages : tuple of tuples, optional
-        ``averages[step][rank][k]``: weight of ``phases[step][rank][k]`` in the average
-        that `rank` forms, the same both ways. Without them it is that of Metropolis and
-        Hastings.
+        ``averages[step][rank][k]`` is the symmetric mixing weight between `rank` and
+        ``phases[step][rank][k]``. The default is the Metropolis-Hastings weight.
     """
 
     name: str
@@ -99,22 +93,22 @@ class Graph:
 
     @property
     def period(self) -> int:
-        """Steps after which the graph repeats itself."""
+        """Number of steps after which the graph repeats."""
         return len(self.phases)
 
     @property
     def changing(self) -> bool:
-        """Whether different steps have different edges."""
+        """Whether the graph is time-varying."""
         return self.period > 1
 
     @cached_property
     def directed(self) -> bool:
-        """Whether an edge lacks its opposite, or shares are prescribed."""
+        """Whether some edge has no reverse edge, or `portions` is given."""
         return self.portions is not None or self.phases != self._sources
 
     @cached_property
     def neighbors(self) -> Edges:
-        """For every rank, ascending, those that it sends to in any step."""
+        """The sorted out-neighbors of each rank, over all steps."""
         if self.period == 1:
             return self.phases[0]
         ranks = range(self.size)
@@ -128,7 +122,7 @@ class Graph:
         found: list[Edges] = []
         for phase in self.phases:
             if isinstance(phase[0], Others):
-                found.append(phase)  # every rank hears from all others, too
+                found.append(phase)  # a complete graph is its own reverse
                 continue
             senders: list[list[int]] = [[] for _ in phase]
             for rank, targets in enumerate(phase):
@@ -138,25 +132,25 @@ class Graph:
         return tuple(found)
 
     def targets(self, rank: int, step: int = 0) -> Sequence[int]:
-        """Return the ranks that `rank` sends to in `step`, ascending."""
+        """Return the sorted ranks that `rank` sends to in `step`."""
         return self.phases[step % self.period][rank]
 
     def sources(self, rank: int, step: int = 0) -> Sequence[int]:
-        """Return the ranks that `rank` receives from in `step`, ascending."""
+        """Return the sorted ranks that `rank` receives from in `step`."""
         return self._sources[step % self.period][rank]
 
     def messages_per_step(self) -> float:
-        """Return how many messages a rank sends in a step, on average."""
+        """Return the mean number of messages that a rank sends per step."""
         edges = sum(len(targets) for phase in self.phases for targets in phase)
         return edges / (self.size * self.period)
 
     def weights(self, step: int = 0) -> Matrix:
-        """Return the averaging weights W of a step, shape (size, size).
+        """Return the read-only mixing matrix W of a step, of shape (size, size).
 
-        Symmetric and doubly stochastic on every undirected graph. Unless a graph has
-        `averages`, they are those of Metropolis and Hastings: ``W[i, j] = 1 / (1 +
-        max(deg i, deg j))`` for neighbors, the rest on the diagonal (L. Xiao, S. Boyd
-        and S.-J. Kim, J. Parallel Distrib. Comput. 67, 2007). Do not write into it.
+        W is symmetric and doubly stochastic. Unless the graph has `averages`, it uses
+        Metropolis-Hastings weights: ``W[i, j] = 1 / (1 + max(deg i, deg j))`` for
+        neighbors, with the remainder on the diagonal (L. Xiao, S. Boyd and S.-J. Kim,
+        J. Parallel Distrib. Comput. 67, 2007).
 
         Raises
         ------
@@ -178,9 +172,9 @@ class Graph:
         return tuple(found)
 
     def weights_of(self, rank: int, step: int = 0) -> dict[int, float]:
-        """Return a row of `weights`: by which weight `rank` averages whose model.
+        """Return row `rank` of `weights` as a sparse mapping from rank to weight.
 
-        Thousands of ranks have few neighbors each, and need no matrix for that.
+        This avoids building the dense matrix for large sparse graphs.
 
         Raises
         ------
@@ -201,11 +195,11 @@ class Graph:
         return {**row, rank: 1 - sum(row.values())}
 
     def shares(self, step: int = 0) -> Matrix:
-        """Return the column-stochastic weights P of a step, shape (size, size).
+        """Return the read-only column-stochastic mixing matrix P of a step.
 
-        ``P[i, j]`` is the share of its mass that j sends to i, and keeps for i = j:
-        1 / (1 + out-degree) each, unless a file says otherwise or the graph has
-        `averages`. Do not write into it.
+        P has shape (size, size). ``P[i, j]`` is the fraction of its mass that j sends
+        to i, or keeps if i = j. Each fraction is 1 / (1 + out-degree), unless the graph
+        has `portions` (from a file) or `averages`.
         """
         return self._shares[step % self.period]
 
@@ -222,7 +216,7 @@ class Graph:
         return tuple(found)
 
     def sent_by(self, rank: int, step: int = 0) -> dict[int, float]:
-        """Return a column of `shares`: which share of its mass `rank` sends to whom."""
+        """Return column `rank` of `shares` as a sparse mapping from rank to weight."""
         if self.averages:
             return self.weights_of(rank, step)
         targets = self.phases[step % self.period][rank]
@@ -231,12 +225,13 @@ class Graph:
         return {**dict(zip(targets, sent, strict=True)), rank: 1 - sum(sent)}
 
     def spectral_gap(self) -> float:
-        """Return how much of the disagreement a step of averaging removes, 0 to 1.
+        """Return the spectral gap, 1 - |second largest eigenvalue|, from 0 to 1.
 
-        1 - |second largest eigenvalue|: of `weights` on an undirected graph, else of
-        `shares`. Where the graph changes, it is that of their product over a cycle, and
-        then per step, as its geometric mean. 1 for a single rank and for exact
-        averaging.
+        The gap measures how much disagreement one averaging step removes. It is
+        computed from `weights` for an undirected graph and from `shares` otherwise. For
+        a time-varying graph, the eigenvalue modulus is taken from the product over one
+        period and converted to a per-step geometric mean. The gap is 1 for a single
+        rank and for exact averaging.
         """
         if self.size == 1:
             return 1.0
@@ -255,11 +250,11 @@ class Graph:
                 return 1.0
             found = spectrum.of_matrix(product, symmetric=symmetric)
         if found < spectrum.ROUNDING:
-            return 1.0  # the root would make much of a rounding error
+            return 1.0  # the root below would amplify rounding error
         return float(1 - found ** (1 / self.period))
 
     def _entries(self, step: int) -> spectrum.Entries:
-        """Return rows, columns and values of the weights of a step."""
+        """Return the mixing matrix of a step in coordinate (COO) format."""
         phase, ranks = self.phases[step], np.arange(self.size)
         degrees = np.array([len(targets) for targets in phase])
         senders = np.repeat(ranks, degrees)
@@ -278,13 +273,14 @@ class Graph:
         return rows, columns, values
 
     def check_reached(self) -> None:
-        """Refuse a graph of one phase on which some rank never hears of some other.
+        """Check that a single-phase graph is strongly connected.
+
+        Two searches suffice: one from rank 0 along the edges, and one against them.
 
         Raises
         ------
         ConfigError
-            Naming the first of them. Where all hear of rank 0, and it of all, each
-            hears of each: so it takes two walks, not one from each rank.
+            If it is not. The message names the first pair of ranks without a path.
         """
         heard = self._walk(self.phases[0])
         hears = self._walk(self._sources[0])
@@ -294,7 +290,7 @@ class Graph:
             raise ConfigError(self._cut(0, min(set(range(self.size)) - heard)))
 
     def _walk(self, edges: Edges) -> set[int]:
-        """Return all ranks to which `edges` lead from rank 0, and rank 0."""
+        """Return the ranks reachable from rank 0 along `edges`, including rank 0."""
         found, edge = {0}, {0}
         while edge:
             edge = {other for rank in edge for other in edges[rank]} - found
@@ -302,14 +298,14 @@ class Graph:
         return found
 
     def reach(self) -> int:
-        """Return the dissemination time: steps until every rank has news of all.
+        """Return the dissemination time: steps for every rank to reach all others.
 
-        It holds from whatever step of the cycle one starts; 0 for a single rank.
+        This is the maximum over all starting steps of the period; 0 for a single rank.
 
         Raises
         ------
         ConfigError
-            If some rank never hears of some other.
+            If some rank can never reach another.
         """
         return self._reach
 
@@ -319,7 +315,7 @@ class Graph:
 
     def _reach_from(self, start: int) -> int:
         everybody = (1 << self.size) - 1
-        known = [1 << rank for rank in range(self.size)]  # bits: whom one has heard of
+        known = [1 << rank for rank in range(self.size)]  # bitsets of ranks heard from
         steps = idle = 0
         while any(news != everybody for news in known):
             sources = self._sources[(start + steps) % self.period]

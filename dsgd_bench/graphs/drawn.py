@@ -1,7 +1,7 @@
-"""Random graphs: a pure function of their name and the number of ranks.
+"""Random graphs, determined entirely by their name and the number of ranks.
 
-The seed is part of the name, so trials with other seeds run on the same graph. What a
-builder raises follows the graph's name in the sentence.
+The graph's seed is part of its name, so trials with different seeds use the same graph.
+A builder's error messages are appended to the graph name by the caller.
 """
 
 from collections.abc import Iterable
@@ -16,38 +16,38 @@ from dsgd_bench.graphs.base import Edges, Graph
 from dsgd_bench.graphs.named import count_edges, whole
 
 SWAPS_PER_EDGE = 10
-"""Swaps tried before a graph counts as random."""
+"""Attempted swaps per edge after which a graph is considered well mixed."""
 
 DRAWS = 1000
-"""Graphs drawn until one is connected."""
+"""Maximum number of graphs sampled in search of a connected one."""
 
 MOST_DRAWN = 500_000_000
-"""Random numbers drawn for all those graphs; with fewer ranks than 1000 there are never
-so many, and more would take longer than anybody waits for a plan."""
+"""Limit on the random numbers for all those samples, which keeps planning fast. It is
+never reached with fewer than 1000 ranks."""
 
 MOST_TRIES = 1_000_000
-"""Swaps that are expected to be tried until a random graph is connected."""
+"""Limit on the expected swap attempts needed to get a connected regular graph."""
 
 PIECE = 2**22
-"""Random numbers that are in memory at a time."""
+"""Number of random values held in memory at a time."""
 
 Edge = tuple[int, int]
 
 Ranks = NDArray[np.intp]
-"""One end of each of many edges."""
+"""One endpoint of each edge in a list of edges."""
 
 
 def random_regular(size: int, degree: str, seed: str = "0") -> Graph:
-    """Every rank next to equally many others, drawn at random; connected.
+    """All ranks have the same degree, with random edges; connected.
 
-    A circulant graph whose edges (a, b), (c, d) become (a, d), (c, b), again and again,
-    wherever that makes no loop and no double edge (the switching chain of regular
-    graphs), until it is both well mixed and connected.
+    Sampling uses the switch chain. Starting from a circulant graph, it repeatedly
+    replaces edges (a, b), (c, d) with (a, d), (c, b), unless that creates a self-loop
+    or a duplicate edge, until the graph is well mixed and connected.
 
     Raises
     ------
     ConfigError
-        If there is no connected graph of that degree over so many ranks.
+        If no connected graph of that degree exists over `size` ranks.
     """
     d = whole(degree, "degree")
     if size == 1:
@@ -66,7 +66,7 @@ def random_regular(size: int, degree: str, seed: str = "0") -> Graph:
             f"needs an even number of ranks, not {size}: use an even number, or degree "
             f"{d - 1} or {d + 1}"
         )
-    # Two neighbors each make rings, and one in sqrt(size) draws is a single ring.
+    # A 2-regular graph is a union of cycles; one sample in sqrt(size) is connected.
     rounds = isqrt(size) if d == least else 1
     count_edges(d * size // 2, size, MOST_TRIES // (SWAPS_PER_EDGE * rounds))
     rng = generator(whole(seed, "seed"), f"graph random-regular:{d}", step=size)
@@ -81,12 +81,12 @@ def random_regular(size: int, degree: str, seed: str = "0") -> Graph:
 
 
 def one_peer_random(size: int, steps: str = "16", seed: str = "0") -> Graph:
-    """Random pairs, other ones in each step of a cycle; of odd ranks one is left out.
+    """Random pairs in each step of a cycle; with an odd count, one rank idles.
 
     Raises
     ------
     ConfigError
-        If so few steps do not connect all ranks.
+        If `steps` matchings do not connect all ranks.
     """
     length = whole(steps, "steps")
     count_edges(length * size, size)
@@ -102,7 +102,7 @@ def one_peer_random(size: int, steps: str = "16", seed: str = "0") -> Graph:
 
 
 def _pairs(size: int, rng: np.random.Generator) -> Edges:
-    """Return one random peer for each rank but, of an odd number, one."""
+    """Return a random matching; one rank is unmatched if `size` is odd."""
     order = rng.permutation(size).tolist()
     peers: list[tuple[int, ...]] = [()] * size
     for one, other in zip(order[::2], order[1::2], strict=False):
@@ -111,15 +111,15 @@ def _pairs(size: int, rng: np.random.Generator) -> Edges:
 
 
 def epidemic(size: int, peers: str = "1", steps: str = "16", seed: str = "0") -> Graph:
-    """Every rank sends to so many random others, new ones in each step; directed.
+    """Each rank sends to random peers, redrawn in each step; directed.
 
-    Epidemic Learning without coordination (M. de Vos et al., NeurIPS 2023, arXiv:
-    2310.01972), in a cycle of steps. How many a rank hears from is left to chance.
+    This is the uncoordinated variant of Epidemic Learning (M. de Vos et al., NeurIPS
+    2023, arXiv:2310.01972), repeated with a period of `steps`. In-degrees are random.
 
     Raises
     ------
     ConfigError
-        If there are no peers, or so few steps do not connect all ranks.
+        If `peers` is 0, or `steps` phases do not connect all ranks.
     """
     length, p = whole(steps, "steps"), min(whole(peers, "peers"), max(1, size - 1))
     if not p:
@@ -140,30 +140,30 @@ def epidemic(size: int, peers: str = "1", steps: str = "16", seed: str = "0") ->
 
 
 def _targets(size: int, peers: int, rng: np.random.Generator) -> Edges:
-    """Return so many different random others for each rank.
+    """Sample `peers` distinct other ranks for each rank.
 
-    All ranks draw at once, by R. Floyd's method: the k-th number comes from one more,
-    and this last one is taken instead of a number that is there already.
+    This is R. Floyd's sampling algorithm, vectorized over the ranks. Each draw extends
+    the range by one value, which is used instead if the draw is a duplicate.
     """
     drawn = np.empty((size, peers), np.intp)
     for k, last in enumerate(range(size - 1 - peers, size - 1)):
         numbers = rng.integers(last + 1, size=size)
         there = (drawn[:, :k] == numbers[:, None]).any(axis=1)
         drawn[:, k] = np.where(there, last, numbers)
-    drawn += drawn >= np.arange(size)[:, None]  # none is its own
+    drawn += drawn >= np.arange(size)[:, None]  # skip each rank's own index
     drawn.sort(axis=1)
     return tuple(map(tuple, drawn.tolist()))
 
 
 def erdos_renyi(size: int, probability: str, seed: str = "0") -> Graph:
-    """Any two ranks are neighbors with a given probability; connected.
+    """Each possible edge is present with a given probability; connected.
 
-    Drawn anew until it is connected.
+    The Erdos-Renyi graph is resampled until it is connected.
 
     Raises
     ------
     ConfigError
-        If the probability is none, or too low for a connected graph.
+        If the probability is invalid, or too low to give a connected graph.
     """
     try:
         p = float(probability)
@@ -198,8 +198,8 @@ def erdos_renyi(size: int, probability: str, seed: str = "0") -> Graph:
 
 
 def _drawn_pairs(rng: np.random.Generator, size: int, p: float) -> tuple[Ranks, Ranks]:
-    """Draw one number for each pair of ranks, row by row; return the pairs below p."""
-    # where the row of each rank begins, in the order of np.triu_indices
+    """Sample each pair of ranks with probability `p` and return the endpoints."""
+    # offset of each rank's row, in the order of np.triu_indices
     begins = np.cumsum([0, *range(size - 1, 0, -1)])
     pairs = int(begins[-1])
     found = [np.empty(0, np.intp)]
@@ -212,7 +212,7 @@ def _drawn_pairs(rng: np.random.Generator, size: int, p: float) -> tuple[Ranks, 
 
 
 def _swap(edges: list[Edge], size: int, rng: np.random.Generator) -> None:
-    """Swap the ends of random pairs of edges, in place; degrees stay."""
+    """Apply random degree-preserving edge swaps in place."""
     there = {_numbered(*edge, size) for edge in edges}
     tries = SWAPS_PER_EDGE * len(edges)
     pairs = rng.integers(len(edges), size=(tries, 2)).tolist()
@@ -230,7 +230,7 @@ def _swap(edges: list[Edge], size: int, rng: np.random.Generator) -> None:
 
 
 def _numbered(one: int, other: int, size: int) -> int:
-    """Return a number for an edge, the same in both directions."""
+    """Return an integer key for an undirected edge."""
     return one * size + other if one < other else other * size + one
 
 
@@ -243,7 +243,7 @@ def _edges(size: int, edges: Iterable[Edge]) -> Edges:
 
 
 def _sorted_edges(size: int, low: Ranks, high: Ranks) -> Edges:
-    """Do as `_edges`, for many edges that are each there once."""
+    """Return adjacency lists like `_edges`, vectorized for distinct edges."""
     ends, others = np.append(low, high), np.append(high, low)
     others = others[np.lexsort((others, ends))]
     begins = np.cumsum(np.bincount(ends, minlength=size))[:-1]

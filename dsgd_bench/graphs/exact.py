@@ -1,17 +1,18 @@
-"""Graphs that average exactly in one cycle, over any number of ranks.
+"""Base-(k+1) graphs, which reach exact consensus in finite time for any rank count.
 
-After Y. Takezawa, R. Sato, H. Bao, K. Niwa and M. Yamada, "Beyond exponential graph:
+Based on Y. Takezawa, R. Sato, H. Bao, K. Niwa and M. Yamada, "Beyond exponential graph:
 communication-efficient topologies for decentralized learning via finite-time
-convergence", NeurIPS 2023 (arXiv:2305.11420), which calls them Base-(k+1) graphs.
+convergence", NeurIPS 2023 (arXiv:2305.11420).
 
-In groups of up to b = k + 1 ranks, b^e ranks are averaged within e steps. If no group
-divides a number n of ranks, its digits in base b split it into blocks of a b^e ranks:
+With groups of up to b = k + 1 ranks, b^e ranks can be averaged in e steps. If no group
+size divides the number of ranks n, each base-b digit a of n defines a block of a * b^e
+ranks, which consists of a sub-blocks of b^e ranks:
 
-1. Every block is averaged by itself.
-2. Each rank behind the first block exchanges with one rank out of every b^e in it, with
-   weight b^e / n. Then the mean of every b^e ranks is that of all n, and so is the mean
-   of those behind.
-3. Every b^e ranks are averaged again, while those behind go on with step 2.
+1. Each block is averaged internally.
+2. Each rank outside the first block exchanges with one rank in each of its sub-blocks,
+   with weight b^e / n. The mean of each sub-block then equals the global mean, and so
+   does the mean of the remaining ranks.
+3. Each sub-block is averaged again, while the remaining ranks repeat from step 2.
 """
 
 from collections.abc import Sequence
@@ -26,10 +27,10 @@ from dsgd_bench.graphs.base import Graph
 from dsgd_bench.graphs.named import count_edges, whole
 
 Ranks = NDArray[np.intp]
-"""Ranks; of shape (sets, ranks of each) where several sets do the same at once."""
+"""Rank indices, of shape (sets, ranks per set) if several sets act in parallel."""
 
 Edges = tuple[Ranks, Ranks, float]
-"""Ranks that average, the others whose models they take, and by which weight."""
+"""A batch of edges: the averaging ranks, their peers, and the mixing weight."""
 
 Step = list[Edges]
 
@@ -39,14 +40,14 @@ Weights = tuple[tuple[float, ...], ...]
 
 
 def one_peer_exact(size: int, peers: str = "1") -> Graph:
-    """Every rank exchanges with one other or rests, and a cycle averages exactly.
+    """At most one peer per rank and step; one cycle gives the exact average.
 
-    With p peers, with up to p others in each step.
+    With `peers` = p, each rank exchanges with up to p others in each step.
 
     Raises
     ------
     ConfigError
-        If `peers` is no whole number above 0.
+        If `peers` is not a positive integer.
     """
     p = min(whole(peers, "peers"), max(1, size - 1))
     if not p:
@@ -78,7 +79,7 @@ def averaging(sets: Ranks, most: int) -> list[Step]:
 
 
 def joining(sets: Ranks, most: int) -> list[Step]:
-    """Return steps that average every set exactly whose blocks are averaged."""
+    """Return steps that finish averaging each set, once its blocks are averaged."""
     parts, rest = split(sets, most)
     if not rest.size:
         return []
@@ -91,9 +92,9 @@ def joining(sets: Ranks, most: int) -> list[Step]:
 
 
 def split(sets: Ranks, base: int) -> tuple[Ranks, Ranks]:
-    """Return the first block of each set and the ranks behind it.
+    """Split each set into its first block and the remaining ranks.
 
-    The block has the shape (sets, a, base^e), with the largest e that there is.
+    The block has the shape (sets, a, base^e), with the largest possible e.
     """
     size, power = sets.shape[1], 1
     while power * base <= size:
@@ -103,7 +104,7 @@ def split(sets: Ranks, base: int) -> tuple[Ranks, Ranks]:
 
 
 def in_groups(groups: Ranks) -> Step:
-    """Return a step in which every group forms its mean."""
+    """Return a step in which each group computes its mean."""
     members = groups.shape[1]
     return [
         (groups, np.roll(groups, k, axis=1), 1 / members) for k in range(1, members)
@@ -111,12 +112,12 @@ def in_groups(groups: Ranks) -> Step:
 
 
 def at_once(several: Sequence[list[Step]]) -> list[Step]:
-    """Return the steps of several sets of ranks, taken at the same time."""
+    """Merge the step sequences of disjoint rank sets so that they run in parallel."""
     return [[*chain(*steps)] for steps in zip_longest(*several, fillvalue=[])]
 
 
 def by_rank(step: Step, size: int) -> tuple[Others, Weights]:
-    """Return for every rank the others of a step, ascending, and their weights."""
+    """Convert a step to each rank's sorted neighbors and their weights."""
     ranks = np.concatenate([here.ravel() for here, _, _ in step])
     others = np.concatenate([there.ravel() for _, there, _ in step])
     weights = np.concatenate([np.full(here.size, weight) for here, _, weight in step])

@@ -1,9 +1,9 @@
 """Graphs read from an edge list.
 
-One edge per line, the sender first: ``FROM TO``, or ``FROM TO SHARE`` with the share of
-its mass that the sender gives away, the rest of which it keeps. ``#`` begins a comment.
-A graph is undirected if no line has a share and every edge is there both ways. The line
-``undirected`` adds the reverse of every edge.
+Each line holds one edge, as ``FROM TO`` or ``FROM TO SHARE``. ``SHARE`` is the fraction
+of the sender's push-sum mass that goes along the edge; the sender keeps the remainder.
+``#`` begins a comment. A graph is undirected if no line has a share and every edge is
+listed in both directions. The line ``undirected`` adds the reverse of every edge.
 """
 
 import ast
@@ -19,13 +19,13 @@ from dsgd_bench.io.user_numbers import ERROR_VALUES, is_number
 from dsgd_bench.io.user_table import Column, Layout, Record
 
 LARGEST_FILE = 64 * 2**20
-"""Bytes: some millions of edges."""
+"""Maximum file size in bytes, enough for a few million edges."""
 
 SHOWN = 80
-"""Characters of a line that a sentence shows."""
+"""Maximum number of characters of a line quoted in an error message."""
 
 UNDIRECTED = "undirected"
-"""The line that makes every edge go both ways."""
+"""The line that makes every edge bidirectional."""
 
 _RANK = "a rank, counted from 0"
 EDGES = Layout(
@@ -40,13 +40,13 @@ EDGES = Layout(
     ),
     "0,1",
 )
-"""The columns, also under the names that networkx and R give them."""
+"""The columns of an edge list, including the names that networkx and R use."""
 
 PANDAS_HEADERS = {",0,1": ",from,to", ",0,1,2": ",from,to,share"}
-"""Headers of a data frame without column names -> their meaning."""
+"""Default headers that pandas writes for unnamed columns, and their replacements."""
 
 Row = dict[int, float | None]
-"""What one rank sends: target -> share, or None for an equal one."""
+"""The out-edges of one rank: each target with its share, or None for equal shares."""
 
 
 def file(size: int, *path: str) -> Graph:
@@ -55,8 +55,8 @@ def file(size: int, *path: str) -> Graph:
     Raises
     ------
     ConfigError
-        If the file cannot be read or a line of it is wrong; the words follow the name
-        of the graph. Whether every rank can be reached is not examined.
+        If the file is unreadable or has an invalid line. The caller prefixes the
+        message with the graph name. Connectivity is not checked here.
     """
     name = ":".join(path)
     lines = user_text.read_export(Path(name), limit=LARGEST_FILE).splitlines()
@@ -91,7 +91,7 @@ def _edges(lines: list[str], name: str) -> list[Record]:
         found = user_table.records(lines, header, EDGES)
     edges = list(user_table.normalize(found, EDGES))
     if len(edges) > 1 and all(float(edge.cells[2] or 0) == 1 for edge in edges):
-        # An unweighted graph that was made from its adjacency matrix.
+        # All weights are 1: an unweighted graph exported from its adjacency matrix.
         return [edge._replace(cells=[*edge.cells[:2], ""]) for edge in edges]
     return edges
 
@@ -115,7 +115,7 @@ def _without_header(lines: Sequence[str], name: str) -> Iterator[Record]:
 
 
 def _without_comment(line: str) -> str:
-    """Return a line up to its comment; a spreadsheet error does not begin one."""
+    """Strip a comment from a line, but keep spreadsheet errors such as ``#N/A``."""
     start = line.find("#", line.rfind("}") + 1 if "{" in line.partition("#")[0] else 0)
     if start < 0:
         return line.strip()
@@ -127,7 +127,7 @@ def _without_comment(line: str) -> str:
 
 
 def _separator(text: str) -> str:
-    """Return the separator of a row: a comma only where it ends the first cell."""
+    """Detect a row's separator; a comma counts only if it ends the first cell."""
     if ";" in text:
         return ";"
     first, second, *_ = [*text.split(), "", ""]
@@ -135,7 +135,7 @@ def _separator(text: str) -> str:
 
 
 def _weight(attributes: str) -> str:
-    """Return the weight in networkx's attributes; all of them if they are malformed."""
+    """Return the weight in a networkx attribute dict, or the text if malformed."""
     if attributes == "{}":
         return ""
     try:
@@ -161,7 +161,7 @@ def _weight(attributes: str) -> str:
 
 @dataclass
 class _Listed:
-    """What the lines above say; `given` is the sum of the shares in each row."""
+    """The edges parsed so far; `given` is the sum of each rank's outgoing shares."""
 
     rows: list[Row]
     given: list[float]
@@ -169,15 +169,15 @@ class _Listed:
 
 
 def _implies_undirected(listed: _Listed, edges: Sequence[Record]) -> bool:
-    """Return whether the edges are those of an undirected graph of networkx.
+    """Return whether the edges come from an undirected networkx graph.
 
-    networkx lists each edge of such a graph once, in a direction that leaves no cycle.
-    No valid directed graph looks like that.
+    networkx lists each undirected edge once, oriented so that the result is acyclic. A
+    valid directed graph is strongly connected and therefore never acyclic.
 
     Raises
     ------
     ConfigError
-        If the edges look like that, but the file is not in networkx's default format.
+        If the edges are acyclic but the file is not in networkx's default format.
     """
     incoming = [0] * len(listed.rows)
     for edge in edges:
@@ -214,7 +214,7 @@ def _add_record(listed: _Listed, edge: Record, name: str) -> None:
 
 
 def _add(listed: _Listed, sender: int, target: int, cell: str) -> None:
-    """Add an edge; what is raised follows the line."""
+    """Validate and add an edge; the caller prefixes errors with the offending line."""
     share = float(cell) if cell else None
     last = len(listed.rows) - 1
     for rank in (sender, target):

@@ -1,7 +1,7 @@
-"""Graphs that their name describes: no random draw, no file.
+"""Deterministic graphs: ring, torus, hypercube, complete, star and exponential graphs.
 
-A builder takes the number of ranks and the arguments that follow the name in a study,
-as text. What it raises follows the graph's name in the sentence.
+A builder takes the number of ranks and, as strings, the arguments that follow the graph
+name in a study. Its error messages are appended to the graph name by the caller.
 """
 
 from collections.abc import Iterable
@@ -13,14 +13,14 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs.base import Graph, Others
 
 MOST_EDGES = 4_000_000
-"""Edges of all steps of a cycle, which take some hundred bytes each."""
+"""Maximum number of edges over all phases; an edge takes a few hundred bytes."""
 
 DIGITS = 18
-"""Of a whole number in a graph's name."""
+"""Maximum number of digits of an integer argument in a graph name."""
 
 
 def from_hops(size: int, *phases: Iterable[int]) -> Graph:
-    """Return the graph on which every rank sends equally far ahead, phase by phase.
+    """Return a circulant graph, given the offsets that ranks send to in each phase.
 
     Raises
     ------
@@ -36,12 +36,12 @@ def from_hops(size: int, *phases: Iterable[int]) -> Graph:
 
 
 def whole(word: str, what: str) -> int:
-    """Read a whole number.
+    """Parse a non-negative integer; `what` names it in the error message.
 
     Raises
     ------
     ConfigError
-        If it is none.
+        If `word` is not such an integer, or has more than `DIGITS` digits.
     """
     if not (word.isascii() and word.isdigit() and len(word) <= DIGITS):
         raise ConfigError(
@@ -52,12 +52,12 @@ def whole(word: str, what: str) -> int:
 
 
 def count_edges(edges: int, size: int, most: int = MOST_EDGES) -> None:
-    """Refuse a graph with more edges than `most`, before they are made.
+    """Check the number of edges of a graph before building it.
 
     Raises
     ------
     ConfigError
-        With both numbers.
+        If `edges` exceeds `most`.
     """
     if edges > most:
         raise ConfigError(
@@ -67,20 +67,20 @@ def count_edges(edges: int, size: int, most: int = MOST_EDGES) -> None:
 
 
 def ring(size: int) -> Graph:
-    """Every rank next to the one before and the one after it."""
+    """Each rank is connected to the previous and the next rank."""
     return from_hops(size, (-1, 1))
 
 
 def torus(size: int, shape: str = "") -> Graph:
-    """Every rank next to four others on a closed grid of rows and columns.
+    """Each rank has four neighbors on a periodic 2D grid.
 
-    The shape is written 2x4; without one the grid is as square as the number of ranks
-    allows, which for a prime number is a single row, that is a ring.
+    The shape is written like 2x4. By default the grid is as square as possible; for a
+    prime number of ranks it has a single row and is therefore a ring.
 
     Raises
     ------
     ConfigError
-        If the shape is not one, or has another number of ranks.
+        If the shape is malformed or does not match the number of ranks.
     """
     rows = max(r for r in range(1, isqrt(size) + 1) if size % r == 0)
     columns = size // rows
@@ -105,7 +105,7 @@ def torus(size: int, shape: str = "") -> Graph:
 
 
 def hypercube(size: int) -> Graph:
-    """Every rank next to those whose number differs in one binary digit.
+    """Ranks are connected if their indices differ in exactly one bit.
 
     Raises
     ------
@@ -124,37 +124,37 @@ def hypercube(size: int) -> Graph:
 
 
 def complete(size: int) -> Graph:
-    """Every rank next to every other."""
+    """Each rank is connected to every other rank."""
     return Graph("", (tuple(Others(rank, size) for rank in range(size)),), grid=(size,))
 
 
 def star(size: int) -> Graph:
-    """Rank 0 next to every other rank, and no other edges."""
+    """Rank 0 is connected to all other ranks, with no other edges."""
     center = tuple(range(1, size))
     return Graph("", ((center, *((0,) for _ in center)),))
 
 
 def exponential(size: int) -> Graph:
-    """Every rank sends 1, 2, 4, 8, ... hops ahead, in every step; directed."""
+    """Each rank sends 1, 2, 4, 8, ... hops ahead in every step; directed."""
     return from_hops(size, [1 << k for k in range((size - 1).bit_length())])
 
 
 def one_peer_exponential(size: int, peers: str = "1") -> Graph:
-    """Every rank sends one power of two ahead, the next one in each step; directed.
+    """Each rank sends 1, 2, 4, ... hops ahead, one offset per step; directed.
 
-    With p peers, in step i of a cycle to the ranks ``j (p + 1)**i`` ahead, j = 1 ... p
-    (M. Assran, N. Loizou, N. Ballas and M. Rabbat, ICML 2019, arXiv:1811.10792). For a
-    power of p + 1 ranks a cycle of steps averages exactly.
+    With p peers, step i of the period uses the offsets ``j (p + 1)**i``, j = 1 ... p
+    (M. Assran, N. Loizou, N. Ballas and M. Rabbat, ICML 2019, arXiv:1811.10792). If the
+    number of ranks is a power of p + 1, one period computes the exact average.
 
     Raises
     ------
     ConfigError
-        If `peers` is no whole number above 0.
+        If `peers` is not a positive integer.
     """
     p = whole(peers, "peers")
     if not p:
         raise ConfigError("has no peers: give it at least 1")
-    p = min(p, max(1, size - 1))  # more are the same others again
+    p = min(p, max(1, size - 1))  # additional peers would be duplicates
     strides = [1]
     while strides[-1] * (p + 1) < size:
         strides.append(strides[-1] * (p + 1))
@@ -162,31 +162,31 @@ def one_peer_exponential(size: int, peers: str = "1") -> Graph:
 
 
 def bipartite_exponential(size: int) -> Graph:
-    """Even ranks next to odd ranks at 1, 3, 5, 9, ... hops either way.
+    """Even ranks connect to odd ranks 1, 3, 5, 9, ... hops away on both sides.
 
-    The graph of AD-PSGD's fast runs (arXiv:1710.06952). Printed there are hops of
-    2**i + 1 from i = 0; 2 is even and would join two ranks of one side, so the first
-    hop is 1. Hops go no further than half way around.
+    This is the graph of the fast runs in the AD-PSGD paper (arXiv:1710.06952). The
+    paper gives offsets of 2**i + 1 from i = 0, but an offset of 2 would connect ranks
+    of the same parity, so the first offset here is 1. Offsets are at most `size` / 2.
 
     Raises
     ------
     ConfigError
-        If `size` is odd and above 1: the two sides would touch.
+        If `size` is odd and greater than 1, as the graph would not be bipartite.
     """
     hops = _between_sides(size)
     return from_hops(size, hops + [-hop for hop in hops])
 
 
 def one_peer_bipartite(size: int) -> Graph:
-    """Even ranks next to odd ranks 1, 3, 5, 9, ... hops ahead, one in each step.
+    """Even ranks pair with odd ranks 1, 3, 5, 9, ... hops away, one per step.
 
-    All exchange in pairs, each with another peer of the graph `bipartite_exponential`
-    in the next step: ahead of the even ranks first, then behind them.
+    Each step is a perfect matching within `bipartite_exponential`. Even ranks cycle
+    through the positive offsets first and then through the negative ones.
 
     Raises
     ------
     ConfigError
-        If `size` is odd and above 1: one rank would have no peer.
+        If `size` is odd and greater than 1, as one rank would have no peer.
     """
     hops = _between_sides(size)
     different = dict.fromkeys(hop % size for hop in (*hops, *(-hop for hop in hops)))
@@ -199,7 +199,7 @@ def one_peer_bipartite(size: int) -> Graph:
 
 
 def _between_sides(size: int) -> list[int]:
-    """Return 1, 3, 5, 9, ... hops, at most half way around."""
+    """Return the offsets 1, 3, 5, 9, ... up to `size` / 2."""
     if size > 1 and size % 2:
         raise ConfigError(
             f"needs an even number of ranks, not {size}: use an even number, or graph "

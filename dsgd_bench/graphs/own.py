@@ -1,4 +1,4 @@
-"""Graphs that a function of the user's own makes."""
+"""Adapter for plug-in graphs defined by user functions."""
 
 from collections.abc import Callable
 from typing import Any
@@ -10,21 +10,21 @@ from dsgd_bench.spec.seeding import seeded
 
 
 def adopted(name: str, build: Any) -> Callable[..., Graph]:
-    """Return a function that makes a graph as ours do, of one that may make less.
+    """Wrap a plug-in function so that it behaves like a built-in graph builder.
 
     Parameters
     ----------
     name : str
-        What trials call it.
+        The plug-in's name in trials.
     build : callable
-        ``build(size, *words)``: it returns a `Graph`, or for every rank those that it
-        sends to, such as ``[[1], [2], [0]]``. The global random number generators are
+        ``build(size, *words)`` returns a `Graph` or a list of out-neighbors for each
+        rank, such as ``[[1], [2], [0]]``. The global random number generators are
         seeded for the call, so that a random graph is the same on every rank.
 
     Raises
     ------
     ConfigError
-        If it cannot be called.
+        If `build` is not callable.
     """
     if not callable(build):
         raise ConfigError(
@@ -39,14 +39,14 @@ def adopted(name: str, build: Any) -> Callable[..., Graph]:
                 return made if isinstance(made, Graph) else _of(made, size)
         except ConfigError:
             raise
-        except Exception as error:  # it is the user's code
+        except Exception as error:  # plug-in code can raise anything
             raise ConfigError(f"fails with {own_code.said(error)}: mend it") from error
 
     return graph
 
 
 def _of(targets: Any, size: int) -> Graph:
-    """Return the graph of one list of targets per rank."""
+    """Validate one list of out-neighbors per rank and return it as a `Graph`."""
     try:
         rows = [sorted({int(target) for target in row}) for row in targets]
     except (TypeError, ValueError):

@@ -1,9 +1,9 @@
-"""The second largest eigenvalue of averaging, without the whole matrix.
+"""Second largest eigenvalue modulus of a mixing matrix, by FFT or Arnoldi iteration.
 
-Where every rank stands at a corner of a closed grid and sends equally far, as on a
-ring, a torus or a hypercube, the eigenvectors are waves, and a Fourier transform of
-what rank 0 sends gives all eigenvalues. Elsewhere W. E. Arnoldi's iteration (Quart.
-Appl. Math. 9, 1951) finds the largest from products with the matrix alone.
+If all ranks send to the same offsets on a periodic grid, as in a ring, torus or
+hypercube, the eigenvectors are Fourier modes, and the FFT of rank 0's column gives all
+eigenvalues. For other graphs, Arnoldi iteration (W. E. Arnoldi, Quart. Appl. Math. 9,
+1951) needs only matrix-vector products. Neither method builds the dense matrix.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,27 +15,27 @@ Matrix = NDArray[np.float64]
 Vector = NDArray[np.float64]
 
 Entries = tuple[NDArray[np.intp], NDArray[np.intp], Vector]
-"""Rows, columns and values of what is not 0 in a matrix."""
+"""A sparse matrix in coordinate (COO) format: rows, columns and values."""
 
 ROUNDING = 1e-12
-"""What products of a cycle's matrices may lack of an exact average."""
+"""Tolerance within which the product over a period counts as exact averaging."""
 
 STEPS = (30, 60, 120, 180, 240, 300)
-"""Products after which the iteration looks whether it has arrived."""
+"""Iteration counts at which convergence is tested."""
 
 CLOSE = 1e-6
-"""How near an eigenvalue must be to count as found."""
+"""Residual norm below which an eigenvalue counts as converged."""
 
 
 def of_waves(sent: Sequence[Mapping[int, float]], grid: tuple[int, ...]) -> float:
-    """Return the second largest modulus per step of a cycle on a grid.
+    """Return the per-step second largest eigenvalue modulus of a grid graph, by FFT.
 
     Parameters
     ----------
     sent : sequence of mappings
-        For every step of the cycle, which share rank 0 gives to whom, and keeps.
+        For each step of the period, rank 0's column of the mixing matrix.
     grid : tuple of int
-        Sizes of the grid; rank 0 stands at its corner.
+        Shape of the periodic grid, with rank 0 at the origin.
     """
     waves = np.ones(grid, complex)
     for shares in sent:
@@ -43,7 +43,7 @@ def of_waves(sent: Sequence[Mapping[int, float]], grid: tuple[int, ...]) -> floa
         column.flat[list(shares)] = list(shares.values())
         waves = waves * np.fft.fftn(column)
     if np.ptp(np.fft.ifftn(waves).real) < ROUNDING:
-        return 0.0  # the root below would make much of a rounding error
+        return 0.0  # the root below would amplify rounding error
     moduli = np.sort(np.abs(waves), axis=None)
     return float(moduli[-2] ** (1 / len(sent)))
 
@@ -54,19 +54,20 @@ def by_iteration(
     *,
     symmetric: bool,
 ) -> float | None:
-    """Return the second largest modulus of a column-stochastic matrix, if it is found.
+    """Return the second largest eigenvalue modulus by Arnoldi iteration, or None.
 
-    A column-stochastic matrix maps vectors of sum 0 to such ones, and its eigenvalue 1
-    has no part in them. None means that too many eigenvalues are almost as large.
+    A column-stochastic matrix preserves the subspace of zero-sum vectors, which
+    excludes its eigenvalue 1, so the iteration runs in that subspace. None means that
+    it did not converge because too many eigenvalues have almost the same modulus.
 
     Parameters
     ----------
     cycle : sequence of Entries
-        The matrix is the product of these, the first one applied first.
+        Column-stochastic factors of the matrix, in the order in which they are applied.
     size : int
-        Its rows.
+        Number of rows.
     symmetric : bool
-        Whether it is symmetric, too.
+        Whether the matrix is symmetric.
     """
     eigen = np.linalg.eigh if symmetric else np.linalg.eig
     basis = np.empty((STEPS[-1] + 1, size))
@@ -79,7 +80,7 @@ def by_iteration(
         for rows, columns, values in cycle:
             sums = np.bincount(rows, values * new[columns], minlength=size)
             new = sums - sums.mean()
-        for _ in range(2):  # once leaves what rounding lets through
+        for _ in range(2):  # reorthogonalize to remove rounding error
             parts = basis[: k + 1] @ new
             new -= parts @ basis[: k + 1]
             small[: k + 1, k] += parts
@@ -95,6 +96,6 @@ def by_iteration(
 
 
 def of_matrix(matrix: Matrix, *, symmetric: bool) -> float:
-    """Return the second largest modulus of a whole matrix."""
+    """Return the second largest eigenvalue modulus of a dense matrix."""
     found = np.linalg.eigvalsh(matrix) if symmetric else np.linalg.eigvals(matrix)
     return float(np.sort(np.abs(found))[-2])
