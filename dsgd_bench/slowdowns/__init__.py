@@ -1,4 +1,4 @@
-"""Slowdowns injected into gradients: their kinds, and when which rank is slow."""
+"""Straggler injection: kinds of gradient slowdown and their per-rank schedules."""
 
 from dsgd_bench.slowdowns.kinds import KINDS, Kind, kind_of
 from dsgd_bench.slowdowns.schedule import Slowdown, slow_ranks

@@ -1,6 +1,7 @@
-"""The kinds of slowdown, one class each: its settings, its factor, its words.
+"""Straggler models: one class per kind of slowdown, and their registry.
 
-Whatever asks about a slowdown (a check, a bound, a model, a table) asks its kind here.
+Each class defines its settings, its slowdown factor and its description. Validation,
+bounds, predictions and tables all get these properties from the class.
 """
 
 import sys
@@ -14,38 +15,38 @@ from dsgd_bench.spec.strict import exact
 from dsgd_bench.spec.trial import SlowdownSpec
 
 LONGEST = 1000.0
-"""A heavy tail is cut here: one draw in a million must not eat the whole budget."""
+"""Cap on heavy-tailed factors, so that one rare draw cannot use up the time budget."""
 
 QUANTILES = 10_000
-"""Points at which a mean without a closed form is summed."""
+"""Number of quadrature points for expectations that have no closed form."""
 
 
 class Kind(ABC):
-    """What one kind of slowdown does to the gradients of the slow ranks.
+    """Base class for models of how stragglers' gradient computations are slowed.
 
     Parameters
     ----------
     spec : SlowdownSpec
-        The numbers; those that are not among `settings` are not read.
+        The parameters. Only the keys in `settings` are used.
     """
 
     settings: ClassVar[tuple[str, ...]] = ("ranks", "factor", "mode")
-    """The keys of ``[slowdown]`` that count, besides ``kind`` and ``links``."""
+    """The ``[slowdown]`` keys that this kind uses, besides ``kind`` and ``links``."""
 
     random: ClassVar[bool] = True
-    """Whether the factor differs from step to step."""
+    """Whether the factor is drawn at random in each step."""
 
     def __init__(self, spec: SlowdownSpec) -> None:
         self.spec = spec
 
     @property
     def slows(self) -> bool:
-        """Whether any gradient takes longer."""
+        """Whether any gradient is slowed."""
         return self.spec.factor != 1.0
 
     @property
     def constant(self) -> float | None:
-        """The factor of every step; None where it is random."""
+        """The factor if it is the same in every step, else None."""
         return None if self.slows else 1.0
 
     @property
@@ -55,50 +56,50 @@ class Kind(ABC):
 
     @property
     def missing(self) -> str:
-        """The key that this kind cannot do without and that is not set; or ``""``."""
+        """The name of a required key that is not set, or ``""``."""
         return ""
 
     @property
     def named(self) -> tuple[int, ...]:
-        """The slow ranks; none named means all of them."""
+        """The slow ranks; an empty tuple means all ranks."""
         return self.spec.ranks
 
     @property
     def amount(self) -> str:
-        """How slow a step is, for tables."""
+        """The slowdown factor, formatted for tables."""
         return f"{exact(self.spec.factor)}x"
 
     @property
     def words(self) -> str:
-        """When a step is slow, for tables: what follows ``6x``; or ``""``."""
+        """The qualifier that follows `amount` (such as ``6x``) in tables, or ``""``."""
         return ""
 
     def slowest(self, ranks: int) -> float:
-        """Return the expected factor of the slowest of so many slow ranks in a step.
+        """Return the expected maximum factor in one step, over `ranks` stragglers.
 
-        That of one rank is the mean of its factors.
+        For a single rank, this is its mean factor.
         """
-        del ranks  # the same factor for all, unless a kind knows better
+        del ranks  # by default all ranks have the same factor
         return self.factor(0.0)
 
     @abstractmethod
     def factor(self, u: float) -> float:
-        """Return how many times as long a gradient takes; at least 1.
+        """Return the factor, at least 1, by which the gradient time is multiplied.
 
         Parameters
         ----------
         u : float
-            A number that is uniform in [0, 1), the step's own.
+            The step's uniform random number in [0, 1).
         """
 
     def at(self, u: float, rank: int, seconds: float) -> float:
-        """Return the factor of a gradient that a slow rank begins at some moment."""
-        del rank, seconds  # it is the same always, unless a kind knows better
+        """Return the factor of a gradient that `rank` starts at time `seconds`."""
+        del rank, seconds  # by default the factor depends on neither
         return self.factor(u)
 
 
 class NoSlowdown(Kind):
-    """Every gradient takes its own time."""
+    """No gradient is slowed."""
 
     settings = ()
     random = False
@@ -118,7 +119,7 @@ class Constant(Kind):
 
     @property
     def constant(self) -> float:
-        """The factor."""
+        """The configured factor."""
         return self.spec.factor
 
     def factor(self, u: float) -> float:
@@ -138,16 +139,16 @@ class Transient(Kind):
 
     @property
     def missing(self) -> str:
-        """``probability`` where it is 0."""
+        """``"probability"`` if that key is 0, else ``""``."""
         return "" if self.spec.probability else "probability"
 
     @property
     def words(self) -> str:
-        """The probability."""
+        """The probability, formatted for tables."""
         return f"with probability {exact(self.spec.probability)}"
 
     def slowest(self, ranks: int) -> float:
-        """Return it: one slow rank is enough."""
+        """Return the expected maximum, from the probability that any rank is slow."""
         some = 1.0 - (1.0 - self.spec.probability) ** ranks
         return 1.0 + (self.spec.factor - 1.0) * some
 
@@ -159,7 +160,7 @@ class Transient(Kind):
 class HeavyTailed(Kind):
     """A gradient's factor is random, with a Pareto tail of index `alpha`.
 
-    It is ``1 + (factor - 1) (U**(-1/alpha) - 1)`` with U uniform, cut at `LONGEST`.
+    It is ``1 + (factor - 1) (U**(-1/alpha) - 1)`` with U uniform, capped at `LONGEST`.
     """
 
     settings = (*Kind.settings, "alpha")
@@ -167,19 +168,20 @@ class HeavyTailed(Kind):
 
     @property
     def words(self) -> str:
-        """The index of the tail."""
+        """The tail index, formatted for tables."""
         return f"with tail {exact(self.spec.alpha)}"
 
     def slowest(self, ranks: int) -> float:
-        """Return it, from `QUANTILES` of the largest of so many uniform numbers.
+        """Return the expected maximum factor, by numerical integration.
 
-        A sum, as the cut leaves no closed form worth reading.
+        The cap leaves no simple closed form, so this averages the factor at `QUANTILES`
+        quantiles of the maximum of `ranks` uniform variables.
         """
         middles = ((i + 0.5) / QUANTILES for i in range(QUANTILES))
         return sum(self.factor(q ** (1.0 / ranks)) for q in middles) / QUANTILES
 
     def factor(self, u: float) -> float:
-        """Return the factor that belongs to ``U = 1 - u``."""
+        """Return the factor for ``U = 1 - u``."""
         try:
             tail = (1.0 - u) ** (-1.0 / self.spec.alpha) - 1.0
         except OverflowError:
@@ -188,7 +190,7 @@ class HeavyTailed(Kind):
 
 
 def _adopted(name: str, found: Any) -> type[Kind]:
-    """Return a user's own kind of slowdown: a class of ours, or made of a function."""
+    """Return a plug-in slowdown as a `Kind` subclass, wrapping a plain function."""
     if isinstance(found, type) and issubclass(found, Kind):
         return found
     if isinstance(found, type) or not callable(found):
@@ -220,15 +222,15 @@ KINDS = Offers[type[Kind]](
     },
     _adopted,
 )
-"""What ``slowdown.kind`` can be."""
+"""Registry of the values of ``slowdown.kind``."""
 
 
 def kind_of(spec: SlowdownSpec) -> Kind:
-    """Return the kind of a slowdown, with its settings.
+    """Return the `Kind` instance for a slowdown specification.
 
     Raises
     ------
     KeyError
-        If `KINDS` lacks it, which `dsgd_bench.config` refuses.
+        If the kind is not in `KINDS`; `dsgd_bench.config` rejects such kinds earlier.
     """
     return KINDS[spec.kind](spec)

@@ -1,4 +1,4 @@
-"""Slowdowns that were recorded: how slow each rank was, and when."""
+"""Trace-driven slowdowns: recorded per-rank factors that change over time."""
 
 from bisect import bisect_right
 from contextlib import suppress
@@ -15,15 +15,15 @@ ANY_SECONDS = replace(SECONDS, most=inf)
 """Stored trials may have Unix timestamps, which are rejected only in a study."""
 
 MOST = LARGEST_FACTOR
-"""The largest factor."""
+"""The largest allowed slowdown factor."""
 
 
 class Recorded(Kind):
-    """Each rank is as slow as `speeds` say, from one moment to the next.
+    """Each rank's factor follows the time series in `speeds`.
 
-    They are lines "seconds,rank,factor", or the name of a file of such lines below a
-    heading of the same words. A rank is as fast as it can be until its first line, and
-    its last one holds to the end.
+    `speeds` holds lines of the form "seconds,rank,factor", or names a file of such
+    lines with that header. A rank runs at full speed before its first entry, and its
+    last entry applies until the end of the run.
     """
 
     settings = ("speeds", "mode")
@@ -39,7 +39,7 @@ class Recorded(Kind):
 
     @property
     def slows(self) -> bool:
-        """Whether any gradient takes longer."""
+        """Whether any gradient is slowed."""
         return self.longest > 1.0
 
     @property
@@ -49,7 +49,7 @@ class Recorded(Kind):
 
     @property
     def first(self) -> float:
-        """When the first rank becomes slow; 0 if none ever does."""
+        """The time at which a rank first becomes slow, or 0 if none does."""
         slow = (
             moment
             for rank, moments in self._moments.items()
@@ -60,49 +60,49 @@ class Recorded(Kind):
 
     @property
     def last(self) -> float:
-        """When the last line begins; 0 where nothing changes after the start."""
+        """The time of the latest entry, or 0 if there is none."""
         return max((each[-1] for each in self._moments.values()), default=0.0)
 
     @property
     def missing(self) -> str:
-        """``speeds`` where there are none."""
+        """``"speeds"`` if that key is empty, else ``""``."""
         return "" if self.spec.speeds else "speeds"
 
     @property
     def named(self) -> tuple[int, ...]:
-        """The ranks that are ever slow."""
+        """The ranks that are slow at any time."""
         slow = (rank for rank, each in self._factors.items() if max(each) > 1.0)
         return tuple(sorted(slow))
 
     @property
     def amount(self) -> str:
-        """The largest factor, in words."""
+        """The largest factor, formatted for tables."""
         return f"up to {exact(self.longest)}x"
 
     @property
     def words(self) -> str:
-        """That it changes."""
+        """The table qualifier for a time-varying factor."""
         return "over time"
 
     def factor(self, u: float) -> float:
-        """Return the largest factor: what a step has depends on when it begins."""
+        """Return the largest factor, since the step's start time is unknown."""
         del u
         return self.longest
 
     def at(self, u: float, rank: int, seconds: float) -> float:
-        """Return the factor that a rank has at a moment."""
+        """Return the factor of `rank` at time `seconds`."""
         del u
         moments = self._moments.get(rank, [])
         return self._factors[rank][bisect_right(moments, seconds)] if moments else 1.0
 
 
 def _read(line: str) -> tuple[float, int, float]:
-    """Read "seconds,rank,factor".
+    """Parse a line of the form "seconds,rank,factor".
 
     Raises
     ------
     ConfigError
-        If it is not that, or the factor is none.
+        If the line is malformed or a value is out of range.
     """
     with suppress(ValueError):
         seconds, rank, factor = line.split(",")

@@ -1,6 +1,6 @@
-"""Who is slow, when and by how much: a pure function of (seed, rank, step, time).
+"""Straggler schedules, as a pure function of (seed, rank, step, time).
 
-Every algorithm of a repeat meets the same slowdowns, so comparisons are paired.
+All algorithms in a repeat see the same slowdowns, so comparisons are paired.
 """
 
 from dsgd_bench.arrays import rng
@@ -9,7 +9,7 @@ from dsgd_bench.spec.trial import SlowdownSpec
 
 
 def slow_ranks(spec: SlowdownSpec, workers: int) -> tuple[int, ...]:
-    """Return which of the workers, the first ranks, are slow; naming none means all."""
+    """Return the stragglers among the first `workers` ranks; all if none is named."""
     kind = kind_of(spec)
     if not kind.slows:
         return ()
@@ -22,9 +22,9 @@ class Slowdown:
     Parameters
     ----------
     spec : SlowdownSpec
-        Kind and numbers. No ranks named: all are meant.
+        The kind and its parameters. If it names no ranks, it applies to all ranks.
     seed, rank : int
-        Address of the random numbers.
+        Select the random number stream.
     """
 
     def __init__(self, spec: SlowdownSpec, *, seed: int, rank: int) -> None:
@@ -33,14 +33,15 @@ class Slowdown:
         self._draws, self._rank = rng.Draws(seed, "slowdown", rank), rank
 
     def factor(self, step: int, seconds: float | None = None) -> float:
-        """Return how many times as long the gradient of `step` takes; at least 1.
+        """Return the slowdown factor, at least 1, for the gradient of `step`.
 
         Parameters
         ----------
         step : int
-            Number of the gradient.
+            Index of the gradient.
         seconds : float, optional
-            When it begins. Without it, what is slow at times counts as slow.
+            Start time of the gradient. Without it, a recorded slowdown returns its
+            largest factor.
         """
         u = self._draws[step] if self._kind.random else 0.0
         if seconds is None:

@@ -1,4 +1,4 @@
-"""The slowdown of a trial as analysis sees it, without running a plug-in."""
+"""Properties of a trial's slowdown for analysis, without running plug-in code."""
 
 from dsgd_bench.slowdowns.kinds import kind_of
 from dsgd_bench.spec import own_code
