@@ -286,7 +286,7 @@ def _time(line: Line) -> str:
 def _margins(winner: Line, others: Sequence[Line]) -> str:
     """Return the winner's speedup over each of `others`, or their misses."""
     speedups = [
-        f"{_speedup(winner, line)} faster than {line.algorithm}"
+        f"{_speedup(winner, line)} than {line.algorithm}"
         for line in others
         if seconds(line) < inf
     ]
@@ -298,13 +298,17 @@ def _margins(winner: Line, others: Sequence[Line]) -> str:
 
 
 def _speedup(winner: Line, other: Line) -> str:
-    """Return the speedup over `other`, estimated as in the table where possible."""
+    """Return "1.50 x faster", by the paired estimate of the table where it has one."""
     ratio = seconds(other) / seconds(winner)
     for line, reference, power in ((winner, other, -1), (other, winner, 1)):
         paired = line.against_reference
         if paired and line.reference is reference.group and 0.0 < paired.value < inf:
-            ratio = paired.value**power if paired.value**power > 1.0 else ratio
-    return "under 1 %" if number(ratio) == "1.00" else f"{number(ratio)} {TIMES}"
+            ratio = paired.value**power
+    if ratio <= 1.0:  # the lower median need not be the faster one seed by seed
+        return "in paired runs no faster"
+    if number(ratio) == "1.00":
+        return "under 1 % faster"
+    return f"{number(ratio)} {TIMES} faster"
 
 
 def _failure(line: Line) -> str:

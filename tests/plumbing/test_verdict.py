@@ -100,6 +100,11 @@ def test_few_runs_are_inconclusive():
     assert "significant" not in result.sentence
 
 
+def test_lower_median_is_not_called_faster_against_the_paired_runs():
+    result = only(runs("allreduce", 1.0, 2.1, 3.0), runs("adpsgd", 1.5, 2.0, 4.0))
+    assert "in paired runs no faster than allreduce (inconclusive" in result.sentence
+
+
 def test_lead_over_the_reference_does_not_cover_a_close_runner_up():
     close = [time * (1.1, 0.95)[i % 2] for i, time in enumerate(spread(1.0))]
     result = only(
