@@ -112,6 +112,7 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     ),
     "slow-sample": (
         Launch(("plumbing/test_fuzz.py",), keywords="not folders-1"),
+        Launch(("compat",), "slow"),
         Launch(WHOLE_TRIALS, "slow", CORE),
         Launch((CONTRACTS,), keywords=f"{CORE} and not mpi-1", ranks=2),
         Launch(ON_DEVICE[1:], ranks=3, device="stand-in:gpu-aware"),

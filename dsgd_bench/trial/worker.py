@@ -432,8 +432,9 @@ def drive(
                 f"{timeless} steps were taken in which no time passed, so no budget "
                 "would end them: let every step call worker.gradient"
             )
+        started = fabric.now()
         if record and record(x, ledger.steps, elapsed, worker.loss, spans.snapshot):
-            spans.snapshot += fabric.now() - ledger.origin - elapsed
+            spans.snapshot += fabric.now() - started
     worker.last_yielded = x
     return elapsed
 

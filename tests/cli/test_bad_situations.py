@@ -98,6 +98,7 @@ def test_a_launcher_of_another_library_gives_one_sentence(dsgd_bench):
     assert "libmpi" in log
 
 
+@pytest.mark.slow
 def test_results_that_cannot_be_written_are_refused_at_once(dsgd_bench):
     (dsgd_bench.folder / "file").write_text("not a folder")
     done = dsgd_bench("run", dsgd_bench.study(), "--results", "file/results")
@@ -107,6 +108,7 @@ def test_results_that_cannot_be_written_are_refused_at_once(dsgd_bench):
 
 
 @pytest.mark.library
+@pytest.mark.slow
 def test_a_full_disk_is_said_in_a_sentence(dsgd_bench):
     study = dsgd_bench.study()
     changes = ("study.budget={seconds=10}", "compute.seconds=1e-5")  # many rows
@@ -120,6 +122,7 @@ def test_a_full_disk_is_said_in_a_sentence(dsgd_bench):
     assert "Traceback" not in done.stderr
 
 
+@pytest.mark.slow
 def test_divergence_is_a_result_and_not_a_crash(dsgd_bench):
     study = dsgd_bench.study()
     changes = ("optimizer.lr=1e30", 'algorithm.kind="allreduce"')
@@ -169,6 +172,7 @@ def test_two_runs_on_one_folder_share_the_work(dsgd_bench):
     [("run", "tiny.toml"), ("doctor-rank", "4", "auto"), ("bench-rank", "average")],
     ids=lambda words: words[0],
 )
+@pytest.mark.slow
 def test_ranks_of_a_slurm_step_that_do_not_see_each_other_are_refused(dsgd_bench, verb):
     """`srun -n 4` with ``MpiDefault=none``: four worlds of size one, and no warning."""
     dsgd_bench.study()

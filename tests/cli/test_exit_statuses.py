@@ -22,6 +22,7 @@ def traces(results: Path) -> list[Path]:
     return sorted(results.glob("*/trace.h5"))
 
 
+@pytest.mark.slow
 def test_a_target_that_is_reached_is_status_0_and_one_that_is_not_4(dsgd_bench):
     study = dsgd_bench.study()
     reached = dsgd_bench("run", study, "--set", REACHED)

@@ -83,6 +83,7 @@ def test_a_run_whose_disk_is_full_prints_the_reason(dsgd_bench, on_disk):
     assert not temporary_files(done.stdout)
 
 
+@pytest.mark.slow
 def test_a_simulation_whose_trace_does_not_fit_is_a_failed_trial(dsgd_bench, on_disk):
     """It was taken for a success: its file ERROR had no room and was empty."""
     study = dsgd_bench.study(text=SMALL)

@@ -81,6 +81,7 @@ def test_two_machines_of_one_name_are_measured_as_two_of_two_names(dsgd_bench):
         assert "DSGD_BENCH_RESULT OK" in said
 
 
+@pytest.mark.slow
 def test_links_of_a_host_that_is_not_there_are_refused(dsgd_bench):
     machine = dsgd_bench.machine("[links]\nrate = 1e9\nhosts = { nowhere = 1e8 }\n")
     done = dsgd_bench("run", dsgd_bench.study(), "--machine", machine)

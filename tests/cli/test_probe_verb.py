@@ -75,6 +75,7 @@ def test_one_rank_is_refused(dsgd_bench):
         ((*SHORT, "-o", "none/p.json"), "none/p.json cannot be written"),
     ],
 )
+@pytest.mark.slow
 def test_what_cannot_be_is_refused_once_for_all_ranks(dsgd_bench, words, said):
     done = probe(dsgd_bench, 2, *words)
     assert done.returncode == 2

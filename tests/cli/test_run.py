@@ -42,6 +42,7 @@ def test_run_writes_a_trace_of_every_trial_and_skips_it_next_time(dsgd_bench):
     assert {f: (f / "trace.h5").stat().st_mtime_ns for f in folders} == written
 
 
+@pytest.mark.slow
 def test_a_trace_opens_in_xarray_with_units_and_adds_up(dsgd_bench):
     assert dsgd_bench("run", dsgd_bench.study()).returncode == 0
     (folder,) = trial_folders(dsgd_bench.folder / "results" / "tiny")
@@ -71,6 +72,7 @@ def test_a_run_inside_an_mpi_job_uses_the_ranks_it_finds(dsgd_bench):
 
 
 @pytest.mark.library
+@pytest.mark.slow
 def test_a_study_larger_than_the_job_around_it_is_refused_in_one_sentence(dsgd_bench):
     done = dsgd_bench.in_job(2, "run", dsgd_bench.study(), "--set", "study.ranks=5")
     assert done.returncode != 0
@@ -114,6 +116,7 @@ def test_list_names_every_algorithm_problem_graph_and_slowdown(dsgd_bench):
 
 
 @pytest.mark.library
+@pytest.mark.slow
 def test_doctor_names_the_library_and_what_a_busy_target_does(dsgd_bench):
     done = dsgd_bench("doctor")
     assert done.returncode == 0, done.stdout + done.stderr

@@ -23,6 +23,7 @@ def only_trace(results: Path) -> Trace:
     return open_trace(folder / "trace.h5")
 
 
+@pytest.mark.slow
 def test_a_study_is_simulated_skipped_next_time_and_reported(dsgd_bench):
     words = ("simulate", SMOKE, "--ranks", "3", *SHORT)
     first = dsgd_bench(*words)
@@ -75,6 +76,7 @@ def test_measured_and_simulated_trials_of_one_study_have_tables_of_their_own(
 NETWORK = '[network]\npreset = "ethernet-100"\nfar = { latency = 1e-3 }\n'
 
 
+@pytest.mark.slow
 def test_a_study_with_a_network_is_simulated_over_it_and_never_run(dsgd_bench):
     study = dsgd_bench.study()
     study.write_text(study.read_text() + NETWORK)
@@ -91,6 +93,7 @@ def test_a_study_with_a_network_is_simulated_over_it_and_never_run(dsgd_bench):
     assert (network.far.latency, network.far.rate) == (1e-3, 100e9)
 
 
+@pytest.mark.slow
 def test_presets_are_swept_and_told_apart_by_their_names(dsgd_bench):
     study = dsgd_bench.study()
     preset = '[network]\npreset = ["ethernet-10", "infiniband-200"]\n'
@@ -131,6 +134,7 @@ def test_a_seed_gives_a_trace_bit_by_bit_and_another_one_another_interleaving(
     assert np.array_equal(same, other)
 
 
+@pytest.mark.slow
 def test_gradient_times_are_drawn_from_a_real_run(dsgd_bench):
     study = dsgd_bench.study(text=small_study("allreduce", budget="steps = 30"))
     assert dsgd_bench("run", study).returncode == 0
@@ -170,6 +174,7 @@ def test_gradient_times_are_drawn_from_a_real_run(dsgd_bench):
         (("--set", "compute.variation=0.5"), "compute.distribution"),
     ],
 )
+@pytest.mark.slow
 def test_what_cannot_be_is_refused_in_a_sentence_and_nothing_written(
     dsgd_bench, words, said
 ):
@@ -181,6 +186,7 @@ def test_what_cannot_be_is_refused_in_a_sentence_and_nothing_written(
     assert not (dsgd_bench.folder / "results").exists()
 
 
+@pytest.mark.slow
 def test_a_trial_that_failed_is_simulated_again(dsgd_bench):
     study = dsgd_bench.study()
     first = dsgd_bench("simulate", study, "--ranks", "2,3")

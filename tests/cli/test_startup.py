@@ -39,6 +39,7 @@ def test_a_rank_opens_few_files(dsgd_bench: Command) -> None:
     assert len([name for name in files if not name.startswith(system)]) <= FILES
 
 
+@pytest.mark.slow
 def test_whether_targets_answer_is_measured_by_the_first_trial_of_a_run(
     dsgd_bench: Command,
 ) -> None:
@@ -50,6 +51,7 @@ def test_whether_targets_answer_is_measured_by_the_first_trial_of_a_run(
     assert second.progress == {**first.progress, "trial": first.path.parent.name}
 
 
+@pytest.mark.slow
 def test_the_benchmark_runs_trials_and_says_where_their_time_goes(
     dsgd_bench: Command,
 ) -> None:

@@ -93,6 +93,7 @@ def test_every_variable_of_a_trace_is_read_under_its_stored_name(version):
         *((r, "simulated") for r in RELEASES),
     ],
 )
+@pytest.mark.slow
 def test_finished_trials_are_skipped_and_give_the_same_numbers(version, study, capsys):
     folder = Path("results", study)
     before = {path: path.read_bytes() for path in traces(folder)}
@@ -148,6 +149,7 @@ def check_resumed(study, folder):
 
 @pytest.mark.parametrize("kind", ["allreduce", "sgp", "asgd"])
 @pytest.mark.parametrize("version", CHECKPOINT_FORMATS)
+@pytest.mark.slow
 def test_a_checkpoint_is_resumed(version, kind):
     study = f"stopped-{kind}"
     (trial,) = read_study(f"{study}.toml").trials
@@ -170,6 +172,7 @@ def test_the_same_command_resumes_a_checkpoint_on_mpi():
 
 
 @pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.slow
 def test_a_machine_profile_can_be_simulated():
     arguments = ["measured.toml", "--profile", "profile.json", "--results", "new"]
     assert cli.main(["simulate", *arguments, "--set", "study.ranks=2"]) == 0

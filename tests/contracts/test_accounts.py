@@ -86,6 +86,7 @@ def test_every_algorithm_books_its_updates_once(
 
 
 @every
+@pytest.mark.slow
 def test_the_share_that_all_reduces_sum_is_what_the_algorithm_says(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -302,6 +302,7 @@ def distance(kind: str, size: int, seed: int, slope: Any, steps: int) -> float:
 
 
 @pytest.mark.parametrize(("size", "less"), [(8, 0.5), (16, 0.1)])
+@pytest.mark.slow
 def test_on_a_ring_workers_agree_sooner_than_with_adpsgd(
     size: int, less: float
 ) -> None:
@@ -312,6 +313,7 @@ def test_on_a_ring_workers_agree_sooner_than_with_adpsgd(
     assert np.median(ours) < less * np.median(plain)
 
 
+@pytest.mark.slow
 def test_on_a_ring_workers_with_different_data_stay_closer_than_with_adpsgd() -> None:
     """Every worker's quadratic has its minimum elsewhere, so gradients part them."""
     seeds = range(3)

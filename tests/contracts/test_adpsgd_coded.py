@@ -136,6 +136,7 @@ def test_a_model_moves_far_while_its_owner_computes(world: Ranks, word: Word) ->
 
 @short
 @pytest.mark.parametrize("theta", [0.5, 1.0])
+@pytest.mark.slow
 def test_models_meet_though_one_worker_is_fifty_times_slower(
     word: Word, theta: float
 ) -> None:

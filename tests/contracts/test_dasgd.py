@@ -146,6 +146,7 @@ def test_what_has_arrived_is_in_the_model_of_the_next_gradient() -> None:
     np.testing.assert_allclose(slow.models[1], whole, rtol=0, atol=1e-14)
 
 
+@pytest.mark.slow
 def test_a_model_holds_at_least_the_gradients_that_its_counters_say() -> None:
     """Gradient k of rank r moves element r by one, so a model tells what it holds."""
 

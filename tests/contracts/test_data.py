@@ -418,6 +418,7 @@ def test_a_libsvm_file_is_read_and_its_two_labels_become_signs(
     assert problem.data_bytes == nbytes + 8 * 34
 
 
+@pytest.mark.slow
 def test_the_split_of_a_libsvm_file_is_always_the_same(tmp_path: Path) -> None:
     rows = sparse_rows()
     file = libsvm(tmp_path / "small", rows, np.arange(len(rows)) % 2)
@@ -619,6 +620,7 @@ def offered(
 
 
 @pytest.mark.parametrize("name", ["mnist", "cifar-10"])
+@pytest.mark.slow
 def test_fetch_brings_a_data_set_that_problems_can_use(
     name: str, offered: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:

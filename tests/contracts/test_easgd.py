@@ -83,6 +83,7 @@ def test_without_a_force_everybody_is_alone(kind: str) -> None:
 
 
 @pytest.mark.parametrize("every", [1, 3])
+@pytest.mark.slow
 def test_the_fixed_point_on_quadratics(every: int) -> None:
     """x_i = (lr a c_i + alpha c) / (lr a + alpha) and c = mean c_i, for H = 1.
 

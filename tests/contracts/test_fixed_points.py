@@ -51,6 +51,7 @@ def settle(kind: str, slope: Slope, lr: float, **more: Any) -> tuple[Array, list
 
 
 @pytest.mark.parametrize("kind", IDENTICAL)
+@pytest.mark.slow
 def test_averaged_gradients_solve_uneven_curvatures_exactly(kind: str) -> None:
     """sum_i g_i(x) = 0 for one x: no error of the order of the learning rate."""
     curvatures = np.array([0.3, 0.5, 0.7, 0.9])

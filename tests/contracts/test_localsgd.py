@@ -90,6 +90,7 @@ def final_error(curvatures: Array, every: int, lr: float) -> float:
 
 
 @pytest.mark.parametrize("every", [1, 3, 10])
+@pytest.mark.slow
 def test_equal_curvatures_are_solved_exactly_for_any_interval(every: int) -> None:
     assert final_error(np.full(4, 0.5), every, 0.2) < 1e-13
 

@@ -86,6 +86,7 @@ def test_a_network_uses_the_regularization_it_is_given() -> None:
     np.testing.assert_allclose(h, g + 0.5 * x, rtol=1e-12)
 
 
+@pytest.mark.slow
 def test_statistics_are_those_of_training_data_when_a_model_is_judged() -> None:
     """One batch of everything: judging must then find the loss of that batch."""
     problem = ResNet20(samples=30, dtype="float64")

@@ -175,6 +175,7 @@ def test_a_slow_worker_slows_everybody() -> None:
     assert {len(w.gradients) for w in workers} <= {12, 13}
 
 
+@pytest.mark.slow
 def test_the_fixed_point_on_quadratics_is_the_optimum() -> None:
     _, center = run(5, steps=600, settings=PLAIN, compute=0.0)
     optimum = np.mean([np.cos(np.arange(7) + rank) for rank in range(4)], axis=0)

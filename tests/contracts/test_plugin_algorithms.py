@@ -139,6 +139,7 @@ def run(place, tmp_path):
     ("name", "reference"),
     [("other_array", "in_place"), ("rebinds", "in_place"), ("doubled_view", "doubled")],
 )
+@pytest.mark.slow
 def test_the_final_model_is_the_last_one_yielded(run, name, reference, stops):
     result = run(name, *stops)
     np.testing.assert_array_equal(

@@ -6,6 +6,7 @@ from math import prod
 from typing import Any
 
 import numpy as np
+import pytest
 from worlds import Ranks
 
 from dsgd_bench.arrays import Array
@@ -48,6 +49,7 @@ def test_the_model_is_where_all_gradients_led_but_for_what_is_kept(
         np.testing.assert_allclose(w.models[-1], expected, rtol=0, atol=1e-13)
 
 
+@pytest.mark.slow
 def test_what_is_lost_stays_small_on_uneven_shards() -> None:
     """Taken against the mean, each rank's error would grow with every step."""
 

@@ -133,7 +133,9 @@ def test_with_overlap_the_weight_is_below_one_although_the_graph_is_regular() ->
     """Between a share's leaving and another one's arrival: why OSGP needs weights."""
 
     def work(fabric: VirtualFabric) -> Walk:
-        return walk(fabric, "osgp", steps=6, settings={"graph": "ring"})
+        return walk(
+            fabric, "osgp", steps=6, settings={"graph": "ring", "split_first": True}
+        )
 
     for w in World(4).run(work):
         np.testing.assert_allclose(w.column("weight")[0], 1 / 3, rtol=1e-15)

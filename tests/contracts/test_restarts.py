@@ -86,6 +86,7 @@ def test_an_abandoned_mini_batch_is_used_again():
 @both
 @pytest.mark.parametrize("servers", [1, 2])
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.slow
 def test_every_update_is_a_mean_of_gradients_of_the_newest_model(kind, servers, seed):
     """All workers have the same gradient, so the models are those of plain descent."""
     walks = run(

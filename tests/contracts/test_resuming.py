@@ -183,6 +183,7 @@ def test_what_a_slow_rank_draws_goes_on_too(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("stop", [-2, -1, 0, 1])
 @pytest.mark.parametrize("kind", ["allreduce", "dpsgd", "adpsgd"])
+@pytest.mark.slow
 def test_a_stop_near_the_crossing_moves_it_by_at_most_a_step(kind, stop, tmp_path):
     trial = a_trial(kind, 3, optimizer=OptimizerSpec(lr=0.1))
     trial = msgspec.structs.replace(trial, measure=MeasureSpec(target_loss=0.45))

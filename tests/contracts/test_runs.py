@@ -140,6 +140,7 @@ def test_the_trace_tells_the_staleness_that_its_family_defines(
 
 
 @pytest.mark.parametrize("kind", EQUAL)
+@pytest.mark.slow
 def test_equal_replicas_are_equal_at_every_moment_that_is_judged(
     kind: str, recorded: Callable[[str], Trace]
 ) -> None:
@@ -164,6 +165,6 @@ def test_what_is_judged_of_an_asynchronous_server_is_the_center(
 def test_push_sum_weights_are_in_the_trace(recorded: Callable[[str], Trace]) -> None:
     weights = recorded("osgp")["weight"]
     known = weights[np.isfinite(weights)]
-    assert (known > 0).all()
-    assert known.min() < 0.9
+    assert known.size
+    np.testing.assert_allclose(known, 1.0, rtol=1e-6)  # a regular graph, and tau = 1
     assert np.isnan(recorded("dpsgd")["weight"]).all()

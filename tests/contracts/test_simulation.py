@@ -92,6 +92,7 @@ def test_the_report_says_where_the_weight_is_much_of_a_message(
     "kind",
     ["allreduce", "allreduce-bucketed", "dpsgd", "adpsgd", "sgp", "asgd", "dasgd"],
 )
+@pytest.mark.slow
 def test_a_simulated_trial_is_valid_as_a_measured_one_is(
     kind: str, tmp_path: Path
 ) -> None:

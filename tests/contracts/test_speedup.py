@@ -106,6 +106,7 @@ def test_the_excess_falls_as_one_over_the_root_of_all_gradients(
         assert exponents(rows) == pytest.approx([-0.5], abs=0.06)
 
 
+@pytest.mark.slow
 def test_it_does_not_with_a_rate_that_knows_nothing_of_the_steps(
     tmp_path: Path,
 ) -> None:

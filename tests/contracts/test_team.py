@@ -53,6 +53,7 @@ def test_gradients_are_those_of_one_thread(
 
 
 @pytest.mark.parametrize("build", [LeNet, ResNet20])
+@pytest.mark.slow
 def test_gradients_repeat_bit_for_bit(threads: Threads, build: Any) -> None:
     threads(3)
     loss, g = gradient(build, 8, "float32")

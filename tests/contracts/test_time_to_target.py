@@ -19,7 +19,7 @@ from dsgd_bench.trial.run import Run
 from dsgd_bench.trial.together import Together
 
 STEP = 0.01
-CORE = ("allreduce", "dpsgd", "adpsgd", "localsgd", "asgd")
+CORE = ("allreduce", "dpsgd")
 KINDS = [
     pytest.param(kind, marks=() if kind in CORE else pytest.mark.slow)
     for kind in ALGORITHMS
@@ -121,6 +121,7 @@ def test_snapshots_give_the_time_of_live_evaluation(kind, factor, tmp_path):
 
 
 @pytest.mark.parametrize("live", [True, False])
+@pytest.mark.slow
 def test_no_gradient_comes_from_the_future_on_a_long_ring(live, tmp_path):
     """Workers far from the straggler are many steps ahead of it."""
     trial = trial_of("dpsgd", ranks=16, factor=4, target=1.2, steps=40)
@@ -132,6 +133,7 @@ def test_no_gradient_comes_from_the_future_on_a_long_ring(live, tmp_path):
 
 
 @pytest.mark.parametrize("live", [True, False])
+@pytest.mark.slow
 def test_a_large_problem_is_bisected_to_the_same_time(live, tmp_path):
     trial = trial_of("adpsgd", factor=4)
     exact = simulate(trial, tmp_path)[0]
@@ -156,6 +158,7 @@ NEVER_AVERAGING = {"kind": "localsgd", "every": 10**6}
         (NEVER_AVERAGING, 1e4, "median-worker"),
     ],
 )
+@pytest.mark.slow
 def test_the_rule_names_who_holds_the_model(kind, rate, rule, live, tmp_path):
     traced, _ = simulate(trial_of(kind, rate=rate), tmp_path, live=live)
     read = traced.time_to_target
@@ -187,6 +190,7 @@ def test_the_papers_convention_charges_nothing(tmp_path):
 @pytest.mark.parametrize(
     "kind", ["dpsgd", "adpsgd", {"kind": "diloco", "every": 10}], ids=str
 )
+@pytest.mark.slow
 def test_a_run_stopped_at_the_reported_time_meets_the_target(kind, tmp_path):
     trial = trial_of(kind, factor=4)
     read = simulate(trial, tmp_path)[0].time_to_target
@@ -220,6 +224,7 @@ def test_a_target_met_at_the_start_or_never(ranks, live, tmp_path):
         ("loss_of_mean", 0.9, "time to target"),
     ],
 )
+@pytest.mark.slow
 def test_verification_finds_a_trace_that_breaks_the_rules(
     variable, change, check, tmp_path
 ):

@@ -36,6 +36,7 @@ def kept(tmp_path):
     return path
 
 
+@pytest.mark.slow
 def test_what_is_kept_compares_as_its_results_do_and_is_there_once(kept, tmp_path):
     first, last = runs.read(tmp_path / "a"), runs.read(tmp_path / "b")
     assert archive.add(kept, first) == 0
@@ -95,6 +96,7 @@ def test_files_that_are_no_archive_of_this_version_are_refused(kept, tmp_path):
     )
 
 
+@pytest.mark.slow
 def test_another_process_that_writes_is_waited_for_and_then_named(
     kept, tmp_path, monkeypatch
 ):
@@ -107,6 +109,7 @@ def test_another_process_that_writes_is_waited_for_and_then_named(
     other.close()
 
 
+@pytest.mark.slow
 def test_commands_keep_results_and_compare_with_them(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     saved(tmp_path, "a")

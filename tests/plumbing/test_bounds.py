@@ -270,6 +270,7 @@ def cells(found):
     return [dict(zip(heads, row, strict=True)) for row in found.cells]
 
 
+@pytest.mark.slow
 def test_the_report_sets_steps_beside_their_bounds(folders, tmp_path):
     found = report.write_report(*folders, out=tmp_path)
     assert [study.name for study in found.studies] == ["links in even", "links in slow"]

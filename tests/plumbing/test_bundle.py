@@ -46,6 +46,7 @@ def packed(files, path):
     return path
 
 
+@pytest.mark.slow
 def test_a_bundle_gives_the_same_tables_elsewhere(whole):
     found = bundle.check(whole)
     assert found.differences == ()

@@ -120,6 +120,7 @@ def test_a_replaced_or_missing_report_file_differs(members, tmp_path, name, cont
 
 
 @pytest.mark.parametrize("name", PAGES)
+@pytest.mark.slow
 def test_a_changed_number_or_swapped_label_in_a_page_differs(members, tmp_path, name):
     table = page_tables.markdown_tables(members[PAGES[0]].decode())[0]
     (epoch,) = [each.cells[0] for each in table if each.header == "epoch [s]"]
@@ -139,6 +140,7 @@ def test_a_changed_number_in_the_json_summary_differs(members, tmp_path):
 
 
 @pytest.mark.parametrize("name", [*PAGES, "README.md"])
+@pytest.mark.slow
 def test_changed_text_differs_if_this_code_wrote_the_bundle(fresh, tmp_path, name):
     members = read_members(fresh)
     members[name] = members[name].replace(b"may be chance", b"are certain")

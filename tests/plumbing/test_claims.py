@@ -65,6 +65,7 @@ def test_who_was_refused_does_not_take_the_claim_away(tmp_path: Path) -> None:
         assert (tmp_path / trial_folder.CLAIM).exists()
 
 
+@pytest.mark.slow
 def test_a_killed_holder_on_this_host_is_replaced_at_once(tmp_path: Path) -> None:
     holder = a_holder(tmp_path)
     with lock.held(tmp_path) as while_it_lives:

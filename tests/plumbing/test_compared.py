@@ -218,6 +218,7 @@ def test_the_gate_closes_for_what_is_surely_slower_by_more_than_is_allowed(
     assert f"In {after} 1 trial failed: left out." in said
 
 
+@pytest.mark.slow
 def test_a_gate_that_could_never_close_is_refused(tmp_path, compare):
     few = saved(tmp_path / "old", kinds=["allreduce"], repeats=5)
     code, _, said = compare(few, few, "--fail-above", "5%")

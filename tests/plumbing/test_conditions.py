@@ -309,6 +309,7 @@ def test_a_study_that_is_cut_short_never_gets_more_than_its_budget(own, ends, tm
     assert {trial.budget.seconds for trial in short.trials} == {ends}
 
 
+@pytest.mark.slow
 def test_a_target_that_one_repeat_of_three_starts_at_is_refused(tmp_path, capsys):
     study = tmp_path / "mine.toml"
     study.write_text(LATER.replace("softmax", "mlp").replace("20 }", "1 }"))
@@ -382,6 +383,7 @@ def test_a_study_with_only_the_control_is_rejected(tmp_path):
 
 
 @pytest.mark.parametrize("ranks", [1, 2, 3, 128, 129, 6000])
+@pytest.mark.slow
 def test_the_stand_in_has_one_control_and_enough_samples_for_any_ranks(ranks):
     trials = conditions.study(Conditions(ranks, target=0.9), 1).trials
     [control] = [t for t in trials if t.algorithm.kind == "independent"]

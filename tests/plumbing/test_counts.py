@@ -77,6 +77,7 @@ def test_trials_and_studies_behind_links_are_reported(tmp_path):
     assert of_status(results / "toy") == {"finished": 3}
 
 
+@pytest.mark.slow
 def test_a_folder_within_another_one_is_counted_once(tmp_path):
     fill(tmp_path / "toy")
     fill(tmp_path / "other", repeats=1)
@@ -89,6 +90,7 @@ def test_a_folder_within_another_one_is_counted_once(tmp_path):
 
 
 @pytest.mark.parametrize("left", ["{", "[]", "", "\x00", None])
+@pytest.mark.slow
 def test_a_failed_trial_whose_job_is_damaged_is_counted_as_failed(tmp_path, left):
     _, _, broken = fill(tmp_path / "toy")
     fails(broken)

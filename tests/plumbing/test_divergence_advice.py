@@ -21,6 +21,7 @@ from dsgd_bench import report
         ("allreduce-coded", {"codec": "top", "feedback": False}, "algorithm.feedback"),
     ],
 )
+@pytest.mark.slow
 def test_the_advice_fits_the_compression(tmp_path, kind, settings, first_advice):
     toy = synthetic.run(synthetic.trial())
     toy.trial, toy.status = synthetic.trial(kind, settings=settings), "diverged"

@@ -44,6 +44,7 @@ def loss_axes(rows):
 
 @pytest.mark.parametrize("bad", DIVERGING)
 @pytest.mark.parametrize("good", CONVERGING)
+@pytest.mark.slow
 def test_the_converging_run_fills_much_of_the_loss_axis(good, bad):
     losses = CONVERGING[good]
     diverging = DIVERGING[bad] + (losses[0] - 1.0)

@@ -149,6 +149,7 @@ def test_a_stored_trace_of_schema_9_keeps_its_time_to_target(tmp_path):
     assert not verify(trace).failed
 
 
+@pytest.mark.slow
 def test_a_results_folder_of_schema_3_gives_its_table(tmp_path, capsys):
     study = tmp_path / "tiny2"
     for name in BY_SCHEMA[3]:

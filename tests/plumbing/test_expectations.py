@@ -75,6 +75,7 @@ def lawful():
 
 
 @pytest.mark.parametrize("name", UNASKED)
+@pytest.mark.slow
 def test_what_a_study_does_not_vary_is_left_open_and_why_is_said(lawful, name):
     assert lawful[name].verdict == OPEN
     assert all(finding.why for finding in lawful[name].findings)
@@ -354,6 +355,7 @@ def written(tmp_path_factory):
     return folder, report.write_report(folder)
 
 
+@pytest.mark.slow
 def test_the_terminal_shows_what_does_not_hold_and_why(written):
     text = written[1].terminal(columns=150)
     after = text.split("What the papers expect")[1]

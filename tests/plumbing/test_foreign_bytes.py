@@ -73,6 +73,7 @@ def options(verb):
 
 
 @pytest.mark.parametrize("verb", STARTED)
+@pytest.mark.slow
 def test_a_word_that_is_no_utf_8_is_no_traceback(command, verb):
     subject = {
         "probe": [],

@@ -180,6 +180,7 @@ def test_a_libsvm_file_is_loaded_again_after_an_edit():
         assert data.libsvm(Path("y.txt"), np.dtype("float32")).inputs.max() == value
 
 
+@pytest.mark.slow
 def test_an_edited_file_is_run_again_and_not_pooled_with_the_old_one():
     study = read_study("study.toml", [OWN])
     (old,) = db.simulate(study, progress=False).traces
@@ -213,6 +214,7 @@ def test_a_file_that_changes_during_a_run_fails_the_remaining_trials():
     [([OWN], "y.txt", "2\n" * 120), (EDGES, "edges.txt", RING + "0 2\n2 0\n")],
     ids=["data", "edges"],
 )
+@pytest.mark.slow
 def test_results_without_hashes_are_reused_until_an_edit(changes, name, text, capsys):
     old, original = simulate_without_hashes(*changes), Path(name).read_text()
     assert simulate(*changes) == old == finished()
@@ -277,6 +279,7 @@ def test_a_job_keeps_a_table_wherever_it_is(submit, folder, name):
     assert listed(job_study(job), job / "trials.txt").trials == expected
 
 
+@pytest.mark.slow
 def test_a_job_reads_copies_of_inputs_that_were_edited_or_removed(submit):
     changes = (OWN, 'problem.data_dir="shards"', *EDGES)
     (expected,) = simulate(*changes)

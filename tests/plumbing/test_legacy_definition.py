@@ -118,6 +118,7 @@ def test_legacy_runs_keep_their_times_and_are_marked(old):
     assert any("6 of 6 runs" in text and OPTION in text for text in results.warnings)
 
 
+@pytest.mark.slow
 def test_current_runs_are_not_marked_and_export_their_details(new):
     results = db.load(new)
     assert "legacy" not in repr(results)

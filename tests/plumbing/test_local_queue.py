@@ -151,6 +151,7 @@ def test_a_job_that_waits_is_cancelled_at_once_and_one_that_runs_may_stop(
     assert queue.lines() == ["a begins", "a stops"]
 
 
+@pytest.mark.slow
 def test_a_script_that_minds_no_signals_is_killed(
     queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:

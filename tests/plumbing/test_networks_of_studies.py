@@ -166,6 +166,7 @@ RECORDED = {
 
 @pytest.mark.parametrize("key", RECORDED)
 @pytest.mark.parametrize(("last", "short"), [(1.5, True), (60, False), (0, False)])
+@pytest.mark.slow
 def test_recordings_that_end_before_a_trial_are_named(
     tmp_path, capsys, key, last, short
 ):

@@ -76,6 +76,7 @@ def test_a_known_bug_is_named_once_with_the_runs_that_could_meet_it(tmp_path):
         ("cores", "many"),
     ],
 )
+@pytest.mark.slow
 def test_a_trace_of_odd_provenance_is_unreadable_and_the_others_are_reported(
     tmp_path, name, value
 ):

@@ -98,6 +98,7 @@ def listen_then_stop(pids: list[int]):
 
 @pytest.mark.skipif(not Path("/proc/self/environ").exists(), reason="needs /proc")
 @pytest.mark.parametrize("deaf", ["", "trap '' TERM;"])
+@pytest.mark.slow
 def test_an_exception_ends_all_children_even_deaf_ones_in_other_sessions(log, deaf):
     pids: list[int] = []
     command = family_of_sleepers(deaf)
@@ -149,6 +150,7 @@ def test_what_a_killed_run_has_left_is_ended_by_the_next_one(log):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+@pytest.mark.slow
 def test_an_interrupted_run_leaves_no_orphans_and_says_it_was_interrupted(log, number):
     script = textwrap.dedent(
         f"""

@@ -116,6 +116,7 @@ def private(*contents):
     return set(re.findall(rb"(?:SECRET|NAME|ERROR)[a-z]+", b"\n".join(contents)))
 
 
+@pytest.mark.slow
 def test_no_member_of_a_bundle_has_a_secret_or_a_name(results, tmp_path, command):
     assert command("bundle", results) == (0, "")
     members = read_members(tmp_path / "toy.tar.gz")
@@ -128,6 +129,7 @@ def test_no_member_of_a_bundle_has_a_secret_or_a_name(results, tmp_path, command
     assert b"env.INNOCENT" in members["report/report.md"], "the warning is kept"
 
 
+@pytest.mark.slow
 def test_names_and_errors_are_published_on_request(results, tmp_path, command):
     assert command("bundle", results, "--include-names") == (0, "")
     assert command("archive", results, "--include-names") == (0, "")
@@ -139,6 +141,7 @@ def test_names_and_errors_are_published_on_request(results, tmp_path, command):
     assert private(*read_members(tmp_path / "toy.tar.gz").values()) == {b"ERRORtext"}
 
 
+@pytest.mark.slow
 def test_the_command_lists_the_contents(results, tmp_path, capsys):
     assert cli.main(["bundle", str(results), "--out", str(tmp_path / "b.tgz")]) == 0
     printed = capsys.readouterr().out
@@ -173,6 +176,7 @@ def test_tuning_settings_are_kept_and_the_machine_file_stays_valid():
     )
 
 
+@pytest.mark.slow
 def test_files_of_one_name_and_studies_of_one_path_stay_distinct(
     tmp_path, any_trace_is_valid
 ):
@@ -214,6 +218,7 @@ def test_a_real_trace_loses_only_private_metadata(tmp_path, command):
     sorted((Path(__file__).parents[1] / "earlier").glob("[1-7]-*.h5.xz")),
     ids=lambda path: path.name,
 )
+@pytest.mark.slow
 def test_a_trace_of_an_earlier_format_is_copied_whole(packed, tmp_path):
     source, copy = tmp_path / "source.h5", tmp_path / "copy.h5"
     with lzma.open(packed) as content, source.open("wb") as file:

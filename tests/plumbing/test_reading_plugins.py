@@ -241,6 +241,7 @@ def test_the_bound_of_a_plugin_is_stored(simulate, monkeypatch):
 
 
 @pytest.mark.parametrize("plugin", ["algorithm", "graph"])
+@pytest.mark.slow
 def test_replay_runs_a_plugin_only_when_asked(simulate, monkeypatch, capsys, plugin):
     path = simulate(PLUGINS[plugin])
     monkeypatch.setattr(own_code, "_known", {})
@@ -266,6 +267,7 @@ def test_a_faulty_fact_is_rejected_before_the_run(simulate, fact):
 
 @pytest.mark.parametrize("stored", ["nothing", "no facts"])
 @pytest.mark.parametrize("kind", ["asgd", "swift", "adpsgd", "osgp", "dasgd", "ssgd"])
+@pytest.mark.slow
 def test_undeclared_facts_raise_no_alarm(simulate, kind, stored):
     slow = {"slowdown": {"kind": "constant", "ranks": [0], "factor": 4}}
     module = ALGORITHMS[kind].steps.__module__

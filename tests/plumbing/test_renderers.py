@@ -55,7 +55,7 @@ def test_bars_stand_beside_the_comparison_and_only_where_there_are_shares():
     page = renderers.html(TABLE, SHARES)
     heads = tags(page, "th")
     assert AGAINST in heads[2]
-    assert "where the time went" in heads[3]
+    assert "time breakdown" in heads[3]
     first, second = (tags(row, "td") for row in tags(page, "tr")[1:])
     assert len(first) == len(second) == 5
     assert re.findall(r"width:([\d.]+)%", first[3]) == ["75.00", "25.00"]

@@ -58,6 +58,7 @@ def said(found):
     return " ".join(c.text for each in found.studies for c in each.cautions)
 
 
+@pytest.mark.slow
 def test_every_file_of_the_report_is_written(written):
     folder, found = written
     names = {path.relative_to(folder).as_posix() for path in found.files}
@@ -381,6 +382,7 @@ def test_the_analysis_loads_neither_hdf5_nor_mpi_nor_a_drawing_library():
 
 
 @pytest.mark.parametrize("count", [1, 5, 12])
+@pytest.mark.slow
 def test_the_names_above_a_figure_fit_it(count):
     figure = Figure(figsize=(4.0, 3.0), layout="constrained")
     axes = figure.subplots()

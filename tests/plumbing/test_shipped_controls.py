@@ -90,6 +90,7 @@ def test_overriding_the_algorithm_kind_replaces_the_control_too():
         ("problem.file='four.svm'", "hidden", [32]),
     ],
 )
+@pytest.mark.slow
 def test_overriding_the_problem_drops_only_settings_that_no_longer_apply(
     change, key, kept, tmp_path, monkeypatch
 ):

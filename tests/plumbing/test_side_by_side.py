@@ -165,6 +165,7 @@ def test_a_trial_that_a_helper_finishes_just_before_its_turn_counts_as_finished(
 @pytest.mark.parametrize(
     ("number", "said"), [(signal.SIGINT, "interrupted\n"), (signal.SIGKILL, "")]
 )
+@pytest.mark.slow
 def test_helpers_end_with_who_started_them_and_say_nothing(
     tmp_path: Path, number: int, said: str
 ) -> None:

@@ -443,6 +443,7 @@ def wait_for(path):
 
 @pytest.mark.parametrize("sign", [signal.SIGUSR1, signal.SIGTERM])
 @pytest.mark.parametrize("restarts", [0, 1, 2])
+@pytest.mark.slow
 def test_a_signal_stops_the_ranks_and_usr1_puts_the_job_back(
     job, slurm, sign, restarts
 ):
@@ -767,6 +768,7 @@ def test_a_machine_without_slurm_takes_no_jobs(files, slurm, capsys):
     assert "machine.toml has no table [slurm]" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_of_two_submissions_at_once_only_one_sends(files, slurm, capsys):
     (slurm / "wait").touch()  # sbatch does not answer yet
     words = ["submit", "study.toml", "--machine", "machine.toml"]
@@ -841,6 +843,7 @@ def test_nothing_is_sent_when_the_queue_does_not_answer(files, slurm, capsys):
 # --- status ---
 
 
+@pytest.mark.slow
 def test_status_counts_every_trial_once_and_says_why_some_failed(files, slurm, capsys):
     send()
     order = order_of(files)

@@ -199,6 +199,7 @@ QUEUES = {
 
 
 @pytest.mark.parametrize("body", QUEUES.values(), ids=QUEUES)
+@pytest.mark.slow
 def test_nothing_is_sent_while_it_is_not_known_which_jobs_there_are(
     fake,
     body,
@@ -288,6 +289,7 @@ OURS = ("trials.txt", "job.sh", "machine", "submitted.json", "STOP-7", "slurm-7.
 
 
 @pytest.mark.parametrize("name", [*OURS, "study", "modules-7.txt", ".toml", "x.TOML"])
+@pytest.mark.slow
 def test_a_study_named_as_ours_is_kept_beside_what_the_job_needs(fake, name):
     Path("study.toml").rename(name)
     text = Path(name).read_text()

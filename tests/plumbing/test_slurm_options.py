@@ -114,6 +114,7 @@ def test_what_stands_behind_the_first_command_is_no_option(fake):
 
 
 @pytest.mark.parametrize("name", options.DROPPED)
+@pytest.mark.slow
 def test_a_variable_that_changes_what_submit_means_is_named_and_not_passed_on(
     name, fake, monkeypatch, capsys
 ):

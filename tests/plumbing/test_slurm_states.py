@@ -67,6 +67,7 @@ def test_a_word_that_a_table_has_cut_is_still_known(word):
 
 
 @pytest.mark.parametrize("word", ["HIBERNATING", "?", "RE+", "7", "+", "[red]x"])
+@pytest.mark.slow
 def test_an_unknown_state_is_taken_for_alive_and_named(word, fake, capsys):
     assert fake.submit() == 0
     fake.queue(word)

@@ -70,6 +70,7 @@ def machine_lines(lines):
     return [line for line in lines if line.startswith(("FOM ", "DSGD_BENCH_RESULT"))]
 
 
+@pytest.mark.slow
 def test_terminal_gets_a_sorted_table_then_verdicts_then_the_page(study, command):
     _, lines = command("report", study)
     assert len(lines) <= 35
@@ -85,6 +86,7 @@ def test_terminal_gets_a_sorted_table_then_verdicts_then_the_page(study, command
     assert lines[-2] == f"report: {study / 'report.html'}"
 
 
+@pytest.mark.slow
 def test_pipe_verbose_and_fom_print_the_same_machine_lines(study, command):
     _, piped = command("report", study, terminal=False)
     assert piped[0].startswith("FOM ")
@@ -116,6 +118,7 @@ def test_pseudo_terminal_of_an_mpi_launcher_keeps_the_machine_lines(monkeypatch)
 
 
 @pytest.mark.parametrize("columns", [50, 80, 100, 300])
+@pytest.mark.slow
 def test_table_fits_with_long_labels_and_intervals(tmp_path, columns):
     for repeat in range(6):
         for kind, noise in (("allreduce", 1.0), ("adpsgd", 0.0)):

@@ -55,6 +55,7 @@ def pairs_of(*folders):
     return validation_table.pairs(report.read_report(*folders).studies)
 
 
+@pytest.mark.slow
 def test_points_are_compared_with_their_own_simulation(folder):
     found = pairs_of(folder)
     assert [
@@ -134,6 +135,7 @@ def test_errors_are_those_of_all_points(folder):
     assert validation.errors([]) is None
 
 
+@pytest.mark.slow
 def test_the_report_has_table_figure_and_csv(folder, tmp_path):
     written = report.write_report(folder, out=tmp_path)
     [section] = across.sections(written.studies)

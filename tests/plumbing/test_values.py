@@ -54,6 +54,7 @@ def test_every_variable_has_a_rule():
 
 
 @pytest.mark.parametrize("name", BOUNDED)
+@pytest.mark.slow
 def test_a_number_below_what_can_be_is_named(path, name):
     assert f"variable {name}" in named(path, name, -1.0)
 
@@ -133,6 +134,7 @@ def test_a_rank_that_does_not_exist_is_named(path, name):
     assert f"variable {name}" in named(path, name, 1e6)
 
 
+@pytest.mark.slow
 def test_the_report_names_the_variable(tmp_path):
     place = test_verify.finished(tmp_path, "adpsgd")
     with h5py.File(place, "r+") as file:

@@ -103,6 +103,7 @@ def run(script: str, *words: object) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 def test_a_rank_that_does_not_move_shows_its_stacks_and_ends_the_job(tmp_path):
     done = run(
         """
@@ -135,6 +136,7 @@ def test_a_rank_in_which_no_thread_of_python_runs_is_ended_too():
     assert "Timeout" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_rank_that_others_listen_to_is_not_ended_for_having_been_stopped():
     done = run(
         """

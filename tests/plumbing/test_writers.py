@@ -132,6 +132,7 @@ def few_figures(monkeypatch):
     monkeypatch.setattr("dsgd_bench.report.figures.OF_CASE", ())
 
 
+@pytest.mark.slow
 def test_a_report_replaces_no_text_that_no_report_has_written(tmp_path, few_figures):
     """Of a paper, say, whose folder `--out` names."""
     out = tmp_path / "out"
