@@ -496,31 +496,3 @@ def test_an_algorithm_is_its_papers_rule_and_nothing_else():
         foreign = {name.partition(".")[0] for name in imports(path)} - {"dsgd_bench"}
         beyond[name_of(path)] = used & KEPT_ELSEWHERE | foreign - FOREIGN
     assert {name: words for name, words in beyond.items() if words} == {}
-
-
-TYPED = sorted(PACKAGE.rglob("*.pxd"))
-
-
-def test_only_the_simulator_is_ever_compiled():
-    """What is measured on MPI is the same code in every installation."""
-    assert {name_of(path.parent) for path in TYPED} == {"fabric/virtual"}
-
-
-def test_a_compiled_class_declares_every_attribute_that_it_sets():
-    """Else it compiles, and fails when that line is reached."""
-    text = "".join(path.read_text() for path in TYPED)
-    found = re.findall(r"cdef class (\w+)\(?(\w*)\)?:\n((?:    .*\n)+)", text)
-    bodies = {name: body for name, _, body in found}
-    missing = [
-        f"{name}.{node.attr}"
-        for name, base, body in found
-        for path in TYPED
-        for each in tree_of(path.with_suffix(".py")).body
-        if isinstance(each, ast.ClassDef) and each.name == name
-        for node in ast.walk(each)
-        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
-        if ast.unparse(node.value) == "self"
-        if node.attr not in re.findall(r"\w+", body + bodies.get(base, ""))
-    ]
-    assert len(found) == text.count("cdef class")
-    assert missing == []

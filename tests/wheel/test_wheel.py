@@ -5,16 +5,11 @@ The newest ones are those of the environment that all other tests run in.
 
 import os
 import re
-import shutil
 import subprocess
 import sys
-import sysconfig
 from pathlib import Path
 
 import pytest
-from fingerprints import NETWORKS
-
-from dsgd_bench.algorithms import ALGORITHMS
 
 pytestmark = pytest.mark.skipif(
     sys.version_info >= (3, 13),
@@ -129,35 +124,5 @@ def test_extras_draw_figures_and_open_traces(elsewhere, wheel):
     assert "4 ranks" in elsewhere.dsgd_bench("plan", "smoke", *file)
 
 
-def test_the_usual_wheel_needs_no_compiler(wheel):
+def test_the_wheel_needs_no_compiler(wheel):
     assert wheel.name.endswith("-py3-none-any.whl")
-
-
-@pytest.mark.timeout(900)
-@pytest.mark.skipif(
-    not shutil.which(sysconfig.get_config_var("CC").split()[0])
-    or not Path(sysconfig.get_path("include"), "Python.h").exists(),
-    reason="this machine has no C compiler, or no headers of Python",
-)
-def test_the_compiled_simulator_writes_the_same_bits(wheel, tmp_path):
-    (source,) = wheel.parent.glob("*.tar.gz")
-    package = tmp_path / "package"
-    pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--no-cache-dir"]
-    asked = os.environ | {"DSGD_BENCH_COMPILE": "1"}
-    subprocess.run([*pip, "--target", package, source], env=asked, check=True)
-    runs = []
-    for name, path in (("plain", ROOT), ("compiled", package)):
-        (tmp_path / name).mkdir()
-        runs.append(
-            subprocess.Popen(
-                [sys.executable, Path(__file__).with_name("fingerprints.py")],
-                cwd=tmp_path / name,
-                env=os.environ | {"PYTHONPATH": str(path)},
-                stdout=subprocess.PIPE,
-                text=True,
-            )
-        )
-    plain, compiled = (run.communicate()[0].splitlines() for run in runs)
-    assert (Path(plain.pop(0)).suffix, Path(compiled.pop(0)).suffix) == (".py", ".so")
-    assert len(plain) == len(NETWORKS) * len(ALGORITHMS)
-    assert compiled == plain
