@@ -1,57 +1,59 @@
 # The documentation site: make docs
 site_name: dsgd_bench
-site_description: Which distributed SGD algorithm reaches the target first on this cluster, and why?
+site_description: An MPI benchmarking suite for distributed SGD algorithms
 docs_dir: docs
 site_dir: build/site
-use_directory_urls: false # pages can be read without a server, too
+use_directory_urls: false # so that the pages work without a web server
 hooks: [docs/site/hooks.py]
 strict: true
 extra_css: [docs/site/style.css]
 
 nav:
-  - Start:
+  - Getting started:
       - Overview: README.md
-      - docs/results.md
-      - docs/glossary.md
-      - CHANGES.md
-  - Use:
-      - configs/README.md
-      - docs/data.md
-      - docs/graphs.md
-      - docs/recommend.md
-      - docs/simulation.md
-      - docs/cluster.md
-      - jobs/README.md
-      - jobs/emulate/README.md
-      - docs/gpu.md
-      - docs/torch.md
-      - contrib/README.md
-  - Algorithms:
-      - docs/algorithms.md
-      - docs/your-own.md
-      - docs/adding-an-algorithm.md
-  - Python:
-      - docs/python.md
-      - docs/notebook.md
-      - "dsgd_bench": docs/api/dsgd_bench.md
-      - "dsgd_bench.algorithms.kit": docs/api/kit.md
-      - "dsgd_bench.testing": docs/api/testing.md
-  - Numbers:
-      - docs/measuring.md
-      - docs/statistics.md
-      - docs/over-time.md
-      - docs/sharing.md
-      - docs/output.md
-      - docs/trace-format.md
-      - results/README.md
-      - results/peers/README.md
-  - Inside:
-      - docs/architecture.md
-      - docs/tests.md
-      - CONTRIBUTING.md
-      - SECURITY.md
+      - Glossary: docs/glossary.md
+      - Upgrading: docs/upgrading.md
+      - Changelog: CHANGES.md
+  - How-to:
+      - Clusters and Slurm: docs/cluster.md
+      - Emulated clusters: jobs/emulate/README.md
+      - Simulation, probe and replay: docs/simulation.md
+      - Choosing an algorithm: docs/recommend.md
+      - Regression tracking: docs/over-time.md
+      - Sharing results: docs/sharing.md
+      - Plug-ins: docs/your-own.md
+      - PyTorch: docs/torch.md
+      - GPUs: docs/gpu.md
+      - Python: docs/python.md
+      - Example notebook: docs/notebook.md
+      - Packaging and test harnesses: contrib/README.md
+  - Reference:
+      - Study files: configs/README.md
+      - Machine files: jobs/README.md
+      - docs/algorithms.md # no title: hooks.py inserts the algorithm pages after this entry
+      - Data sets: docs/data.md
+      - Graphs: docs/graphs.md
+      - Output and exit codes: docs/output.md
+      - Trace format: docs/trace-format.md
+      - Python API:
+          - "dsgd_bench": docs/api/dsgd_bench.md
+          - "dsgd_bench.algorithms.kit": docs/api/kit.md
+          - "dsgd_bench.testing": docs/api/testing.md
+  - Explanation:
+      - Measurement method: docs/measuring.md
+      - Statistics: docs/statistics.md
+  - Results:
+      - Measured and simulated results: docs/results.md
+      - Result files: results/README.md
+      - Comparison with other software: results/peers/README.md
+  - Developers:
+      - Architecture: docs/architecture.md
+      - Adding an algorithm: docs/adding-an-algorithm.md
+      - Tests of the papers' claims: docs/tests.md
+      - Contributing: CONTRIBUTING.md
+      - Security: SECURITY.md
 
-# Nothing is loaded from elsewhere when a page is looked at.
+# The pages load no external resources.
 theme:
   name: material
   font: false
