@@ -1,10 +1,10 @@
-"""Adapt, then average: in one line what the method does.
+"""Algorithm plug-in template: a local SGD step, then averaging with neighbors.
 
-As it stands this is D-PSGD (arXiv:1705.09056): with averaging weights w_ij of a graph,
+Unmodified, this is D-PSGD (arXiv:1705.09056) with a graph's mixing weights w_ij:
 
     x_i  <-  sum_j w_ij (x_j - lr g_j)
 
-Change it, then look whether it keeps what it promises, and run it beside others:
+Edit it, check its declared properties, and compare it with other algorithms:
 
     dsgd-bench check my_sgd.py:my_sgd
     dsgd-bench run smoke --set 'algorithm.kind=["allreduce", "my_sgd.py:my_sgd"]'
@@ -12,14 +12,14 @@ Change it, then look whether it keeps what it promises, and run it beside others
 
 from dsgd_bench.algorithms.kit import Facts, GraphName, algorithm, mixing, to_neighbors
 
-# What is known about it. All of this may be left out: what is not said here is neither
-# checked nor expected. docs/adding-an-algorithm.md has every fact.
+# Declared properties of the algorithm. All are optional, and omitted ones are neither
+# checked nor assumed. docs/adding-an-algorithm.md lists them.
 FACTS = Facts(
-    # promises, which `check` tests; it names those that are not made here
+    # guarantees that `check` tests; it also lists those that are not declared
     traits={"synchronous", "mean-preserving", "consensus", "undirected"},
     # "all", "neighbors", "servers", or "none"
     waits_for="neighbors",
-    # models that a rank sends per gradient: a number, or this function of the graph
+    # models that a rank sends per gradient: a number, or a function such as this one
     models_sent=to_neighbors,
 )
 
@@ -28,14 +28,14 @@ FACTS = Facts(
 def my_sgd(x, worker, *, graph: GraphName = "ring"):
     """Yield this worker's model before the first step and after every step.
 
-    Every worker runs this function. Its keyword-only arguments are settings, which
-    studies may sweep: ``algorithm.graph = ["ring", "complete"]``.
+    Every worker runs this function. Its keyword-only arguments are settings, which a
+    study can sweep: ``algorithm.graph = ["ring", "complete"]``.
     """
-    # What stands above the loop is not timed: vectors are made here, not in a step.
+    # Code before the loop is not timed, so allocate vectors here.
     g = worker.fabric.zeros_like(x)
     with mixing(worker.fabric, x, worker.graph(graph)) as mixer:
         while True:
-            yield mixer.x  # the model that is evaluated; ends a step
-            worker.gradient(mixer.x, out=g)  # of the next mini-batch
-            worker.update(mixer.x, g)  # as the optimizer of the study says
-            mixer.mix()  # with the neighbors' models, weighted
+            yield mixer.x  # ends a step; this model is evaluated
+            worker.gradient(mixer.x, out=g)  # on the next mini-batch
+            worker.update(mixer.x, g)  # applies the study's optimizer
+            mixer.mix()  # weighted average with the neighbors' models
