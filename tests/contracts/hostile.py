@@ -1,9 +1,9 @@
-"""Hostile schedules: many seeds of a virtual network, most of them in the slow part."""
+"""Adversarial schedules: seeds of the simulated network, most of them marked slow."""
 
 import pytest
 
 SCHEDULES = 1000
-"""Hostile schedules of a test: seeds of a network that stretches every delay."""
+"""Number of schedules per test; each seeds a network that stretches every delay."""
 
 hostile = pytest.mark.parametrize(
     "seeds",
@@ -14,4 +14,4 @@ hostile = pytest.mark.parametrize(
         ),
     ],
 )
-"""Run a test on a quarter of them, and on the others with those that are slow."""
+"""Run a test on the first quarter of the seeds, and on the rest as a slow test."""

@@ -1,4 +1,4 @@
-"""One account per kind of work: every algorithm books its arithmetic as `update`."""
+"""Time attribution: every algorithm records its arithmetic under `update`."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -17,16 +17,16 @@ from dsgd_bench.testing.driving import walk
 from dsgd_bench.trial.worker import Worker
 
 ARITHMETIC = 1e-3
-"""Seconds that every update takes in these tests: in virtual time it takes none."""
+"""Seconds per update in these tests; updates normally take no virtual time."""
 
 STEPS = 24
-"""A whole number of the periods that algorithms are checked with."""
+"""A multiple of all communication periods that the algorithms are checked with."""
 
 every = pytest.mark.parametrize("kind", ALGORITHMS)
 
 
 def slowed(arithmetic: Callable[..., None], fabric: Fabric, calls: Counter[int]) -> Any:
-    """Return arithmetic that takes `ARITHMETIC` seconds; its calls count by rank."""
+    """Wrap arithmetic so that it takes `ARITHMETIC` seconds; count calls per rank."""
 
     def slow(*arguments: Any) -> None:
         arithmetic(*arguments)
@@ -37,10 +37,10 @@ def slowed(arithmetic: Callable[..., None], fabric: Fabric, calls: Counter[int])
 
 
 def slow_workers(calls: Counter[int]) -> type[Worker]:
-    """Return workers whose optimizers take their time.
+    """Return a worker factory whose optimizers are slowed down.
 
-    They are put in place before any rank runs: ranks of the virtual fabric share a
-    process, and would undo each other's patches in the wrong order.
+    Install it before any rank runs: simulated ranks share a process and would undo each
+    other's patches in the wrong order.
     """
 
     class SlowWorker(Worker):
@@ -56,9 +56,10 @@ def slow_workers(calls: Counter[int]) -> type[Worker]:
 def booked(
     fabric: Fabric, kind: str, calls: Counter[int]
 ) -> tuple[int, float, float, float]:
-    """Run one rank; return its updates, the seconds booked for them, how steps fit.
+    """Run one rank; return its update count, its update time and two residuals.
 
-    The last two numbers are seconds booked too much in a step, and left in `other`.
+    The residuals are the largest time over-attributed in a step and the largest time
+    left in `other`, in seconds.
     """
     settings = {"warmup": 2} if kind == "odsgd" else ALGORITHMS[kind].checked_with
     walked = walk(fabric, kind, steps=6, settings=settings)
@@ -90,7 +91,7 @@ def test_every_algorithm_books_its_updates_once(
 def test_the_share_that_all_reduces_sum_is_what_the_algorithm_says(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Links carry 2(n - 1)/n of that: by it the report compares bytes with theirs."""
+    """Links carry 2(n - 1)/n of those bytes, which the report's byte check uses."""
     summed = Counter[int]()
     leave = _Averaging.__exit__
 

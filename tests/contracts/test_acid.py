@@ -1,6 +1,6 @@
-"""A2CiD2: conserved sums, AD-PSGD as a special case, and sooner agreement on a ring.
+"""A2CiD2: conserved sums, AD-PSGD as a special case, faster consensus on a ring.
 
-The tests of the paper's rule (arXiv:2306.08289) and of its constants.
+These tests cover the update rule and the constants of arXiv:2306.08289.
 """
 
 from collections.abc import Callable
@@ -24,11 +24,11 @@ from dsgd_bench.testing.driving import bowl, flat, start_of, walk
 from dsgd_bench.trial.optimizer import Optimizer
 
 QUICK = Network(latency=1e-12, bandwidth=1e18)
-"""No exchange overlaps with another one, so gradients alone make the schedule."""
+"""A network so fast that exchanges never overlap; gradient times set the order."""
 
 
 def copies_and_models(replicas: AcceleratedReplicas) -> Array:
-    """Return x and y of this rank, as they lie in its window."""
+    """Return x and y of this rank as stored in its window."""
     return np.array(replicas._models.memory).reshape(2, -1)
 
 
@@ -36,7 +36,7 @@ def copies_and_models(replicas: AcceleratedReplicas) -> Array:
 
 
 def test_constants_are_those_of_the_graph() -> None:
-    """By hand: eigenvalues and resistances of rings and of complete graphs."""
+    """Compare with closed-form eigenvalues and resistances of rings and cliques."""
     for n in (2, 3, 4, 5, 8, 16):
         # every edge of the complete graph has rate 2/(n-1)
         kappa, alpha = constants(graphs.make("complete", n))
@@ -72,11 +72,11 @@ def test_with_kappa_zero_it_is_adpsgd_bit_for_bit(
         return World(size, QUICK).run(work)
 
     assert run("acid", kappa=0.0) == run("adpsgd")
-    if size > 3:  # up to there the ring is complete, and copies equal their models
+    if size > 3:  # smaller rings are complete graphs, where copies equal their models
         assert run("acid") != run("adpsgd")
 
 
-# --- the sums
+# --- conserved sums
 
 
 @hostile
@@ -84,9 +84,9 @@ def test_with_kappa_zero_it_is_adpsgd_bit_for_bit(
 def test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
     small_blocks: int, seeds: range
 ) -> None:
-    """Both move by -lr times all gradients, on a thousand schedules.
+    """Both sums move by -lr times the sum of all gradients, on 1000 schedules.
 
-    Every worker ends with another number of gradients, so times differ at the end.
+    Workers compute different numbers of gradients, so their final times differ.
     """
 
     def work(fabric: VirtualFabric) -> tuple[Array, Array]:
@@ -106,7 +106,7 @@ def test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
         starts = sum(start_of(rank, small_blocks) for rank in range(len(ranks)))
         expected = starts - 0.1 * sum(spent for _, spent in ranks)
         lost = np.abs(sum(both for both, _ in ranks) - expected).max()
-        # rounding of some dozen exchanges and gradients on models of size one
+        # rounding error of a few dozen exchanges and gradients on models of order one
         assert lost < 1e-13, f"schedule {seed}"
 
 
@@ -130,7 +130,7 @@ def noting_sums(
 def test_ends_mixed_up_to_different_times_would_lose_the_sums(
     monkeypatch: pytest.MonkeyPatch, small_blocks: int
 ) -> None:
-    """The pitfall of a published implementation, so the test above has teeth."""
+    """Check that the test above detects this bug of a published implementation."""
     share = AcceleratedReplicas._share
     monkeypatch.setattr(
         AcceleratedReplicas,
@@ -146,7 +146,8 @@ def test_ends_mixed_up_to_different_times_would_lose_the_sums(
 def test_exchanging_without_locks_would_lose_the_sums(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    one_block = 6  # with two, the fabric first finds the buffer of a put overwritten
+    # with two blocks, the fabric would first report an overwritten put buffer
+    one_block = 6
     monkeypatch.setattr(
         StrictWordWindow, "compare_and_swap", lambda self, old, new, rank, index: old
     )
@@ -157,7 +158,7 @@ def test_exchanging_without_locks_would_lose_the_sums(
 
 
 def test_gradients_move_model_and_copy_alike(world: Ranks) -> None:
-    """One worker never mixes anything else into them, so they stay equal."""
+    """A single worker mixes with no neighbor, so model and copy stay equal."""
 
     def work(fabric: Fabric) -> Array:
         x, found = start_of(0), []
@@ -171,13 +172,13 @@ def test_gradients_move_model_and_copy_alike(world: Ranks) -> None:
 
     [[model, copy]] = world.together(1, work)
     np.testing.assert_allclose(model, start_of(0) / 32, rtol=1e-15)
-    # five differences of numbers below one are rounded
+    # rounding error of five differences of numbers below one
     np.testing.assert_allclose(copy, model, rtol=0, atol=1e-15)
 
 
 def test_an_exchange_moves_models_by_half_and_copies_by_alpha(world: Ranks) -> None:
-    """From x = y at the start: by hand."""
-    alpha, size = 1.5, 40_000  # three blocks, with two sets of scratch
+    """Compare with the closed form, starting from x = y."""
+    alpha, size = 1.5, 40_000  # three blocks, with two sets of scratch buffers
 
     def work(fabric: Fabric) -> Array:
         x, found = start_of(fabric.rank, size), []
@@ -192,16 +193,16 @@ def test_an_exchange_moves_models_by_half_and_copies_by_alpha(world: Ranks) -> N
     left, right = start_of(0, size), start_of(1, size)
     (x0, y0), (x1, y1) = world.together(2, work)
     np.testing.assert_array_equal(x0, x1)
-    # rounding of numbers of size one
+    # rounding error of numbers of order one
     np.testing.assert_allclose(x0, (left + right) / 2, rtol=0, atol=1e-15)
     np.testing.assert_allclose(y0, left - alpha * (left - right), rtol=0, atol=1e-15)
     np.testing.assert_allclose(y1, right + alpha * (left - right), rtol=0, atol=1e-15)
 
 
 def test_both_ends_are_mixed_for_the_time_since_their_last_event() -> None:
-    """Rank 1 has taken 3 steps, rank 0 none: it adopts that time, and mixes by it.
+    """Rank 0 takes no steps; it adopts rank 1's time (3 steps) and mixes for it.
 
-    The models differ from their copies since an earlier exchange at time 1.
+    An earlier exchange at time 1 has made the models differ from their copies.
     """
     kappa, alpha = 0.3, 1.25
 
@@ -225,14 +226,14 @@ def test_both_ends_are_mixed_for_the_time_since_their_last_event() -> None:
     x, y = x + c * (y - x), y + c * (x - y)
     d = x[0] - x[1]
     x, y = x - np.array([d, -d]) / 2, y - alpha * np.array([d, -d])
-    # rounding of numbers of size one; rank 1 mixed three times for one step each
+    # rounding error of numbers of order one; rank 1 mixed three times for one step each
     np.testing.assert_allclose(World(2).run(work), np.transpose([x, y]), atol=1e-14)
 
 
 def test_time_is_the_mean_number_of_gradients_though_one_worker_is_slow() -> None:
-    """Three workers take 100 gradients and one takes 10: 77.5 per worker.
+    """Three workers compute 100 gradients and one computes 10: 77.5 per worker.
 
-    Tallies are averaged, so their sum is kept; the time is the latest of them all.
+    The counters are averaged, which conserves their sum; the time is their maximum.
     """
 
     def work(fabric: VirtualFabric) -> tuple[float, float]:
@@ -252,7 +253,7 @@ def test_time_is_the_mean_number_of_gradients_though_one_worker_is_slow() -> Non
 
     tallies, times = zip(*World(4).run(work), strict=True)
     np.testing.assert_allclose(sum(tallies), 310, rtol=1e-12)
-    # a tally is ahead of the mean for as long as it has not been averaged
+    # a counter stays ahead of the mean until it is averaged
     assert 77.5 <= max(times) < 77.5 + 4.0
 
 
@@ -277,11 +278,11 @@ def test_many_exchanges_end_and_conserve_the_sum(world: Ranks, graph: str) -> No
 
     results = world.together(size, work, jitter=1.0)
     starts = sum(start_of(rank) for rank in range(size))
-    # rounding of some hundred exchanges
+    # rounding error of a few hundred exchanges
     np.testing.assert_allclose(sum(results), starts, rtol=0, atol=1e-12)
 
 
-# --- the claim
+# --- the paper's claim of faster consensus
 
 
 def distance(kind: str, size: int, seed: int, slope: Any, steps: int) -> float:
@@ -306,7 +307,7 @@ def distance(kind: str, size: int, seed: int, slope: Any, steps: int) -> float:
 def test_on_a_ring_workers_agree_sooner_than_with_adpsgd(
     size: int, less: float
 ) -> None:
-    """Without gradients, a claim of the paper; the longer the ring, the more so."""
+    """The paper claims this without gradients; the gain grows with the ring size."""
     seeds, steps = range(3), 2 * size
     plain = [distance("adpsgd", size, seed, flat, steps) for seed in seeds]
     ours = [distance("acid", size, seed, flat, steps) for seed in seeds]
@@ -315,7 +316,7 @@ def test_on_a_ring_workers_agree_sooner_than_with_adpsgd(
 
 @pytest.mark.slow
 def test_on_a_ring_workers_with_different_data_stay_closer_than_with_adpsgd() -> None:
-    """Every worker's quadratic has its minimum elsewhere, so gradients part them."""
+    """Each worker's quadratic has its own minimum, so gradients drive models apart."""
     seeds = range(3)
     plain = [distance("adpsgd", 16, seed, bowl, 30) for seed in seeds]
     ours = [distance("acid", 16, seed, bowl, 30) for seed in seeds]

@@ -1,4 +1,4 @@
-"""Moniqua on AD-PSGD: remainders are enough for models that are near each other."""
+"""Moniqua on AD-PSGD: modulo quantization suffices for models that are close."""
 
 from functools import partial
 from random import Random
@@ -21,11 +21,11 @@ short = pytest.mark.parametrize("word", ["int16", "int8"])
 
 
 UNEVEN = SlowdownSpec("heavy-tailed", factor=2.0, alpha=1.5)
-"""So that exchanges come in one order, however long each takes."""
+"""Uneven gradient times, so that the order of exchanges ignores their duration."""
 
 
 def run(size: int, kind: str, **settings: Any) -> list[Walk]:
-    """Walk from models that differ."""
+    """Run the algorithm from different initial models."""
 
     def work(fabric: Fabric) -> Walk:
         start = start_of(fabric.rank)
@@ -39,7 +39,7 @@ def run(size: int, kind: str, **settings: Any) -> list[Walk]:
 def test_with_whole_words_it_is_adpsgd(size: int) -> None:
     ours = run(size, "adpsgd-coded", word="whole", theta=16.0)
     for one, other in zip(ours, run(size, "adpsgd"), strict=True):
-        # a grid of 2^-59
+        # the quantization step is 2^-59
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
 
 
@@ -54,9 +54,10 @@ def test_a_word_is_what_is_sent(word: str) -> None:
 def averaged(
     word: Any, apart: float, far: float, times: int = 1
 ) -> tuple[Array, float]:
-    """Average two models that are `apart`, `far` from zero; return them and a step.
+    """Average two models; return them and the quantization step.
 
-    Both ranks start averagings in turn; theta is 1.
+    The models differ by up to `apart` and are offset from zero by `far`. The two ranks
+    take turns initiating the averaging; theta is 1.
     """
     steps = np.linspace(-apart, apart, 1001)
 
@@ -81,7 +82,7 @@ def averaged(
 def test_models_meet_within_a_step_wherever_they_are(word: str, far: float) -> None:
     models, step = averaged(word, 0.99, far)
     mean = far + np.linspace(-0.99, 0.99, 1001) / 2
-    # each is rounded by half a step, and their difference is halved
+    # each model is rounded by up to half a step, and their difference is halved
     assert np.abs(models - mean).max() <= 1.01 * step + 1e-12
     np.testing.assert_allclose(models.mean(axis=0), mean, rtol=0, atol=1e-12)
 
@@ -90,7 +91,7 @@ def test_models_meet_within_a_step_wherever_they_are(word: str, far: float) -> N
 def test_models_further_apart_than_theta_are_driven_further(word: str) -> None:
     models, _ = averaged(word, 1.5, 0.0)
     assert np.abs(models[0] - models[1]).max() > 1.9
-    # nothing is lost all the same
+    # the mean is still conserved
     mean = np.linspace(-1.5, 1.5, 1001) / 2
     np.testing.assert_allclose(models.mean(axis=0), mean, rtol=0, atol=1e-12)
 
@@ -104,9 +105,9 @@ def test_what_others_have_written_is_taken_in_once(word: str) -> None:
 
 
 def pushed(world: Ranks, kind: Any, steps: int = 12) -> tuple[Array, float]:
-    """Move one model by 0.5 in every step, averaging before it with an idle owner's.
+    """In each step, average with an idle rank's model and then move by 0.5.
 
-    Returns the models, and the bytes sent per step.
+    Returns the models and the bytes sent per step.
     """
 
     def work(fabric: Fabric) -> tuple[Array, float]:
@@ -123,7 +124,7 @@ def pushed(world: Ranks, kind: Any, steps: int = 12) -> tuple[Array, float]:
 
 @short
 def test_a_model_moves_far_while_its_owner_computes(world: Ranks, word: Word) -> None:
-    """Three times theta here, and remainders tell one theta each way."""
+    """The model moves by 3 theta, but a residue only encodes +-theta."""
     models, sent = pushed(world, partial(CodedReplicas, word=word, theta=1.0))
     expected, whole = pushed(world, Replicas)
     np.testing.assert_allclose(models, expected, rtol=0, atol=2.0**-6)
@@ -140,7 +141,7 @@ def test_a_model_moves_far_while_its_owner_computes(world: Ranks, word: Word) ->
 def test_models_meet_though_one_worker_is_fifty_times_slower(
     word: Word, theta: float
 ) -> None:
-    """All go from 0 to an optimum that is several theta away."""
+    """All models start at 0, and the optimum is several theta away."""
     optimum, lr = np.linspace(1.0, 3.0, 5), 0.05
 
     def work(fabric: Fabric) -> tuple[Array, Array]:

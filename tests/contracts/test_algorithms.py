@@ -1,4 +1,4 @@
-"""Every algorithm of the table keeps what it promises, by `dsgd_bench.testing`."""
+"""The contracts of `dsgd_bench.testing`, applied to every registered algorithm."""
 
 import inspect
 import re
@@ -21,7 +21,7 @@ every = pytest.mark.parametrize("kind", ALGORITHMS)
 
 
 def promised(belongs: Callable[[Contract], bool]) -> pytest.MarkDecorator:
-    """Run a test for those contracts, with every algorithm to which they apply."""
+    """Parametrize a test over these contracts and the algorithms they apply to."""
     cases = [
         pytest.param(contract, kind, id=f"{name}-{kind}")
         for name, contract in CONTRACTS.items()
@@ -63,7 +63,7 @@ def test_an_algorithm_keeps_what_it_promises_on_a_hostile_schedule(
     "kind", [name for name, a in ALGORITHMS.items() if not a.synchronous]
 )
 def test_another_seed_gives_another_run(kind: str) -> None:
-    """Or the seeds of a schedule would mean nothing."""
+    """Otherwise testing several schedule seeds would add no coverage."""
     one, other = (Case(kind, 3, seed=seed).walk(steps=6) for seed in (1, 2))
     assert [w.rows for w in one] != [w.rows for w in other]
 

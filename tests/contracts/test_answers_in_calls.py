@@ -1,4 +1,4 @@
-"""Without a progress thread, a rank answers others in every call in which it waits."""
+"""RMA progress without a progress thread: a rank serves others in blocking calls."""
 
 import numpy as np
 import pytest
@@ -10,7 +10,7 @@ from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 
 SPEC = NetworkSpec(far=LinkSpec(1e-5, rate=8e6), progress="none", model="flows")
 LONG = 125_000
-"""Elements that take a second."""
+"""Number of elements that take one second to transfer."""
 
 
 @pytest.mark.parametrize("call", ["receive", "take", "send", "average"])

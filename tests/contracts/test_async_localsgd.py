@@ -1,4 +1,4 @@
-"""Asynchronous Local SGD: ways count on arrival, their momentum after every N-th."""
+"""Asynchronous Local SGD: pseudo-gradients apply on arrival, momentum every N-th."""
 
 from typing import Any
 
@@ -16,7 +16,7 @@ LR = 0.1
 
 
 def run(kind: str, ranks: int, **settings: Any) -> list[Walk]:
-    """Run workers, the first of them slow, and their servers, which are the last."""
+    """Run the workers (the first is a straggler) and the servers (the last ranks)."""
 
     def work(fabric: Fabric) -> Walk:
         more: dict[str, Any] = {"compute": 0.01, "slowdown": SLOW, "steps": 13}
@@ -26,7 +26,7 @@ def run(kind: str, ranks: int, **settings: Any) -> list[Walk]:
 
 
 def arrivals(walks: list[Walk], every: int) -> list[Array]:
-    """Return how far a worker went, by message: its answer tells which one was its."""
+    """Return the pseudo-gradient of each message, matched by the server's reply."""
     *workers, server = walks
     ways: dict[int, Array] = {}
     for w in workers:
@@ -56,7 +56,7 @@ def test_the_center_moves_by_each_way_and_by_momentum_after_every_nth(
         if message % n == 0:
             m, added = mu * m + added, np.zeros_like(x)
             x = x - a * mu * m
-        # rounding of some thirty messages on models of size one
+        # rounding error of about thirty messages on models of order one
         np.testing.assert_allclose(walks[-1].models[message], x, rtol=0, atol=1e-13)
 
 
@@ -65,7 +65,7 @@ def test_the_center_moves_by_each_way_and_by_momentum_after_every_nth(
 def test_one_worker_is_local_sgd_with_that_outer_optimizer(
     ranks: int, momentum: float
 ) -> None:
-    """Worker and server at once, with a server, and with two."""
+    """Cover a worker that is its own server, one server, and two servers."""
     same: dict[str, Any] = {"every": 4, "outer_lr": 0.7, "outer_momentum": momentum}
     ours = run("async-localsgd", ranks, servers=max(ranks - 1, 1), **same)[0]
     theirs = run("diloco", 1, **same)[0]
@@ -78,7 +78,7 @@ def test_after_every_step_and_without_momentum_it_is_asgd(workers: int) -> None:
     ours = run("async-localsgd", workers + 1, **plain)
     theirs = run("asgd", workers + 1)
     for one, other in zip(ours, theirs, strict=True):
-        # z - (z - lr g) instead of lr g: rounding of a hundred steps
+        # z - (z - lr g) instead of lr g: rounding error of a hundred steps
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-13)
         np.testing.assert_array_equal(
             one.column("staleness"), other.column("staleness")
@@ -86,7 +86,7 @@ def test_after_every_step_and_without_momentum_it_is_asgd(workers: int) -> None:
 
 
 def test_a_stop_loses_neither_steps_on_the_way_nor_momentum() -> None:
-    """After seven steps: one was not sent yet, and one way waits for its momentum."""
+    """After seven steps, one step is unsent and one momentum update is pending."""
 
     def work(fabric: Fabric) -> tuple[Array, Array]:
         more: dict[str, Any] = {"settings": {"every": 2, "delay": 2}}

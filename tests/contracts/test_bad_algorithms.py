@@ -1,4 +1,4 @@
-"""What an algorithm of a user's own may do wrong is one sentence, and ends."""
+"""Faulty plug-in algorithms terminate with a one-line error message."""
 
 from collections.abc import Iterator
 from typing import Any

@@ -1,4 +1,4 @@
-"""All-reduce in buckets: the same steps as in one piece, sooner done."""
+"""Bucketed all-reduce: the same updates as a single all-reduce, in less time."""
 
 from typing import Any
 
@@ -17,7 +17,7 @@ from dsgd_bench.spec.trial import SlowdownSpec, SlowLinksSpec
 from dsgd_bench.testing.driving import Walk, bowl, walk
 
 COMPUTE = 0.03
-"""Emulated seconds of a gradient."""
+"""Emulated gradient time in seconds."""
 
 ELEMENTS = 900
 
@@ -46,7 +46,7 @@ def test_the_steps_are_those_of_one_piece(world: Ranks, size: int, nbytes: int) 
         for expected, found in zip(one.models, other.models, strict=True):
             if world.kind == "virtual":
                 np.testing.assert_array_equal(found, expected)
-            else:  # a library may sum parts in another order than the whole
+            else:  # MPI may sum a bucket in a different order than the whole vector
                 np.testing.assert_allclose(found, expected, rtol=1e-12)
         np.testing.assert_array_equal(
             other.column("bytes_out"), one.column("bytes_out")
@@ -72,7 +72,7 @@ def test_layers_share_a_bucket_until_it_is_full() -> None:
 
 
 def step_times(kind: str, transfer: float, **more: Any) -> np.ndarray:
-    """Return seconds of the steps on two ranks, if sums take `transfer` seconds."""
+    """Return the step times on two ranks if the all-reduce takes `transfer` seconds."""
     bandwidth = 8 * ELEMENTS / transfer
     settings = {"bucket_bytes": 1} if kind == "allreduce-bucketed" else {}
 
@@ -86,10 +86,11 @@ def step_times(kind: str, transfer: float, **more: Any) -> np.ndarray:
 
 
 def test_what_is_ready_early_hides_behind_the_rest() -> None:
-    """Half of the gradient is ready after two thirds of its time.
+    """Half of the gradient is ready after two thirds of the gradient time.
 
-    In units of that time, sums of half a unit: in one piece 1 + 1/2; in two, the first
-    is done at 2/3 + 1/4 and the second, begun at 1, at 1 + 1/4.
+    In units of the gradient time, the all-reduce takes 1/2. With one bucket a step
+    takes 1 + 1/2. With two, the first ends at 2/3 + 1/4, and the second starts at 1 and
+    ends at 1 + 1/4.
     """
     one = step_times("allreduce", COMPUTE / 2)
     two = step_times("allreduce-bucketed", COMPUTE / 2)
@@ -98,20 +99,20 @@ def test_what_is_ready_early_hides_behind_the_rest() -> None:
 
 
 def test_buckets_share_the_network_one_after_the_other() -> None:
-    """Sums of two units: the second waits for the first until 2/3 + 1, then takes 1."""
+    """Each bucket takes 1; the second waits for the first, which ends at 2/3 + 1."""
     two = step_times("allreduce-bucketed", 2 * COMPUTE)
     np.testing.assert_allclose(two, (2 / 3 + 2) * COMPUTE, rtol=1e-6)
 
 
 def test_a_slow_rank_is_late_with_every_bucket() -> None:
-    """Three times as slow: its halves are ready at 2 and at 3, and all wait."""
+    """A 3x straggler has its buckets ready at times 2 and 3, and all ranks wait."""
     slow = SlowdownSpec(kind="constant", ranks=(1,), factor=3.0)
     two = step_times("allreduce-bucketed", COMPUTE / 2, slowdown=slow)
     np.testing.assert_allclose(two, 3.25 * COMPUTE, rtol=1e-6)
 
 
 def test_slow_links_carry_one_bucket_after_the_other() -> None:
-    """n = 2: a ring sends the whole sum through the slow link once, 2 (n - 1) / n."""
+    """A ring sends 2 (n - 1) / n vectors over the slow link: one vector for n = 2."""
     rate, seconds, elements = 8e6, 0.001, 1000
 
     def work(fabric: Fabric) -> float:
@@ -126,7 +127,7 @@ def test_slow_links_carry_one_bucket_after_the_other() -> None:
 
     network = Network(latency=0.0, bandwidth=1e15)
     for took in World(2, network).run(work):
-        # bytes in a row, and the way of the last one, two messages long
+        # serialization time of all bytes, plus the latency of two messages
         expected = 8 * elements * 8 / rate + 2 * seconds
         assert took == pytest.approx(expected, rel=1e-6)
 

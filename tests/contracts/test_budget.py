@@ -1,4 +1,4 @@
-"""Budgets: runs end when they should, without a collective."""
+"""Budgets: runs end on time, without a collective operation."""
 
 import math
 from functools import partial
@@ -20,7 +20,7 @@ BATCH, EPOCH = 8, 240
 def run_until(
     fabric: Fabric, spec: BudgetSpec, *, synchronous: bool, seconds: float
 ) -> tuple[int, float]:
-    """Take steps of so many `seconds` while the budget lasts; return steps, epochs."""
+    """Take steps of `seconds` each until the budget ends; return steps and epochs."""
     with Board(fabric) as board:
         budget = Budget(
             spec,
@@ -40,7 +40,7 @@ def run_until(
 
 
 IN_STEP = [
-    # spec, steps of every one of n ranks
+    # budget, expected steps per rank with n ranks
     (BudgetSpec(steps=7), lambda n: 7),
     (BudgetSpec(samples=100), lambda n: math.ceil(math.ceil(100 / BATCH) / n)),
     (BudgetSpec(epochs=0.5), lambda n: math.ceil(15 / n)),
@@ -71,7 +71,7 @@ def test_synchronous_runs_end_together_though_one_clock_decides(
 
     results = world.together(size, work)
     assert len(set(results)) == 1
-    # every step takes as long as the slowest rank sleeps; one more is announced
+    # the slowest rank sets the step time; the stop is announced one step ahead
     assert 2 <= results[0] <= 0.03 / (0.002 * size) + 2
 
 
@@ -82,7 +82,7 @@ def test_whatever_is_used_up_first_ends_a_synchronous_run() -> None:
             partial(run_until, spec=spec, synchronous=True, seconds=seconds)
         )
         results = [end[0] for end in ended]
-        # after 1.5 s rank 0 sees that the time is over, and one more step is taken
+        # rank 0 sees after 1.5 s that time is up, and one more step follows
         assert results == [steps] * 3
 
 
@@ -93,12 +93,12 @@ def test_asynchronous_runs_end_by_each_ranks_own_clock() -> None:
         seconds = 0.03 * (1 + 9 * (fabric.rank == 2))
         return run_until(fabric, spec, synchronous=False, seconds=seconds)[0]
 
-    # 34 steps of 0.03 s are the first to take a second, and 4 of 0.3 s
+    # reaching one second takes 34 steps of 0.03 s, or 4 steps of 0.3 s
     assert World(3).run(work) == [34, 34, 4]
 
 
 OVERSHOOT = [
-    # budget in gradients of all ranks, seconds of a gradient
+    # budget, gradients that it allows per rank, gradient time in seconds
     (BudgetSpec(steps=50), 50, 0.02),
     (BudgetSpec(samples=8 * 333), 333 / 3, 0.02),
     (BudgetSpec(epochs=100.0), 1000, 1e-4),
@@ -110,9 +110,9 @@ OVERSHOOT = [
 def test_asynchronous_runs_overshoot_by_two_reports_of_every_rank_at_most(
     spec: BudgetSpec, per_rank: float, seconds: float
 ) -> None:
-    """A rank reports after a hundredth of its share of the budget at the latest.
+    """A rank reports its count at least once per 1 % of its share of the budget.
 
-    It does not wait for the sum, so it learns with its next report what all have done.
+    It does not wait for the total, so it only learns the total with its next report.
     """
     size = 3
 
@@ -131,9 +131,9 @@ def test_an_asynchronous_run_ends_on_mpi_too(world: Ranks, size: int) -> None:
     results = world.together(
         size, lambda fabric: run_until(fabric, spec, synchronous=False, seconds=1e-3)
     )
-    # every rank learns one gradient later that all are done, and may begin another
+    # each rank learns of the end one gradient late, and may start another
     assert size * 20 <= sum(steps for steps, _ in results) < size * 22
-    # what the rank that counted last knows is what all have done by then
+    # the rank that reported last knows the total at that time
     last = max(epochs for _, epochs in results)
     assert last >= size * 20 * BATCH / EPOCH
 
@@ -155,7 +155,7 @@ def test_a_board_counts_for_all_and_announces_to_all(world: Ranks, size: int) ->
     results = world.together(size, work)
     for counts, _, _ in results:
         assert counts == sorted(counts)
-        assert counts[-1] == 10 * size  # and none counted twice
+        assert counts[-1] == 10 * size  # no gradient is counted twice
     assert all(silent for _, silent, _ in results)
     assert [last for _, _, last in results] == [12] * size
 
@@ -176,7 +176,7 @@ def test_a_rank_adds_to_a_word_and_takes_the_sum_later(world: Ranks, size: int) 
     total = size * (size + 1) // 2
     assert [found for *_, found in results] == [total] * size
     assert max(found for _, found, _ in results) == total
-    if world.kind == "virtual":  # other ranks are as far as a network can be
+    if world.kind == "virtual":  # simulated ranks always have a network between them
         assert all(late for late, *_ in results[:-1])
 
 
@@ -190,7 +190,7 @@ SLOW_ANSWERS = {
 def test_a_run_ends_in_time_though_answers_take_longer_than_gradients(
     name: str,
 ) -> None:
-    """They compute for 0.02 s; rank 0 calls MPI once in a step, or never answers."""
+    """A gradient takes 0.02 s; rank 0 calls MPI once per step, or never responds."""
     size, per_rank = 4, 60
 
     def work(fabric: VirtualFabric) -> int:
@@ -202,7 +202,7 @@ def test_a_run_ends_in_time_though_answers_take_longer_than_gradients(
 
 
 def test_nobody_asks_rank_0_for_a_count_that_nothing_needs() -> None:
-    """Else every rank would wait for a slow rank 0, through our own bookkeeping."""
+    """Otherwise the budget's bookkeeping would make all wait for a slow rank 0."""
 
     class Refusing:
         rank, size, counted = 1, 4, 0

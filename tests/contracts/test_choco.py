@@ -1,4 +1,4 @@
-"""CHOCO-SGD: its recursion, what both ends remember, and how large gamma may be."""
+"""CHOCO-SGD: the recursion, consistent model estimates, and the range of gamma."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ every = pytest.mark.parametrize("codec", CODECS)
 
 
 def run(world: Ranks, size: int, kind: str = "choco", **settings: Any) -> list[Walk]:
-    """Walk from models that differ."""
+    """Run the algorithm from different initial models."""
 
     def work(fabric: Fabric) -> Walk:
         start = start_of(fabric.rank)
@@ -29,7 +29,7 @@ def run(world: Ranks, size: int, kind: str = "choco", **settings: Any) -> list[W
 
 
 def read(codec: CodecName, rows: Array, turn: int) -> Array:
-    """Return what others read of coded rows."""
+    """Return the rows as receivers decode them after compression."""
     out = np.empty_like(rows)
     for row, there in zip(rows, out, strict=True):
         coder = CODECS[codec](row, SHARE)
@@ -53,14 +53,14 @@ def test_models_follow_the_recursion_of_the_paper(
         x = x - LR * np.array([w.gradients[step] for w in walks])
         known += read(codec, x - known, step)
         x = x + gamma * (weights @ known - known)
-        # rounding of a dozen steps on models of size one
+        # rounding error of a dozen steps on models of order one
         models = [w.models[step + 1] for w in walks]
         np.testing.assert_allclose(models, x, rtol=0, atol=1e-13)
 
 
 @every
 def test_both_ends_remember_the_same(world: Ranks, size: int, codec: CodecName) -> None:
-    """s_i = sum_j w_ij xh_j; so sum_i x_i moves by -lr sum_i g_i, and no more."""
+    """s_i = sum_j w_ij xh_j, so sum_i x_i moves by exactly -lr sum_i g_i."""
     walks = run(world, size, codec=codec, share=SHARE)
     known = np.array([w.state.arrays["sent"] for w in walks])
     around = [w.state.arrays["sent around"] for w in walks]
@@ -78,12 +78,12 @@ def test_sent_whole_it_is_adapt_then_combine(
     ours = run(world, size, codec="whole", gamma=1.0, graph=graph)
     theirs = run(world, size, "dpsgd-atc", graph=graph)
     for one, other in zip(ours, theirs, strict=True):
-        # sums of differences instead of models: rounding
+        # rounding error from summing differences instead of models
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
 
 
 def disagreement(**settings: Any) -> float:
-    """Return how much of their disagreement models keep over 100 steps."""
+    """Return the fraction of the initial disagreement that is left after 100 steps."""
 
     def work(fabric: Fabric) -> Walk:
         start = start_of(fabric.rank, 50)

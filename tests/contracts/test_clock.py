@@ -1,4 +1,4 @@
-"""The ledger: every second of a step is on exactly one account."""
+"""Step timers (`Ledger`): every second is attributed to exactly one time category."""
 
 import math
 
@@ -8,7 +8,7 @@ from dsgd_bench.fabric.ledger import COLUMNS, SPANS, Ledger
 
 
 class Clock:
-    """A clock that only moves when it is told to."""
+    """A manually advanced clock."""
 
     def __init__(self) -> None:
         self.time = 100.0
@@ -110,7 +110,7 @@ def test_a_meeting_is_noted_once_and_forgotten_with_its_step(
     ledger.close_step(loss=0.0, samples=1)
     ledger.close_step(loss=0.0, samples=1)
     first, second = rows(ledger)
-    # from the first entry to the last exit; all of it moving until traces are merged
+    # spans the first entry to the last exit; counts as transfer until traces are merged
     assert (first["meeting_start"], first["meeting_end"]) == (1.0, 4.5)
     assert first["transfer"] == 1.5
     assert math.isnan(second["meeting_start"])

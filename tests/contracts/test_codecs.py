@@ -1,4 +1,4 @@
-"""Codecs, and AllReduce-SGD over them: nothing is lost for good."""
+"""Compression codecs, and AllReduce-SGD with compression and error feedback."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.testing.driving import Walk, walk
 
 SHARE = 0.1
-LONG = BLOCK_BYTES // 4 + 13  # elements: more than a block, and no whole byte of bits
+LONG = BLOCK_BYTES // 4 + 13  # elements: more than one block, and not a multiple of 8
 
 every = pytest.mark.parametrize("name", CODECS)
 
@@ -38,7 +38,7 @@ def drawn(size: int, dtype: Any = np.float32) -> Array:
 def test_a_codec_never_makes_a_vector_longer(
     name: CodecName, size: int, dtype: Any
 ) -> None:
-    """||C(x) - x||^2 <= (1 - delta) ||x||^2, which error feedback stands on."""
+    """Error feedback relies on ||C(x) - x||^2 <= (1 - delta) ||x||^2."""
     x = drawn(size, dtype)
     lost = x - there_and_back(name, x)
     assert lost @ lost <= x @ x * (1 + 1e-6)
@@ -74,7 +74,7 @@ def test_the_top_are_the_largest_where_they_were() -> None:
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
 def test_the_top_are_there_though_many_are_as_large_as_the_least(dtype: Any) -> None:
-    """Gradients are full of zeros; what comes after enough of them must not wait."""
+    """Zeros that tie at the top-k threshold must not displace later large entries."""
     x = np.zeros(LONG, dtype)
     x[[5, LONG // 2, -1]] = 1.0, -3.0, np.inf
     np.testing.assert_array_equal(there_and_back("top", x), x)
@@ -119,7 +119,7 @@ def test_the_bytes_are_as_few_as_stated() -> None:
     assert shares == pytest.approx(expected, rel=0.01)
 
 
-# --- AllReduce-SGD over them
+# --- AllReduce-SGD with compression
 
 
 def run(world: Any, size: int, kind: str, steps: int = 9, **more: Any) -> list[Walk]:
@@ -153,13 +153,13 @@ def test_the_model_is_where_all_gradients_led_but_for_what_is_kept(
         spent -= np.concatenate([arrays["lost of mean"] for arrays in kept])
     for w in walks:
         np.testing.assert_array_equal(w.models, walks[0].models)
-        # rounding of some sums of gradients of size one
+        # rounding error of a few sums of gradients of order one
         expected = w.models[0] - 0.1 * spent
         np.testing.assert_allclose(w.models[-1], expected, rtol=0, atol=1e-13)
 
 
 def distance(feedback: bool) -> float:
-    """Return how far the top elements alone lead from the optimum of uneven bowls."""
+    """Return the distance from the optimum with top-k on heterogeneous quadratics."""
 
     def slope(rank: int, step: int, x: Array) -> Array:
         return 0.5 * (x - 3 * np.cos(np.arange(x.size) + 2 * rank))

@@ -1,6 +1,6 @@
-"""The tests of compressed algorithms have teeth: mistakes with codecs are caught.
+"""Mutation tests for the compressed algorithms.
 
-As in `test_paper_mutants.py`, beside each mutant stands the test that it must fail.
+As in `test_paper_mutants.py`, each mutant names the test that it must fail.
 """
 
 from collections.abc import Callable
@@ -28,13 +28,13 @@ def fails(promise: Callable[..., None], *arguments: Any) -> None:
         promise(*arguments)
 
 
-# --- differences
+# --- compressed differences
 
 
 def test_a_sender_that_remembers_more_than_it_sent_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One that adds the difference itself, not what others read of it."""
+    """The mutant adds the exact difference to its estimate, not the decoded one."""
     add_up = Differences._add_up
 
     def exact(differences: Differences, known: Known, turn: int) -> None:
@@ -50,7 +50,7 @@ def test_a_sender_that_remembers_more_than_it_sent_is_caught(
 def test_one_memory_for_all_that_ever_listen_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Right on a graph that does not change: on others some have missed differences."""
+    """This is correct only on a static graph; otherwise receivers miss differences."""
     make = Differences.__init__
 
     def forgetful(differences: Differences, *arguments: Any) -> None:
@@ -77,13 +77,13 @@ def test_a_weight_that_is_coded_like_its_numerator_is_caught(
     fails(recursion, VirtualRanks(), 3, "bfloat16", "star")
 
 
-# --- remainders
+# --- modulo quantization
 
 
 def test_remainders_that_are_overwritten_unread_are_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """AD-PSGD whose owner codes its model anew without what others made of it."""
+    """The mutant re-encodes its model without applying its neighbors' writes first."""
     once = test_adpsgd_coded.test_what_others_have_written_is_taken_in_once
     once("int16")
     monkeypatch.setattr(CodedReplicas, "_take_in", lambda *_: None)
@@ -93,7 +93,7 @@ def test_remainders_that_are_overwritten_unread_are_caught(
 def test_remainders_that_are_moved_by_more_than_they_tell_are_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Right as long as all workers are about as fast: a slow one loses what it got."""
+    """The mutant works at similar speeds, but a straggler loses received updates."""
     average = CodedReplicas._average_parts
 
     def careless(replicas: CodedReplicas, neighbor: int, full: bool) -> Any:
@@ -110,7 +110,7 @@ def test_remainders_that_are_moved_by_more_than_they_tell_are_caught(
 def test_a_model_that_becomes_what_others_know_of_it_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Rounding is then lost, where it should stay in the next difference."""
+    """The mutant drops the quantization error instead of carrying it forward."""
     add = CodedReplicas._add
 
     def rounded(replicas: CodedReplicas, steps: Any, grid: float, model: Array) -> None:

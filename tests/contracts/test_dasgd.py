@@ -1,6 +1,6 @@
-"""DASGD: every gradient reaches every worker once, and nobody waits for it.
+"""DASGD: every gradient reaches every worker exactly once, without blocking.
 
-The tests of the paper's rule (arXiv:2309.03754) and of its set-staleness.
+These tests cover the update rule and the set-based staleness of arXiv:2309.03754.
 """
 
 from itertools import chain
@@ -22,10 +22,10 @@ from dsgd_bench.testing.driving import DIMENSION, Walk, bowl, start_of, walk
 from dsgd_bench.trace.staleness import staleness
 
 STEPS = 7
-"""Not a multiple of 3, so that the last sum is of fewer gradients."""
+"""Not a multiple of 3, so that the last sum has fewer gradients."""
 
 COMPUTE = 0.003
-"""Seconds of a gradient in virtual time, as `driving` has it."""
+"""Gradient time in virtual seconds, the same as in `driving`."""
 
 every_k = pytest.mark.parametrize("every", [1, 3, 0], ids=["K=1", "K=3", "K=n"])
 
@@ -35,7 +35,7 @@ SLOW = SlowdownSpec("constant", ranks=(0,), factor=10.0)
 def drained(
     world: Ranks, size: int, every: int, **more: Any
 ) -> tuple[list[Walk], Array]:
-    """Walk on every rank; return also what all models should be at the end."""
+    """Run all ranks; return their results and the expected final model."""
     walks = world.together(
         size,
         lambda fabric: walk(
@@ -55,7 +55,7 @@ def test_after_the_drain_every_model_is_the_start_minus_eta_times_all_gradients(
 ) -> None:
     walks, expected = drained(world, size, every, slowdown=SLOW)
     for w in walks:
-        # rounding: every sum of at most 8 * 7 gradients rounds models of size one
+        # rounding error of at most 8 * 7 gradient additions to models of order one
         np.testing.assert_allclose(w.final, expected, rtol=0, atol=1e-14)
         assert len(w.gradients) == STEPS
 
@@ -64,7 +64,7 @@ def test_after_the_drain_every_model_is_the_start_minus_eta_times_all_gradients(
 def test_gradients_applied_at_every_worker_are_the_gradients_created(
     world: Ranks, size: int, every: int
 ) -> None:
-    """The vector clocks of all workers are equal, and say what each has created."""
+    """All vector clocks are equal and hold each worker's number of gradients."""
 
     def work(fabric: Fabric) -> Array:
         x = np.zeros(DIMENSION)
@@ -103,7 +103,7 @@ def test_sums_are_conserved_under_a_thousand_hostile_schedules(
 
     for seed, ranks in on_schedules(work, seeds[: len(seeds) // 2]):
         expected = start_of(0) - 0.1 * sum(spent for _, spent in ranks)
-        # rounding of at most 15 sums on models of size one
+        # rounding error of at most 15 sums on models of order one
         lost = max(np.abs(x - expected).max() for x, _ in ranks)
         assert lost < 1e-14, f"schedule {seed}"
 
@@ -111,7 +111,7 @@ def test_sums_are_conserved_under_a_thousand_hostile_schedules(
 def test_one_lost_message_separates_the_models_forever(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Nothing repairs it; so the tests above would notice."""
+    """Nothing repairs a lost message, so the tests above would detect one."""
     accumulate, lost = StrictWindow.accumulate, []
 
     def lose_one(self: Any, values: Array, rank: int, part: slice) -> None:
@@ -131,14 +131,14 @@ def test_one_lost_message_separates_the_models_forever(
 
 
 def test_what_has_arrived_is_in_the_model_of_the_next_gradient() -> None:
-    """Rank 1 computes ten times as long, so all but its last wait for nothing."""
+    """Rank 1 is 10x slower, so rank 0 finishes during rank 1's first gradient."""
 
     def work(fabric: Fabric) -> Walk:
         slow = SlowdownSpec("constant", ranks=(1,), factor=10.0)
         return walk(fabric, "dasgd", slope=bowl, steps=STEPS, slowdown=slow)
 
     fast, slow = World(2).run(work)
-    # rank 0 is done before the first gradient of rank 1 is
+    # rank 0 never sees a gradient of rank 1
     np.testing.assert_array_equal(fast.column("included"), range(STEPS))
     expected = [0.0, *(STEPS + np.arange(1.0, STEPS))]
     np.testing.assert_array_equal(slow.column("included"), expected)
@@ -148,7 +148,7 @@ def test_what_has_arrived_is_in_the_model_of_the_next_gradient() -> None:
 
 @pytest.mark.slow
 def test_a_model_holds_at_least_the_gradients_that_its_counters_say() -> None:
-    """Gradient k of rank r moves element r by one, so a model tells what it holds."""
+    """Each gradient of rank r moves element r by one, so the model counts them."""
 
     def work(fabric: VirtualFabric) -> list[bool]:
         x, one, held = np.zeros(fabric.size), np.zeros(fabric.size), []
@@ -175,10 +175,11 @@ def test_a_model_holds_at_least_the_gradients_that_its_counters_say() -> None:
 def test_in_lock_step_a_gradient_lacks_none_to_n_minus_one_others(
     size: int, stagger: float
 ) -> None:
-    """K = 1 and no latency. Gradients are ordered by the time they are applied.
+    """With K = 1 and no latency, gradients are ordered by their application time.
 
-    All compute at once (stagger 0: S_t is the place in the round), or one after the
-    other (then it is n - 1 from the second round on, as with a parameter server).
+    If all workers compute simultaneously (stagger 0), S_t is the position in the round.
+    If they are staggered, it is n - 1 from the second round on, as with a parameter
+    server.
     """
     rounds = 6
 
@@ -207,9 +208,9 @@ def test_in_lock_step_a_gradient_lacks_none_to_n_minus_one_others(
 
 
 def test_only_the_gradients_of_a_slow_worker_lack_many() -> None:
-    """S_max is about s (n - 1), all of it its own; S_avg stays at n - 1.
+    """S_max is about s (n - 1) and is due to the straggler; S_avg stays at n - 1.
 
-    While it computes one, each of the three others creates ten.
+    While the straggler computes one gradient, each of the other three computes ten.
     """
     walks = World(4).run(
         lambda fabric: walk(
@@ -224,13 +225,14 @@ def test_only_the_gradients_of_a_slow_worker_lack_many() -> None:
         for name in ("start", "snapshot", "compute", "injected", "samples", "included")
     }
     slow, *others = staleness("sets", columns)
-    found = slow[np.isfinite(slow)][:-1]  # the others end before its last one does
+    # the others finish before its last gradient does
+    found = slow[np.isfinite(slow)][:-1]
     np.testing.assert_allclose(found, 10 * 3, rtol=0, atol=3)
-    assert np.nanmax(others) <= 3  # another's of the same moment, and the slow one's
+    assert np.nanmax(others) <= 3  # simultaneous gradients, and the straggler's
     assert np.nanmean([slow, *others]) == pytest.approx(3, rel=0.05)
 
 
-# --- nobody waits
+# --- no blocking
 
 
 @every_k
@@ -241,13 +243,13 @@ def test_a_slow_worker_does_not_slow_the_others(every: int) -> None:
         )
     )
     for w in others:
-        # a microsecond or so for adding to and reading the own replica
+        # updating and reading the local replica takes about a microsecond
         np.testing.assert_allclose(w.column("duration"), COMPUTE, rtol=1e-3)
     np.testing.assert_allclose(slow.column("duration"), 10 * COMPUTE, rtol=1e-3)
 
 
 def test_on_a_slow_network_sums_grow_and_computing_goes_on() -> None:
-    """A message takes 100 gradients, so few go out, and none is lost."""
+    """A message takes 100 gradient times, so few are sent, but no gradient is lost."""
     size, steps = 3, 1000
     walks = World(size, Network(latency=100 * COMPUTE)).run(
         lambda fabric: walk(fabric, "dasgd", steps=steps)
@@ -257,15 +259,16 @@ def test_on_a_slow_network_sums_grow_and_computing_goes_on() -> None:
         assert w.column("waiting").sum() == w.column("transfer").sum() == 0.0
         np.testing.assert_allclose(w.column("duration"), COMPUTE, rtol=1e-3)
         assert w.column("overlapped").sum() > 0.0
-        # the two others take a latency each for the data and for the count: 400
-        # gradients; so two or three sums in all, and the rest at the end
+        # each of the two peers costs one latency for the data and one for the count:
+        # 400 gradient times. So two or three sums are sent, and the remainder at the
+        # end.
         assert set(w.exchanges.values()) <= {3, 4}
-        # rounding of a thousand sums
+        # rounding error of a thousand sums
         np.testing.assert_allclose(w.final, expected, rtol=0, atol=1e-12)
 
 
 def test_delivered_are_the_gradients_that_have_reached_everybody() -> None:
-    """A message to the other rank takes 3 s, its count as long; a gradient 2 s."""
+    """The data takes 3 s to arrive, its count another 3 s; a gradient takes 2 s."""
 
     def work(fabric: VirtualFabric) -> list[float]:
         x, delivered = np.zeros(1), []
@@ -278,8 +281,8 @@ def test_delivered_are_the_gradients_that_have_reached_everybody() -> None:
                 delivered.append(fabric.ledger.delivered)
         return delivered
 
-    # sent at 2 s with 1 gradient, there at 8 s and seen so from 10 s on (or at once, if
-    # the schedule has it so); then sent with the three created since
+    # One gradient is sent at 2 s, arrives at 8 s and counts as delivered from 10 s (or
+    # immediately, depending on the schedule). The next message has three gradients.
     for delivered in World(2, Network(latency=3.0)).run(work):
         assert delivered[:3] == [0.0] * 3
         assert delivered[3:] in ([0.0, 1.0, 1.0, 1.0], [1.0, 1.0, 1.0, 4.0])
@@ -292,10 +295,10 @@ def test_delivered_are_the_gradients_that_have_reached_everybody() -> None:
 def test_a_gradient_costs_n_minus_one_models_divided_by_k(
     world: Ranks, size: int, every: int
 ) -> None:
-    """Sent in time where the network is fast; at most so many anywhere."""
+    """This holds exactly on a fast network, and is an upper bound on any network."""
     walks, _ = drained(world, size, every)
     nbytes = walks[0].final.nbytes
-    messages = -(-STEPS // (every or size))  # the last one is of the rest
+    messages = -(-STEPS // (every or size))  # the last carries the remainder
     for rank, w in enumerate(walks):
         assert rank not in w.exchanges
         others = set(range(size)) - {rank}
@@ -305,7 +308,7 @@ def test_a_gradient_costs_n_minus_one_models_divided_by_k(
             assert all(count == messages for count in w.exchanges.values())
         came = sum(walks[other].exchanges[rank] for other in others)
         went = sum(w.exchanges.values())
-        # what moves after the last step has been closed is in no step
+        # traffic after the last step is not attributed to any step
         for direction, all_of_them in (("out", went), ("in", came)):
             booked = w.column(f"messages_{direction}").sum()
             late = (2 if direction == "out" else messages) * len(others)

@@ -1,4 +1,4 @@
-"""Promises about data in files: true formats are read, broken ones refused by name."""
+"""Data set files: standard formats load, and errors name the corrupt file."""
 
 import gzip
 import hashlib
@@ -32,7 +32,7 @@ RANDOM = np.random.default_rng(0)
 
 
 def idx(values: np.ndarray) -> bytes:
-    """Write unsigned bytes as the description of MNIST says."""
+    """Write unsigned bytes in MNIST's IDX format."""
     header = struct.pack(f">BBBB{values.ndim}I", 0, 0, 8, values.ndim, *values.shape)
     return header + values.astype(np.uint8).tobytes()
 
@@ -49,7 +49,7 @@ def small_mnist() -> tuple[Contents, list[np.ndarray]]:
 
 
 def small_cifar() -> tuple[Contents, list[np.ndarray]]:
-    """Write six files of five images each; return pixels and labels of each too."""
+    """Write six files of five images each; also return their pixels and labels."""
     contents, arrays = {}, []
     for name in CIFAR_NAMES:
         labels = RANDOM.integers(10, size=(5, 1))
@@ -90,13 +90,13 @@ Publish = Callable[..., None]
 
 @pytest.fixture(autouse=True)
 def no_packages(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Look for no data sets that a package of this machine has brought."""
+    """Ignore data sets that are bundled with installed packages."""
     monkeypatch.setattr(catalog, "SHARED", tmp_path / "shared")
 
 
 @pytest.fixture
 def publish(monkeypatch: pytest.MonkeyPatch) -> Publish:
-    """Return what replaces a published data set by a small one."""
+    """Return a function that replaces a published data set with a small one."""
 
     def published(name: str, contents: Contents, packed: Contents, **more: Any) -> None:
         changed = {"packed": described(packed), "files": described(contents), **more}
@@ -184,7 +184,7 @@ def test_a_data_set_is_read_once_for_all_seeds(
     one, other = (MLP(data="mnist", folder=str(tmp_path), seed=seed) for seed in (0, 1))
     assert one._data is other._data
     with pytest.raises(ValueError, match="read-only"):
-        one._data.inputs[0] = 1  # nobody can spoil what is shared
+        one._data.inputs[0] = 1  # the shared array is read-only
 
 
 def shortened(content: bytes) -> bytes:
@@ -229,7 +229,7 @@ def test_a_file_that_is_not_the_published_one_is_refused(
 
 
 def repacked(name: str, contents: Contents) -> Contents:
-    """Pack as somebody else does: another time in the header, and less effort."""
+    """Recompress with a different header timestamp and a lower compression level."""
     if name == "cifar-10":
         archive = gzip.decompress(tar(contents))
         return {"cifar-10-binary.tar.gz": gzip.compress(archive, 1, mtime=1)}
@@ -257,7 +257,7 @@ def test_the_folder_of_a_package_is_found_and_the_users_own_comes_first(
     write(catalog.SHARED / name, repacked(name, contents))
     own = tmp_path / "data"
     assert Softmax(data=name, folder=str(own)).samples == 30
-    cli.main(["data", "fetch", name, "--folder", str(own)])  # no network is asked
+    cli.main(["data", "fetch", name, "--folder", str(own)])  # needs no network access
     assert str(catalog.SHARED / name) in capsys.readouterr().out
     write(own / name, {IDX_NAMES[0]: b""})
     data.published.cache_clear()
@@ -357,7 +357,8 @@ def test_what_cannot_be_unpacked_is_refused(
     archives = pack(name, contents)
     file = next(iter(archives))
     archives[file] = harm(archives[file])
-    publish(name, contents, archives)  # the checksum fits, so the reader has to see it
+    # the checksum matches, so the reader must detect the corruption
+    publish(name, contents, archives)
     write(tmp_path / name, archives)
     with pytest.raises(ConfigError, match=rf"{file} cannot be unpacked \("):
         Softmax(data=name, folder=str(tmp_path))
@@ -392,7 +393,7 @@ def libsvm(path: Path, rows: np.ndarray, labels: Any) -> str:
 def sparse_rows(samples: int = 40, features: int = 6) -> np.ndarray:
     rows = RANDOM.standard_normal((samples, features))
     rows[RANDOM.random(rows.shape) < 0.5] = 0
-    rows[0] = 1  # the last feature is there
+    rows[0] = 1  # ensures that the last feature occurs
     return rows
 
 
@@ -414,7 +415,7 @@ def test_a_libsvm_file_is_read_and_its_two_labels_become_signs(
     assert got == sorted(map(tuple, np.column_stack([rows, signs])))
     np.testing.assert_array_equal(problem._signs, 2 * found.labels - 1)
     held = len(found.held_inputs)
-    nbytes = 8 * (34 * 6 + 34 + held * 6 + held)  # inputs and labels, both parts
+    nbytes = 8 * (34 * 6 + 34 + held * 6 + held)  # inputs and labels of both splits
     assert problem.data_bytes == nbytes + 8 * 34
 
 
@@ -550,7 +551,7 @@ def test_every_sample_of_a_logistic_problem_goes_to_one_rank_unevenly() -> None:
     problem = Logistic()
     parts = [s._shard for s in shards_of(problem, "dirichlet")]
     assert sorted(np.concatenate(parts)) == list(range(problem.samples))
-    # an even split has about 0.5 everywhere, to 0.03 (one standard deviation)
+    # an IID split gives about 0.5 per shard, with a standard deviation of 0.03
     odd = [problem.labels[part].mean() for part in parts]
     assert max(odd) - min(odd) > 0.3
 
@@ -573,7 +574,7 @@ def test_logistic_is_judged_by_its_formula() -> None:
 def test_margins_of_any_size_neither_overflow_nor_lose_the_answer() -> None:
     problem = Logistic(regularization=0.0, data="generated", samples=50)
     x = problem.initial()
-    x[-1] = 1e15  # every sample of the second class is right, of the first all wrong
+    x[-1] = 1e15  # every sample is predicted to be of the second class
     g = np.empty_like(x)
     with np.errstate(all="raise", under="ignore"):
         loss = problem.gradient(x, np.arange(50), g)
@@ -589,7 +590,7 @@ class Quiet(SimpleHTTPRequestHandler):
 
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[tuple[str, Path]]:
-    """Return the address and the folder of a web server on this computer."""
+    """Return the address and the root directory of a local web server."""
     folder = tmp_path / "web"
     folder.mkdir()
     handler = partial(Quiet, directory=str(folder))
@@ -605,7 +606,7 @@ def server(tmp_path: Path) -> Iterator[tuple[str, Path]]:
 def offered(
     server: tuple[str, Path], publish: Publish, monkeypatch: pytest.MonkeyPatch
 ) -> Callable[[str], Contents]:
-    """Return what puts a small data set on the web server."""
+    """Return a function that publishes a small data set on the web server."""
     monkeypatch.setenv("NO_PROXY", "127.0.0.1")
     monkeypatch.chdir(server[1].parent)
 
@@ -682,7 +683,7 @@ def test_without_a_network_fetch_says_how_to_get_the_files_by_hand(
     offered: Any, capsys: pytest.CaptureFixture[str], publish: Publish
 ) -> None:
     archives = offered("mnist")
-    nowhere = "http://127.0.0.1:9/"  # the port of discard: nobody listens
+    nowhere = "http://127.0.0.1:9/"  # the discard port, with no listener
     publish("mnist", {}, archives, url=nowhere)
     assert cli.main(["data", "fetch", "mnist"]) == cli.REFUSED
     said = capsys.readouterr().err

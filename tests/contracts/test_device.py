@@ -1,6 +1,6 @@
-"""Vectors on a GPU and the way to other ranks; without a GPU, on a stand-in for one.
+"""Communication of GPU vectors, on a real GPU or on an emulated one.
 
-On the host these tests still say what a window and a channel promise.
+Without a GPU, these tests still check the semantics of windows and channels.
 """
 
 import os
@@ -17,7 +17,7 @@ from dsgd_bench.fabric.slow_links import slowed
 from dsgd_bench.spec.trial import SlowLinksSpec
 
 LENGTH = 11
-"""Elements: several chunks of the stand-in, the last one smaller."""
+"""Vector length: several chunks of the emulated GPU, the last one partial."""
 
 
 def put(fabric: Fabric, values: Any) -> Any:
@@ -45,7 +45,7 @@ def test_a_mean_is_right_in_every_chunk(world: Ranks, size: int) -> None:
 
 
 def test_parts_go_from_all_to_all(world: Ranks, size: int) -> None:
-    """Rank a sends 11 a + b to rank b, then all that it got to everybody."""
+    """Rank a sends 11 a + b to rank b, then sends what it received to all ranks."""
 
     def work(fabric: Fabric) -> Any:
         own = np.repeat(11.0 * fabric.rank + np.arange(size), LENGTH)
@@ -71,7 +71,7 @@ def test_parts_go_from_all_to_all(world: Ranks, size: int) -> None:
 def test_one_vector_goes_to_several_ranks_while_others_come(
     world: Ranks, size: int
 ) -> None:
-    """Twice, so that staging buffers are used again, with other values."""
+    """Send twice, so that the staging buffers are reused with different values."""
 
     def work(fabric: Fabric) -> Any:
         others = [rank for rank in range(size) if rank != fabric.rank]
@@ -100,7 +100,7 @@ def test_one_vector_goes_to_several_ranks_while_others_come(
 def test_a_window_takes_and_gives_vectors_from_where_they_lie(
     world: Ranks, size: int
 ) -> None:
-    """Every rank puts, reads back, and adds to a part of its neighbor's memory."""
+    """Every rank puts to, gets from and accumulates into its neighbor's window."""
 
     def work(fabric: Fabric) -> Any:
         right = (fabric.rank + 1) % size

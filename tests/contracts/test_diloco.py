@@ -1,4 +1,4 @@
-"""DiLoCo, SlowMo and Streaming DiLoCo: the outer step, by the textbook and by parts."""
+"""DiLoCo, SlowMo and Streaming DiLoCo: the outer step, whole and in fragments."""
 
 from typing import Any
 
@@ -25,7 +25,7 @@ def run(world: Ranks, size: int, kind: str, steps: int = 13, **settings: Any) ->
 def test_an_outer_step_of_one_is_local_sgd(world: Ranks, size: int) -> None:
     ours = run(world, size, "diloco", every=4, **PLAIN)
     theirs = run(world, size, "localsgd", every=4)
-    # z - mean(z - x) instead of mean(x): rounding
+    # z - mean(z - x) instead of mean(x): rounding error
     np.testing.assert_allclose(ours, theirs, rtol=0, atol=1e-14)
 
 
@@ -39,7 +39,7 @@ def test_an_outer_step_after_every_step_is_allreduce(world: Ranks, size: int) ->
 def test_the_outer_optimizer_is_that_of_the_textbook(
     world: Ranks, size: int, nesterov: bool
 ) -> None:
-    """Down the mean way of the workers: the opposite sign was published, and fixed."""
+    """Descend the mean pseudo-gradient; a published version had the wrong sign."""
     every, a, mu = 3, 0.7, 0.9
     settings: dict[str, Any] = {
         "outer_lr": a,
@@ -56,17 +56,17 @@ def test_the_outer_optimizer_is_that_of_the_textbook(
     u = np.zeros_like(z)
     for step in range(every, 13, every):
         taken = gradients[:, step - every : step].sum(axis=1)
-        d = 0.1 * taken.mean(axis=0)  # lr times the way of each
+        d = 0.1 * taken.mean(axis=0)  # lr times each worker's summed gradients
         u = mu * u + d
         z = z - a * (d + mu * u if nesterov else u)
-        # rounding of a dozen steps on models of size one
+        # rounding error of a dozen steps on models of order one
         np.testing.assert_allclose(models[:, step], np.array([z] * size), atol=1e-13)
 
 
 def test_fragments_take_turns_and_all_workers_agree_on_each(
     world: Ranks, size: int
 ) -> None:
-    """Seven elements in three parts of two, two and three: one part every two steps."""
+    """Seven elements form fragments of 2, 2 and 3; one is averaged every two steps."""
     models = run(world, size, "diloco", every=6, fragments=3, **PLAIN)
     parts = {2: slice(0, 2), 4: slice(2, 4), 6: slice(4, 7)}
     for step in range(1, 13):
@@ -80,7 +80,7 @@ def test_fragments_take_turns_and_all_workers_agree_on_each(
 def test_a_mean_that_is_awaited_late_is_of_what_was_there_when_it_began(
     world: Ranks, size: int
 ) -> None:
-    """Everybody takes over z as of `tau` steps ago, less the steps taken since."""
+    """Each worker adopts z from `tau` steps ago, minus the steps it has taken since."""
     models = run(world, size, "diloco", every=4, tau=2, **PLAIN)
     for rank in range(size):
         expected = models[:, 4].mean(axis=0)

@@ -1,4 +1,4 @@
-"""D-PSGD in both forms, against the matrix recursion and the exact fixed points."""
+"""Both forms of D-PSGD, compared with the matrix recursion and exact fixed points."""
 
 from typing import Any
 
@@ -65,7 +65,7 @@ def test_models_follow_the_matrix_recursion(
         w = near.weights(step - 1)
         g = CURVATURE * (x - centers(size))
         x = w @ x - LR * g if kind == "dpsgd" else w @ (x - LR * g)
-        # rounding of a dozen steps on models of size one
+        # rounding error of a dozen steps on models of order one
         np.testing.assert_allclose(found[step], x, rtol=0, atol=1e-13)
 
 
@@ -77,7 +77,7 @@ def test_adapt_then_combine_on_a_complete_graph_is_allreduce(
         return ours, walk(fabric, "allreduce", slope=bowls)
 
     for ours, theirs in world.together(size, work):
-        # the mean of models instead of gradients: rounding
+        # rounding error from averaging models instead of gradients
         np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-14)
 
 
@@ -88,7 +88,7 @@ def test_without_gradients_the_disagreement_shrinks_by_the_spectral_gap(
     found = stacked(run(world, size, kind, graph="ring", slope=flat))
     apart = ((found - found.mean(axis=1, keepdims=True)) ** 2).sum(axis=(1, 2))
     second = 1 - graphs.make("ring", size).spectral_gap()
-    # rounding, also where a single averaging already makes all equal
+    # allow for rounding error, even where one averaging reaches consensus
     assert (apart[1:] <= second**2 * apart[:-1] * (1 + 1e-9) + 1e-28).all()
 
 
@@ -114,7 +114,7 @@ def test_fixed_points_on_quadratics_are_the_closed_forms(
         "dpsgd": step / (1 - eigenvalues + step),
         "dpsgd-atc": step * eigenvalues / (1 - (1 - step) * eigenvalues),
     }[kind]
-    # 0.86**400 of the start is left, and rounding
+    # 0.86**400 of the initial error remains, plus rounding error
     np.testing.assert_allclose(
         vectors.T @ final, gain[:, None] * projected, rtol=0, atol=1e-12
     )
@@ -125,7 +125,7 @@ def test_fixed_points_on_quadratics_are_the_closed_forms(
 
 @pytest.mark.slow
 def test_uneven_curvatures_bias_the_mean_by_about_the_learning_rate() -> None:
-    """Curvatures a_i that differ: the error of the mean halves with lr."""
+    """With different curvatures a_i, halving lr halves the error of the mean."""
     size = 4
 
     def slope(rank: int, step: int, x: Array) -> Array:
@@ -150,7 +150,7 @@ def test_uneven_curvatures_bias_the_mean_by_about_the_learning_rate() -> None:
 
 
 def test_the_exchange_of_the_paper_form_hides_behind_the_gradient() -> None:
-    """A transfer of 5 ms beside a gradient of 20 ms costs nothing; after it, 5 ms."""
+    """A 5 ms transfer is free during a 20 ms gradient, but adds 5 ms after it."""
 
     def step_of(kind: str) -> float:
         def work(fabric: Fabric) -> float:

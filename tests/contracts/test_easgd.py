@@ -1,4 +1,4 @@
-"""EASGD and EAMSGD: one difference for both ends, and the closed form on quadratics."""
+"""EASGD and EAMSGD: the symmetric elastic update, and fixed points on quadratics."""
 
 from typing import Any
 
@@ -35,7 +35,7 @@ def ends(walks: list[Walk]) -> tuple[Array, Array]:
 @both
 @pytest.mark.slow
 def test_an_exchange_conserves_the_sum_of_models_and_center(kind: str) -> None:
-    """Under hostile schedules too; only gradients move the sum, each by -lr g."""
+    """On any schedule, only gradients change the sum, each by -lr g."""
     for seed in range(100):
         walks = run(
             3 + seed % 4,
@@ -50,7 +50,7 @@ def test_an_exchange_conserves_the_sum_of_models_and_center(kind: str) -> None:
         models, center = ends(walks)
         spent = sum(w.spent for w in walks)
         total = (len(models) + 1) * start_of(0) - 0.1 * spent
-        # rounding of some dozen exchanges
+        # rounding error of a few dozen exchanges
         np.testing.assert_allclose(
             models.sum(axis=0) + center, total, rtol=0, atol=1e-13, err_msg=f"{seed}"
         )
@@ -58,7 +58,7 @@ def test_an_exchange_conserves_the_sum_of_models_and_center(kind: str) -> None:
 
 @both
 def test_without_gradients_all_come_to_the_common_mean(kind: str) -> None:
-    """(sum x_i + c) / (n + 1): the models start apart, the center as the servers do."""
+    """The limit is (sum x_i + c) / (n + 1), with c starting at the servers' model."""
 
     def work(fabric: Fabric) -> Walk:
         start = start_of(fabric.rank)
@@ -66,7 +66,7 @@ def test_without_gradients_all_come_to_the_common_mean(kind: str) -> None:
 
     models, center = ends(World(5).run(work))
     expected = np.mean([start_of(rank) for rank in range(5)], axis=0)
-    # alpha = 0.225: the slowest mode keeps 0.775 or less per exchange
+    # with alpha = 0.225, the slowest mode shrinks to at most 0.775 per exchange
     np.testing.assert_allclose(models, np.tile(expected, (4, 1)), rtol=0, atol=1e-9)
     np.testing.assert_allclose(center, expected, rtol=0, atol=1e-9)
 
@@ -87,8 +87,8 @@ def test_without_a_force_everybody_is_alone(kind: str) -> None:
 def test_the_fixed_point_on_quadratics(every: int) -> None:
     """x_i = (lr a c_i + alpha c) / (lr a + alpha) and c = mean c_i, for H = 1.
 
-    With everybody at the fixed point the differences cancel, so in lock step the order
-    in which the server takes them matters by O(alpha d) only.
+    At the fixed point the differences cancel, so in lockstep the order in which the
+    server applies them has an effect of only O(alpha d).
     """
     workers, lr, beta = 4, 0.2, 0.1
     alpha, step = beta / workers, lr * 0.5
@@ -116,15 +116,15 @@ def test_the_fixed_point_on_quadratics(every: int) -> None:
 
 
 def test_the_fixed_point_of_two_workers_that_take_turns_is_exact() -> None:
-    """Worker 1 meets a center that worker 0 has just moved: four linear equations.
+    """Worker 1 sees the center that worker 0 just moved, giving four equations.
 
         lr a (x_i - c_i) + d_i = 0,   d_0 = alpha (x_0 - c),   d_1 = alpha (x_1 - c'),
         c' = c + d_0,   d_0 + d_1 = 0
 
-    The last one says that the mean of x_0 and x_1 is that of c_0 and c_1, exactly.
+    By the last equation, the mean of x_0 and x_1 equals the mean of c_0 and c_1.
     """
     lr, alpha = 0.2, 0.3
-    step = 0.5 * lr  # of `bowl`
+    step = 0.5 * lr  # 0.5 is the curvature of `bowl`
 
     walks = run(
         3,
@@ -132,7 +132,7 @@ def test_the_fixed_point_of_two_workers_that_take_turns_is_exact() -> None:
         steps=800,
         optimizer=OptimizerSpec(lr=lr),
         settings={"beta": 2 * alpha},
-        # less than a step in all, so that the turns stay what they are
+        # the total lag is below one step, so the workers' order never changes
         slowdown=SlowdownSpec("constant", ranks=(1,), factor=1.0005),
     )
     models, center = ends(walks)
@@ -144,14 +144,14 @@ def test_the_fixed_point_of_two_workers_that_take_turns_is_exact() -> None:
     ]
     c = np.array([np.cos(np.arange(7) + rank) for rank in range(2)])
     expected = np.linalg.solve(matrix, [step * c[0], step * c[1], 0 * c[0], 0 * c[0]])
-    # 0.94**800 of the start is left, and rounding
+    # 0.94**800 of the initial error remains, plus rounding error
     np.testing.assert_allclose(models, expected[:2], rtol=0, atol=1e-13)
     np.testing.assert_allclose(center, expected[2], rtol=0, atol=1e-13)
     np.testing.assert_allclose(models.mean(0), c.mean(0), rtol=0, atol=1e-13)
 
 
 def test_the_elastic_force_uses_one_difference_for_both_ends() -> None:
-    """One worker, one exchange by hand: x = 3, c = 1, alpha = 0.5, no gradient."""
+    """Check one exchange of one worker: x = 3, c = 1, alpha = 0.5, no gradient."""
 
     def work(fabric: Fabric) -> Walk:
         start = np.full(2, 1.0 if fabric.rank else 3.0)
@@ -174,7 +174,7 @@ def test_the_model_that_is_sent_is_the_one_before_the_local_step() -> None:
 
 
 def test_momentum_is_nesterovs_at_the_model_ahead() -> None:
-    """v <- mu v - lr g(x + mu v), x <- x + v, without a force; three steps by hand."""
+    """Check three steps of v <- mu v - lr g(x + mu v), x <- x + v; no elastic force."""
     settings = {"beta": 0.0, "mu": 0.5}
     [found] = World(1).run(
         lambda fabric: walk(fabric, "eamsgd", steps=3, slope=bowl, settings=settings)

@@ -1,4 +1,4 @@
-"""EF21: the recursion of the paper, and the optimum where other feedback stays away."""
+"""EF21: the paper's recursion, and convergence where classic error feedback fails."""
 
 from itertools import pairwise
 from typing import Any
@@ -24,7 +24,7 @@ def test_models_follow_the_recursion_of_the_paper(
 ) -> None:
     """c_i = C(g_i - h_i); h_i <- h_i + c_i; h <- h + mean of c_i, for each rank's part.
 
-    All follow h by what they are sent of it, coded again.
+    The change of h is compressed again before it is sent to all ranks.
     """
 
     def work(fabric: Fabric) -> Walk:
@@ -47,12 +47,12 @@ def test_models_follow_the_recursion_of_the_paper(
             sent[part] += read(codec, news[np.newaxis], step)[0]
         x = x - LR * sent
         for w in walks:
-            # the scale of signs has single precision, and may be rounded either way
+            # the sign codec's scale is single precision and may round either way
             np.testing.assert_allclose(w.models[step + 1], x, rtol=0, atol=1e-8)
 
 
 def distance(kind: str) -> float:
-    """Return how far the largest elements lead from the optimum of uneven bowls."""
+    """Return the distance from the optimum with top-k on heterogeneous quadratics."""
     centers = [3 * np.cos(np.arange(7) + 2 * rank) for rank in range(3)]
 
     def slope(rank: int, step: int, x: Array) -> Array:
@@ -68,6 +68,6 @@ def distance(kind: str) -> float:
 
 
 def test_sparse_differences_lead_to_the_optimum_of_uneven_shards() -> None:
-    """Where the errors of gradients that do not vanish go on, to and fro."""
+    """Classic error feedback oscillates, because the local gradients do not vanish."""
     assert distance("ef21") < 1e-5
     assert distance("allreduce-coded") > 1e-2

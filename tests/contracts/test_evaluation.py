@@ -1,4 +1,4 @@
-"""Evaluation: the same points on every rank, and numbers that theory gives."""
+"""Evaluation: the same evaluation points on all ranks, and values that match theory."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -22,7 +22,7 @@ ROUNDING: dict[str, Any] = {"rtol": 1e-12, "atol": 1e-12}
 
 
 def evaluated(fabric, problem, models, times, scope):
-    """Evaluate a run that yields some models at some times; the last one is final."""
+    """Evaluate a run that yields the given models at the given times; last is final."""
     snapshots = Snapshots(models[0], 1024)
     for steps, (x, time) in enumerate(zip(models, times, strict=True)):
         snapshots.record(x, steps, float(time), np.nan, 0.0)
@@ -71,7 +71,7 @@ def test_every_rank_contributes_its_latest_model_to_a_limited_number_of_points(
 
 
 def test_identical_workers_are_evaluated_at_a_step_that_all_have_reached() -> None:
-    """A grid time falls between the two ranks' ends of the second step."""
+    """A grid time falls between the times at which the two ranks finish step 2."""
     between = grid.time_after(2.0)
 
     def work(fabric: Fabric):
@@ -100,7 +100,7 @@ def test_snapshot_times_rise_although_the_clocks_of_identical_workers_differ() -
 
 
 def test_with_servers_their_model_is_evaluated() -> None:
-    """Two servers have half of (3, 4) each; the three workers' models are their own."""
+    """Two servers each hold half of (3, 4); the three workers have other models."""
     parts = {3: [3.0, 0.0], 4: [0.0, 4.0]}
 
     def work(fabric: Fabric):
@@ -117,11 +117,11 @@ def test_with_servers_their_model_is_evaluated() -> None:
         assert np.isnan([result.local_loss[point] for result in results[3:]]).all()
 
 
-# --- what a sample says, and how much is evaluated
+# --- sampling error and the number of evaluations
 
 
 def test_the_standard_error_is_that_of_samples_without_repetition() -> None:
-    """Over many samples, estimates scatter as much as each says of itself."""
+    """The scatter over many samples matches the reported standard error."""
     random = np.random.default_rng(1)
     losses = random.exponential(size=400)
     far = []
@@ -129,7 +129,7 @@ def test_the_standard_error_is_that_of_samples_without_repetition() -> None:
         some = drawn(len(losses), 200, seed)
         (estimate,) = estimated(losses[None, some], len(losses), [0.0], [0.0])
         far.append((estimate.loss - losses.mean()) / estimate.error)
-    # relative to 1, the standard deviation of 1000 numbers has a standard error of 2 %
+    # a standard deviation estimated from 1000 values has a standard error of 2 %
     assert np.std(far) == pytest.approx(1.0, rel=0.08)
     assert np.mean(far) == pytest.approx(0.0, abs=0.15)
 
@@ -146,7 +146,7 @@ def test_a_sample_is_drawn_once_for_all_and_the_whole_set_has_no_error() -> None
 
 
 class Course:
-    """A problem whose models are times, with the loss that a run has at each."""
+    """A problem whose model is a time, used to look up a prescribed loss curve."""
 
     held, samples, labels, optimum = 10, 100, None, None
 
@@ -163,7 +163,7 @@ class Course:
 
 
 def first_step_at_target(losses, extent, target):
-    """Return the step found for a rank with one loss per step, and the evaluations."""
+    """Return the first step at the target, and the problem with its evaluation log."""
     problem, steps = Course(losses), np.arange(len(losses), dtype=float)
     scope = Scope(MeasureSpec(target_loss=target, copies=10), extent, identical=True)
     (result,) = World(1).run(

@@ -1,6 +1,6 @@
-"""Where algorithms come to rest on quadratics: what speed and curvature do to it.
+"""Fixed points on quadratics: the effect of worker speed and curvature.
 
-f_i(x) = a_i / 2 ||x - c_i||^2 on worker i, exact gradients, models of seven elements.
+Worker i has f_i(x) = a_i / 2 ||x - c_i||^2 and exact gradients; the dimension is 7.
 """
 
 from typing import Any
@@ -24,8 +24,10 @@ AVERAGING = [
     and not algorithm.keeps_step
     and algorithm.traits & {"center", "consensus", "eventually-identical"}
 ]
-"""Asynchronous ones whose mean, or center, moves by every gradient once, and whose
-models stay near each other, and who is slow holds up no other."""
+"""Asynchronous algorithms whose mean or center includes every gradient once.
+
+Their models also stay close to each other, and a straggler blocks no other worker.
+"""
 
 IDENTICAL = [name for name, a in ALGORITHMS.items() if "identical" in a.traits]
 
@@ -35,9 +37,9 @@ def centers() -> Array:
 
 
 def settle(kind: str, slope: Slope, lr: float, **more: Any) -> tuple[Array, list[int]]:
-    """Return the final center or mean of the workers' models, and their steps."""
+    """Return the final center (or mean model) and the workers' step counts."""
     ranks = WORKERS + ("center" in ALGORITHMS[kind].traits)
-    more["settings"] = ALGORITHMS[kind].checked_with  # where it does what it promises
+    more["settings"] = ALGORITHMS[kind].checked_with  # its contracts hold with these
     more["optimizer"] = OptimizerSpec(lr=lr)
 
     def work(fabric: Fabric) -> Walk:
@@ -53,7 +55,7 @@ def settle(kind: str, slope: Slope, lr: float, **more: Any) -> tuple[Array, list
 @pytest.mark.parametrize("kind", IDENTICAL)
 @pytest.mark.slow
 def test_averaged_gradients_solve_uneven_curvatures_exactly(kind: str) -> None:
-    """sum_i g_i(x) = 0 for one x: no error of the order of the learning rate."""
+    """A shared x solves sum_i g_i(x) = 0, so there is no O(lr) bias."""
     curvatures = np.array([0.3, 0.5, 0.7, 0.9])
 
     def slope(rank: int, step: int, x: Array) -> Array:
@@ -61,17 +63,17 @@ def test_averaged_gradients_solve_uneven_curvatures_exactly(kind: str) -> None:
 
     final, _ = settle(kind, slope, 0.5, steps=200, compute=0.0)
     optimum = curvatures @ centers() / curvatures.sum()
-    # 0.7**200 of the start is left, and rounding
+    # 0.7**200 of the initial error remains, plus rounding error
     np.testing.assert_allclose(final, optimum, rtol=0, atol=1e-14)
 
 
 @pytest.mark.parametrize("kind", AVERAGING)
 @pytest.mark.slow
 def test_a_slow_worker_counts_by_its_rate_where_nobody_waits(kind: str) -> None:
-    """sum_i r_i g_i = 0, with r_i the gradients per second of worker i.
+    """The fixed point solves sum_i r_i g_i = 0, with r_i in gradients per second.
 
-    In a synchronous algorithm every worker counts alike, so the plain mean of the
-    centers is what a test must be able to tell from the weighted one.
+    Synchronous algorithms weight all workers equally, so the test must distinguish the
+    weighted mean of the centers from the unweighted one.
     """
     slow = SlowdownSpec("constant", ranks=(0,), factor=5.0)
     budget = BudgetSpec(seconds=1.2)
@@ -80,14 +82,14 @@ def test_a_slow_worker_counts_by_its_rate_where_nobody_waits(kind: str) -> None:
     np.testing.assert_allclose(rates, np.array([1, 5, 5, 5]) / 16, rtol=0.05)
     weighted, plain = rates @ centers(), centers().mean(axis=0)
     apart = np.abs(weighted - plain).max()
-    # lr a = 0.025: the models come to rest within as much of the distances, which are
-    # about one, and a slow worker's gradients come in jerks of that size
+    # lr a = 0.025: the models settle within that fraction of the distances (about one),
+    # and each of the straggler's gradients causes a jump of that size
     assert np.abs(final - weighted).max() < 0.25 * apart
 
 
 def test_where_all_wait_a_slow_worker_counts_like_any_other() -> None:
     slow = SlowdownSpec("constant", ranks=(0,), factor=5.0)
     final, _ = settle("allreduce", bowl, 0.05, steps=1200, slowdown=slow)
-    # 0.975**1200 = 6e-14 of the start is left
+    # 0.975**1200 = 6e-14 of the initial error remains
     np.testing.assert_allclose(final, centers().mean(axis=0), rtol=0, atol=1e-12)
     assert np.abs(final - start_of(0)).max() > 0.1

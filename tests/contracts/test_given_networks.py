@@ -1,6 +1,6 @@
-"""Simulated networks out of files: any switches and cables, and rates over time.
+"""Simulated networks from files: arbitrary topologies and time-varying bandwidth.
 
-The expected times are those of fair parts, written out by hand.
+The expected times are derived analytically from fair bandwidth sharing.
 """
 
 from contextlib import ExitStack
@@ -28,7 +28,7 @@ from dsgd_bench.spec.network import (
 from dsgd_bench.spec.trial import Trial
 
 BYTES = 200_000
-"""Of a message that takes 20 ms alone: a byte takes 100 ns."""
+"""Size of a message that takes 20 ms without contention, at 100 ns per byte."""
 
 FAR = LinkSpec(rate=8e7)
 
@@ -51,7 +51,7 @@ def network(*cables: str, model: Any = "flows", **more: Any) -> NetworkSpec:
 def arrivals(
     spec: NetworkSpec, *messages: tuple[int, int], ranks: int = 4
 ) -> list[float]:
-    """Return when messages are there that all start at once, in ms."""
+    """Return the arrival times in ms of messages that start simultaneously."""
     wires = interconnect(spec, ranks)
 
     def work(fabric: Fabric) -> list[float]:
@@ -63,11 +63,11 @@ def arrivals(
     return World(ranks, wires).run(work)[0]
 
 
-# --- cables
+# --- links
 
 
 def shape(spec: NetworkSpec, ranks: int) -> list[list[tuple[int, float]]]:
-    """Return what every pair's messages cross: links by number, with their rates."""
+    """Return the route of every pair of nodes: link numbers and their bandwidths."""
     wires, numbers = SharedInterconnect(spec, ranks), {}
     pairs = [(a, b) for a in range(ranks) for b in range(ranks) if a != b]
     routes = [wires.route(*pair) for pair in pairs]
@@ -86,14 +86,14 @@ def test_a_fat_tree_given_cable_by_cable_is_that_fat_tree() -> None:
 def test_messages_take_the_shortest_way_and_share_its_cables() -> None:
     ring = ("a,b,4e7", "b,c,4e7", "c,d,4e7", "d,a,4e7", "0,a", "1,b", "2,c", "3,d")
     assert arrivals(network(*ring), (0, 1), (3, 2)) == pytest.approx([40, 40])
-    # d to b leads over c or a, and to node 1 it is the second of them
+    # d reaches b via c or a; traffic to node 1 takes the second route
     assert arrivals(network(*ring), (3, 1), (2, 1)) == pytest.approx([40, 40])
     assert arrivals(network(*ring), (3, 1), (0, 1)) == pytest.approx([80, 80])
     assert arrivals(network(*ring), (1, 0), (0, 1)) == pytest.approx([40, 40])
 
 
 def test_ports_of_three_levels_are_all_used() -> None:
-    """Each level has a digit of the target's number, so no core switch is left out."""
+    """Each level routes by one digit of the target number, so all cores are used."""
     pods = [f"edge{k},agg{k}{a}" for k in range(2) for a in range(2)]
     cores = [f"agg{k}{a},core{a}{c}" for k in range(2) for a in range(2) for c in "01"]
     nodes = ["0-3,edge0", "4-7,edge1"]
@@ -115,7 +115,7 @@ def test_a_slow_cable_makes_the_port_of_its_node_slow() -> None:
 
 
 def test_cables_slow_down_an_all_reduce_that_crosses_them() -> None:
-    """Round a ring one message at a time crosses each way, four times slower here."""
+    """The ring crosses the 4x slower link with one message per direction at a time."""
     ring = AllReduceSpec("ring")
     took = [
         sum(interconnect(spec, 4).collective("all-reduce", BYTES, 0, 0.0))
@@ -134,7 +134,8 @@ def test_ranks_of_a_node_are_dealt_to_its_rails(model: Any) -> None:
         spec = network(model=model, ranks_per_node=2, rails=rails)
         assert max(arrivals(spec, (0, 2), (1, 3))) == pytest.approx(last)
     spec = network(model=model, ranks_per_node=3, rails=2)
-    there = arrivals(spec, (0, 3), (2, 5), (1, 4), ranks=6)  # ranks 0 and 2 share one
+    # ranks 0 and 2 share a rail
+    there = arrivals(spec, (0, 3), (2, 5), (1, 4), ranks=6)
     assert sorted(there) == pytest.approx(
         [20, 40, 40] if model == "flows" else [20, 20, 40]
     )
@@ -155,7 +156,7 @@ def test_every_rail_may_have_switches_of_its_own() -> None:
     assert arrivals(spec, (0, 3)) == pytest.approx([40])
 
 
-# --- rates over time
+# --- time-varying bandwidth
 
 
 @pytest.mark.parametrize("model", ["flows", "ports"])
@@ -175,7 +176,7 @@ HALVED: dict[str, Any] = {
     "rates": tuple(f"0,{node},4e7" for node in range(4)),
     "background": BackgroundSpec(share=0.5, probability=1.0),
 }
-"""Three ways to say that all ports have half their rate."""
+"""Three ways to specify that all NICs have half their bandwidth."""
 
 
 def halved(key: str, **more: Any) -> NetworkSpec:
@@ -183,7 +184,7 @@ def halved(key: str, **more: Any) -> NetworkSpec:
 
 
 def all_reduces(spec: NetworkSpec, at_once: int) -> float:
-    """Return when so many all-reduces of four ranks are over, in ms."""
+    """Return the completion times in ms of all-reduces on four ranks."""
 
     def work(fabric: Fabric) -> float:
         with ExitStack() as under_way:
@@ -210,7 +211,7 @@ def test_a_slower_port_is_slower_both_ways_at_once(
 def test_all_reduces_take_the_longer_of_what_links_and_library_allow(
     key: str, model: str, at_once: int, cap: float, ms: float
 ) -> None:
-    """A ring sends 1.5 vectors through each port, in 60 ms; caps take 40 and 100."""
+    """A ring sends 1.5 vectors per NIC in 60 ms; the two caps give 40 and 100 ms."""
     spec = halved(key, model=model, allreduce=AllReduceSpec("ring", rate=cap))
     assert all_reduces(spec, at_once) == pytest.approx(at_once * ms)
 
@@ -229,7 +230,7 @@ def test_a_faster_network_has_faster_cables_and_rates() -> None:
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return the working folder, with a file of cables and one of rates."""
+    """Return the working directory, with a link file and a bandwidth file."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "cables.csv").write_text("from,to,rate\n0-1, a\n\n2-3,b\na,b,1e9\n")
     (tmp_path / "rates.csv").write_text("seconds,node,rate\n0,1,1e9\n60,1,2e9\n")

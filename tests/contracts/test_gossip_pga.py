@@ -1,4 +1,4 @@
-"""Gossip-PGA: a mean over all in every H-th step, D-PSGD in the others."""
+"""Gossip-PGA: a global average in every H-th step, and D-PSGD in the other steps."""
 
 import numpy as np
 from worlds import Ranks
@@ -23,7 +23,7 @@ def test_models_follow_the_two_kinds_of_steps(world: Ranks, size: int) -> None:
     for step in range(8):
         moved = models[step] - 0.1 * slopes[step]
         expected = mixing[(step + 1) % every == 0] @ moved
-        # the same sums in another order: rounding
+        # the same sums in a different order: rounding error
         np.testing.assert_allclose(models[step + 1], expected, rtol=0, atol=1e-14)
 
 
@@ -33,5 +33,5 @@ def test_a_mean_in_every_step_is_allreduce(world: Ranks, size: int) -> None:
         return ours, walk(fabric, "allreduce", steps=8)
 
     for ours, theirs in world.together(size, work):
-        # the mean of models instead of gradients: rounding
+        # rounding error from averaging models instead of gradients
         np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-14)

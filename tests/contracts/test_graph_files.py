@@ -1,4 +1,4 @@
-"""Graphs read from files: right, or refused with the line."""
+"""Graph files: parsing, and error messages with line numbers."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -15,7 +15,7 @@ STAR_AND_AN_EDGE = "# a star\n0 1\n1 0\n0 2 # outward\n2 0\n\n1 2\n"
 
 @pytest.fixture
 def listed(tmp_path: Path) -> Callable[..., Graph]:
-    """Return a function that makes a graph of a file with this text."""
+    """Return a function that writes text to a file and loads it as a graph."""
 
     def read(text: str, size: int) -> Graph:
         (tmp_path / "edges.txt").write_text(text, encoding="utf-8")

@@ -1,4 +1,4 @@
-"""Graphs: right for every number of ranks, the smallest ones first of all."""
+"""Communication graphs for every number of ranks, especially the smallest."""
 
 import time
 from collections.abc import Callable, Iterable
@@ -34,7 +34,7 @@ MAY_REFUSE = (
 
 
 def possible(name: str, sizes: Iterable[int] = SIZES) -> list[Graph]:
-    """Return the graphs of a name that exist; only some may refuse a size."""
+    """Return the named graph for each size; only `MAY_REFUSE` may reject a size."""
     found = []
     for size in sizes:
         try:
@@ -67,7 +67,7 @@ undirected_and_fixed = pytest.mark.parametrize("made", FIXED.values(), ids=FIXED
 
 
 def distances(graph: Graph, start: int) -> dict[int, int]:
-    """Return the hops from a rank to every rank it can reach in a cycle or more."""
+    """Return the hop count to every rank reachable in one or more schedule cycles."""
     reached, edge, hops = {start: 0}, [start], 0
     while edge:
         hops += 1
@@ -118,7 +118,7 @@ def test_a_single_rank_has_no_neighbors_and_others_have_some(made: list[Graph]) 
         alone = graph.size % 2 if "one-peer-random" in graph.name else graph.size == 1
         for phase in graph.phases:
             resting = sum(not near for near in phase)
-            if "one-peer-exact" in graph.name:  # some may rest, but not all
+            if "one-peer-exact" in graph.name:  # some ranks may be idle, but not all
                 assert graph.size == 1 or resting < graph.size
             else:
                 assert resting == alone
@@ -132,7 +132,7 @@ def test_shares_hand_out_all_mass_and_only_along_edges(made: list[Graph]) -> Non
     for graph in made:
         for step, phase in enumerate(graph.phases):
             p = graph.shares(step)
-            # rounding of a sum of at most seventeen numbers below one
+            # rounding error of a sum of at most seventeen numbers below one
             np.testing.assert_allclose(p.sum(axis=0), 1.0, rtol=0, atol=1e-14)
             for j, targets in enumerate(phase):
                 assert np.flatnonzero(p[:, j]).tolist() == sorted([j, *targets])
@@ -186,7 +186,7 @@ def test_weights_are_doubly_stochastic_and_never_negative(made: list[Graph]) -> 
     for graph in made:
         for step, near in enumerate(graph.phases):
             w = graph.weights(step)
-            # rounding of a sum of at most seventeen numbers below one
+            # rounding error of a sum of at most seventeen numbers below one
             np.testing.assert_allclose(w.sum(axis=0), 1.0, rtol=0, atol=1e-14)
             np.testing.assert_allclose(w.sum(axis=1), 1.0, rtol=0, atol=1e-14)
             np.testing.assert_array_equal(w, w.T)
@@ -215,23 +215,23 @@ def waves(size: int) -> np.ndarray:
 
 
 def gap_of(eigenvalues: np.ndarray) -> float:
-    """Return 1 - |second largest|; the largest, 1, is among them."""
+    """Return 1 - |second-largest eigenvalue|; the input includes the eigenvalue 1."""
     return float(1 - np.sort(np.abs(np.ravel(eigenvalues)))[-2])
 
 
 def ring_gap(size: int) -> float:
-    """Weights of a third: (1 + 2 cos(2 pi k / n)) / 3; two ranks mix in one step."""
+    """The eigenvalues are (1 + 2 cos(2 pi k / n)) / 3; two ranks mix in one step."""
     return gap_of((1 + 2 * np.cos(waves(size))) / 3) if size > 2 else 1.0
 
 
 def hypercube_gap(size: int) -> float:
-    """Weights of 1 / (q + 1): 1 - 2 k / (q + 1) for k digits of q, q over k times."""
+    """The eigenvalues are 1 - 2 k / (q + 1), each with multiplicity q choose k."""
     q = size.bit_length() - 1
     return 2 / (q + 1) if size > 1 else 1.0
 
 
 def star_gap(size: int) -> float:
-    """A leaf keeps 1 - 1/n: so does what differs between two leaves."""
+    """A leaf's self-weight 1 - 1/n is the eigenvalue of differences between leaves."""
     return 1 / size if size > 2 else 1.0
 
 
@@ -246,7 +246,7 @@ FORMULAS: dict[str, Callable[[int], float]] = {
 @pytest.mark.parametrize("name", FORMULAS)
 def test_the_spectral_gap_is_the_known_one(name: str) -> None:
     for graph in MADE[name]:
-        # rounding of an eigenvalue problem of seventeen rows
+        # rounding error of the eigenvalues of a 17 x 17 matrix
         known = pytest.approx(FORMULAS[name](graph.size), abs=1e-13)
         assert graph.spectral_gap() == known, graph.size
 
@@ -255,7 +255,7 @@ def test_the_spectral_gap_is_the_known_one(name: str) -> None:
 def test_the_spectral_gap_of_the_torus_is_the_known_one(
     rows: int, columns: int
 ) -> None:
-    """Weights of a fifth: (1 + 2 cos a + 2 cos b) / 5."""
+    """With weights of 1/5, the eigenvalues are (1 + 2 cos a + 2 cos b) / 5."""
     a, b = np.meshgrid(np.cos(waves(rows)), np.cos(waves(columns)))
     gap = graphs.make(f"torus:{rows}x{columns}", rows * columns).spectral_gap()
     assert gap == pytest.approx(gap_of((1 + 2 * a + 2 * b) / 5), abs=1e-13)
@@ -263,7 +263,7 @@ def test_the_spectral_gap_of_the_torus_is_the_known_one(
 
 @pytest.mark.parametrize("size", [5, 6, 8, 12, 16])
 def test_the_spectral_gap_of_the_exponential_graph_is_the_known_one(size: int) -> None:
-    """All ranks send equally far: eigenvalues are those of a circulant matrix."""
+    """All ranks use the same hop distances, so the mixing matrix is circulant."""
     hops = [0] + [hop for hop in (1, 2, 4, 8) if hop < size]
     means = np.mean([np.exp(1j * hop * waves(size)) for hop in hops], axis=0)
     gap = graphs.make("exponential", size).spectral_gap()
@@ -280,7 +280,7 @@ def test_the_spectral_gap_is_that_of_the_whole_matrix(name: str) -> None:
             cycle = averaging(step) @ cycle
         second = np.sort(np.abs(np.linalg.eigvals(cycle)))[-2]
         gap = 1 - second ** (1 / graph.period)
-        exact = second < 1e-9  # a root makes much of a rounding error
+        exact = second < 1e-9  # taking the root amplifies rounding error
         # the iteration stops within 1e-6, and three digits are printed
         expected = pytest.approx(1 if exact else gap, abs=1e-5)
         assert graph.spectral_gap() == expected, graph.size
@@ -324,7 +324,10 @@ def test_a_graph_that_would_never_be_made_is_refused_at_once(
 
 
 def test_the_spectral_gap_of_a_changing_graph_is_per_step() -> None:
-    """Hops 1 and 2 of three ranks: |1 + e^(ia)| |1 + e^(2ia)| / 4 = 1/4 in two."""
+    """For 3 ranks and hops 1 and 2, two steps give |1 + e^(ia)| |1 + e^(2ia)| / 4.
+
+    This product is 1/4.
+    """
     graph = graphs.make("one-peer-exponential", 3)
     assert graph.changing
     assert graph.spectral_gap() == pytest.approx(1 - (1 / 4) ** (1 / 2), abs=1e-13)
@@ -351,7 +354,7 @@ def test_two_peers_average_powers_of_three_exactly(size: int) -> None:
     product = np.eye(size)
     for step in range(graph.period):
         product = graph.shares(step) @ product
-    # rounding of two products of thirds
+    # rounding error of two products of thirds
     np.testing.assert_allclose(product, 1 / size, rtol=1e-15)
     assert graph.messages_per_step() == 2
     assert graph.spectral_gap() == pytest.approx(1.0, abs=1e-13)
@@ -362,9 +365,9 @@ def test_peers_are_those_of_the_published_schedule() -> None:
     hops = [phase[0] for phase in graphs.make("one-peer-exponential", 17).phases]
     assert hops == [(1,), (2,), (4,), (8,), (16,)]
     hops = [phase[0] for phase in graphs.make("one-peer-exponential:2", 17).phases]
-    assert hops == [(1, 2), (3, 6), (1, 9)]  # 18 hops around seventeen ranks is one
+    assert hops == [(1, 2), (3, 6), (1, 9)]  # 18 mod 17 = 1
     hops = [phase[0] for phase in graphs.make("one-peer-exponential:3", 8).phases]
-    assert hops == [(1, 2, 3), (4,)]  # 8 hops lead back, 12 are 4 again
+    assert hops == [(1, 2, 3), (4,)]  # 8 mod 8 = 0, and 12 mod 8 = 4
     assert graphs.make("exponential", 17).neighbors[16] == (0, 1, 3, 7, 15)
 
 
@@ -401,23 +404,23 @@ def test_the_peers_of_the_bipartite_graph_are_its_neighbors() -> None:
 
 @pytest.mark.parametrize("peers", [1, 2, 3, 5])
 def test_a_cycle_of_the_exact_graph_averages_any_number_of_ranks(peers: int) -> None:
-    """Within the steps that the paper promises, none with more than so many peers."""
+    """The number of steps and the peers per step stay within the paper's bounds."""
     for size in range(2, 41):
         graph = graphs.make(f"one-peer-exact:{peers}", size)
         product = np.eye(size)
         for step in range(graph.period):
             product = graph.weights(step) @ product
-        # rounding of some products of numbers below one
+        # rounding error of a few products of numbers below one
         np.testing.assert_allclose(product, 1 / size, rtol=0, atol=1e-14)
         assert graph.period <= 2 * log(size, peers + 1) + 2
         assert max(len(near) for phase in graph.phases for near in phase) <= peers
 
 
-# --- the others
+# --- other graphs
 
 
 def test_an_epidemic_graph_draws_so_many_others_alike_and_new_ones_each_time() -> None:
-    """Each of 8 others in 3 of 8 draws."""
+    """Each of the 8 other ranks is drawn with probability 3/8."""
     graph = graphs.make("epidemic:3:800", 9)
     assert {len(near) for phase in graph.phases for near in phase} == {3}
     counts = np.zeros((9, 9))
@@ -474,15 +477,15 @@ def test_every_rank_of_a_random_regular_graph_has_its_degree(
 
 
 def test_random_regular_graphs_are_random() -> None:
-    """The two cubic graphs of six ranks: K(3, 3), 10 labelings, and the prism, 60."""
+    """There are two cubic graphs on six ranks: K(3, 3) (10 labelings), prism (60)."""
     drawn = {graphs.make(f"random-regular:3:{seed}", 6).phases for seed in range(600)}
-    # 70 graphs, the rarest with a chance of about 1/70: missing one of them in 600
-    # draws has a chance of 70 exp(-600 / 70) = 1 %, and the seeds are fixed
+    # 70 graphs, the rarest with a probability of about 1/70: the probability of missing
+    # one in 600 draws is 70 exp(-600 / 70) = 1 %, and the seeds are fixed
     assert len(drawn) == 70
 
 
 def test_edges_of_erdos_renyi_are_as_frequent_as_asked() -> None:
-    """A graph of 40 ranks and p = 0.3 is practically never unconnected."""
+    """A graph with 40 ranks and p = 0.3 is almost always connected."""
     edges = [
         graphs.make(f"erdos-renyi:0.3:{seed}", 40).messages_per_step() * 20
         for seed in range(50)
@@ -493,7 +496,7 @@ def test_edges_of_erdos_renyi_are_as_frequent_as_asked() -> None:
     assert len(set(edges)) > 10
 
 
-# --- refusals
+# --- invalid input
 
 REFUSED = [
     ("bipartite-exponential", 3, "needs an even number of ranks, not 3"),

@@ -1,4 +1,4 @@
-"""Gradients that are computed together, against those that come one by one."""
+"""Batched gradient computation, compared with computing gradients one at a time."""
 
 import numpy as np
 import pytest

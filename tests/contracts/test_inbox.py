@@ -1,7 +1,7 @@
-"""Slots: nothing lost, nothing twice, never torn, in order; or the newest one whole.
+"""Message slots: lossless FIFO (`Inbox`) and latest-value (`Newest`), never torn.
 
-The hostile schedules are seeds of a virtual network that stretches every delay up to
-fourfold and delivers every transfer in pieces.
+The adversarial schedules are seeds of a simulated network that stretches every delay by
+up to 4x and delivers every transfer in pieces.
 """
 
 import random
@@ -33,7 +33,7 @@ def others(fabric: Fabric) -> list[int]:
 
 
 def message(rank: int, stamp: int, length: int = DIMENSION) -> Array:
-    """A constant vector, so every mixture of two messages shows."""
+    """Return a constant vector, so that a torn message is detectable."""
     return np.full(length, 1000.0 * rank + stamp)
 
 
@@ -48,7 +48,7 @@ def on_schedules(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> 
 def converse(
     fabric: Fabric, messages: int, *, slots: int = 2, nap: float = 3e-5
 ) -> Any:
-    """Push `messages` to everybody; return all that was taken, until all have left."""
+    """Push `messages` to all ranks; return everything received until all ranks exit."""
     near = others(fabric)
     hurry = random.Random(fabric.rank)
     taken: list[tuple[int, int, Array]] = []
@@ -77,7 +77,7 @@ def check_conversation(ranks: list[Any], messages: int, what: str) -> None:
     for rank, taken in enumerate(ranks):
         for source in set(range(len(ranks))) - {rank}:
             stamps = [stamp for who, stamp, _ in taken if who == source]
-            # nothing lost, nothing twice, and in the order sent
+            # no loss, no duplicates, and in the order sent
             assert stamps == list(range(messages)), what
         for source, stamp, values in taken:
             np.testing.assert_array_equal(values, message(source, stamp), what)
@@ -126,7 +126,7 @@ def test_a_full_ring_refuses_the_next_message_and_sends_nothing(
 
 
 def test_sources_take_turns() -> None:
-    """Two ranks send three messages each; the third takes one of each in turn."""
+    """Two ranks send three messages each; the receiver alternates between them."""
 
     def work(fabric: VirtualFabric) -> list[tuple[int, int]]:
         buffer = np.zeros(DIMENSION)
@@ -196,7 +196,7 @@ def test_ranks_that_expect_what_nobody_sends_are_told_so() -> None:
 
 
 def gossip(fabric: Fabric, messages: int, *, slots: int = 3) -> Any:
-    """Rank 0 publishes in a row; the others read all, and publish as they go."""
+    """Rank 0 publishes back to back; the others read from all and also publish."""
     near = others(fabric)
     hurry = random.Random(fabric.rank)
     reads: list[tuple[int, int, Array]] = []
@@ -229,7 +229,7 @@ def check_gossip(ranks: list[Any], messages: int, what: str) -> None:
         for source in set(range(len(ranks))) - {rank}:
             stamps = [stamp for who, stamp, _ in reads if who == source]
             assert stamps[0] == 0  # the initial model, before any arrival
-            assert stamps == sorted(stamps), what  # never backwards
+            assert stamps == sorted(stamps), what  # never decreasing
             if source == 0:
                 assert stamps[-1] == messages, what
         for source, stamp, values in reads:
@@ -237,7 +237,7 @@ def check_gossip(ranks: list[Any], messages: int, what: str) -> None:
 
 
 RUSH = Network(latency=0.0, bandwidth=2e7, jitter=3.0, pieces=2)
-"""Two messages may be written while one is read."""
+"""A network on which two messages can be written during one read."""
 
 
 def on_rushes(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> Any:
@@ -255,7 +255,7 @@ def test_the_newest_is_whole_and_never_older_under_a_thousand_schedules(
     for seed, ranks in on_rushes(lambda f: gossip(f, 6, slots=slots), half):
         check_gossip(ranks, 6, f"schedule {seed}")
         retries += sum(counts.get("slot_retries", 0) for _, counts in ranks)
-    assert retries > 0  # else these schedules would not have met the writer
+    assert retries > 0  # otherwise no read would have raced with a write
 
 
 def test_the_newest_is_whole_and_never_older(world: Ranks, size: int) -> None:
@@ -265,7 +265,7 @@ def test_the_newest_is_whole_and_never_older(world: Ranks, size: int) -> None:
 def test_without_the_look_afterwards_some_reads_would_be_torn(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The hostile schedules can tell: so it is the look that prevents it."""
+    """Show that the schedules cause torn reads unless the version is rechecked."""
     monkeypatch.setattr(Newest, "newest", careless)
 
     def whole(reads: Any) -> bool:
@@ -295,7 +295,7 @@ def test_what_nobody_read_is_counted_and_was_received_all_the_same() -> None:
 
 
 def test_broadcasts_that_would_pile_up_are_left_out() -> None:
-    """A model takes a second on the way; broadcasting it takes the sender no time."""
+    """A model takes one second to arrive, but the broadcast does not block."""
 
     def work(fabric: VirtualFabric) -> Any:
         near, x = others(fabric), np.zeros(DIMENSION)

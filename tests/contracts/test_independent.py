@@ -1,4 +1,4 @@
-"""The control: workers that never communicate."""
+"""The control algorithm: workers that never communicate."""
 
 import numpy as np
 

@@ -1,4 +1,4 @@
-"""Servers that look at delays: Ringmaster drops late gradients, others shorten them."""
+"""Delay-aware servers: Ringmaster drops stale gradients, others scale them down."""
 
 from itertools import combinations, pairwise
 from typing import Any
@@ -16,7 +16,7 @@ SLOW = SlowdownSpec("constant", ranks=(0,), factor=7.0)
 
 
 def run(kind: str, steps: int = 30, **settings: Any) -> list[Walk]:
-    """Run four workers, one of them slow, and their server, which is the last."""
+    """Run four workers, one of them a straggler, and a server (the last rank)."""
 
     def work(fabric: Fabric) -> Walk:
         more: dict[str, Any] = {"compute": 0.01, "slowdown": SLOW, "steps": steps}
@@ -53,12 +53,12 @@ def test_only_gradients_below_the_limit_move_the_model(limit: int) -> None:
 
 
 def test_a_limit_of_one_takes_gradients_of_the_newest_model_alone() -> None:
-    """The first to arrive moves the model, and so makes all others late."""
+    """The first gradient to arrive updates the model, making all others stale."""
     walks = run("ringmaster", limit=1)
     seen = models(walks)
     for before, after in pairwise(seen):
         if (after != before).any():
-            step = (before - after) * 4 / 0.1  # lr over four workers
+            step = (before - after) * 4 / 0.1  # lr is divided among four workers
             taken = [
                 np.abs(step - g).max()
                 for w in walks[:-1]
@@ -70,7 +70,7 @@ def test_a_limit_of_one_takes_gradients_of_the_newest_model_alone() -> None:
 
 @pytest.mark.parametrize("batch", [1, 3, 4, 6])
 def test_rennala_moves_by_means_of_gradients_of_the_newest_model(batch: int) -> None:
-    """A slow worker is never waited for, and what it sends too late is dropped."""
+    """The server never waits for a straggler and drops its stale gradients."""
     walks = run("rennala", batch=batch, restart=False)
     seen, dropped = models(walks), walks[-1].column("dropped")
     moved = np.abs(np.diff(seen, axis=0)).max(axis=1) > 0
@@ -82,13 +82,13 @@ def test_rennala_moves_by_means_of_gradients_of_the_newest_model(batch: int) -> 
     ]
     first = int(np.flatnonzero(moved)[0])
     there = [g for x, g in taken if (x == seen[first]).all()]
-    step = (seen[first] - seen[first + 1]) / 0.1  # the whole rate, for a mean
+    step = (seen[first] - seen[first + 1]) / 0.1  # a mean gets the full lr
     means = [np.mean(some, axis=0) for some in combinations(there, batch)]
     assert min(np.abs(mean - step).max() for mean in means) < 1e-12
 
 
 def test_late_gradients_count_less_where_the_rate_is_adaptive() -> None:
-    """n / max(n, delay): a worker seven times slower is some twenty updates late."""
+    """The scale is n / max(n, delay); a 7x straggler is about 20 updates late."""
     walks = run("asgd-adaptive")
     steps = np.diff(models(walks), axis=0)
     slow, quick = walks[0], walks[1]

@@ -1,4 +1,4 @@
-"""Every layer of a network: its gradient is the slope of what it computes."""
+"""Neural network layers: backward passes compared with finite differences."""
 
 from collections.abc import Callable
 from typing import Literal
@@ -24,14 +24,16 @@ from dsgd_bench.problems.layers import (
 
 STEP = 1e-6
 SLOPE = 1e-7
-"""Central differences of step 1e-6 in double precision: 1e-12 of curvature and 1e-10 of
-rounding, over values of order 1."""
+"""Tolerance for central differences with step 1e-6 in double precision.
+
+For values of order 1, the truncation error is 1e-12 and the rounding error 1e-10.
+"""
 
 
 class Bench:
-    """A layer between memory that a test fills, reads and disturbs.
+    """A layer with input and output buffers that a test fills, reads and perturbs.
 
-    A random linear function of the layer's output stands for all that follows.
+    A random linear function of the output replaces the rest of the network.
     """
 
     def __init__(self, seed: int = 0, count: int = 3) -> None:
@@ -46,7 +48,7 @@ class Bench:
 
 
 def slopes(value: Callable[[], float], array: np.ndarray) -> np.ndarray:
-    """Return the derivative of `value` by every element of a view, by differences."""
+    """Return the finite-difference gradient of `value` with respect to a view."""
     result = np.empty(array.shape)
     for place in np.ndindex(array.shape):
         kept = array[place]
@@ -68,18 +70,12 @@ def check(
     back: np.ndarray | None,
     restore: Callable[[], None] = lambda: None,
 ) -> None:
-    """Compare what `backward` computes with differences of what `forward` does.
+    """Compare `backward` with finite differences of `forward`.
 
-    Parameters
-    ----------
-    source, output : arrays
-        Views of what the layer reads and writes, without edges.
-    lend : callable
-        Puts the gradient of the output where the layer takes it from.
-    back : array, optional
-        Where the layer leaves the gradient of `source`.
-    restore : callable
-        Brings back what `forward` uses up.
+    `source` and `output` are views of the layer's input and output, without padding.
+    `lend` stores the output gradient where the layer reads it. `back`, if given, is
+    where the layer writes the gradient of `source`. `restore` resets the inputs that
+    `forward` overwrites.
     """
     slope = np.random.default_rng(9).standard_normal(output.shape)
 
@@ -217,7 +213,7 @@ def test_batch_normalization(shortcut: str) -> None:
     x = bench.random.standard_normal(8)
 
     def restore() -> None:
-        values.flat[...] = 77.0  # a convolution leaves anything at the edges
+        values.flat[...] = 77.0  # a convolution leaves garbage in the padding
         values.pixels[...] = given.pixels
 
     def lend(slope: np.ndarray) -> None:
@@ -250,7 +246,7 @@ def test_batch_normalization(shortcut: str) -> None:
 
 
 def test_statistics_are_exact_far_from_zero() -> None:
-    """The variance is that around the mean, not a difference of large squares."""
+    """The variance is computed around the mean, which avoids cancellation."""
     builder = Builder(8, HOST, np.dtype(np.float32))
     values, out, error = (builder.maps(Shape(2, 16, 16)) for _ in range(3))
     unit = Normalization(values, out, error, slice(0, 4))
@@ -260,7 +256,7 @@ def test_statistics_are_exact_far_from_zero() -> None:
     unit.forward(np.array([1, 1, 0, 0], np.float32))
     exact = given.astype(np.float64)
     np.testing.assert_allclose(unit.mean, exact.mean(axis=(1, 2, 3)), rtol=1e-6)
-    # rounding of values near 1000 in single precision: 3e-5 of the deviation
+    # rounding error of values near 1000 in single precision: 3e-5 of the deviation
     np.testing.assert_allclose(unit.variance, exact.var(axis=(1, 2, 3)), rtol=1e-4)
 
 

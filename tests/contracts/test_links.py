@@ -1,4 +1,4 @@
-"""Slow links in software: exact times in virtual time, and nothing else changes."""
+"""Emulated slow links: exact delays in virtual time, and no other side effects."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -17,27 +17,27 @@ from dsgd_bench.spec.trial import SlowLinksSpec
 from dsgd_bench.testing.driving import Walk, own_start, settled, walk, workers
 
 RATE = 8e6
-"""bit/s: a byte takes a microsecond."""
+"""Bandwidth in bit/s: a byte takes a microsecond."""
 
 LENGTH = 1000
-"""Elements of 8 bytes: 8 ms through a slow link."""
+"""Number of 8-byte elements, which take 8 ms over a slow link."""
 
 BULK = 8 * LENGTH * 8 / RATE
 LATER = 0.003
 WORD = 8 * 8 / RATE
 
 QUICK = Network(latency=1e-9, bandwidth=1e18)
-"""A network that takes no time of its own worth speaking of."""
+"""A network with negligible latency and transfer time."""
 
 ROUNDING = 1e-7
-"""What the quick network, and sums of floating-point times, may add to a theory."""
+"""Tolerance in seconds for the delays of `QUICK` and for floating-point rounding."""
 
 LAST = SlowLinksSpec(ranks=(2,), seconds=LATER, rate=RATE)
 """The last of three ranks has a slow link."""
 
 
 def together(work: Callable[[Fabric], Any], settings: SlowLinksSpec, size: int = 3):
-    """Run `work` on ranks whose links are slow as the settings say."""
+    """Run `work` on ranks with the given slow-link settings."""
     return World(size, QUICK).run(lambda fabric: work(slowed(fabric, settings)))
 
 
@@ -230,9 +230,9 @@ def test_where_the_network_is_slower_it_alone_counts() -> None:
 def messages(
     settings: SlowLinksSpec, edges: list[tuple[int, int]], late: float = 0.0
 ) -> list[tuple[float, float]]:
-    """Send a message along every edge; return when each rank had its, and was done.
+    """Send a message along every edge; return each rank's receive and finish times.
 
-    The sources of the edges begin `late` seconds after the receivers.
+    The senders start `late` seconds after the receivers.
     """
 
     def work(fabric: Fabric) -> tuple[float, float]:
@@ -343,7 +343,7 @@ def test_sending_parts_to_all_takes_half_of_an_average(size: int) -> None:
         assert spent == pytest.approx((expected, expected), abs=ROUNDING)
 
 
-# --- everything on top
+# --- algorithms over slow links
 
 ALL_SLOW = SlowLinksSpec(seconds=1e-4, rate=RATE)
 
@@ -366,7 +366,7 @@ def test_slow_links_change_no_model_of_a_synchronous_algorithm(kind: str) -> Non
 
 @pytest.mark.parametrize("kind", ["dpsgd-atc", "sgp"])
 def test_ranks_of_one_node_exchange_alike_where_one_pair_is_slow(kind: str) -> None:
-    """Ranks 2 and 3 have no slow link, and could read all others in memory."""
+    """Ranks 2 and 3 have no slow link and could use shared memory for all peers."""
     node = World(4, replace(QUICK, one_node=True))
     links = SlowLinksSpec(pairs=("0-1",), seconds=LATER)
     slow = node.run(lambda fabric: walk(slowed(fabric, links), kind))
@@ -382,10 +382,10 @@ def test_ranks_of_one_node_exchange_alike_where_one_pair_is_slow(kind: str) -> N
 def test_the_mean_model_moves_by_the_gradients_of_all_over_slow_links(
     world: Ranks, kind: str, seed: int
 ) -> None:
-    """One rank's links are slow, on both fabrics and under hostile schedules."""
+    """One rank has slow links; test both fabrics and adversarial schedules."""
     size = min(world.most, 4)
     links = SlowLinksSpec(ranks=(size - 1,), seconds=1e-4, rate=RATE)
-    # else a gradient that is late on a busy machine may count less
+    # otherwise a stale gradient on a busy machine may be scaled down
     settings = ALGORITHMS[kind].checked_with
 
     def work(fabric: Fabric) -> Walk:
@@ -397,19 +397,19 @@ def test_the_mean_model_moves_by_the_gradients_of_all_over_slow_links(
     found = world.together(size, work, seed=seed, jitter=2.0, pieces=3)
     start = np.mean([own_start(kind, rank) for rank in range(size)], axis=0)
     moved = -0.1 * np.mean([w.spent for w in workers(found)], axis=0)
-    # rounding: every gradient and every averaging rounds models of size one
+    # every gradient and every averaging adds rounding error to models of order one
     np.testing.assert_allclose(settled(found), start + moved, rtol=0, atol=1e-12)
 
 
 def spent(found: list[Walk], *names: str) -> float:
-    """Return the seconds that all ranks have in some columns."""
+    """Return the total seconds in the given columns over all ranks."""
     return float(sum(w.column(name).sum() for w in found for name in names))
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
 @pytest.mark.slow
 def test_the_time_of_slow_links_is_booked_as_communication(kind: str) -> None:
-    """Beside long gradients, or beside short ones if all is hidden behind long ones."""
+    """Also try short gradients, because long ones may hide all communication."""
     names, found = ("transfer", "overlapped", "waiting", "update"), []
     for compute in (3e-3, 2e-5):
         more: dict[str, Any] = {"steps": 6, "compute": compute}

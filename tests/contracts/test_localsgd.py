@@ -1,4 +1,4 @@
-"""Local SGD and post-local SGD: averaged when they should be, and right in between."""
+"""Local SGD and post-local SGD: the averaging schedule and the local steps."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ def test_averaging_in_every_step_is_allreduce(world: Ranks, size: int) -> None:
         return ours, walk(fabric, "allreduce", steps=8)
 
     for ours, theirs in world.together(size, work):
-        # the mean of models instead of gradients: rounding
+        # rounding error from averaging models instead of gradients
         np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-14)
 
 
@@ -59,7 +59,7 @@ def test_models_are_equal_after_every_averaging_and_alone_in_between(
     for step in range(12):
         apart = np.abs(models[:, step] - models[0, step]).max()
         if step % every == 0:
-            # an MPI library may add in another order on every rank: rounding
+            # MPI may sum in a different order on each rank
             assert apart <= 1e-14
         elif size > 1:
             assert apart > 1e-3
@@ -97,7 +97,7 @@ def test_equal_curvatures_are_solved_exactly_for_any_interval(every: int) -> Non
 
 @pytest.mark.slow
 def test_uneven_curvatures_are_off_by_the_rate_and_the_interval() -> None:
-    """By O(lr (H - 1)): nothing for H = 1, about half for half the rate."""
+    """The bias is O(lr (H - 1)): zero for H = 1, and about halved by halving lr."""
     curvatures = np.array([0.3, 0.5, 0.7, 0.9])
     assert final_error(curvatures, 1, 0.1) < 1e-13
     coarse, fine = (final_error(curvatures, 5, lr) for lr in (0.1, 0.05))
@@ -109,7 +109,7 @@ def test_uneven_curvatures_are_off_by_the_rate_and_the_interval() -> None:
 def test_post_local_sgd_is_allreduce_first_and_local_afterwards(
     world: Ranks, size: int
 ) -> None:
-    """1024 samples are an epoch here and a batch is one: 4 steps of all workers."""
+    """With 1024 samples and batch size 1, the switch comes after 4 steps."""
 
     def work(fabric: Fabric) -> tuple[Walk, Walk]:
         after = 4 * fabric.size / 1024
@@ -133,7 +133,7 @@ def test_post_local_sgd_is_allreduce_first_and_local_afterwards(
 
 
 def test_jitter_averages_out_between_two_meetings() -> None:
-    """Steps that are slow at random cost less time if ranks meet less often."""
+    """Random slowdowns cost less time if ranks synchronize less often."""
 
     def seconds(every: int) -> float:
         slow = SlowdownSpec("transient", factor=5.0, probability=0.2)

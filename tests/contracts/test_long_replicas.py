@@ -1,4 +1,4 @@
-"""Models of many blocks are averaged as short ones are, and keep the link busy."""
+"""Pipelined averaging of multi-block models: correct results and a saturated link."""
 
 from collections.abc import Callable
 from functools import partial
@@ -27,7 +27,7 @@ LOCKED: dict[str, Callable[..., Replicas | DifferenceReplicas]] = {
 KINDS = LOCKED | {"lock-free": DifferenceReplicas}
 
 BLOCK = BLOCK_BYTES // 4
-"""Elements of float32."""
+"""Number of float32 elements per block."""
 
 
 def descend(x: Array, g: Array) -> None:
@@ -59,7 +59,7 @@ def test_every_block_of_a_long_model_ends_as_a_short_model_does(
 
 
 def seconds(kind: str, link: LinkSpec, blocks: int) -> float:
-    """Return the virtual time of one averaging over a link that keeps the order."""
+    """Return the virtual time of one averaging over an in-order link."""
 
     def work(fabric: Fabric) -> float:
         with KINDS[kind](fabric, np.zeros(blocks * BLOCK, "f4"), descend) as replicas:
@@ -75,7 +75,7 @@ def seconds(kind: str, link: LinkSpec, blocks: int) -> float:
 def test_blocks_under_way_take_what_the_simulator_charges_for_an_exchange(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A round trip takes as long as a block: waiting for each would double the time."""
+    """A round trip takes as long as a block, so stop-and-wait would double the time."""
     link = LinkSpec(latency=5e-4, rate=8e3 * BLOCK_BYTES)
     charged = seconds(kind, link, 64)
     monkeypatch.setattr(PricedVectorWindow, "within_reach", lambda *_: None)

@@ -1,4 +1,4 @@
-"""Two-sided messages: all arrive, in order, and what MPI forgives is refused."""
+"""Two-sided messages: in-order delivery, and rejection of misuse that MPI tolerates."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
 
 LARGE = 200_000
-"""Elements that no library keeps for a receive that is yet to come."""
+"""A vector length above the eager limit of MPI libraries."""
 
 
 @pytest.mark.parametrize("length", [3, LARGE])
@@ -39,7 +39,7 @@ def test_messages_arrive_whole_and_in_the_order_sent(
 
 
 def test_one_rank_takes_what_anybody_sends(world: Ranks, size: int) -> None:
-    """Every message once, each sender's in order, also shorter and empty ones."""
+    """Each message, even a short or empty one, arrives once and in order per sender."""
 
     def work(fabric: Fabric) -> list[tuple[int, list[float]]]:
         messages = fabric.messages()

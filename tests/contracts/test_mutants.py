@@ -1,7 +1,8 @@
-"""The contracts have teeth: algorithms with a known bug must fail them.
+"""Mutation tests for the contracts: algorithms with a known bug must fail them.
 
-Every mutant is a bug that was found in published code, or in ours while it was written.
-Beside each stands what it must fail, and for the treacherous ones what it passes.
+Every mutant is a bug found in published code or during this project's development. Each
+test names the contracts that the mutant must fail and, for subtle bugs, the contracts
+that it passes.
 """
 
 from collections.abc import Callable, Iterator
@@ -37,7 +38,7 @@ FINAL, TRAFFIC = "final-model", "traffic"
 
 @pytest.fixture
 def breed(monkeypatch: pytest.MonkeyPatch) -> Callable[..., str]:
-    """Enter a generator function in the table; return its name there."""
+    """Register a generator function as an algorithm and return its name."""
 
     def enter(steps: Callable[..., Steps], *traits: str) -> str:
         promised = frozenset(traits)
@@ -64,7 +65,7 @@ def fails(contract: str, kind: str, size: int) -> None:
 
 
 def gossip(weights: Callable[[int, int], dict[int, float]], what: str = "x") -> Any:
-    """Return D-PSGD with mixing weights of one's own, mixing `x` or, wrongly, `g`."""
+    """Return D-PSGD with custom mixing weights, mixing `x` or, wrongly, `g`."""
 
     def steps(x: Array, worker: Any) -> Iterator[Array]:
         fabric, whole = worker.fabric, slice(0, x.size)
@@ -93,7 +94,7 @@ def ring(rank: int, size: int) -> dict[int, float]:
 
 
 def ring_that_lists_a_neighbor_twice(rank: int, size: int) -> dict[int, float]:
-    """The one neighbor of two ranks counts twice, so the weights add up to 4/3."""
+    """With two ranks the only neighbor counts twice, so the weights sum to 4/3."""
     listed = [(rank - 1) % size, (rank + 1) % size]
     weights = {rank: 1 - len(set(listed)) / 3}
     for other in listed:
@@ -113,7 +114,7 @@ def test_a_neighbor_listed_twice_is_caught(breed: Callable[..., str]) -> None:
     kind = breed(gossip(ring_that_lists_a_neighbor_twice), "synchronous")
     fails(KEEPS_MEAN, kind, 2)
     fails(ONE_WORKER, kind, 1)
-    passes(KEEPS_MEAN, kind, 3)  # why a test of three ranks is not enough
+    passes(KEEPS_MEAN, kind, 3)  # testing three ranks is not enough
 
 
 def test_mixing_gradients_instead_of_models_is_caught(
@@ -121,7 +122,7 @@ def test_mixing_gradients_instead_of_models_is_caught(
 ) -> None:
     kind = breed(gossip(ring, "g"), "synchronous")
     fails(AGREES, kind, 3)
-    passes(KEEPS_MEAN, kind, 3)  # nothing else would see it
+    passes(KEEPS_MEAN, kind, 3)  # this contract misses the bug
     passes(ONE_WORKER, kind, 1)
 
 
@@ -271,7 +272,7 @@ def test_a_gradient_never_applied_is_caught(breed: Callable[..., str]) -> None:
 
 
 def test_averaging_one_end_only_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As where a worker pulls another one's model and keeps the average to itself."""
+    """The mutant pulls a neighbor's model and does not write the average back."""
     monkeypatch.setattr(StrictWindow, "put", lambda *_: None)
     for kind in replica_contracts.LOCKED:
         fails(KEEPS_MEAN, kind, 3)
@@ -280,7 +281,7 @@ def test_averaging_one_end_only_is_caught(monkeypatch: pytest.MonkeyPatch) -> No
 def test_averaging_without_locks_is_caught(
     monkeypatch: pytest.MonkeyPatch, small_blocks: int
 ) -> None:
-    """Every compare-and-swap seems to succeed, so nobody ever waits for a replica."""
+    """Every compare-and-swap appears to succeed, so no rank waits for a lock."""
     monkeypatch.setattr(
         StrictWordWindow, "compare_and_swap", lambda self, old, new, rank, index: old
     )
@@ -298,7 +299,7 @@ def test_averaging_without_locks_is_caught(
 def test_gradients_left_in_the_accumulator_are_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The communication thread ends, and what it was handed last is forgotten."""
+    """The communication thread exits without applying its last gradient."""
     take_over = HandoverReplicas.take_over
 
     def forget(self: HandoverReplicas) -> None:

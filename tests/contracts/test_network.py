@@ -1,6 +1,6 @@
-"""The simulated network: what ports, operations and all-reduces cost, and that they do.
+"""The cost model of the simulated network: NICs, RMA operations and collectives.
 
-The expected times are written out from LogGP's formulas.
+The expected times are derived from the LogGP formulas.
 """
 
 import math
@@ -55,7 +55,7 @@ def together(size: int, work: Work, **more: Any) -> list[Any]:
     return World(size, network(size, **more)).run(work)
 
 
-# --- ports
+# --- NICs
 
 
 def test_messages_pass_a_port_one_after_the_other() -> None:
@@ -107,7 +107,7 @@ def test_senders_to_one_receiver_share_its_port_and_others_do_not() -> None:
     alone, second, other = arrivals(4, [(0, 2), (1, 2), (1, 3)])
     assert alone == pytest.approx(ONE_WAY + TOOK)
     assert second == pytest.approx(ONE_WAY + 2 * TOOK)
-    # it leaves after the first message of rank 1, which left at once
+    # it is sent after rank 1's first message, which was sent immediately
     assert other == pytest.approx(ONE_WAY + 2 * TOOK)
 
 
@@ -139,7 +139,7 @@ def test_a_slow_link_is_slow_in_both_directions_and_for_no_other() -> None:
 
 @pytest.mark.parametrize("eager", [BYTES - 1, BYTES])
 def test_nobody_waits_until_a_short_message_is_asked_for(eager: int) -> None:
-    """Libraries keep it; a long one leaves once its receiver has a place for it."""
+    """Short messages are sent eagerly; long ones wait for the matching receive."""
 
     def work(fabric: Fabric) -> float:
         messages = fabric.messages()
@@ -172,7 +172,7 @@ def test_a_slow_pair_has_a_wire_of_its_own() -> None:
 
 @pytest.mark.parametrize("kind", ["get", "put", "fetch", "accumulate"])
 def test_an_operation_is_a_request_and_an_answer(kind: Any) -> None:
-    # up to the overhead of the answer: who answers by hardware has none
+    # equal up to the reply overhead, which is zero for a hardware reply
     assert network(2).operation(kind, 0, 1, BYTES, 0.0) == pytest.approx(
         2 * ONE_WAY + TOOK, abs=OVERHEAD
     )
@@ -185,7 +185,7 @@ def test_an_operation_is_a_request_and_an_answer(kind: Any) -> None:
 def test_gets_of_one_target_share_its_port_out() -> None:
     net = network(3)
     first = moment(net.operation("get", 1, 0, BYTES, 0.0))
-    # who is answered at once is charged for the answer's overhead, too
+    # an immediate reply is also charged the reply overhead
     assert net.operation("get", 2, 0, BYTES, 0.0) == pytest.approx(
         first + TOOK, abs=1.01 * OVERHEAD
     )
@@ -207,7 +207,7 @@ def test_a_long_exchange_takes_one_way_and_a_short_one_both() -> None:
     short = network(2).exchange(0, 1, BYTES, 0.0)
     assert short == pytest.approx(OVERHEAD + 4 * LATENCY + 2 * TOOK)
     long = moment(network(2).exchange(0, 1, 1000 * BYTES, 0.0))
-    # and the last of its 77 blocks once more
+    # plus the time of the last of its 77 blocks
     assert 1000 * TOOK < long < 1.1 * 1000 * TOOK
 
 
@@ -217,11 +217,11 @@ def test_exchanges_that_meet_at_a_rank_share_its_ports() -> None:
     assert moment(net.exchange(2, 1, 1000 * BYTES, 0.0)) > 1.9 * alone
 
 
-# --- who answers
+# --- RMA progress
 
 
 def busy_target(progress: Any, poll: float = 0.0) -> tuple[float, float]:
-    """Return what a fetch takes whose target computes for a second, and later."""
+    """Return the time of a fetch while its target computes for 1 s, and afterwards."""
 
     def work(fabric: Fabric) -> tuple[float, float] | None:
         window, words = fabric.vectors(4, np.zeros(0)), fabric.words(1)
@@ -342,7 +342,7 @@ def test_a_ring_leaves_a_node_once_and_doubling_with_all_its_ranks() -> None:
     size = 8
     ring = allreduce(size, "ring", ranks_per_node=4)
     assert ring < 2 * (size - 1) * (ONE_WAY + TOOK / size) * 1.01
-    far = ONE_WAY + 4 * TOOK  # four messages leave through one port
+    far = ONE_WAY + 4 * TOOK  # four messages leave through one NIC
     near = 1.1e-5 + BYTES * 1e-8
     doubling = allreduce(size, "recursive-doubling", ranks_per_node=4)
     assert doubling == pytest.approx(far + 2 * near)
@@ -351,7 +351,7 @@ def test_a_ring_leaves_a_node_once_and_doubling_with_all_its_ranks() -> None:
 @pytest.mark.parametrize("per_node", [1, 4])
 @pytest.mark.slow
 def test_a_ring_of_very_many_ranks_has_its_price_at_once(per_node: int) -> None:
-    """Of its 200,000 rounds nearly all take as long as the one before."""
+    """Nearly all of its 200,000 rounds take as long as the previous round."""
     size = 100_000
     rounds = 2 * (size - 1)
     assert allreduce(size, "ring", ranks_per_node=per_node) == pytest.approx(
@@ -365,7 +365,7 @@ def test_everybody_waits_for_a_slow_link_in_an_all_reduce() -> None:
     net = Interconnect(NetworkSpec(far=FAR, allreduce=ring), 4, slow=slow)
     took = [sum(net.collective("all-reduce", BYTES, rank, 0.0)) for rank in range(4)]
     assert max(took) > 2 * 3 / 4 * 9 * TOOK
-    # whoever is ahead of it on the ring has all it needs a few rounds earlier
+    # ranks ahead of it on the ring receive all their data a few rounds earlier
     assert min(took) > 3 / 4 * 9 * TOOK
 
 
@@ -382,14 +382,14 @@ def test_an_empty_all_reduce_takes_at_least_what_was_measured() -> None:
         net = network(4, allreduce=AllReduceSpec("ring", seconds=least))
         occupied, latency = net.collective("all-reduce", BYTES, 0, 0.0)
         assert latency == pytest.approx(max(rounds, least))
-        assert occupied == pytest.approx(2 * 3 / 4 * TOOK)  # links as before
+        assert occupied == pytest.approx(2 * 3 / 4 * TOOK)  # link usage is unchanged
 
 
-# --- collectives of parts
+# --- collectives on parts of a vector
 
 
 def parts(kind: Collective, size: int, nbytes: float = BYTES, **more: Any) -> float:
-    """Return what it takes that each has `nbytes` at the end, in equal parts."""
+    """Return the time of a collective that leaves each rank `nbytes` in equal parts."""
     net = interconnect(NetworkSpec(far=FAR, near=NEAR, **more), size)
     return max(sum(net.collective(kind, nbytes, rank, 0.0)) for rank in range(size))
 
@@ -421,14 +421,14 @@ def test_all_wait_for_a_slow_pair_in_a_collective(kind: Collective) -> None:
 
 
 def test_an_all_to_all_fills_the_cables_between_groups() -> None:
-    """Of 16 ports in groups of 4, three quarters of all bytes leave their group."""
+    """With 16 NICs in groups of 4, three quarters of all bytes leave their group."""
     tree = TopologySpec("two-level", group=4, oversubscription=8.0)
     found = parts("all-to-all", 16, topology=tree, model="flows")
     assert found == pytest.approx(ONE_WAY + 8 * 3 / 4 * TOOK)
 
 
 def test_an_all_to_all_fills_cables_that_are_given() -> None:
-    """Two nodes on each of two switches: of 4 parts of each, 2 cross the one cable."""
+    """With two nodes on each of two switches, 2 of a node's 4 parts cross the link."""
     cables = ("0-1,a", "2-3,b", "a,b")
     tree = TopologySpec("cables", cables=cables)
     found = parts("all-to-all", 4, topology=tree)
@@ -451,7 +451,7 @@ def test_the_average_takes_what_the_network_charges() -> None:
         np.testing.assert_array_equal(x, 1.5)
 
 
-# --- traffic of others
+# --- background traffic
 
 
 def test_a_crowded_port_has_only_a_share_of_its_rate() -> None:
@@ -470,7 +470,7 @@ def test_a_crowded_port_has_only_a_share_of_its_rate() -> None:
 def test_a_long_message_meets_crowds_in_proportion() -> None:
     half = BackgroundSpec(share=0.5, probability=0.5, period=0.01)
     _, there = network(2, background=half).message(0, 1, 1000 * BYTES, 0.0)
-    # half of the time at half the rate: 0.75 of it on average
+    # half the bandwidth for half of the time gives 0.75 on average
     assert there == pytest.approx(1000 * TOOK / 0.75, rel=0.1)
 
 
@@ -485,7 +485,7 @@ def test_a_crowded_port_carries_one_message_at_a_time_and_leaves_no_gap() -> Non
     taken.sort()
     for (_, end), (start, _) in pairwise(taken):
         assert start >= end - 1e-12
-    # what is ready at once need not wait for what comes later
+    # a message that is ready now does not queue behind later ones
     assert port.carry(0.0, 0.0, 1)[0] < taken[-1][0]
 
 
@@ -501,7 +501,7 @@ def test_who_is_crowded_is_a_function_of_seed_node_and_time() -> None:
     assert times(1) != times(2)
 
 
-# --- models that stand for larger ones
+# --- small models that represent larger ones (`wire_bytes`)
 
 
 def test_a_model_can_stand_for_a_larger_one_on_the_wire() -> None:
@@ -560,7 +560,7 @@ WAYS: dict[str, Callable[[Fabric, Any], None]] = {
 @pytest.mark.parametrize("model", ["ports", "flows"])
 @pytest.mark.parametrize("way", WAYS)
 def test_what_little_is_sent_of_a_model_stands_for_much(way: str, model: Any) -> None:
-    """Two numbers of a thousandth of the model, however few: they are no words."""
+    """Even two elements are scaled up as model data, not treated as control words."""
 
     def ended(size: int, wire_bytes: int) -> Any:
         def work(fabric: Fabric) -> float:
@@ -596,7 +596,7 @@ def test_words_stand_for_themselves() -> None:
 @pytest.mark.parametrize("model", ["ports", "flows"])
 def test_an_update_takes_longer_while_its_node_receives(model: Any) -> None:
     spec = NetworkSpec(far=FAR, update=UpdateSpec(rate=8e6, busy_rate=2e6), model=model)
-    size = 1000  # 1 ms, and 4 ms beside a message
+    size = 1000  # 1 ms, or 4 ms while a message is in flight
 
     def work(fabric: Fabric) -> float:
         messages = fabric.messages()
@@ -636,7 +636,7 @@ def test_a_copy_takes_half_of_an_update_and_nothing_more_within_one() -> None:
     assert found == pytest.approx([0.5e-3, 1.5e-3, 1.5e-3])
 
 
-# --- the algorithms on it
+# --- algorithms on the simulated network
 
 NETWORKS: dict[str, dict[str, Any]] = {
     "hardware": {},
@@ -688,16 +688,16 @@ def test_all_that_a_codec_writes_and_reads_takes_time(
 
     assert booked("top") == 0.0
     monkeypatch.setitem(CODECS, "sign", Counted)
-    # the weight of push-sum is one element more
+    # the push-sum weight adds one element
     assert booked("sign") == pytest.approx(sum(owed), rel=2e-3)
     assert owed
 
 
 def test_the_mean_of_equal_models_is_that_model() -> None:
-    """Where ranks are a power of two: an all-reduce adds up pairs, then sums of pairs.
+    """This holds for power-of-two rank counts, because the all-reduce sums pairwise.
 
-    Three times one of these is mostly no number of single precision, so adding one
-    after the other would round.
+    Three times one of these values is usually not representable in single precision, so
+    sequential summation would round.
     """
     same = np.random.default_rng(0).random(1000, np.float32)
 
@@ -760,7 +760,8 @@ def test_every_algorithm_ends_on_every_network(kind: str) -> None:
 def test_the_same_seed_gives_the_same_run_and_other_ones_others(kind: str) -> None:
     one, same, *others = (
         repr([(w.final.tolist(), w.rows) for w in walks(8, kind, seed)])
-        for seed in (1, 1, 2, 3, 4)  # which ranks meet at once may not matter to some
+        # some algorithms are insensitive to the order of simultaneous events
+        for seed in (1, 1, 2, 3, 4)
     )
     assert one == same
     assert set(others) - {one}

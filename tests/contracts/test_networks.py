@@ -1,4 +1,4 @@
-"""Networks on pictures: gradients by differences and by PyTorch, judging, crops."""
+"""Image networks: gradients (finite differences, PyTorch), evaluation and cropping."""
 
 import tracemalloc
 from typing import Any
@@ -41,7 +41,7 @@ def test_the_gradient_is_the_slope_along_random_directions(
     for _ in range(5):
         direction = random.standard_normal(x.size)
         direction /= np.linalg.norm(direction)
-        # So short a step that hardly a ReLU switches on the way.
+        # The step is so small that almost no ReLU changes state.
         h = 1e-6
         rise = problem.gradient(x + h * direction, batch, unused)
         rise -= problem.gradient(x - h * direction, batch, unused)
@@ -71,8 +71,8 @@ def test_every_part_of_the_model_moves_the_loss(
 
 
 def test_resnet20_has_as_many_weights_as_its_paper_says() -> None:
-    # He et al., Table 6: 0.27 million. Convolutions 432 + 6 * 2304 + 4608 + 5 * 9216
-    # + 18432 + 5 * 36864, scales and shifts 2 * (7 * 16 + 6 * 32 + 6 * 64), 650 at last
+    # He et al., Table 6: 0.27 million. Convolutions 432 + 6 * 2304 + 4608 + 5 * 9216 +
+    # 18432 + 5 * 36864, scales and shifts 2 * (7 * 16 + 6 * 32 + 6 * 64), output 650
     assert ResNet20(samples=2).dimension == 267_696 + 2 * 688 + 650
 
 
@@ -88,7 +88,7 @@ def test_a_network_uses_the_regularization_it_is_given() -> None:
 
 @pytest.mark.slow
 def test_statistics_are_those_of_training_data_when_a_model_is_judged() -> None:
-    """One batch of everything: judging must then find the loss of that batch."""
+    """With all data in one batch, evaluation must reproduce that batch's loss."""
     problem = ResNet20(samples=30, dtype="float64")
     x = disturbed(problem, scale=0.01)
     loss = problem.gradient(x, np.arange(30), np.empty_like(x))
@@ -170,7 +170,7 @@ def test_a_gradient_allocates_nothing_of_the_size_of_model_or_batch(build: Any) 
     problem = build(data="generated", samples=40)
     x = problem.initial()
     g = np.zeros_like(x)
-    batch = np.arange(32)  # 390 kB of pictures, and models of 550 and 1090 kB
+    batch = np.arange(32)  # 390 kB of images; the models are 550 and 1090 kB
     # NumPy converts types through buffers of 8192 elements, whatever the sizes.
     problem.gradient(x, batch, g)
     tracemalloc.start()

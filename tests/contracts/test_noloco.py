@@ -1,4 +1,4 @@
-"""NoLoCo: outer steps of pairs, which keep the mean and bring models together."""
+"""NoLoCo: pairwise outer steps that conserve the mean and drive consensus."""
 
 from typing import Any
 
@@ -39,7 +39,7 @@ def test_outer_steps_follow_the_rule_of_the_paper(world: Ranks, size: int) -> No
             u = mu * u + (z - met)
             z = z - a * u
             x = z.copy()
-        # rounding of a dozen steps on models of size one
+        # rounding error of a dozen steps on models of order one
         np.testing.assert_allclose(models(found)[:, step], x, rtol=0, atol=1e-13)
 
 
@@ -51,7 +51,7 @@ def test_on_a_complete_graph_it_is_diloco(world: Ranks, size: int) -> None:
 
 
 def test_the_mean_moves_as_that_of_diloco_and_outer_models_stay_together() -> None:
-    """Down uneven slopes; without the pull of the outer models they would run apart."""
+    """Workers' gradients differ, so outer models would diverge without the pull."""
 
     def slope(rank: int, _step: int, x: Array) -> Array:
         return np.full_like(x, float(rank))

@@ -1,4 +1,4 @@
-"""OD-SGD: exactly one step of delay, hidden, on one global model."""
+"""OD-SGD: one global model, with communication hidden by a one-step delay."""
 
 from typing import Any
 
@@ -16,7 +16,7 @@ PLAIN: dict[str, Any] = {"warmup": 0, "local": "none"}
 
 
 def run(size: int, *, network: Network | None = None, **more: Any) -> Any:
-    """Return the walks of the workers, and the global model by version."""
+    """Return the workers' results and every version of the global model."""
     more = {"compute": 0.01, "optimizer": OptimizerSpec(lr=LR), **more}
 
     def work(fabric: Fabric) -> Walk:
@@ -30,7 +30,7 @@ def run(size: int, *, network: Network | None = None, **more: Any) -> Any:
 
 
 def test_one_worker_is_sequential_sgd_bit_for_bit() -> None:
-    """With its server or alone, in warm-up and after."""
+    """Test with and without a server, during and after the warm-up."""
     optimizer = OptimizerSpec(lr=LR)
     [expected] = World(1).run(
         lambda fabric: walk(fabric, "allreduce", steps=9, optimizer=optimizer)
@@ -65,7 +65,7 @@ def test_every_version_comes_from_gradients_at_the_models_before_it() -> None:
     for k in range(7):
         g = np.array([bowl(rank, k, w.models[k]) for rank, w in enumerate(workers)])
         expected = center[k] - LR * g.mean(axis=0)
-        # rounding of one step
+        # rounding error of one step
         np.testing.assert_allclose(center[k + 1], expected, rtol=0, atol=1e-15)
         for rank, w in enumerate(workers):
             np.testing.assert_allclose(
@@ -128,17 +128,17 @@ def test_nobody_is_more_than_one_step_ahead() -> None:
     workers, _ = run(5, steps=30, slowdown=slow, settings=PLAIN)
     ends = np.array([w.column("start") + w.column("duration") for w in workers])
     for k in range(28):
-        # whoever has ended step k + 2 has had everybody's gradient of step k + 1
+        # finishing step k + 2 requires every worker's gradient of step k + 1
         assert ends[:, k + 2].min() >= ends[:, k].max()
 
 
 @pytest.mark.parametrize("milliseconds", [49, 60, 72])
 def test_a_run_may_end_with_its_warm_up(milliseconds: int) -> None:
-    """The first step afterwards awaits nobody, so some are a step ahead of rank 0.
+    """The first step after warm-up does not block, so some ranks are a step ahead.
 
-    The last step of the warm-up begins after 48 ms and ends 24 ms later, since rank 0
-    is slow. The others' next gradient takes less time than the word that all is over,
-    so they begin yet another step, and rank 0 must take it, too.
+    The last warm-up step starts at 48 ms and ends 24 ms later, because rank 0 is slow.
+    The other ranks finish their next gradient before the stop signal arrives, so they
+    start one more step, which rank 0 must also take.
     """
     slow = SlowdownSpec("constant", ranks=(0,), factor=20.0)
     workers, center = run(
@@ -155,7 +155,7 @@ def test_a_run_may_end_with_its_warm_up(milliseconds: int) -> None:
 
 
 def test_communication_hides_behind_the_gradient() -> None:
-    """5 ms each way beside 20 ms cost nothing; SSGD pays both."""
+    """Transfers of 5 ms each way overlap a 20 ms gradient; SSGD pays for both."""
 
     def step_of(kind: str, settings: dict[str, Any]) -> float:
         def work(fabric: Fabric) -> Walk:
@@ -171,7 +171,7 @@ def test_communication_hides_behind_the_gradient() -> None:
 def test_a_slow_worker_slows_everybody() -> None:
     slow = SlowdownSpec("constant", ranks=(0,), factor=10.0)
     workers, _ = run(5, budget=BudgetSpec(seconds=1.0), slowdown=slow, settings=PLAIN)
-    # two steps more than fit, and the gradient that was begun
+    # two steps beyond the budget, plus the gradient in progress
     assert {len(w.gradients) for w in workers} <= {12, 13}
 
 
@@ -183,7 +183,7 @@ def test_the_fixed_point_on_quadratics_is_the_optimum() -> None:
 
 
 def test_the_last_gradient_is_not_lost() -> None:
-    """After closing, the final model holds all of them, on every worker."""
+    """After closing, every worker's final model includes all gradients."""
     workers, _ = run(4, steps=5, settings=PLAIN)
     spent = np.mean([w.spent for w in workers], axis=0)
     for w in workers:

@@ -1,4 +1,4 @@
-"""The optimizer: the formulas of its docstring, in blocks, beside another thread."""
+"""The optimizer: its documented formulas, blockwise updates and thread safety."""
 
 import sys
 import threading
@@ -31,7 +31,7 @@ SETTINGS = [
 
 
 def by_the_formula(s: OptimizerSpec, x: Array, gradients: list[Array]) -> Array:
-    if s.clip:  # those of a larger norm get this one
+    if s.clip:  # larger gradients are scaled down to this norm
         norms = [max(1.0, float(np.sqrt((g**2).sum())) / s.clip) for g in gradients]
         gradients = [g / norm for g, norm in zip(gradients, norms, strict=True)]
     if s.kind != "sgd":
@@ -45,7 +45,7 @@ def by_the_formula(s: OptimizerSpec, x: Array, gradients: list[Array]) -> Array:
 
 
 def by_adam(s: OptimizerSpec, x: Array, gradients: list[Array]) -> Array:
-    """Weigh all gradients anew in each step, as the means are defined."""
+    """Compute Adam from its definition, reweighting all gradients in every step."""
     taken: list[Array] = []
     for t, g in enumerate(gradients, 1):
         taken.append(g + s.weight_decay * x if s.kind == "adam" else g)
@@ -77,7 +77,7 @@ def test_updates_follow_the_formula_in_any_number_of_blocks(
     expected = by_the_formula(
         spec, start.astype(float), [g.astype(float) for g in gradients]
     )
-    # rounding of six updates of numbers up to ten
+    # rounding error of six updates of numbers up to ten
     tolerance = 100 * np.finfo(dtype).eps
     np.testing.assert_allclose(x, expected, rtol=0, atol=tolerance)
     assert x.dtype == dtype
@@ -89,7 +89,7 @@ def test_descending_leaves_the_velocity_alone() -> None:
     optimizer, undisturbed = Optimizer(spec, x), Optimizer(spec, x)
     y = np.ones(3)
     optimizer.descend(y, g)
-    # rounding of a handful of operations
+    # rounding error of a handful of operations
     moved = -spec.lr * (2.0 + spec.weight_decay)
     np.testing.assert_allclose(y, np.full(3, 1.0 + moved), rtol=0, atol=1e-15)
     optimizer.descend(y, g, scale=0.0)
@@ -112,7 +112,7 @@ def hasty_threads() -> Iterator[None]:
 def test_one_thread_may_descend_while_another_one_updates(
     hasty_threads: None, spec: OptimizerSpec
 ) -> None:
-    """As in wait-free AD-PSGD, where a shared intermediate result would lose mass."""
+    """In wait-free AD-PSGD, a shared scratch buffer would lose updates."""
     length, steps = 2000, 1500
     x, y = np.zeros(length), np.zeros(length)
     ones, twos = np.ones(length), np.full(length, 2.0)
@@ -130,7 +130,7 @@ def test_one_thread_may_descend_while_another_one_updates(
         optimizer.descend(y, twos)
         descents += 1
     beside.join()
-    # rounding of so many additions
+    # accumulated rounding error of all additions
     np.testing.assert_allclose(x, np.full(length, expected), rtol=1e-10)
     lr, decayed = 0.3, 0.0
     for _ in range(descents):
@@ -140,7 +140,7 @@ def test_one_thread_may_descend_while_another_one_updates(
 
 @pytest.mark.parametrize("worst", [np.nan, np.inf, 1e30])
 def test_clipping_hides_no_gradient_without_a_finite_norm(worst: float) -> None:
-    """Scaled by clip over infinity, one that diverged would stop the model instead."""
+    """Scaling by clip / infinity would freeze the model and hide the divergence."""
     x, g = np.zeros(3, np.float32), np.array([1, worst, 1], np.float32)
     with np.errstate(over="ignore"):  # as in a run
         Optimizer(OptimizerSpec(lr=1.0, clip=0.5), x).update(x, g)
@@ -186,7 +186,7 @@ def test_a_warm_up_rises_linearly_and_then_falls_in_steps() -> None:
     epochs = (1, 2.5, 4, 5, 29, 30)
     expected = [0.2, 0.5, 0.8, 1.0, 1.0, 0.1]
     assert [scale(spec, e) for e in epochs] == pytest.approx(expected, rel=1e-15)
-    assert 0 < scale(spec, 0.0) <= 0.01  # the first step moves a little
+    assert 0 < scale(spec, 0.0) <= 0.01  # the first step is small but nonzero
 
 
 def test_the_rate_follows_the_schedule() -> None:

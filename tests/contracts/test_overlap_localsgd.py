@@ -1,4 +1,4 @@
-"""Overlap-Local-SGD: workers that go a part of the way to a mean begun H steps ago."""
+"""Overlap-Local-SGD: workers are pulled toward an average started H steps earlier."""
 
 from typing import Any
 
@@ -23,7 +23,7 @@ def test_models_follow_the_recursion_of_the_paper(world: Ranks, size: int) -> No
     )
     x = np.array([w.models[0] for w in walks])
     z, v = x[0].copy(), np.zeros_like(x[0])
-    sent = x.copy()  # what the anchor is the mean of, one exchange later
+    sent = x.copy()  # averaged into the anchor one exchange later
     for step in range(1, 14):
         x = x - 0.1 * np.array([w.gradients[step - 1] for w in walks])
         if step % every == 0:
@@ -31,7 +31,7 @@ def test_models_follow_the_recursion_of_the_paper(world: Ranks, size: int) -> No
             z = z + v
             x = x - alpha * (x - z)
             sent = x.copy()
-        # rounding of a dozen steps on models of size one
+        # rounding error of a dozen steps on models of order one
         np.testing.assert_allclose([w.models[step] for w in walks], x, atol=1e-13)
 
 
@@ -39,11 +39,11 @@ def test_models_follow_the_recursion_of_the_paper(world: Ranks, size: int) -> No
 def test_steps_are_shorter_by_what_the_anchor_takes_back(
     alpha: float, beta: float
 ) -> None:
-    """Down an even slope the mean moves by (1 - alpha) / (1 - alpha beta) times lr."""
+    """With constant gradients the mean moves by lr (1 - alpha) / (1 - alpha beta)."""
     every, steps = 2, 200
 
     def slope(rank: int, _step: int, x: Array) -> Array:
-        return np.full_like(x, 1.0 + rank)  # 2 in the mean of three
+        return np.full_like(x, 1.0 + rank)  # the mean over three ranks is 2
 
     def work(fabric: Fabric) -> Walk:
         settings = {"every": every, "alpha": alpha, "beta": beta}
@@ -53,7 +53,7 @@ def test_steps_are_shorter_by_what_the_anchor_takes_back(
     moved = models[:, steps - every].mean(axis=0) - models[:, steps].mean(axis=0)
     expected = 0.1 * 2 * every * (1 - alpha) / (1 - alpha * beta)
     np.testing.assert_allclose(moved, expected, rtol=1e-9)
-    # and workers stay together, though their slopes differ
+    # workers stay close although their gradients differ
     assert np.ptp(models[:, steps], axis=0).max() < 0.1 * 2 * every / alpha
 
 

@@ -1,4 +1,4 @@
-"""Work of a helper thread: one piece after the other, on an account of its own."""
+"""Helper-thread tasks: sequential execution, timed in a separate category."""
 
 from typing import Any
 
@@ -10,14 +10,14 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import Spans
 
 SECONDS = 0.02
-"""That a piece of work takes."""
+"""Duration of one task."""
 
 PATIENCE = 20.0
-"""Seconds after which a thread gives up waiting for another."""
+"""Timeout in seconds when one thread waits for another."""
 
 
 def communicating(fabric: Fabric) -> Any:
-    """Return work that takes a while and books it."""
+    """Return a task that takes some time and records it."""
 
     def work(account: Spans) -> None:
         started = fabric.now()
@@ -32,7 +32,7 @@ def test_work_is_booked_apart_and_the_wait_for_it_where_it_ends(world: Ranks) ->
         overlapped, waited, running = Overlapped(fabric), [], []
 
         def after_the_look(account: Spans) -> None:
-            """On a busy machine it would otherwise have ended before anybody looks."""
+            """Keep the task from finishing before the check on a busy machine."""
             ends = fabric.now() + PATIENCE
             while not running and fabric.now() < ends:
                 fabric.pause(SECONDS / 10)

@@ -1,7 +1,7 @@
-"""The tests of single algorithms have teeth: the traps of their papers are caught.
+"""Mutation tests for the per-algorithm tests.
 
-Each mutant is a mistake that published implementations have made, or one that a test
-exists for; beside it stands the test that it must fail.
+Each mutant is a bug from a published implementation, or one that a specific test
+targets. Each names the test that it must fail.
 """
 
 from collections.abc import Callable
@@ -42,7 +42,7 @@ Breed = Callable[[str, Callable[..., Steps]], None]
 
 @pytest.fixture
 def breed(monkeypatch: pytest.MonkeyPatch) -> Breed:
-    """Put a generator function in the place of an algorithm, all else as it was."""
+    """Replace an algorithm's generator function, keeping its other properties."""
 
     def put(kind: str, steps: Callable[..., Steps]) -> None:
         entry = replace(ALGORITHMS[kind], steps=steps)
@@ -60,7 +60,7 @@ def fails(promise: Callable[..., None], *arguments: Any) -> None:
 
 
 def test_one_estimate_for_the_gradients_of_all_is_caught(breed: Breed) -> None:
-    """EF21 with C(g_i - h) instead of C(g_i - h_i): right on equal shards only."""
+    """EF21 with C(g_i - h) instead of C(g_i - h_i) is correct only on IID data."""
 
     def steps(
         x: Array, worker: Any, *, codec: Any = "top", share: float = 0.1
@@ -84,7 +84,7 @@ def test_one_estimate_for_the_gradients_of_all_is_caught(breed: Breed) -> None:
 
 
 def test_row_stochastic_weights_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    """1 / (deg + 1) for everybody in reach: right on regular graphs only."""
+    """Weights of 1 / (deg + 1) are correct only on regular graphs."""
 
     def uniform(graph: Graph) -> Array:
         w = np.eye(graph.size)
@@ -94,7 +94,7 @@ def test_row_stochastic_weights_are_caught(monkeypatch: pytest.MonkeyPatch) -> N
 
     exact = test_dpsgd.test_fixed_points_on_quadratics_are_the_closed_forms
     monkeypatch.setattr(Graph, "weights", uniform)
-    exact("dpsgd", 3, "ring")  # where all degrees are equal nothing is wrong
+    exact("dpsgd", 3, "ring")  # the mutant is correct on a regular graph
     fails(exact, "dpsgd", 5, "star")
 
 
@@ -119,7 +119,7 @@ def test_a_model_updated_while_it_is_being_sent_is_caught(breed: Breed) -> None:
 
 
 def server(answer: Callable[..., Array], kind: type[Center] = Center) -> Any:
-    """Return a parameter server with an answer of its own."""
+    """Return a parameter server with a custom request handler."""
 
     def steps(x: Array, worker: Any, *, servers: Servers = 1) -> Steps:
         g = np.zeros_like(x)
@@ -151,7 +151,7 @@ def test_a_server_without_a_bug_passes(breed: Breed) -> None:
 
 
 def test_every_gradient_at_the_full_rate_is_caught(breed: Breed) -> None:
-    """The number that AllReduce-SGD uses means n times more at such a server."""
+    """At such a server, AllReduce-SGD's learning rate is effectively n times larger."""
 
     def eager(worker: Any, center: Array, gradient: Array, sender: int) -> Array:
         worker.descend(center, gradient, scale=worker.workers)
@@ -160,7 +160,7 @@ def test_every_gradient_at_the_full_rate_is_caught(breed: Breed) -> None:
     breed("asgd", server(eager))
     moves = CONTRACTS["mean-preserving"].holds
     fails(moves, Case("asgd", 4))
-    moves(Case("asgd", 2))  # one worker: nothing to be seen
+    moves(Case("asgd", 2))  # the bug is invisible with one worker
 
 
 def test_a_gradient_applied_twice_is_caught(breed: Breed) -> None:
@@ -185,7 +185,7 @@ def test_a_server_that_does_not_wait_for_all_is_caught(breed: Breed) -> None:
 
 
 def test_parts_that_overlap_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The last part one element too long, as a published server has it."""
+    """The last part is one element too long, as in a published server."""
     from dsgd_bench.exchanges import parameter_server
 
     def overlapping(length: int, servers: range) -> dict[int, slice]:
@@ -235,7 +235,7 @@ def elastic(answer: Callable[[Array, Array, float], Array]) -> Any:
 
 
 def test_two_different_differences_are_caught(breed: Breed) -> None:
-    """The center moves first, and the worker by what is left of the difference."""
+    """The center moves first, and the worker then uses the reduced difference."""
 
     def two(center: Array, model: Array, alpha: float) -> Array:
         center += alpha * (model - center)
@@ -363,7 +363,7 @@ def test_averaging_gradients_instead_of_models_is_caught(breed: Breed) -> None:
 
 
 def test_a_bound_on_running_ahead_that_is_too_small_is_caught(breed: Breed) -> None:
-    """Ranks that meet every fifth step only, but claim to meet in every one."""
+    """The mutant synchronizes every fifth step but claims to do so in every step."""
     right = ALGORITHMS["localsgd"].steps
 
     def claiming(lead: int) -> Any:

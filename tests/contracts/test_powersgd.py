@@ -1,4 +1,4 @@
-"""PowerSGD: exact at full rank, few bytes at a low one, and nothing lost for good."""
+"""PowerSGD: exactness at full rank, traffic at low rank, and error feedback."""
 
 import tracemalloc
 from functools import partial
@@ -19,7 +19,7 @@ from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.testing.driving import Sloped, Walk, bowl, start_of, walk
 
 SHAPES = ((6, 5), (5,), (3, 4, 2), (2, 2), ())
-"""A weight, a bias, a convolution, a weight too small for factors, and a number."""
+"""A weight, a bias, a convolution, a weight too small to factorize, and a scalar."""
 
 
 def run(world: Ranks, size: int, r: int, steps: int = 9) -> list[Walk]:
@@ -32,7 +32,7 @@ def run(world: Ranks, size: int, r: int, steps: int = 9) -> list[Walk]:
 def test_at_full_rank_it_is_allreduce(world: Ranks, size: int) -> None:
     theirs = world.together(size, lambda fabric: walk(fabric, "allreduce", steps=9))
     for ours, other in zip(run(world, size, 3), theirs, strict=True):
-        # seven elements are a matrix of three rows; rounding of products
+        # seven elements form a matrix with three rows; rounding error of products
         np.testing.assert_allclose(ours.models, other.models, rtol=0, atol=1e-13)
 
 
@@ -51,7 +51,7 @@ def test_the_model_is_where_all_gradients_led_but_for_what_is_kept(
 
 @pytest.mark.slow
 def test_what_is_lost_stays_small_on_uneven_shards() -> None:
-    """Taken against the mean, each rank's error would grow with every step."""
+    """An error measured against the mean would grow on each rank with every step."""
 
     def slope(rank: int, step: int, x: Array) -> Array:
         return 0.5 * (x - 3 * np.cos(np.arange(x.size) + 2 * rank))
@@ -70,7 +70,7 @@ def test_what_is_lost_stays_small_on_uneven_shards() -> None:
 
 
 def by_layer(world: Ranks, size: int, r: int) -> list[Walk]:
-    """Run it on a model of `SHAPES`."""
+    """Run layer-wise PowerSGD on a model with `SHAPES`."""
 
     def work(fabric: Fabric) -> Walk:
         start = start_of(0, sum(map(prod, SHAPES)))
@@ -83,7 +83,7 @@ def by_layer(world: Ranks, size: int, r: int) -> list[Walk]:
 
 
 def test_by_layer_each_weight_is_a_matrix_of_its_own(world: Ranks, size: int) -> None:
-    """Algorithms 1 and 2 of the paper, matrix by matrix; all else as `allreduce`."""
+    """Apply the paper's Algorithms 1 and 2 per matrix, and all-reduce the rest."""
     walks = by_layer(world, size, 2)
     x = walks[0].models[0].copy()
     start = generator(0, "low rank").standard_normal(2 * (5 + 8))
@@ -102,12 +102,12 @@ def test_by_layer_each_weight_is_a_matrix_of_its_own(world: Ranks, size: int) ->
             moved[part] = (p @ factors[k].T).reshape(-1)
         x -= 0.1 * moved
         for w in walks:
-            # rounding of products of five steps
+            # rounding error of products of five steps
             np.testing.assert_allclose(w.models[step + 1], x, rtol=0, atol=1e-13)
 
 
 def test_by_layer_factors_and_what_is_no_larger_are_sent(world: Ranks) -> None:
-    """With r = 2: 2 (6 + 5) and 2 (3 + 8) elements, and 5 + 4 + 1 as they are."""
+    """With r = 2: factors of 2 (6 + 5) and 2 (3 + 8), and 5 + 4 + 1 uncompressed."""
     for w in by_layer(world, world.most, 2):
         assert (w.column("bytes_out") == 8 * (22 + 22 + 10)).all()
         assert (w.column("messages_out") == 2).all()
@@ -124,7 +124,7 @@ def test_by_layer_it_is_allreduce_where_factors_save_nothing(world: Ranks) -> No
 
 
 def test_factors_grow_with_the_root_of_the_model_they_stand_for() -> None:
-    """10 x 10 elements that stand for 100 x 100 send what those would."""
+    """A 10 x 10 model that represents 100 x 100 sends the larger model's factors."""
 
     def work(fabric: Fabric, length: int) -> tuple[float, float]:
         mean = LowRankMean(fabric, np.zeros(length), 2, State())

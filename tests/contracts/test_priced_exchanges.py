@@ -1,9 +1,9 @@
-"""A simulated exchange that is priced as a whole, against the protocol word by word.
+"""The simulator's whole-exchange cost model, compared with the detailed protocol.
 
-Over an `Interconnect` an operation is one event, and a whole model is exchanged at
-once: that is what `simulate` runs. Over a `Network` the same algorithms go through
-blocks, retries and polls as on MPI. Both must have gradients of the same staleness, and
-steps of the same length.
+Over an `Interconnect`, which `simulate` uses, an operation is a single event and a
+whole model is exchanged at once. Over a `Network` the same algorithms use blocks,
+retries and polling, as on MPI. Both must give the same staleness distribution and the
+same step time.
 """
 
 import numpy as np
@@ -23,7 +23,7 @@ from dsgd_bench.trace.staleness import staleness
 MODEL = ProblemSpec("message", batch=1, settings={"dimension": 1000})
 SECONDS = 0.01
 GRADIENTS = 3200
-"""Of all workers."""
+"""Total over all workers."""
 
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=10.0)
 
@@ -37,16 +37,18 @@ NETWORKS = {
     "osgp": (2e-5, 1e9),
     "dasgd": (1e-7, 1e11),
 }
-"""Seconds of an operation between two ranks, and bytes per second. Where locks are
-taken, an exchange holds them for a tenth of a gradient. Over a `Network` messages to
-several ranks go one after the other, and what a rank does in its own memory takes as
-long as between ranks: where there are slots, both shall take next to nothing."""
+"""Latency of an operation between two ranks in seconds, and bytes per second.
+
+With locks, an exchange holds them for a tenth of a gradient time. On a `Network`,
+messages to several ranks are serialized and local operations take as long as remote
+ones, so both must be negligible for the algorithms that use slots.
+"""
 
 
 def gradients(
     kind: str, network: Network | Interconnect, size: int, slowdown: SlowdownSpec
 ) -> tuple[NDArray[np.float64], float]:
-    """Return the staleness of all gradients, ascending, and a step's mean seconds."""
+    """Return all gradients' staleness, sorted, and the mean step time in seconds."""
     problem = problems.make(MODEL, 0)
     walks = World(size, network).run(
         lambda fabric: walk(
@@ -67,7 +69,7 @@ def gradients(
 
 
 def distance(one: NDArray[np.float64], other: NDArray[np.float64]) -> float:
-    """Return Kolmogorov and Smirnov's distance of two samples, ascending."""
+    """Return the Kolmogorov-Smirnov distance of two sorted samples."""
     values = np.union1d(one, other)
     shares = (np.searchsorted(s, values, "right") / s.size for s in (one, other))
     return float(np.abs(np.subtract(*shares)).max())
@@ -81,7 +83,7 @@ def test_a_priced_exchange_is_as_stale_as_the_protocol(
     kind: str, size: int, slowdown: SlowdownSpec
 ) -> None:
     latency, rate = NETWORKS[kind]
-    far = LinkSpec(latency=latency / 2, rate=8 * rate)  # an operation goes both ways
+    far = LinkSpec(latency=latency / 2, rate=8 * rate)  # an operation is a round trip
     priced = Interconnect(NetworkSpec(far=far), size)
     protocol = Network(latency=latency, bandwidth=rate)
     found, seconds = gradients(kind, priced, size, slowdown)

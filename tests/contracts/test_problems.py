@@ -1,4 +1,4 @@
-"""Promises of every problem: gradients, memory, evaluation, divergence, refusals."""
+"""Contracts of all problems: gradients, memory, evaluation, divergence, bad input."""
 
 import sys
 import tracemalloc
@@ -218,7 +218,7 @@ def test_the_parameters_fill_the_model(kind: str) -> None:
 
 def test_networks_know_their_weights_and_biases() -> None:
     assert small("mlp", hidden=(5,)).shapes == ((7, 5), (5,), (5, 4), (4,))
-    # rows are the maps that a convolution puts out
+    # each row is one output feature map of a convolution
     assert small("lenet").shapes[:4] == ((6, 25), (6,), (16, 150), (16,))
 
 
@@ -283,7 +283,7 @@ def test_judging_in_chunks_counts_every_sample_once() -> None:
 
 @pytest.mark.parametrize(
     ("build", "lr", "steps", "accuracy"),
-    # even against odd digits: a linear model gets about nine tenths right
+    # even vs. odd digits: a linear model reaches about 90 % accuracy
     [(Softmax, 0.5, 200, 0.9), (MLP, 0.3, 200, 0.9), (Logistic, 0.5, 400, 0.85)],
 )
 def test_gradient_descent_learns_the_digits(
@@ -313,7 +313,7 @@ def test_huge_scores_neither_overflow_nor_lose_the_answer() -> None:
     problem = Softmax(regularization=0.0)
     x = np.full(problem.dimension, 3e4, np.float32)
     g = np.empty_like(x)
-    # All scores are equal, however large: the loss is that of knowing nothing.
+    # All logits are equal, however large, so the loss is that of a uniform guess.
     assert problem.gradient(x, np.arange(32), g) == pytest.approx(np.log(10), rel=1e-3)
     assert np.isfinite(g).all()
 
@@ -356,7 +356,7 @@ def test_the_loss_is_the_same_if_a_gradient_is_sent_as_soon_as_it_is_ready(
     g, indices = np.empty_like(x), np.arange(batch)
 
     def send(part: slice) -> None:
-        g[part] = np.nan  # as while it is being summed
+        g[part] = np.nan  # as during an in-progress all-reduce
 
     expected = problem.gradient(x, indices, g)
     assert np.isfinite(expected)
@@ -379,7 +379,7 @@ def test_digits_are_split_without_overlap_and_scaled() -> None:
     assert known.held_inputs.shape == (261, 64)
     assert (known.inputs.min(), known.inputs.max()) == (0.0, 1.0)
     counts = np.bincount(np.concatenate([known.labels, known.held_labels]))
-    # The class counts that the data set's own description states.
+    # The class counts from the data set's documentation.
     assert counts.tolist() == [178, 182, 177, 183, 181, 182, 181, 179, 174, 180]
 
 

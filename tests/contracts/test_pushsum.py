@@ -1,7 +1,7 @@
-"""Push-sum: mass and weights are conserved, and their ratio is the true average.
+"""Push-sum (SGP, OSGP): mass and weights are conserved; their ratio is the average.
 
-Every item of the *Tests* lines of SGP and OSGP has its test here. Graphs that need the
-weights are irregular: a star with one more directed edge, and shares out of a file.
+Weights only matter on irregular graphs. These tests use a star with an extra directed
+edge, and unequal mixing weights read from a file.
 """
 
 import random
@@ -41,13 +41,13 @@ both = pytest.mark.parametrize("kind", ["sgp", "osgp"])
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """A folder of this process: ranks would remove pytest's own under each other."""
+    """Provide a per-process directory; ranks would delete each other's pytest ones."""
     with tempfile.TemporaryDirectory() as name:
         yield Path(name)
 
 
 def irregular(folder: Path, size: int) -> str:
-    """A star with one more directed edge; two ranks that give away unequal shares."""
+    """Return a star with an extra directed edge; two ranks get unequal weights."""
     lines = [f"0 {rank}\n{rank} 0" for rank in range(1, size)] + ["1 2"]
     if size == 2:
         lines = ["0 1 0.25", "1 0 0.5"]
@@ -57,7 +57,7 @@ def irregular(folder: Path, size: int) -> str:
 
 
 def changing(size: int) -> Graph:
-    """Three phases, none regular: a star's spokes outward, inward, then a chain."""
+    """Return a graph of three irregular phases: outward star, inward star, chain."""
     ring = tuple(((rank + 1) % size,) for rank in range(size))
     outward = (tuple(range(1, size)), *[()] * (size - 1))
     inward = ((), *[(0,)] * (size - 1))
@@ -67,7 +67,7 @@ def changing(size: int) -> Graph:
 def walks(
     world: Ranks, size: int, kind: str, *, slope: Slope = flat, **more: Any
 ) -> list[Walk]:
-    """Run all ranks, from models that differ from rank to rank."""
+    """Run all ranks from different initial models."""
 
     def work(fabric: Fabric) -> Walk:
         start = start_of(fabric.rank)
@@ -106,7 +106,7 @@ def test_the_weights_add_up_to_the_workers_after_every_step(
     for settings in world.some([*all_settings("sgp", size), odd(folder, size)]):
         ranks = walks(world, size, "sgp", slope=bowl, steps=8, settings=settings)
         weights = np.array([w.column("weight") for w in ranks])
-        # rounding of eight steps of sums of numbers of size one
+        # rounding error of eight steps of sums of numbers of order one
         np.testing.assert_allclose(weights.sum(0), size, rtol=0, atol=1e-13)
         assert (weights > 0).all()
 
@@ -116,7 +116,7 @@ def test_the_weights_add_up_to_the_workers_after_every_step(
 def test_ones_stay_equal_to_the_weight_bit_for_bit(
     world: Ranks, size: int, kind: str, folder: Path
 ) -> None:
-    """So z = x / w is exactly 1 wherever both saw the same operations."""
+    """So z = x / w is exactly 1 wherever x and w undergo the same operations."""
     for settings in world.some([*all_settings(kind, size), odd(folder, size)]):
         ranks = walks(world, size, kind, start=np.ones(7), steps=9, settings=settings)
         assert all((np.array(w.models) == 1.0).all() for w in ranks), settings
@@ -130,7 +130,7 @@ def test_a_regular_graph_keeps_all_weights_at_one(world: Ranks, size: int) -> No
 
 
 def test_with_overlap_the_weight_is_below_one_although_the_graph_is_regular() -> None:
-    """Between a share's leaving and another one's arrival: why OSGP needs weights."""
+    """Mass is in flight between a send and the next arrival, so OSGP needs weights."""
 
     def work(fabric: VirtualFabric) -> Walk:
         return walk(
@@ -156,10 +156,10 @@ def test_on_an_irregular_digraph_z_meets_the_true_mean_and_x_does_not(
     with_weights = walks(world, size, kind, steps=80, settings=graph)
     without = walks(world, size, kind, steps=80, settings=graph | ablation)
     mean = starts(size).mean(0)
-    # 80 steps leave less than 0.7^80 of the distance; rounding of 80 steps
+    # 80 steps leave less than 0.7^80 of the distance, plus rounding error
     np.testing.assert_allclose(finals(with_weights), [mean] * size, rtol=0, atol=1e-11)
-    # the elements of the mean are of the order of 0.1; x_i is w_i times that; not of
-    # the last step alone: with a message in flight two weights can be equal
+    # The mean's elements are of order 0.1, and x_i is w_i times the mean. Check many
+    # steps, because two weights can be equal while a message is in flight.
     late = np.array([w.models[40:] for w in without])
     assert np.abs(late - mean).max() > 0.02
     weights = np.array([w.column("weight") for w in with_weights])
@@ -174,10 +174,10 @@ def test_weights_repair_a_graph_that_is_irregular_and_changes(
     right = walks(world, size, "sgp", steps=90)
     wrong = walks(world, size, "sgp", steps=90, settings={"weights": False})
     mean = starts(size).mean(0)
-    # thirty cycles that each leave less than half; rounding
+    # each of thirty cycles at least halves the distance; plus rounding error
     np.testing.assert_allclose(finals(right), [mean] * size, rtol=0, atol=1e-8)
     if size > 1:
-        # the elements of the mean are of the order of 0.1; x_i is w_i times that
+        # the mean's elements are of order 0.1, and x_i is w_i times the mean
         assert np.abs(finals(wrong) - mean).max() > 0.02
 
 
@@ -200,7 +200,7 @@ def test_a_cycle_of_a_power_of_peers_averages_exactly(
         return walk(fabric, "sgp", slope=flat, **more)
 
     final = finals(World(size).run(work))
-    # rounding of three halvings or two thirds
+    # rounding error of three halvings or two thirds
     np.testing.assert_allclose(final, [starts(size).mean(0)] * size, rtol=0, atol=1e-15)
 
 
@@ -220,7 +220,7 @@ def test_p_peers_get_equal_shares_and_p_messages_leave_in_every_step() -> None:
 def adapt_then_combine(
     size: int, steps: int, mixing: Callable[[int], Array], slope: Slope = bowl
 ) -> Array:
-    """Return Z after every step of X <- P (X - lr G(Z)), with weights alike."""
+    """Return Z after every step of X <- P (X - lr G(Z)); weights mix the same way."""
     x, w = starts(size), np.ones(size)
     models = [x]
     for k in range(steps):
@@ -239,7 +239,7 @@ def test_on_a_symmetric_matrix_sgp_is_adapt_then_combine(
     expected = adapt_then_combine(size, 7, graphs.make(graph, size).weights)
     atc = walks(world, size, "dpsgd-atc", slope=bowl, steps=7, settings=settings)
     for rank, walked in enumerate(ranks):
-        # the same sums in another order: rounding of seven steps
+        # the same sums in a different order: rounding error of seven steps
         for models in (expected[:, rank], atc[rank].models):
             np.testing.assert_allclose(walked.models, models, rtol=0, atol=1e-13)
 
@@ -274,13 +274,13 @@ def test_on_quadratics_and_an_irregular_digraph_the_mean_of_z_is_the_optimum(
         ranks = walks(world, size, kind, optimizer=OptimizerSpec(lr=0.05), **more)
         return np.array([w.models[-1] for w in ranks]) - optimum
 
-    # 0.975^800 = 2e-9 of the first distance is left; where ranks are apart by some
-    # steps, OSGP is as far off as they are
+    # 0.975^800 = 2e-9 of the initial distance remains; if ranks are a few steps apart,
+    # OSGP has a corresponding error
     tolerance = 1e-8 if kind == "sgp" or world.kind == "virtual" else 0.1
     right = missed(graph)
     assert np.abs(right.mean(0)).max() < tolerance
     if world.kind == "virtual":
-        # models of workers differ by O(lr); numerators by the weights
+        # the models differ by O(lr); the numerators differ by the weights
         assert np.abs(right).max() < 0.15
         assert np.abs(missed(graph | ablation)).max() > 0.2
 
@@ -289,7 +289,7 @@ def test_on_quadratics_and_an_irregular_digraph_the_mean_of_z_is_the_optimum(
 
 
 def epochs_after(step: int, size: int) -> float:
-    """Epochs done before `step`: the problem has 1024 samples, batches are of one."""
+    """Return the epochs done before `step`, for 1024 samples and batch size 1."""
     return step * size / 1024
 
 
@@ -318,7 +318,7 @@ def test_a_hybrid_switches_from_all_reduce_on_the_same_step_everywhere(
         g = np.array([bowl(rank, k, x[rank]) for rank in range(size)])
         x = x - LR * g.mean(0) if k < switch else w @ (x - LR * g)
         for rank, walked in enumerate(ranks):
-            # sums in another order: rounding of eight steps
+            # sums in a different order: rounding error of eight steps
             np.testing.assert_allclose(
                 walked.models[k + 1], x[rank], rtol=0, atol=1e-13
             )
@@ -383,7 +383,7 @@ def test_osgp_with_one_worker_is_sgd_with_weight_one(world: Ranks, tau: int) -> 
     x = start_of(0)
     for k in range(6):
         x = x - LR * bowl(0, k, x)
-        # x / 1 is x; the step may round in another order
+        # x / 1 is x; the step may round in a different order
         np.testing.assert_allclose(w.models[k + 1], x, rtol=0, atol=1e-15)
     np.testing.assert_array_equal(w.column("weight"), 1.0)
 
@@ -422,7 +422,7 @@ def test_osgp_with_split_first_splits_and_then_adds() -> None:
 
 
 class Hasty:
-    """The least that an algorithm needs to run, so that many schedules are quick."""
+    """A minimal worker, so that many schedules run quickly."""
 
     def __init__(self, fabric: Fabric, slope: Slope) -> None:
         self.fabric, self.rank, self.size = fabric, fabric.rank, fabric.size
@@ -453,10 +453,10 @@ GRAPHS = ("one-peer-exponential", "star", "exponential")
 def hurry(
     fabric: VirtualFabric, seed: int, slope: Slope, start: Array
 ) -> tuple[list[Array], Array, Any, list[float]]:
-    """Run one rank of OSGP; tau, graph and steps go with the seed of the schedule."""
+    """Run one rank of OSGP; tau, graph and step count depend on the schedule's seed."""
     hasty, z = Hasty(fabric, slope), start.copy()
     tau = 1 + seed // 5 % 3
-    steps = 4 + (seed // 15 + fabric.rank) % 3  # not all take equally many
+    steps = 4 + (seed // 15 + fabric.rank) % 3  # step counts differ by rank
     settings = {"graph": GRAPHS[seed // 7 % 3], "tau": tau}
     settings["split_first"] = seed // 11 % 2 == 1
     models, stale = [], []
@@ -481,7 +481,7 @@ def on_schedules(work: Callable[..., Any], seeds: Iterable[int]) -> Any:
 def test_osgp_conserves_mass_and_weights_under_a_thousand_hostile_schedules(
     seeds: range,
 ) -> None:
-    """Once the last message is in; workers leave after different numbers of steps."""
+    """Check after the last message; workers exit after different numbers of steps."""
 
     def work(fabric: VirtualFabric, seed: int) -> Any:
         start = start_of(fabric.rank)
@@ -493,12 +493,12 @@ def test_osgp_conserves_mass_and_weights_under_a_thousand_hostile_schedules(
         weights = [notes[-1] for _, _, _, notes in ranks]
         mass = sum(z * w for (_, z, _, _), w in zip(ranks, weights, strict=True))
         given = sum(start - LR * spent for start, _, spent, _ in ranks)
-        # rounding of some dozen sums of numbers of size one
+        # rounding error of a few dozen sums of numbers of order one
         np.testing.assert_allclose(sum(weights), len(ranks), rtol=0, atol=1e-14)
         np.testing.assert_allclose(mass, given, rtol=0, atol=1e-13, err_msg=f"{seed}")
         over = [stale for _, _, _, notes in ranks for stale in notes[:-1]]
         late = max([late, *np.array(over)[np.isfinite(over)]])
-    assert late == 0.0  # never above tau; and some message is as late as it may be
+    assert late == 0.0  # staleness never exceeds tau, and some message reaches it
 
 
 @hostile
@@ -506,7 +506,7 @@ def test_osgp_conserves_mass_and_weights_under_a_thousand_hostile_schedules(
 def test_osgp_keeps_ones_bit_for_bit_under_a_thousand_hostile_schedules(
     seeds: range,
 ) -> None:
-    """A torn, lost or doubled message would show at once, off by a factor."""
+    """A torn, lost or duplicated message would make the ratio differ from 1."""
 
     def work(fabric: VirtualFabric, seed: int) -> Any:
         models, z, _, _ = hurry(fabric, seed, flat, np.ones(5))
@@ -556,7 +556,7 @@ def test_weights_held_and_in_flight_add_up_at_every_moment(
     World(size, HOSTILE, seed=tau).run(work)
     assert len(sums) > 20
     for weight, mass in sums:
-        # rounding of some hundred sums of numbers of size one
+        # rounding error of a few hundred sums of numbers of order one
         assert abs(weight - size) < 1e-13
         np.testing.assert_allclose(mass, starts(size).sum(0), rtol=0, atol=1e-12)
 
@@ -588,7 +588,7 @@ def test_osgp_meets_the_mean_of_the_start_whatever_the_delays_biased_need_not(
 
     mean = starts(size).mean(0)
     walked = run()
-    # fifty exchanges, each of which leaves at most four fifths of the distance or so
+    # each of fifty exchanges leaves at most about 4/5 of the distance
     np.testing.assert_allclose(finals(walked), [mean] * size, rtol=0, atol=1e-4)
     for w in walked:
         assert not (w.column("staleness") > tau).any()
@@ -602,7 +602,7 @@ def test_osgp_meets_the_mean_of_the_start_whatever_the_delays_biased_need_not(
 
 @pytest.mark.parametrize("tau", [1, 2, 3])
 def test_staleness_of_osgp_is_never_above_tau_and_reaches_it(tau: int) -> None:
-    """A message takes two and a half gradients; what is late is waited for."""
+    """A message takes 2.5 gradient times; workers block on overdue messages."""
     network = Network(latency=2.5e-3)
 
     def work(fabric: VirtualFabric) -> Walk:
@@ -638,7 +638,7 @@ def test_a_message_hides_behind_a_gradient_with_tau_1_and_not_with_tau_0() -> No
 def test_messages_leave_when_those_of_tau_steps_before_have_arrived(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Else messages of two steps share the link of one rank, and another's is idle."""
+    """Otherwise two steps' messages share one rank's link while another link idles."""
     left: dict[tuple[int, int], float] = {}
     taken: dict[tuple[int, int], float] = {}
     transfer, take = OverlappedPush._transfer, OverlappedPush._take
@@ -667,7 +667,7 @@ def test_messages_leave_when_those_of_tau_steps_before_have_arrived(
 
 
 def test_a_slow_worker_holds_everybody_up_but_not_for_jitter_below_tau() -> None:
-    """The bound: workers wait for what was sent tau steps ago."""
+    """Workers wait for the messages that were sent tau steps earlier."""
 
     def work(fabric: VirtualFabric) -> Walk:
         slow = SlowdownSpec("constant", ranks=(0,), factor=4.0)
@@ -676,8 +676,8 @@ def test_a_slow_worker_holds_everybody_up_but_not_for_jitter_below_tau() -> None
 
     slow, *others = World(4).run(work)
     for w in others:
-        # as slow as the slow one, but for the steps that they may be ahead: the
-        # graph reaches everybody in two exchanges of two steps, waited for two late
+        # As slow as the straggler, except for the allowed lead: the graph reaches all
+        # ranks in two exchanges of two steps, each awaited two steps late.
         assert w.column("duration").sum() > slow.column("duration").sum() - 0.04 * 8
         assert w.column("waiting").sum() > 0.5 * w.column("duration").sum()
 
@@ -697,7 +697,7 @@ def test_whoever_ends_first_keeps_nobody_waiting_and_loses_no_mass(
 
     results = world.together(size, work)
     assert [len(w.rows) for w, _ in results] == [4 + 3 * (r % 3) for r in range(size)]
-    # rounding of some dozen sums
+    # rounding error of a few dozen sums
     assert abs(sum(weight for _, weight in results) - size) < 1e-12
     mass = sum(w.final * weight for w, weight in results)
     np.testing.assert_allclose(mass, starts(size).sum(0), rtol=0, atol=1e-12)

@@ -1,4 +1,4 @@
-"""Slowdowns out of a file: read, kept in the trial, and met at the right time."""
+"""Slowdowns from a file: parsing, storage in the trial, and timing."""
 
 from pathlib import Path
 from typing import Any
@@ -35,7 +35,7 @@ STUDY: dict[str, Any] = {
 
 @pytest.fixture
 def trial(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Trial:
-    """Return a trial whose slowdowns were in a file that is gone."""
+    """Return a trial whose slowdown file has since been deleted."""
     monkeypatch.chdir(tmp_path)
     file = tmp_path / "speeds.csv"
     file.write_text(SPEEDS)

@@ -1,4 +1,4 @@
-"""Nothing is known of an algorithm by its name: a copy under another fares alike."""
+"""No behavior depends on an algorithm's name: a renamed copy gives the same results."""
 
 import ast
 import functools
@@ -41,12 +41,12 @@ RANKS, FACTORS = 4, (1.0, 5.0)
 NETWORK = Network(latency=20e-6, bandwidth=1e8)
 LINKS = Links(("a", "b", "c", "d"), 1e6, {})
 EXCEPTIONS = {("probe", "allreduce")}
-"""Room, word: the operation of MPI that is measured there has the same name."""
+"""Allowed (package, name) pairs: `probe` measures the MPI operation of that name."""
 
 
 @pytest.fixture
 def copied(monkeypatch: pytest.MonkeyPatch) -> Any:
-    """Return a function that enters an algorithm under another name, too."""
+    """Return a function that also registers an algorithm under a second name."""
 
     def enter(kind: str) -> None:
         monkeypatch.setitem(ALGORITHMS, COPY, replace(ALGORITHMS[kind], name=COPY))
@@ -56,7 +56,7 @@ def copied(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 @pytest.fixture(scope="module")
 def recorded(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Trace]:
-    """Return a function that runs a trial in virtual time, rank 0 slowed; once each."""
+    """Return a caching function that simulates a trial with rank 0 as a straggler."""
 
     @functools.cache
     def once(kind: str, factor: float, warm_up: int | None) -> Trace:
@@ -74,7 +74,7 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Trace]:
         return simulated(trial, folder, World(RANKS, NETWORK))
 
     def run(kind: str, factor: float, warm_up: int | None) -> Trace:
-        if kind == COPY:  # another algorithm each time
+        if kind == COPY:  # the copy is a different algorithm in each test
             return once.__wrapped__(kind, factor, warm_up)
         return once(kind, factor, warm_up)
 
@@ -82,7 +82,7 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Trace]:
 
 
 def told(kind: str, recorded: Callable[..., Trace], *, copy: bool) -> dict[str, Any]:
-    """Return all that is said of an algorithm, or its copy, and of its runs."""
+    """Return all analysis results for the runs of an algorithm or of its copy."""
     warm_up = 3 if "warmup" in ALGORITHMS[kind].settings else None
     own = [recorded(COPY if copy else kind, factor, warm_up) for factor in FACTORS]
     rows = [summarize(trace) for trace in own]
@@ -126,7 +126,7 @@ def test_a_copy_takes_the_same_steps_everywhere(
 
 @pytest.mark.slow
 def test_no_algorithm_is_named_outside_its_room() -> None:
-    """Not as a word of the program: sentences and documents may speak of any."""
+    """This applies to code only; messages and documentation may name any algorithm."""
     package = Path(dsgd_bench.__file__).parent
     found = []
     for path in sorted(package.rglob("*.py")):
@@ -143,7 +143,7 @@ def test_no_algorithm_is_named_outside_its_room() -> None:
 
 @pytest.mark.slow
 def test_every_fact_is_one_that_somebody_asks_for() -> None:
-    """Else it is a fact that may be wrong, and nobody sees it."""
+    """An unused field could be wrong without anyone noticing."""
     package = Path(dsgd_bench.__file__).parent
     asked = {
         node.attr

@@ -1,6 +1,6 @@
-"""A replay takes as long as the run; without a slow rank, as a run without it.
+"""Replay: the predicted time matches the run, with and without its straggler.
 
-Runs are simulated, so the truth is known.
+The runs are simulated, so the ground truth is known.
 """
 
 from pathlib import Path
@@ -53,7 +53,7 @@ def trial(kind: str, slowdown: SlowdownSpec = SLOW) -> Trial:
 
 
 def simulated(folder: Path, which: Trial) -> Path:
-    """Simulate a trial; return where its trace lies."""
+    """Simulate a trial and return the location of its trace."""
     study = Study("virtual", folder, (which,))
     assert not simulation.simulate_study(study, folder, Silent()).failed
     return folder / "virtual" / trial_id(which) / "trace.h5"
@@ -66,7 +66,7 @@ def test_a_replay_with_nothing_changed_takes_as_long_as_the_run(
 ) -> None:
     record = Record(simulated(tmp_path, trial(kind)))
     again = seconds_per_epoch(replay(record, fitted(record), Change()))
-    # ranks that wait for each other in another order end up to two gradients apart
+    # a different waiting order shifts the end by up to two gradient times
     assert again == pytest.approx(record.epoch, rel=0.02)
 
 
@@ -121,7 +121,7 @@ def test_the_slow_rank_costs_most_and_is_the_one_that_is_waited_for(
 
 
 def test_a_network_is_fitted_to_what_moving_took(tmp_path: Path) -> None:
-    """As for a measured run, which has no network in its trial."""
+    """A measured run needs this, because its trial specifies no network."""
     path = simulated(tmp_path, trial("dpsgd"))
     record = Record(path)
     record.trace.trial = structs.replace(record.trace.trial, network=None)

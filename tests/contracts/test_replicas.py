@@ -1,7 +1,7 @@
-"""Shared models: no mass is lost, no read is torn, nobody waits forever.
+"""Model replicas in RMA windows: mass conservation, no torn reads, no deadlock.
 
-The hostile schedules are seeds of a virtual network that stretches every delay up to
-fourfold and delivers every transfer in pieces, on models of several blocks.
+The adversarial schedules are seeds of a simulated network that stretches every delay by
+up to 4x and delivers every transfer in pieces. The models span several blocks.
 """
 
 import inspect
@@ -34,13 +34,13 @@ from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
 from dsgd_bench.testing.driving import Slope, Walk, bowl, start_of, walk
 
 HOSTILE = Network(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
-"""An exchange takes about as long as a gradient of `Hasty`, or as a nap at a lock."""
+"""An exchange takes about as long as a `Hasty` gradient or a lock's backoff."""
 
 SIZES = (2, 3, 2, 3, 4, 2, 3, 2, 3, 5)
 
 
 def above(*classes: type[Any]) -> list[str]:
-    """Return the algorithms whose file names one of these classes of replicas."""
+    """Return the algorithms whose module uses one of these replica classes."""
     return [
         name
         for name, algorithm in ALGORITHMS.items()
@@ -59,12 +59,14 @@ KINDS = [Replicas, DifferenceReplicas]
 UNDIRECTED = ("ring", "torus", "complete", "star", "bipartite-exponential")
 
 BRISK = {"adpsgd-waitfree": {"interval": 1e-5}, "adpsgd-coded": {"theta": 1.0}}
-"""Settings with which an algorithm averages as often as `Hasty` computes, and
-remainders are often moved by as much as they tell."""
+"""Settings that make an algorithm average as often as `Hasty` computes a gradient.
+
+They also make the quantized residues often move by their full range.
+"""
 
 
 class Hasty:
-    """The least that an algorithm needs to run, so that many schedules are quick."""
+    """A minimal worker, so that many schedules run quickly."""
 
     serves = False
     epochs = 0.0
@@ -77,7 +79,8 @@ class Hasty:
         self.state = State()
         self.spent = np.zeros(dimension)
         self._slope = slope
-        self._random = random.Random(fabric.rank)  # NumPy's takes longer than the walk
+        # NumPy's generator takes longer to create than the run takes
+        self._random = random.Random(fabric.rank)
         self._steps = 0
 
     def gradient(self, x: Array, out: Array) -> float:
@@ -100,7 +103,7 @@ class Hasty:
         return (self.rank + self._random.randrange(1, self.size)) % self.size
 
     def walk(self, kind: str, x: Array, steps: int, **settings: Any) -> list[Array]:
-        """Return the models yielded; then the final model is in `x`."""
+        """Return the yielded models; the final model is left in `x`."""
         settings = {**BRISK.get(kind, {}), **settings}
         walking = ALGORITHMS[kind].steps(x, self, **settings)
         models = [next(walking).copy() for _ in range(steps + 1)]
@@ -113,12 +116,12 @@ def nothing(x: Array, g: Array) -> None:
 
 
 def on_schedules(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> Any:
-    """Yield the results of all ranks, one schedule after the other."""
+    """Yield the results of all ranks for each schedule."""
     for seed in seeds:
         yield seed, World(SIZES[seed % len(SIZES)], HOSTILE, seed).run(work)
 
 
-# --- mass
+# --- mass conservation
 
 
 @hostile
@@ -127,7 +130,7 @@ def on_schedules(work: Callable[[VirtualFabric], Any], seeds: Iterable[int]) -> 
 def test_no_mass_is_lost_under_a_thousand_hostile_schedules(
     kind: str, small_blocks: int, seeds: range
 ) -> None:
-    if kind in ("adpsgd", "adpsgd-overlapped"):  # one class below both
+    if kind in ("adpsgd", "adpsgd-overlapped"):  # both use the same replica class
         seeds = seeds[: len(seeds) // 2]
 
     def work(fabric: VirtualFabric) -> tuple[Array, Array]:
@@ -139,7 +142,7 @@ def test_no_mass_is_lost_under_a_thousand_hostile_schedules(
     for seed, ranks in on_schedules(work, seeds):
         starts = sum(start_of(rank, small_blocks) for rank in range(len(ranks)))
         lost = starts - sum(x + 0.1 * spent for x, spent in ranks)
-        # rounding of a dozen averagings and gradients on models of size one
+        # rounding error of a dozen averagings and gradients on models of order one
         assert np.abs(lost).max() < 1e-13, f"schedule {seed}"
 
 
@@ -149,7 +152,7 @@ def test_no_mass_is_lost_under_a_thousand_hostile_schedules(
 @pytest.mark.parametrize("kind", LOCKED)
 @pytest.mark.slow
 def test_no_read_is_torn_under_hostile_schedules(kind: str, small_blocks: int) -> None:
-    """All models and gradients are constant vectors, so every whole read is one."""
+    """All models and gradients are constant vectors, so an intact read is constant."""
 
     def work(fabric: VirtualFabric) -> list[Array]:
         x = np.full(small_blocks, float(fabric.rank))
@@ -188,7 +191,7 @@ def test_mixed_reads_of_differences_happen_and_are_all_counted(
         assert all(counted for is_torn, counted in reads if is_torn)
         assert not all(counted for _, counted in reads)
         torn += sum(is_torn for is_torn, _ in reads)
-    assert torn > 0  # else these schedules would prove nothing
+    assert torn > 0  # otherwise these schedules would prove nothing
 
 
 # --- both ends
@@ -206,7 +209,7 @@ def test_both_ends_are_equal_right_after_an_exchange(
         return x
 
     left, right = world.together(2, work)
-    # half differences round each end on its own
+    # with half differences, each end rounds separately
     rounding = 0.0 if kind is Replicas else 2e-16
     np.testing.assert_allclose(left, right, rtol=0, atol=rounding)
     mean = (start_of(0, 40_000) + start_of(1, 40_000)) / 2
@@ -215,7 +218,7 @@ def test_both_ends_are_equal_right_after_an_exchange(
 
 
 def test_two_differences_that_overlap_entirely_swap_the_models() -> None:
-    """Why `adpsgd-delta` does not promise to agree; its docstring says so."""
+    """This is why `adpsgd-delta` does not guarantee consensus, as documented."""
 
     def work(fabric: Fabric) -> Array:
         x = np.full(3, float(fabric.rank))
@@ -229,7 +232,7 @@ def test_two_differences_that_overlap_entirely_swap_the_models() -> None:
 
 
 def test_differences_that_overlap_entirely_on_a_star_drive_it_apart() -> None:
-    """The hub gets the sum of what it would get from each of its leaves."""
+    """The hub receives the sum of the updates from all of its leaves."""
 
     def work(fabric: Fabric) -> Array:
         x = np.full(3, 0.0 if fabric.rank else 4.0)
@@ -259,7 +262,7 @@ ON_TWO_AND_FOUR = [
 def test_many_exchanges_end_on_every_graph(
     world: Ranks, kind: type[Replicas], graph: str
 ) -> None:
-    """Nobody waits in a circle: not in cycles of odd length, not on complete graphs."""
+    """No circular wait occurs, even on odd cycles and complete graphs."""
     size = 4 if world.kind == "virtual" else 2 * (world.most // 2)
     exchanges = 2000 // size
     near = graphs.make(graph, size).neighbors
@@ -279,9 +282,9 @@ def test_many_exchanges_end_on_every_graph(
     results = world.together(size, work, jitter=1.0)
     assert [done for done, _, _ in results] == [exchanges] * size
     starts = sum(start_of(rank) for rank in range(size))
-    # Rounding of some thousand averagings of numbers as large as they became: half
-    # differences that overlap can double the distance between a star's hub and a leaf
-    # (`..._drive_it_apart` above).
+    # Rounding error of a few thousand averagings, relative to the largest value
+    # reached: overlapping half differences can double the distance between a star's hub
+    # and a leaf (see `..._drive_it_apart` above).
     rounding = 1e-11 * max(largest for _, _, largest in results)
     ends = sum(x for _, x, _ in results)
     np.testing.assert_allclose(ends, starts, rtol=0, atol=rounding)
@@ -305,7 +308,7 @@ def test_a_hundred_thousand_exchanges_at_random_moments_end(graph: str) -> None:
 
     ends = World(size, Network(jitter=1.0)).run(work)
     starts = sum(start_of(rank, 3) for rank in range(size))
-    # rounding of a hundred thousand averagings of numbers below one
+    # rounding error of a hundred thousand averagings of numbers below one
     np.testing.assert_allclose(sum(ends), starts, rtol=0, atol=1e-10)
 
 
@@ -313,7 +316,7 @@ def test_a_hundred_thousand_exchanges_at_random_moments_end(graph: str) -> None:
 def test_every_rank_has_its_turn_where_exchanges_take_longer_than_gradients(
     size: int,
 ) -> None:
-    """Who has just held its own lock is always the first to ask for it again."""
+    """A rank that just released its own lock is always first to request it again."""
     dimension, exchange = 1000, 0.1  # seconds
     far = LinkSpec(latency=1e-4, overhead=1e-5, rate=64 * dimension / exchange)
     network = Interconnect(NetworkSpec(far=far, progress="thread"), size)
@@ -417,15 +420,15 @@ def test_a_neighbor_that_stands_still_ages_by_one_per_own_step(
                 apply()
         return ages
 
-    # none if it is ahead: own steps 0 to 4 against one of rank 1
+    # zero if the neighbor is ahead: local steps 0 to 4 against step 1 of rank 1
     assert World(2).run(work)[0] == [0.0, 0.0, 1.0, 2.0, 3.0]
 
 
 @pytest.mark.parametrize("kind", AVERAGING)
 def test_ages_are_in_the_trace_of_every_step_that_averaged(kind: str) -> None:
-    """Rank 2 is ten times slower, so those that meet it mix in older and older models.
+    """Rank 2 is 10x slower, so its partners average with increasingly old models.
 
-    The wait-free form averages whenever it can, so only some of its steps have none.
+    The wait-free form averages whenever it can, so only some of its steps lack an age.
     """
 
     def work(fabric: VirtualFabric) -> Walk:
@@ -436,16 +439,16 @@ def test_ages_are_in_the_trace_of_every_step_that_averaged(kind: str) -> None:
         ages = walked.column("age")
         if kind != "adpsgd-waitfree":
             assert not np.isnan(ages).any()
-        if rank < 2:  # 0.2 s are 66 steps of 3 ms; the slow rank takes 6 meanwhile
+        if rank < 2:  # 0.2 s is 66 steps of 3 ms; the straggler takes 6 in that time
             assert 50 < np.nanmax(ages) < 66
         else:
             assert np.nanmax(ages) == 0.0
 
 
-# --- what the training thread waits for
+# --- blocking time of the training thread
 
 SLOW = Network(latency=1.0)
-"""A word takes a second there; a gradient takes a hundredth."""
+"""A control word takes one second on this network; a gradient takes 0.01 s."""
 
 COMPUTE = 0.01
 
@@ -460,7 +463,7 @@ def test_wait_free_computing_never_waits_for_the_network() -> None:
     for w in blocked_on_a_slow_network("adpsgd-waitfree"):
         assert w.column("waiting").sum() == 0.0
         assert w.column("transfer").sum() == 0.0
-        # as fast as without a network: one gradient after the other
+        # as fast as without communication: gradients run back to back
         np.testing.assert_allclose(w.column("duration"), COMPUTE, rtol=1e-9)
     assert w.column("overlapped").sum() > 0.0
 
@@ -469,8 +472,8 @@ def test_overlapped_computing_waits_for_its_exchange() -> None:
     w = World(2, SLOW).run(
         lambda fabric: walk(fabric, "adpsgd-overlapped", steps=3, compute=COMPUTE)
     )[0]
-    # of an exchange, a lock and a get, a put and a release take a second each, and the
-    # gradient ran meanwhile; what was exposed is waiting for locks, the rest is moving
+    # Lock, get, put and release take one second each and overlap the gradient. Exposed
+    # time counts as waiting if it is spent on locks, and otherwise as transfer.
     exposed = w.column("waiting") + w.column("transfer")
     assert (exposed >= 4.0 - COMPUTE).all()
     assert (w.column("transfer") >= 3.0 - COMPUTE).all()
@@ -486,10 +489,10 @@ def test_inline_computing_moves_for_as_long_as_its_exchange() -> None:
 
 
 def test_a_copy_lacks_at_most_the_gradient_that_was_handed_over_last() -> None:
-    """Though the communication thread waits long for the replica before it applies.
+    """This holds even if the communication thread waits long for the replica's lock.
 
-    Rank 1 holds the replica of rank 0 for some seconds, while rank 0 hands over one
-    gradient of 1 every second. Both started at 0, and nothing was added by averaging.
+    Rank 1 locks the replica of rank 0 for several seconds, while rank 0 hands over a
+    gradient of 1 every second. Both start at 0, and averaging adds nothing.
     """
 
     def work(fabric: VirtualFabric) -> list[float]:

@@ -32,7 +32,7 @@ def update_times(server):
     ("settings", "expected"), [({}, 1.06), ({"restart": False}, 1.8)]
 )
 def test_gradient_times_per_update_with_equal_workers(kind, settings, expected):
-    """The longest of five times with a variation of 5 % is 1.06 times their mean."""
+    """The maximum of five times with 5 % variation is 1.06 times their mean."""
     more = {"compute": 1.0, "variation": 0.05, "budget": BudgetSpec(seconds=50.0)}
     times = update_times(run(kind, 6, settings=settings, **more)[-1])
     assert times[-1] / len(times) == pytest.approx(expected, rel=0.05)
@@ -88,7 +88,7 @@ def test_an_abandoned_mini_batch_is_used_again():
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.slow
 def test_every_update_is_a_mean_of_gradients_of_the_newest_model(kind, servers, seed):
-    """All workers have the same gradient, so the models are those of plain descent."""
+    """All workers have the same gradient, so the models follow gradient descent."""
     walks = run(
         kind,
         4 + servers,

@@ -1,6 +1,6 @@
-"""A trial that is stopped goes on as if there had been no stop.
+"""Checkpoint and resume: a stopped trial continues as if it had not been stopped.
 
-Synchronous algorithms bit by bit, asynchronous ones with all that they conserve.
+Synchronous algorithms match bit for bit; asynchronous ones keep their invariants.
 """
 
 from collections.abc import Callable
@@ -54,17 +54,17 @@ CLASSES = {
     "classes": 3,
 }
 SETTINGS: dict[str, dict[str, Any]] = {
-    "dpsgd-atc": {"graph": "one-peer-random:4:1"},  # in each step another peer
-    "odsgd": {"warmup": 9},  # one stop before its end, one after
-    "asgd-adaptive": {"allowed": 1e9},  # every gradient counts in full
+    "dpsgd-atc": {"graph": "one-peer-random:4:1"},  # a new peer in each step
+    "odsgd": {"warmup": 9},  # one stop during the warm-up, one after it
+    "asgd-adaptive": {"allowed": 1e9},  # no gradient is scaled down
     "ringmaster": {"limit": 10**9},
-    "allreduce-coded": {"codec": "top", "share": 0.3},  # errors are kept
+    "allreduce-coded": {"codec": "top", "share": 0.3},  # has error-feedback state
     "choco": {"codec": "top", "share": 0.3},
     "ef21": {"codec": "top", "share": 0.3},
     "powersgd": {"r": 1},
-    "diloco": {"every": 2, "tau": 1, "fragments": 2},  # a mean is always under way
-    "overlap-localsgd": {"every": 2},  # the same
-    "noloco": {"every": 1, "graph": "one-peer-random:4:1"},  # in each exchange another
+    "diloco": {"every": 2, "tau": 1, "fragments": 2},  # a mean is always in flight
+    "overlap-localsgd": {"every": 2},  # likewise
+    "noloco": {"every": 1, "graph": "one-peer-random:4:1"},  # a new peer per exchange
     "async-localsgd": {"every": 2},  # a stop between two exchanges
     "localsgd": {"every": 4},  # a stop between two averagings
     "postlocal": {"every": 4, "after": 0.8},  # 400 samples: after 10 steps of 4 x 8
@@ -90,7 +90,7 @@ def claiming(trait: str) -> pytest.MarkDecorator:
 
 
 class At:
-    """Says that it is time to stop when it is asked for the `number`-th time."""
+    """Request a stop on the `number`-th query."""
 
     def __init__(self, number: int) -> None:
         self.left = number
@@ -125,7 +125,7 @@ def run(
     resumes: bool = True,
     seed: int = 0,
 ) -> bool:
-    """Run a trial in virtual time until it stops or ends; tell whether it ended."""
+    """Simulate a trial until it stops or finishes; return whether it finished."""
     folder.mkdir(exist_ok=True)
     work = Run(trial, folder, "resuming", "none", {}, stop, resumes)
     finished = World(trial.ranks, NETWORK, seed).run(work)
@@ -134,7 +134,7 @@ def run(
 
 
 def in_parts(trial: Trial, folder: Path, *stops: int) -> trace.Trace:
-    """Run a trial that is stopped at each of `stops`, and to its end."""
+    """Run a trial to completion, stopping and resuming at each of `stops`."""
     for seed, stop in enumerate(stops):
         assert not run(trial, folder, At(stop), seed=seed)
         assert not (folder / "trace.h5").exists()
@@ -147,7 +147,7 @@ def at_once(trial: Trial, folder: Path) -> trace.Trace:
     return trace.open_trace(folder / "trace.h5")
 
 
-# --- synchronous: bit by bit
+# --- synchronous algorithms: bit for bit
 
 
 @pytest.mark.parametrize("ranks", [1, 2, 5])
@@ -156,7 +156,7 @@ def at_once(trial: Trial, folder: Path) -> trace.Trace:
 def test_a_synchronous_trial_is_the_same_bit_by_bit(
     kind: str, ranks: int, tmp_path: Path
 ) -> None:
-    """Mini-batches, momentum, schedule, delayed gradients, weights: all go on."""
+    """Mini-batches, momentum, schedule, delayed gradients and weights all resume."""
     trial = a_trial(kind, ranks)
     whole = at_once(trial, tmp_path / "whole")
     parts = in_parts(trial, tmp_path / "parts", 7, 13)
@@ -193,7 +193,7 @@ def test_a_stop_near_the_crossing_moves_it_by_at_most_a_step(kind, stop, tmp_pat
     assert verify(parts).failed == ()
 
 
-# --- all: nothing lost, nothing done twice
+# --- all algorithms: no work is lost or repeated
 
 
 @every
@@ -207,7 +207,7 @@ def test_a_trial_in_parts_has_one_whole_trace(kind: str, tmp_path: Path) -> None
     assert parts.status == "exhausted"
     if ALGORITHMS[kind].synchronous:
         assert (done[works] == STEPS).all()
-    else:  # every worker hears one gradient later that the budget is used up
+    else:  # each worker learns one gradient late that the budget is exhausted
         n = works.sum()
         assert n * STEPS <= done[works].sum() <= n * STEPS + 2 * n
     start, duration = parts["start"], parts["duration"]
@@ -216,7 +216,7 @@ def test_a_trial_in_parts_has_one_whole_trace(kind: str, tmp_path: Path) -> None
         assert np.isfinite(start[rank, :steps]).all()
         gaps = np.diff(start[rank, :steps]) - duration[rank, : steps - 1]
         assert (gaps > -1e-9).all()
-        assert (gaps > 1e-9).sum() <= 2  # nothing is missing but at the two stops
+        assert (gaps > 1e-9).sum() <= 2  # gaps occur only at the two stops
     assert (np.diff(parts["moment_time"]) >= 0).all()
     assert parts["loss_of_mean"][-1] < parts["loss_of_mean"][0]
     staleness = parts["staleness"]
@@ -254,7 +254,7 @@ def test_a_resumed_trial_that_misses_its_budget_is_invalid(seconds, check, tmp_p
 def stopped_and_resumed(
     world: Ranks, size: int, kind: str, slope: Any, **more: Any
 ) -> tuple[list[Walk], list[Walk]]:
-    """Walk up to step 5 on every rank, stop, and go on up to step 9."""
+    """Run every rank to step 5, stop, and resume until step 9."""
 
     def first(fabric: Fabric) -> Walk:
         start = own_start(kind, fabric.rank)
@@ -273,13 +273,13 @@ def stopped_and_resumed(
 def test_the_mean_moves_by_the_gradients_of_both_parts(
     world: Ranks, size: int, kind: str
 ) -> None:
-    """Whatever was under way at the stop has arrived once, and only once."""
-    lr, settings = 0.1, ALGORITHMS[kind].checked_with  # where it does what it promises
+    """Every message in flight at the stop is applied exactly once."""
+    lr, settings = 0.1, ALGORITHMS[kind].checked_with  # its contracts hold with these
     earlier, later = stopped_and_resumed(world, size, kind, bowl, settings=settings)
     n = len(workers(later))
     first = np.mean([own_start(kind, rank) for rank in range(size)], axis=0)
     spent: Any = sum(w.spent for w in [*workers(earlier), *workers(later)])
-    # rounding of nine steps on models of size one
+    # rounding error of nine steps on models of order one
     np.testing.assert_allclose(
         settled(later), first - lr / n * spent, rtol=0, atol=1e-13
     )
@@ -299,7 +299,7 @@ def test_push_sum_conserves_numerators_and_weights_over_a_stop(
 def test_momentum_copies_of_acid_are_conserved_over_a_stop(
     world: Ranks, size: int
 ) -> None:
-    """The sum of y, too: it starts as the sum of x and nothing moves it."""
+    """The sum of y starts as the sum of x, and nothing changes it."""
     _, later = stopped_and_resumed(world, size, "acid", flat)
     copies = sum(w.state.arrays["copy"] for w in later)
     starts = sum(start_of(rank) for rank in range(size))
@@ -312,7 +312,8 @@ def test_dasgd_drains_at_a_stop_and_counts_on(world: Ranks, size: int) -> None:
         np.testing.assert_allclose(w.final, earlier[0].final, rtol=0, atol=1e-14)
     for w in later:
         np.testing.assert_allclose(w.final, later[0].final, rtol=0, atol=1e-14)
-        assert w.column("included")[0] >= 5 * size  # all of the first part is in
+        # includes all gradients from before the stop
+        assert w.column("included")[0] >= 5 * size
 
 
 @claiming("synchronous")
@@ -324,7 +325,7 @@ def test_the_first_model_after_a_stop_is_the_last_before(
     np.testing.assert_array_equal(models_after(later, 0), models_after(earlier, 5))
 
 
-# --- when things go wrong
+# --- failures
 
 
 def test_killed_after_going_on_it_goes_on_from_the_same_checkpoint(
@@ -362,7 +363,7 @@ def test_a_broken_checkpoint_is_named_with_the_way_out(tmp_path: Path) -> None:
 
 
 def test_parts_of_a_checkpoint_that_were_exchanged_are_refused(tmp_path: Path) -> None:
-    """Each is whole and sealed; only its name is that of the other rank or trial."""
+    """Each file is intact, but has the name of another rank's or trial's file."""
     trials = a_trial("dpsgd", 2), a_trial("allreduce", 2)
     for trial in trials:
         assert not run(trial, tmp_path / trial_id(trial), At(7))
@@ -392,5 +393,5 @@ def test_where_nothing_is_to_be_resumed_the_trial_starts_again(tmp_path: Path) -
 
 
 def test_a_stop_that_comes_with_the_last_step_is_none(tmp_path: Path) -> None:
-    """The step that is announced lies beyond the budget: all is done by then."""
+    """The announced stop step is beyond the budget, so the trial finishes first."""
     assert run(a_trial("allreduce", 3), tmp_path, At(STEPS - 1))

@@ -1,4 +1,4 @@
-"""Ringleader ASGD: rounds in which every worker moves the model once, by all means."""
+"""Ringleader ASGD: one update per worker and round, from all workers' gradients."""
 
 from collections.abc import Callable
 from typing import Any
@@ -16,7 +16,7 @@ SLOW = SlowdownSpec("constant", ranks=(0,), factor=5.0)
 
 
 def run(kind: str, workers: int, **more: Any) -> list[Walk]:
-    """Run workers, the first of them slow, and their server, which is the last."""
+    """Run the workers (the first is a straggler) and the server (the last rank)."""
 
     def work(fabric: Fabric) -> Walk:
         return walk(fabric, kind, compute=0.01, slowdown=SLOW, **more)
@@ -25,11 +25,10 @@ def run(kind: str, workers: int, **more: Any) -> list[Walk]:
 
 
 def shares(n: int, mark: Callable[[int, Array], float]) -> Array:
-    """Return the mean mark of every worker's gradients in each update.
+    """Return the mean marker value of every worker's gradients in each update.
 
-    ``mark(step, x)`` is what a worker has in an element of its own of its gradient. The
-    first element of the model counts updates: all gradients are -1 there, and the rate
-    is one.
+    Each worker writes ``mark(step, x)`` to its own element of the gradient. Element 0
+    of the model counts updates: all gradients are -1 there, and the step size is one.
     """
 
     def slope(rank: int, step: int, x: Array) -> Array:
@@ -55,17 +54,17 @@ def test_nothing_in_an_update_is_older_than_two_rounds(n: int) -> None:
 
 @pytest.mark.parametrize("n", [2, 3, 4, 5, 8])
 def test_every_worker_has_one_turn_in_a_round(n: int) -> None:
-    """The first update takes the whole table, each other one a gradient more."""
+    """A round's first update uses the whole table; each later one adds one gradient."""
     numbers = shares(n, lambda step, x: step)
     rounds = numbers[: len(numbers) // n * n].reshape(-1, n, n)
     renewed = np.abs(np.diff(rounds, axis=1)) > 1e-9
     assert len(rounds) >= 5
-    assert (renewed.sum(axis=2) == 1).all()  # workers, in each update
-    assert (renewed.sum(axis=1) <= 1).all()  # updates, of each worker
+    assert (renewed.sum(axis=2) == 1).all()  # one worker is refreshed per update
+    assert (renewed.sum(axis=1) <= 1).all()  # each worker at most once per round
 
 
 def test_it_finds_the_optimum_on_uneven_shards_and_speeds() -> None:
-    """sum_i g_i(x) = 0, of curvatures and centers that differ, and one slow worker."""
+    """Solve sum_i g_i(x) = 0 with different curvatures and centers, and a straggler."""
     curvatures = np.array([0.9, 0.3, 0.5, 0.7])
     centers = np.array([np.cos(np.arange(7) + rank) for rank in range(4)])
     optimum = curvatures @ centers / curvatures.sum()
@@ -80,6 +79,6 @@ def test_it_finds_the_optimum_on_uneven_shards_and_speeds() -> None:
         )[-1]
         return float(np.abs(server.final - optimum).max())
 
-    # 40 gradients of the slow worker are 20 rounds at least: 0.52**20 of the start
+    # 40 straggler gradients are at least 20 rounds, leaving 0.52**20 of the error
     assert away("ringleader") < 1e-5
     assert away("asgd") > 0.05

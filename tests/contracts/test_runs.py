@@ -1,4 +1,4 @@
-"""Whole trials of every algorithm, from build to merged trace, in virtual time."""
+"""End-to-end simulated trials of every algorithm, from setup to the merged trace."""
 
 import functools
 from collections.abc import Callable
@@ -45,7 +45,7 @@ EQUAL = [
 
 
 def a_trial(kind: str, slowdown: SlowdownSpec | None = None) -> Trial:
-    """Return softmax regression for a while of virtual time."""
+    """Return a softmax regression trial with a budget in virtual time."""
     return Trial(
         ranks=4,
         algorithm=AlgorithmSpec(kind, SETTINGS.get(kind, {})),
@@ -85,7 +85,7 @@ def test_a_trial_ends_as_its_budget_says_and_learns(
     losses = trace["loss_of_mean"]
     assert np.isfinite(losses).all()
     algorithm = ALGORITHMS[kind]
-    # a center that follows the workers, who move by fresh gradients, does so slowly
+    # a center that only tracks the workers' models converges slowly
     follows = algorithm.traits >= {"center", "asynchronous"}
     slow = follows and algorithm.staleness == "none"
     assert losses[-1] < (0.95 if slow else 0.7) * losses[0]
@@ -101,7 +101,7 @@ def test_a_trial_ends_as_its_budget_says_and_learns(
 def test_moments_are_spread_over_the_run_and_ranks_copy_them_together(
     kind: str, recorded: Callable[[str], Trace]
 ) -> None:
-    """Servers too, whose steps are messages."""
+    """This includes servers, for which each message is a step."""
     trace = recorded(kind)
     times = trace["moment_time"]
     gaps = np.diff(times)
@@ -109,7 +109,8 @@ def test_moments_are_spread_over_the_run_and_ranks_copy_them_together(
     assert gaps.min() >= 0.0
     assert gaps.max() <= 0.25 * SECONDS
     apart = np.ptp(trace["copy_time"], axis=0)
-    assert (apart <= 0.03).all()  # ranks copy at their own yields: a few steps of 10 ms
+    # ranks take snapshots when they yield, a few 10 ms steps apart
+    assert (apart <= 0.03).all()
 
 
 @every
@@ -132,8 +133,9 @@ def test_the_trace_tells_the_staleness_that_its_family_defines(
     elif limit < inf:
         assert 1 <= known.max() <= limit  # tau, the one-step delay, or what SSP allows
     elif algorithm.staleness != "steps":
-        # n - 1 on average where workers are staggered; in lock step, as here, it
-        # depends on who is first in a round: at most this round's and the last one's
+        # The mean is n - 1 for staggered workers. In lockstep, as here, it depends on
+        # the arrival order, and is at most the updates of this round and the previous
+        # one.
         assert 0.3 * (n - 1) <= known.mean() <= 2 * (n - 1)
         slow_ones = staleness[0][np.isfinite(staleness[0])][1:]
         assert slow_ones.mean() > 3 * (n - 1)
@@ -147,14 +149,14 @@ def test_equal_replicas_are_equal_at_every_moment_that_is_judged(
     trace = recorded(kind)
     distances = trace["consensus_distance"]
     if "eventually-identical" in ALGORITHMS[kind].traits:
-        distances = distances[-1:]  # once all has arrived
+        distances = distances[-1:]  # after all messages have arrived
     assert (distances < 1e-12).all()
 
 
 def test_what_is_judged_of_an_asynchronous_server_is_the_center(
     recorded: Callable[[str], Trace],
 ) -> None:
-    """Workers' models are older than it, so they differ; and it is what improves."""
+    """The workers hold stale copies that differ from it; the center's loss improves."""
     trace = recorded("asgd")
     assert (trace["consensus_distance"][1:-1] > 0).any()
     assert trace["serves"].tolist() == [0, 0, 0, 1]

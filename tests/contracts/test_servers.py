@@ -1,4 +1,4 @@
-"""Parameter servers: every gradient counts once, delays are exact, parts add up."""
+"""Parameter servers: each gradient applied once, exact staleness, and sharding."""
 
 from typing import Any
 
@@ -18,7 +18,7 @@ SERVED = [name for name, a in ALGORITHMS.items() if "center" in a.traits]
 
 
 def run(size: int, kind: str, *, network: Network | None = None, **more: Any) -> Any:
-    """Return the walks of the workers, and the center as it was after each message."""
+    """Return the workers' results and the server's model after each message."""
 
     def work(fabric: Fabric) -> Walk:
         options: dict[str, Any] = {"compute": 0.01, **more}
@@ -39,12 +39,12 @@ def test_the_synchronous_server_walks_as_allreduce_does(servers: int) -> None:
     workers, _ = run(3 + servers, "ssgd", steps=9, settings={"servers": servers})
     expected = World(3).run(lambda fabric: walk(fabric, "allreduce", steps=9))
     for ours, theirs in zip(workers, expected, strict=True):
-        # one divides by n before, one after adding up: rounding of nine steps
+        # dividing by n before or after the sum changes the rounding over nine steps
         np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-14)
 
 
 def test_who_is_answered_first_sends_while_the_others_are_answered() -> None:
-    """Models of 10 ms: three answers, one after the other, then the last gradient."""
+    """A model takes 10 ms; a step is three serial replies plus the last gradient."""
     network = Network(latency=0.0, bandwidth=DIMENSION * 8 / 0.01)
     more: dict[str, Any] = {
         "network": network,
@@ -55,7 +55,7 @@ def test_who_is_answered_first_sends_while_the_others_are_answered() -> None:
     workers, _ = run(4, "ssgd", **more)
     for number, w in enumerate(workers):
         begun = w.column("start")[2:]
-        # a header, of 6 ms here, goes beside its model
+        # the header (6 ms here) is sent concurrently with its model
         np.testing.assert_allclose(np.diff(begun), 0.04, rtol=0, atol=1e-3)
         later = begun - workers[0].column("start")[2:]
         np.testing.assert_allclose(later, 0.01 * number, rtol=0, atol=1e-3)
@@ -82,7 +82,7 @@ def test_momentum_lives_at_the_server(world: Ranks, size: int) -> None:
 def test_in_lock_step_every_gradient_is_as_many_versions_old_as_there_are_others(
     workers: int,
 ) -> None:
-    """After the first round, in which the k-th to arrive is k versions old."""
+    """The exception is the first round, where the k-th arrival is k versions old."""
     walks, _ = run(workers + 1, "asgd", steps=6)
     for w in walks:
         assert (w.column("staleness")[1:] == workers - 1).all()
@@ -110,7 +110,7 @@ def test_in_lock_step_the_center_follows_the_delayed_recursion(workers: int) -> 
 
 
 def test_delays_cost_accuracy() -> None:
-    """At one rate per gradient, the more workers the further from the optimum."""
+    """At a fixed lr per gradient, more workers end further from the optimum."""
 
     def left(workers: int) -> float:
         optimizer = OptimizerSpec(lr=0.9, raw_lr=True)
@@ -128,9 +128,9 @@ def test_delays_cost_accuracy() -> None:
 @pytest.mark.parametrize("servers", [2, 3, DIMENSION + 2])
 @pytest.mark.slow
 def test_parts_on_several_servers_make_the_same_model(kind: str, servers: int) -> None:
-    """Also where there are more servers than elements.
+    """This includes having more servers than elements.
 
-    No two gradients take equally long, so they arrive in one order everywhere.
+    All gradient times differ, so every server sees the same arrival order.
     """
     more: dict[str, Any] = {
         "steps": 5,
@@ -164,14 +164,14 @@ def test_every_gradient_is_applied_once_under_hostile_schedules(kind: str) -> No
         walks = World(size, network, seed).run(work)
         spent = np.mean([w.spent for w in walks if not w.serves], axis=0)
         center = np.sum([w.final for w in walks if w.serves], axis=0)
-        # rounding of some twenty gradients
+        # rounding error of about twenty gradients
         np.testing.assert_allclose(
             center, start_of(0) - 0.1 * spent, rtol=0, atol=1e-13, err_msg=f"{seed}"
         )
 
 
 def test_a_slow_worker_holds_up_only_the_synchronous_server() -> None:
-    """And its own gradients are the ones that come late."""
+    """The straggler's own gradients are the stale ones."""
     slow = SlowdownSpec("constant", ranks=(0,), factor=10.0)
 
     def steps_done(kind: str) -> list[int]:
@@ -180,7 +180,7 @@ def test_a_slow_worker_holds_up_only_the_synchronous_server() -> None:
         walks, _ = run(5, kind, budget=BudgetSpec(seconds=1.0), slowdown=slow)
         late = walks[0].column("staleness")
         if kind == "asgd":
-            # ten rounds of the three others while it computes
+            # the other three complete ten rounds during one of its gradients
             assert late[1:].min() >= 25
             assert np.median(walks[1].column("staleness")) <= 3
         return [len(w.gradients) for w in walks]
@@ -190,7 +190,7 @@ def test_a_slow_worker_holds_up_only_the_synchronous_server() -> None:
 
 
 def test_waiting_at_a_busy_server_is_booked_as_waiting() -> None:
-    """Messages of 10 ms that arrive at once: a worker waits for those before it."""
+    """Messages of 10 ms arrive simultaneously, so each queues behind earlier ones."""
     network = Network(latency=0.0, bandwidth=DIMENSION * 8 / 0.01)
     workers, _ = run(5, "asgd", steps=4, network=network, slope=flat)
     for w in workers:
@@ -210,7 +210,7 @@ def test_without_compensation_it_is_asgd() -> None:
 
 @pytest.mark.parametrize("variant", ["constant", "adaptive"])
 def test_one_worker_has_nothing_to_compensate(variant: str) -> None:
-    """x is what was sent to it: alone with its server, or worker and server at once."""
+    """The server's x equals the worker's, with or without a separate server rank."""
     [expected] = World(1).run(lambda fabric: walk(fabric, "allreduce", steps=6))
     for size in (1, 2):
         [found], _ = run(size, "dcasgd", steps=6, settings={"variant": variant})
@@ -218,11 +218,11 @@ def test_one_worker_has_nothing_to_compensate(variant: str) -> None:
 
 
 def test_a_sequence_of_two_workers_computed_by_hand() -> None:
-    """lr = 0.2, so eta = 0.1; lambda = 0.5; slopes 2 and 3; both start at x = 1.
+    """lr = 0.2, so eta = 0.1; lambda = 0.5; gradients 2 and 3; both start at x = 1.
 
-    The first arrival moves x by -0.2 to 0.8 (nothing to compensate). The second one's
-    gradient is 3 + 0.5 * 9 * (0.8 - 1) = 2.1: x = 0.59. Then slope 2 again, taken at
-    0.8: 2 + 0.5 * 4 * (0.59 - 0.8) = 1.58: x = 0.432.
+    The first arrival moves x by -0.2 to 0.8, with nothing to compensate. The second
+    gradient becomes 3 + 0.5 * 9 * (0.8 - 1) = 2.1, so x = 0.59. The third is 2 again,
+    computed at 0.8, and becomes 2 + 0.5 * 4 * (0.59 - 0.8) = 1.58, so x = 0.432.
     """
     _, center = run(
         3,
@@ -240,7 +240,7 @@ def test_a_sequence_of_two_workers_computed_by_hand() -> None:
 
 
 def test_the_adaptive_strength_is_scaled_by_the_mean_square(small_blocks: int) -> None:
-    """Two calls by hand: M = 0.1 g^2 + 1e-7, then 0.9 M + 0.1 g'^2."""
+    """Check two calls: M = 0.1 g^2 + 1e-7, then 0.9 M + 0.1 g'^2."""
     like = np.zeros(6)
     compensate = Compensation(like, "adaptive", 2.0, memory=0.9)
     x, before = np.full(6, 1.0), np.full(6, 0.5)
@@ -254,7 +254,7 @@ def test_the_adaptive_strength_is_scaled_by_the_mean_square(small_blocks: int) -
 
 
 def test_a_bowl_is_left_less_late_with_compensation() -> None:
-    """On f = x^4 / 4 late gradients overshoot; compensated ones less."""
+    """On f = x^4 / 4, stale gradients overshoot; compensation reduces this."""
 
     def overshoot(kind: str, **settings: Any) -> float:
         _, center = run(
@@ -273,7 +273,7 @@ def test_a_bowl_is_left_less_late_with_compensation() -> None:
     assert overshoot("dcasgd", variant="constant", strength=1.0) < plain
 
 
-# --- accounts
+# --- time and traffic accounting
 
 
 def test_a_server_carries_a_model_each_way_per_gradient(world: Ranks) -> None:

@@ -1,7 +1,7 @@
-"""Quantized push-sum: its recursion, and what no codec changes.
+"""Quantized push-sum: the recursion, and invariants that hold for every codec.
 
-The star and the epidemic graph are irregular, so models need the weights there; the
-epidemic one and the one-peer graph change.
+The star and the epidemic graph are irregular, so they need the push-sum weights. The
+epidemic and one-peer graphs are time-varying.
 """
 
 from typing import Any, get_args
@@ -34,7 +34,7 @@ def run(
     steps: int = STEPS,
     **settings: Any,
 ) -> list[Walk]:
-    """Walk from models that differ."""
+    """Run the algorithm from different initial models."""
 
     def work(fabric: Fabric) -> Walk:
         start = start_of(fabric.rank)
@@ -61,14 +61,14 @@ def test_models_follow_the_recursion(
         lazy = gamma * (edges.shares(phase) - np.eye(size))
         known[phase] += read(codec, x - known[phase], turn)
         x, w = x + lazy @ known[phase], w + lazy @ w
-        # rounding of a dozen steps on models of size one
+        # rounding error of a dozen steps on models of order one
         models = [each.models[step + 1] for each in walks]
         np.testing.assert_allclose(models, x / w[:, None], rtol=0, atol=1e-13)
 
 
 @every
 def test_both_ends_remember_the_same(world: Ranks, size: int, codec: Codec) -> None:
-    """So numerators add up to what gradients make of them, and weights to n."""
+    """So only gradients change the sum of the numerators, and weights sum to n."""
     walks = run(world, size, codec=codec, share=SHARE, graph="star")
     known = np.array([each.state.arrays["sent"] for each in walks])
     around = [each.state.arrays["sent around"] for each in walks]
@@ -86,12 +86,12 @@ def test_sent_whole_it_is_sgp(world: Ranks, size: int, graph: str) -> None:
     ours = run(world, size, codec="whole", graph=graph)
     theirs = run(world, size, "sgp", graph=graph)
     for one, other in zip(ours, theirs, strict=True):
-        # sums of differences instead of numerators: rounding
+        # rounding error from summing differences instead of numerators
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
 
 
 def ends(codec: str, graph: str, slope: Slope, steps: int) -> Array:
-    """Return where five workers are after so many steps, from models that differ."""
+    """Return five workers' models after `steps` steps from different initial models."""
     settings = {"codec": codec, "share": SHARE, "graph": graph}
     more: dict[str, Any] = {"compute": 0.0, "optimizer": OptimizerSpec(lr=0.05)}
 
@@ -116,7 +116,8 @@ def ends(codec: str, graph: str, slope: Slope, steps: int) -> Array:
 def test_models_meet_at_the_true_mean(codec: str, graph: str) -> None:
     mean = np.mean([start_of(rank) for rank in range(5)], axis=0)
     away = ends(codec, graph, flat, 800) - mean
-    # slowest where an element is sent in every third step that comes every 16th time
+    # slowest case: an edge is used every 16th step, and carries an element every third
+    # use
     assert np.abs(away).max() < 1e-3
 
 

@@ -1,4 +1,4 @@
-"""Promises about who sees which samples: shares, order, determinism."""
+"""Data sharding: partitioning, sample order and determinism."""
 
 from typing import Any
 

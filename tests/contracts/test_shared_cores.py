@@ -1,4 +1,4 @@
-"""Transfers that take computing time from the gradients of their node."""
+"""Core contention: transfers slow down gradient computation on their node."""
 
 import pytest
 
@@ -20,7 +20,7 @@ RATE = 8e6
 
 
 def gradients(transfer: float, share: float, per_node: int = 1) -> list[float]:
-    """Return what gradients of 1 s take on three nodes, while 0 sends to 1 so long."""
+    """Return the duration of 1 s gradients on three nodes while node 0 sends to 1."""
     trial = Trial(
         ranks=3 * per_node,
         algorithm=AlgorithmSpec("allreduce"),

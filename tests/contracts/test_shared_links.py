@@ -1,6 +1,6 @@
-"""Messages side by side on full links; tests/simgrid asks SimGrid for their times.
+"""Concurrent messages on shared links; tests/simgrid compares them with SimGrid.
 
-The expected times are those of fair parts, written out by hand.
+The expected times are derived analytically from fair bandwidth sharing.
 """
 
 from functools import partial
@@ -24,18 +24,18 @@ from dsgd_bench.spec.network import (
 from dsgd_bench.spec.trial import SlowLinksSpec
 
 LONG = 25_000
-"""Elements of a vector that takes 20 ms alone: a byte takes 100 ns."""
+"""Length of a vector that takes 20 ms without contention, at 100 ns per byte."""
 
 FAR = LinkSpec(rate=8e7)
 
 Message = tuple[int, int, float]
-"""From where, to where, and when it starts, in ms."""
+"""Source, destination and start time in ms."""
 
 
 def arrivals(
     *messages: Message, slow: SlowLinksSpec | None = None, **more: Any
 ) -> list[float]:
-    """Return when messages are there that all were asked for, in ms."""
+    """Return the arrival times in ms of messages whose receives are already posted."""
     spec = NetworkSpec(far=FAR, model="flows", **more)
     network = SharedInterconnect(spec, 4, slow=slow)
 
@@ -89,7 +89,7 @@ def test_cables_between_groups_are_shared_by_all_that_cross_them() -> None:
     full = TopologySpec("two-level", group=2, oversubscription=2.0)
     assert arrivals(*far_apart, topology=full) == pytest.approx([40, 40])
     assert arrivals((0, 1, 0), (2, 3, 0), topology=full) == pytest.approx([20, 20])
-    # all that goes to a node takes one of the two spines, and these go to both
+    # the destination node selects the spine, so these two use different spines
     tree = TopologySpec("fat-tree", group=2, spines=2)
     assert arrivals(*far_apart, topology=tree) == pytest.approx([20, 20])
 
@@ -141,7 +141,7 @@ def test_an_all_reduce_meets_other_traffic() -> None:
 
 @pytest.mark.parametrize("model", ["ports", "flows"])
 def test_an_all_reduce_is_on_its_way_while_ranks_compute(model: Any) -> None:
-    """It takes 20 ms from when the last rank is there, whatever they do meanwhile."""
+    """It ends 20 ms after the last rank enters, whatever the ranks do meanwhile."""
 
     def work(fabric: Fabric) -> float:
         fabric.pause(0.005 * fabric.rank)
@@ -155,7 +155,7 @@ def test_an_all_reduce_is_on_its_way_while_ranks_compute(model: Any) -> None:
 
 
 def all_reduce(size: int, algorithm: Any, *beside: Message, **more: Any) -> float:
-    """Return the ms of an all-reduce, beside messages that last longer."""
+    """Return the time in ms of an all-reduce that competes with longer messages."""
     spec = NetworkSpec(
         far=FAR, model="flows", allreduce=AllReduceSpec(algorithm), **more
     )
@@ -187,7 +187,7 @@ NARROW: dict[str, dict[str, Any]] = {
 def test_an_all_reduce_pays_what_its_messages_would(
     narrow: str, algorithm: str, size: int
 ) -> None:
-    """Else whatever slows down gossip alone would decide for AllReduce-SGD."""
+    """Otherwise costs charged only to gossip would unfairly favor AllReduce-SGD."""
     spec = NetworkSpec(far=FAR, model="flows", **NARROW[narrow])
     network, flows, now = SharedInterconnect(spec, size), Flows(), 0.0
     for sources, targets, share, times in ROUNDS[algorithm](size):
@@ -203,7 +203,7 @@ def test_an_all_reduce_pays_what_its_messages_would(
 
 
 def test_only_the_round_that_crosses_a_cable_shares_it() -> None:
-    """Two messages of the second round cross it, and a third one beside them."""
+    """Two messages of the second round cross the link, and a third one competes."""
     tree = TopologySpec("two-level", group=2, oversubscription=4.0)
     took = partial(all_reduce, 4, "recursive-doubling", topology=tree)
     assert took() == pytest.approx(20 + 2 * 40)
@@ -211,7 +211,7 @@ def test_only_the_round_that_crosses_a_cable_shares_it() -> None:
 
 
 def test_the_quickest_all_reduce_is_that_for_the_topology() -> None:
-    """A ring has one cable of each group; halving sends less out of the group."""
+    """A ring uses one link per group; recursive halving sends less between groups."""
     narrow = TopologySpec("dragonfly", group=4, oversubscription=12.0)
     took = {
         algorithm: all_reduce(16, algorithm, topology=narrow)

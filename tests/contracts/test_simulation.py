@@ -1,6 +1,6 @@
-"""Thousands of ranks in one process: what a simulated trial leaves, and what it needs.
+"""Simulation of thousands of ranks in one process: traces and resource use.
 
-The traces are read by all that reads measured ones.
+Simulated traces are read by the same code as measured ones.
 """
 
 import tracemalloc
@@ -104,9 +104,9 @@ def test_a_simulated_trial_is_valid_as_a_measured_one_is(
 
 
 def test_one_problem_for_all_ranks_computes_what_one_each_would(tmp_path: Path) -> None:
-    """A network of layers has workspaces, which ranks that take turns must not mix.
+    """Ranks share a neural network's workspaces and must not corrupt each other's.
 
-    In synchronous steps one rank with all samples learns the same.
+    With synchronous steps, a single rank with all samples gives the same result.
     """
     problem = ProblemSpec(
         "mlp",
@@ -189,7 +189,7 @@ def test_what_needs_more_memory_than_there_is_is_refused_with_the_figure(
         ("sgp", 200, BudgetSpec(steps=3)),
         ("allreduce-coded", 150, BudgetSpec(steps=1)),
         ("ssgd", 150, BudgetSpec(steps=6)),
-        ("asgd", 150, BudgetSpec(seconds=1.0)),  # the server's port is full
+        ("asgd", 150, BudgetSpec(seconds=1.0)),  # saturates the server's NIC
     ],
 )
 @pytest.mark.slow
@@ -197,7 +197,7 @@ def test_the_announced_memory_suffices_and_is_not_far_too_much(
     kind: str, ranks: int, budget: BudgetSpec, tmp_path: Path
 ) -> None:
     network = structs.replace(preset("ethernet-10"), wire_bytes=2_000_000)
-    simulate(tmp_path, trial(kind))  # what is loaded once does not count
+    simulate(tmp_path, trial(kind))  # exclude one-time imports and caches
     asked = trial(kind, ranks=ranks, budget=budget, network=network)
     problem = problems.make(asked.problem, asked.seed)
     together = Together(problem)
@@ -218,7 +218,7 @@ def test_the_announced_memory_suffices_and_is_not_far_too_much(
     finally:
         tracemalloc.stop()
     announced = ranks * plan.cost(asked).memory_per_rank
-    # about half is counted here: neither HDF5's memory nor what the allocator keeps
+    # tracemalloc sees about half: it misses HDF5's memory and allocator overhead
     assert taken < announced < 4 * taken
 
 
@@ -227,7 +227,7 @@ def test_a_hundred_thousand_ranks_without_models_are_announced_to_fit_16_gib() -
         "message", batch=1, settings={"dimension": 1, "samples": 10**5}
     )
     many = trial("allreduce", ranks=10**5, problem=message, budget=BudgetSpec(steps=20))
-    # such runs took 5 to 7 GiB, and a machine of 16 has about 12 to spare
+    # such runs took 5 to 7 GiB, and a 16 GiB machine has about 12 GiB available
     assert 7 < (plan.cost(many).memory or 0) / plan.GIB < 12
 
 

@@ -1,4 +1,4 @@
-"""Slowdowns: the same for every algorithm, and distributed as they say."""
+"""Injected slowdowns: identical for every algorithm, with the stated distributions."""
 
 import math
 
@@ -28,7 +28,7 @@ def test_a_slowdown_is_a_pure_function_of_seed_rank_and_step(
     forward = factors(spec)
     slowdown = Slowdown(spec, seed=1, rank=0)
     order = np.random.default_rng(0).permutation(STEPS)[:300]
-    for step in order:  # asked in any order, and twice
+    for step in order:  # query in arbitrary order, and twice
         assert slowdown.factor(int(step)) == forward[step]
         assert slowdown.factor(int(step)) == forward[step]
     assert (factors(spec, seed=2) != forward).any()
@@ -45,7 +45,7 @@ def test_only_the_chosen_ranks_are_slow(spec: SlowdownSpec) -> None:
         spec.kind, (2,), spec.factor, spec.probability, alpha=spec.alpha
     )
     assert (factors(chosen, rank=1) == 1.0).all()
-    # and they are as slow as if all were
+    # the selected ranks get the same factors as when all ranks are slowed
     np.testing.assert_array_equal(factors(chosen, rank=2), factors(spec, rank=2))
 
 

@@ -13,7 +13,7 @@ STEP = 0.003
 
 
 def recorded(capacity, steps, *, step=STEP, spent=0.0, loss=None, **settings):
-    """Return the snapshots of a run whose model is its step count, and its copies."""
+    """Record a run whose model is its step count; return snapshots and copy count."""
     snapshots = Snapshots(np.zeros(2), capacity, **settings)
     copies = 0
     for k in range(steps + 1):

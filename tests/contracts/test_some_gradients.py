@@ -1,4 +1,4 @@
-"""Servers that wait for some gradients: the first ones, or one of every worker."""
+"""Servers that wait for a subset of gradients: the first ones, or one per worker."""
 
 from itertools import combinations
 from typing import Any
@@ -17,7 +17,7 @@ LR = 0.1
 
 
 def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[Walk]:
-    """Run workers, the first of them slow, and their servers, which are the last."""
+    """Run the workers (the first is a straggler) and the servers (the last ranks)."""
     settings = {"servers": servers, **more.pop("settings", {})}
     more = {"compute": 0.01, "slowdown": SLOW, "steps": 24, **more}
 
@@ -28,7 +28,7 @@ def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[Walk
 
 
 def moves(server: Walk) -> NDArray[np.bool_]:
-    """Tell of every message that a server took whether the model moved."""
+    """Return, for each message that a server received, whether the model changed."""
     moved: NDArray[np.bool_] = np.abs(np.diff(server.models, axis=0)).max(axis=1) > 0
     return moved
 
@@ -43,7 +43,7 @@ def test_without_backup_workers_the_steps_are_those_of_ssgd(
     ours = run("ssgd-backup", workers, servers, settings={"backups": 0}, **more)
     theirs = run("ssgd", workers, servers, **more)
     for one, other in zip(ours[:workers], theirs[:workers], strict=True):
-        # gradients are added up in the order of arrival: rounding of nine steps
+        # gradients are added up in the order of arrival: rounding error of nine steps
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-13)
         assert not one.column("staleness").any()
 
@@ -53,7 +53,7 @@ def test_a_step_is_the_mean_of_the_first_gradients_each_of_another_worker(
     backups: int,
 ) -> None:
     *workers, server = run("ssgd-backup", settings={"backups": backups})
-    steps = np.flatnonzero(moves(server))[:10]  # all workers are still there
+    steps = np.flatnonzero(moves(server))[:10]  # no worker has finished yet
     assert len(steps) == 10
     for step in steps:
         before, after = server.models[step], server.models[step + 1]
@@ -95,7 +95,7 @@ def test_no_gradient_that_counts_is_stale(kind: str) -> None:
 
 
 def test_malenia_alone_finds_the_optimum_on_uneven_shards_and_speeds() -> None:
-    """sum_i g_i(x) = 0, of curvatures and centers that differ, and one slow worker."""
+    """Solve sum_i g_i(x) = 0 with different curvatures and centers, and a straggler."""
     curvatures = np.array([0.9, 0.3, 0.5, 0.7])
     centers = np.array([np.cos(np.arange(7) + rank) for rank in range(4)])
     optimum = curvatures @ centers / curvatures.sum()
@@ -109,7 +109,7 @@ def test_malenia_alone_finds_the_optimum_on_uneven_shards_and_speeds() -> None:
         )[-1]
         return float(np.abs(server.final - optimum).max())
 
-    # 50 gradients of the slow worker, and so as many steps: 0.52**50 of the start
+    # 50 straggler gradients give 50 updates, leaving 0.52**50 of the error
     assert away("malenia") < 1e-13
     assert away("rennala") > 0.05
     assert away("ssgd-backup") > 0.05

@@ -1,13 +1,13 @@
 """Linear speedup and the 1 / sqrt(n K) law, on a quadratic whose errors are known.
 
-With curvature 1 everywhere and a new sample for every gradient the average model x of n
-workers goes x <- x - lr (x - c), c the mean of n of the centers. So with q = (1 - lr)^2
-its excess loss after k steps is, on average over the samples,
+With unit curvature and a fresh sample for every gradient, the average model x of n
+workers follows x <- x - lr (x - c), where c is the mean of n sampled centers. With q =
+(1 - lr)^2, its expected excess loss after k steps is
 
     e_k = q^k e_0 + (lr^2 / n) f* (1 - q^k) / (1 - q)
 
-on any graph that conserves the mean: what the workers disagree on cancels in the mean
-of their gradients, which are linear in the models.
+This holds on any graph that conserves the mean: gradients are linear in the models, so
+the workers' disagreement cancels in the mean gradient.
 """
 
 from itertools import pairwise
@@ -49,7 +49,7 @@ BOWL = ProblemSpec(
 def scaled(
     kind: str, workers: int, gradients: int, lr: float | None = None, **settings: str
 ) -> Trial:
-    """Return a trial with lr = C sqrt(n / K), or another."""
+    """Return a trial whose learning rate defaults to C sqrt(n / K)."""
     steps = gradients // workers
     return trial(
         kind,
@@ -63,7 +63,7 @@ def scaled(
 
 
 def expected(trace: Trace) -> float:
-    """Return the excess loss that theory has for the average model, over the run."""
+    """Return the theoretical excess loss of the average model over the run."""
     n, lr = trace.trial.ranks, trace.trial.optimizer.lr
     steps = trace.trial.budget.steps or 0
     q = (1 - lr) ** 2
@@ -76,7 +76,7 @@ def expected(trace: Trace) -> float:
 
 @pytest.fixture(scope="module")
 def allreduce(tmp_path_factory: pytest.TempPathFactory) -> dict[Any, Trace]:
-    """Traces of AllReduce-SGD by workers and gradients."""
+    """Return AllReduce-SGD traces, keyed by the numbers of workers and gradients."""
     keys = [(n, gradients) for n in (1, 4, 16) for gradients in GRADIENTS]
     trials = [scaled("allreduce", *key) for key in keys]
     folder = tmp_path_factory.mktemp("allreduce")
@@ -158,7 +158,7 @@ def test_the_average_model_of_a_quadratic_does_not_feel_the_graph(
 def test_own_models_of_dpsgd_are_off_by_what_the_graph_lets_through(
     tmp_path: Path,
 ) -> None:
-    """Along an eigenvector of W, v, what is left is a walk with factor v - lr."""
+    """Along an eigenvector of W with eigenvalue v, the error decays by v - lr."""
     (trace,) = simulate(tmp_path, scaled("dpsgd", 16, 1024, graph="ring"))
     row, lr, n = summarize(trace), trace.trial.optimizer.lr, 16
     weights = graphs.make("ring", n).weights()

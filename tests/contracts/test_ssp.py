@@ -1,4 +1,4 @@
-"""SSP: workers may be some steps ahead of the slowest, and no more."""
+"""Stale synchronous parallel (SSP): a bounded lead over the slowest worker."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ SLOW = SlowdownSpec("constant", ranks=(0,), factor=5.0)
 
 
 def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[Walk]:
-    """Run workers, and their servers, which are the last; return what workers saw."""
+    """Run the workers and the servers (the last ranks); return the workers' results."""
     settings = {"servers": servers, **more.pop("settings", {})}
 
     def work(fabric: Fabric) -> Walk:
@@ -31,13 +31,13 @@ def test_without_slack_the_steps_are_those_of_ssgd(workers: int, servers: int) -
     ours = run("ssp", workers, servers, settings={"slack": 0}, **more)
     theirs = run("ssgd", workers, servers, **more)
     for one, other in zip(ours, theirs, strict=True):
-        # gradients move the model one after the other: rounding of nine steps
+        # gradients are applied sequentially: rounding error of nine steps
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-13)
 
 
 @pytest.mark.parametrize("slack", [0, 1, 2, 5])
 def test_no_worker_is_further_ahead_than_its_slack(slack: int) -> None:
-    """Before it begins step k, every other one has taken k - s gradients."""
+    """Before a worker starts step k, every other one has computed k - s gradients."""
     budget = BudgetSpec(seconds=1.0)
     workers = run("ssp", settings={"slack": slack}, slowdown=SLOW, budget=budget)
     begun = [w.column("start") for w in workers]
@@ -70,7 +70,7 @@ def test_short_delays_are_absorbed_and_lasting_ones_are_not() -> None:
 
 
 def test_a_slow_worker_counts_like_any_other_in_the_long_run() -> None:
-    """On f_i(x) = 1/4 ||x - c_i||^2, where `asgd` is drawn to the centers of others."""
+    """On f_i(x) = 1/4 ||x - c_i||^2, `asgd` is biased toward the fast workers' c_i."""
     mean = np.mean([np.cos(np.arange(DIMENSION) + rank) for rank in range(4)], axis=0)
 
     def away(kind: str) -> float:
@@ -79,4 +79,4 @@ def test_a_slow_worker_counts_like_any_other_in_the_long_run() -> None:
         return float(np.abs(worker.final - mean).max())
 
     assert away("asgd") > 0.2
-    assert away("ssp") < 0.05  # 40 steps leave 0.9**40 = 0.015 of the start
+    assert away("ssp") < 0.05  # 40 steps leave 0.9**40 = 0.015 of the initial error

@@ -1,4 +1,4 @@
-"""Random streams: the same address gives the same numbers, another one others."""
+"""Random streams: equal keys give equal numbers, different keys independent ones."""
 
 from itertools import combinations
 
@@ -30,7 +30,6 @@ def test_other_addresses_give_other_numbers() -> None:
 
 
 def test_neighboring_steps_do_not_overlap() -> None:
-    """The stream of one step does not run into that of the next one."""
     first, second = generator(0, "a", 0, 0), generator(0, "a", 0, 1)
     assert not np.isin(second.random(1000), first.random(100_000)).any()
 

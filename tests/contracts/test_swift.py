@@ -1,4 +1,4 @@
-"""SWIFT: D-PSGD in lock step, SGD alone, and the age of every model that it mixes."""
+"""SWIFT: reduction to D-PSGD in lockstep and to SGD on one worker; model ages."""
 
 from typing import Any
 
@@ -18,7 +18,7 @@ LR = 0.1
 
 
 def in_lock_step(size: int, steps: int, **settings: Any) -> list[Walk]:
-    """Gradients of 3 ms, messages of microseconds: all of a step have arrived."""
+    """Run with 3 ms gradients and microsecond messages, which arrive within a step."""
 
     def work(fabric: Fabric) -> Walk:
         start, given = start_of(fabric.rank), {"send_first": True, **settings}
@@ -37,7 +37,7 @@ def test_in_lock_step_it_is_the_paper_form_of_dpsgd(size: int, graph: str) -> No
     for k in range(6):
         x = w @ x - LR * np.array([bowl(rank, k, x[rank]) for rank in range(size)])
         for rank, walked in enumerate(walks):
-            # sums in another order: rounding of six steps
+            # sums in a different order: rounding error of six steps
             np.testing.assert_allclose(
                 walked.models[k + 1], x[rank], rtol=0, atol=1e-14
             )
@@ -111,7 +111,7 @@ def test_every_c_s_th_step_mixes_and_the_others_are_plain() -> None:
                 walked.models[k + 1], x[rank], rtol=0, atol=1e-14
             )
     for walked in walks:
-        # a model is sent in every step; notes are made where models are averaged
+        # a model is sent in every step; ages are recorded only in steps that average
         np.testing.assert_array_equal(walked.column("messages_out"), 2.0)
         noted = np.isfinite(walked.column("staleness"))
         assert noted.tolist() == [k in (2, 5) for k in range(7)]
@@ -122,7 +122,7 @@ def test_a_worker_without_neighbors_runs_sgd(world: Ranks) -> None:
     x = start_of(0)
     for k in range(6):
         x = x - LR * bowl(0, k, x)
-        # 1 x is x; the step may round in another order
+        # 1 x is x; the step may round in a different order
         np.testing.assert_allclose(walked.models[k + 1], x, rtol=0, atol=1e-15)
     assert np.isnan(walked.column("staleness")).all()
 
@@ -131,10 +131,10 @@ def test_a_worker_without_neighbors_runs_sgd(world: Ranks) -> None:
 
 
 def test_stamps_give_the_age_of_the_models_averaged() -> None:
-    """A message takes 9 ms, a gradient 2 ms: payload, stamp and version, 3 ms each.
+    """A gradient takes 2 ms, and a message 9 ms: 3 ms each for data, stamp, version.
 
-    So a model of step k is there in step k + 4, and three of four are left out, since
-    the one before is still under way.
+    So the model of step k arrives in step k + 4, and most models are skipped because
+    the previous one is still in flight.
     """
 
     def work(fabric: Fabric) -> Walk:
@@ -142,7 +142,7 @@ def test_stamps_give_the_age_of_the_models_averaged() -> None:
         return walk(fabric, "swift", steps=13, compute=2e-3, settings=settings)
 
     for walked in World(2, Network(latency=3e-3)).run(work):
-        # in lock step, of models sent in steps 0, 5, 10: there 9 ms later
+        # in lockstep, models are sent in steps 0, 5 and 10, and arrive 9 ms later
         age = walked.column("age")
         assert age[0] == 0.0  # the initial model
         stamps = np.arange(13) - age
@@ -167,15 +167,15 @@ def test_a_slow_worker_slows_nobody_and_its_models_are_old(world: Ranks) -> None
         if world.kind == "virtual":
             np.testing.assert_allclose(walked.column("duration"), 3e-3, rtol=0.01)
     if world.kind == "virtual":
-        # the slow one has taken a sixth of the steps of its neighbors
+        # the straggler has taken a sixth as many steps as its neighbors
         assert max(w.column("staleness").max() for w in others) >= 20
-        # for itself, the neighbors' models come from later steps
+        # from the straggler's view, its neighbors' models come from later steps
         assert slow.column("age").min() < 0
         assert (slow.column("staleness") == 0).all()
 
 
 def test_models_of_later_steps_are_whole(world: Ranks, size: int) -> None:
-    """All models are constant vectors, so every mixture of whole ones is one."""
+    """All models are constant vectors, so any average of intact models is constant."""
 
     def work(fabric: Fabric) -> Walk:
         start = np.full(9, float(fabric.rank))
@@ -204,7 +204,7 @@ def test_a_directed_graph_is_refused_by_name(graph: str) -> None:
 def test_the_mean_model_is_not_conserved_and_workers_still_agree(
     world: Ranks, size: int
 ) -> None:
-    """Without gradients the models meet, somewhere between where they began."""
+    """Without gradients, the models converge to a point between the initial models."""
 
     def work(fabric: Fabric) -> Array:
         start = start_of(fabric.rank)

@@ -1,4 +1,4 @@
-"""Threads that share the work of a layer: what they compute is what one computes."""
+"""Multithreaded layers compute the same results as single-threaded ones."""
 
 import threading
 import tracemalloc
@@ -18,7 +18,7 @@ Threads = Callable[[int], None]
 
 @pytest.fixture
 def threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[Threads]:
-    """Let what is built from now on have so many threads."""
+    """Set the number of threads for problems that are built afterwards."""
 
     def take(count: int) -> None:
         monkeypatch.setenv("OMP_NUM_THREADS", str(count))
@@ -33,7 +33,7 @@ def gradient(build: Any, batch: int, dtype: str) -> tuple[float, np.ndarray]:
     x = problem.initial()
     x += 0.05 * np.random.default_rng(0).standard_normal(x.size).astype(x.dtype)
     g = np.empty_like(x)
-    problem.gradient(x, np.arange(batch) + 1, g)  # whose remains change nothing
+    problem.gradient(x, np.arange(batch) + 1, g)  # leftover state must not matter
     return problem.gradient(x, np.arange(batch), g), g
 
 

@@ -1,4 +1,4 @@
-"""Time to target against a brute-force reading of every model that was ever yielded."""
+"""Time to target, compared with a brute-force evaluation of every yielded model."""
 
 from itertools import groupby
 

@@ -1,4 +1,4 @@
-"""Networks on pictures against PyTorch, where that is installed."""
+"""Gradients of the image networks, compared with PyTorch if it is installed."""
 
 from typing import Any
 
@@ -16,7 +16,7 @@ functional = torch.nn.functional
 
 
 class Weights:
-    """The flat model as PyTorch's tensors, layer by layer in its order."""
+    """The flat model as PyTorch tensors, in layer order."""
 
     def __init__(self, x: np.ndarray) -> None:
         self.x = torch.tensor(x, requires_grad=True)
@@ -146,11 +146,11 @@ def test_gradients_in_double_precision_are_pytorchs(
 def test_gradients_in_single_precision_are_pytorchs(
     build: Any, settings: dict[str, Any], model: Any, shape: Any
 ) -> None:
-    """Rounding moves some values across the kink of a ReLU, in either program.
+    """Rounding moves some values across the kink of a ReLU, in either implementation.
 
-    That changes the gradient of that batch by up to a percent: PyTorch in single and in
-    double precision differ as much. Among five batches some have no such value, and a
-    mistake would show in all of them.
+    That changes the batch's gradient by up to 1 %, as much as PyTorch differs between
+    single and double precision. Some of the five batches have no such value, whereas a
+    bug would affect all of them.
     """
     found = sorted(errors(build, settings, model, shape, "float32", 4))
     assert found[0] < 1e-4

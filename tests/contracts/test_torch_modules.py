@@ -1,4 +1,4 @@
-"""Promises of a problem that is a PyTorch module, beyond those of every problem."""
+"""Problems defined by a PyTorch module: behavior beyond the general contracts."""
 
 import os
 import subprocess
@@ -133,7 +133,7 @@ def modules(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 @pytest.fixture
 def problem(modules: str) -> Any:
-    """Return a function that makes the problem of one module in the file above."""
+    """Return a function that builds a problem from a module in the source above."""
     pytest.importorskip("torch", reason=WHY)
 
     def build(name: str, dtype: str = "float64", seed: int = 3, **more: Any) -> Any:
@@ -151,7 +151,7 @@ def test_the_gradient_is_the_slope_of_the_loss(problem: Any) -> None:
     g, unused = np.full_like(x, np.nan), np.empty_like(x)
     smooth.gradient(x, batch, g)
     slope = np.empty_like(x)
-    h = 1e-5  # its square and the rounding of the loss over h are both about 1e-11
+    h = 1e-5  # h^2 and the loss's rounding error divided by h are both about 1e-11
     for d in range(smooth.dimension):
         forward, backward = x.copy(), x.copy()
         forward[d] += h
@@ -168,7 +168,7 @@ def test_the_gradient_is_the_slope_of_the_loss(problem: Any) -> None:
 def test_the_module_mlp_is_the_problem_mlp(
     problem: Any, dtype: str, tolerance: float
 ) -> None:
-    """Two implementations that share nothing agree to what rounding leaves."""
+    """Two independent implementations agree up to rounding error."""
     theirs = problem("mlp", dtype)
     ours = MLP(**SMALL, hidden=(64,), regularization=0.0, seed=3, dtype=dtype)
     x = theirs.initial()
@@ -185,7 +185,7 @@ def test_the_module_mlp_is_the_problem_mlp(
 
 
 def in_order_of_ours(x: Any) -> Any:
-    """Return the vector of the module mlp with its matrices turned, as (in, out)."""
+    """Return the PyTorch MLP's vector with its matrices transposed to (in, out)."""
     parts, start = [], 0
     for n, m in ((12, 64), (64, 4)):
         parts.append(x[start : start + n * m].reshape(m, n).T.ravel())
@@ -207,14 +207,14 @@ def test_parameters_and_gradients_are_the_flat_vectors_themselves(problem: Any) 
             assert tensor.data_ptr() == vector[part].ctypes.data
         start = part.stop
     assert start == mlp.dimension
-    x += 1  # what NumPy writes, torch sees, and the other way round
+    x += 1  # NumPy and torch share the memory
     assert np.array_equal(trained[0].detach().numpy().ravel(), x[: trained[0].numel()])
     trained[0].grad.fill_(7.0)
     assert np.all(g[: trained[0].numel()] == 7.0)
 
 
 def test_any_of_several_vectors_may_take_turns(problem: Any) -> None:
-    """More of them than views are kept: what is let go is made again."""
+    """Use more vectors than the view cache holds, so evicted views are rebuilt."""
     mlp = problem("mlp")
     batch = np.arange(5)
     models = [mlp.initial() + k for k in range(12)]
@@ -244,7 +244,7 @@ def test_shared_parameters_count_once_and_frozen_ones_not_at_all(problem: Any) -
     g = np.full(tied.dimension, np.nan)
     parts: list[slice] = []
     tied.gradient(tied.initial(), np.arange(5), g, ready=parts.append)
-    unused = slice(0, 3)  # torch names a module's own parameters before its layers'
+    unused = slice(0, 3)  # torch lists a module's own parameters before its layers'
     assert np.all(g[unused] == 0)
     assert np.all(np.isfinite(g))
     assert np.any(g[3:] != 0)
@@ -287,7 +287,7 @@ def test_a_module_that_draws_draws_the_same_for_the_same_batch(problem: Any) -> 
 
 
 def test_a_judgment_does_not_depend_on_what_was_trained_before(problem: Any) -> None:
-    """Running statistics are estimated anew from the model that is evaluated."""
+    """Running statistics are re-estimated for the model being evaluated."""
     normed, fresh = problem("normed"), problem("normed")
     x = normed.initial() + 0.3
     g = np.empty_like(x)
@@ -295,8 +295,8 @@ def test_a_judgment_does_not_depend_on_what_was_trained_before(problem: Any) -> 
         normed.gradient(normed.initial() * k, np.arange(20), g)
     used, unused = normed.evaluate([x])[0], fresh.evaluate([x])[0]
     assert (used.loss, used.accuracy) == (unused.loss, unused.accuracy)
-    # 60 samples are one chunk, so judging sees the batch that training would see; a
-    # chunk's variance is estimated with n - 1 where training divides by n
+    # 60 samples are one chunk, so evaluation sees the same batch as training; a chunk's
+    # variance divides by n - 1, whereas training divides by n
     whole = normed.gradient(x, np.arange(60), g)
     assert used.loss == pytest.approx(whole, rel=0.05)
 
@@ -309,9 +309,12 @@ def test_the_first_model_is_drawn_from_the_seed(problem: Any, name: str) -> None
 
 
 def test_resnet20_has_the_parameters_of_its_paper(problem: Any) -> None:
-    """0.27 million (He et al. 2016, table 6), at 32 x 32 x 3 and ten classes:
-    convolutions 432 + 3 * 2 * (2304 + 9216 + 36864) less the halved first ones,
-    batch norms 2 * (7 * 16 + 6 * 32 + 6 * 64), and the last layer 650."""
+    """ResNet-20 has 0.27 million parameters (He et al. 2016, table 6).
+
+    For 32 x 32 x 3 inputs and ten classes, convolutions have 432 + 3 * 2 * (2304 + 9216
+    + 36864), less half of the first convolution of each wider stage; batch norms have 2
+    * (7 * 16 + 6 * 32 + 6 * 64), and the last layer has 650.
+    """
     resnet = problem("resnet20", shape=(3, 32, 32), features=3072, classes=10)
     convolutions = 432 + 6 * 2304 + (4608 + 5 * 9216) + (18432 + 5 * 36864)
     assert resnet.dimension == convolutions + 2 * (7 * 16 + 6 * 32 + 6 * 64) + 650

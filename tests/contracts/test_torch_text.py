@@ -1,4 +1,4 @@
-"""A PyTorch module that predicts text: the formula, causality, refusals."""
+"""PyTorch language models: the loss formula, causality and invalid input."""
 
 from pathlib import Path
 from typing import Any
@@ -39,7 +39,7 @@ class OneGuess(Pairs):
 
 @pytest.fixture
 def problem(tmp_path: Path) -> Any:
-    """Return a function that makes the problem of a module above, or of a path."""
+    """Return a function that builds a problem from a module above, or from a path."""
     why = "PyTorch is an extra of its own, [torch], and not installed here"
     pytest.importorskip("torch", reason=why)
     (tmp_path / "modules.py").write_text(MODULES)
@@ -86,7 +86,7 @@ def test_shards_are_by_chapter(problem: Any) -> None:
 
 
 def test_the_example_sees_nothing_of_what_it_predicts(problem: Any) -> None:
-    """And starts as one that knows nothing: all symbols are about equally likely."""
+    """Also check that the initial model predicts all symbols about equally."""
     import torch
 
     language = problem(f"{LANGUAGE}:Language")

@@ -1,4 +1,4 @@
-"""DSGT and quasi-global momentum: their recursions, and where they stand still."""
+"""DSGT and quasi-global momentum: their recursions and fixed points."""
 
 from typing import Any
 
@@ -34,7 +34,7 @@ def run(world: Ranks, size: int, kind: str, **settings: Any) -> tuple[Array, Arr
 def test_trackers_follow_the_matrix_recursion(
     world: Ranks, size: int, graph: str
 ) -> None:
-    """Y <- W Y + G - the last G, X <- W (X - lr Y); the sum of Y is that of G."""
+    """Y <- W Y + G - G_previous, X <- W (X - lr Y); Y and G have the same sum."""
     models, gradients = run(world, size, "dsgt", graph=graph)
     near = graphs.make(graph, size)
     x, y, last = models[0], np.zeros_like(models[0]), np.zeros_like(models[0])
@@ -42,7 +42,7 @@ def test_trackers_follow_the_matrix_recursion(
         y, last = y + g - last, g
         np.testing.assert_allclose(y.sum(axis=0), g.sum(axis=0), rtol=0, atol=1e-13)
         x, y = near.weights(step) @ (x - LR * y), near.weights(step) @ y
-        # rounding of a dozen steps on models of size one
+        # rounding error of a dozen steps on models of order one
         np.testing.assert_allclose(models[step + 1], x, rtol=0, atol=1e-13)
 
 
@@ -57,7 +57,7 @@ def test_quasi_global_momentum_follows_its_recursion(
     for step, g in enumerate(gradients):
         after = near.weights(step) @ (x - LR * (g + mu * m))
         x, m = after, mu * m + (1 - mu) * (x - after) / LR
-        # rounding, divided by the rate in every step
+        # rounding error, which each step divides by the learning rate
         np.testing.assert_allclose(models[step + 1], x, rtol=0, atol=1e-12)
 
 
@@ -96,7 +96,7 @@ def test_without_momentum_it_is_adapt_then_combine(world: Ranks, size: int) -> N
 
 
 def final(kind: str, size: int = 5) -> tuple[Array, Array]:
-    """Return the last models on bowls of uneven curvatures, and their optimum."""
+    """Return the final models and the optimum, on quadratics of unequal curvature."""
     curvatures = np.linspace(0.3, 0.9, size)
     centers = np.array([np.cos(np.arange(7) + rank) for rank in range(size)])
 
@@ -113,7 +113,7 @@ def final(kind: str, size: int = 5) -> tuple[Array, Array]:
 
 @pytest.mark.slow
 def test_tracking_reaches_the_optimum_where_dpsgd_stays_away_by_the_rate() -> None:
-    """D-PSGD rests where sum_i g_i(x_i) = 0, each x_i drawn to its own shard."""
+    """D-PSGD settles at sum_i g_i(x_i) = 0, with each x_i biased toward its shard."""
     tracked, optimum = final("dsgt")
     assert np.abs(tracked - optimum).max() < 1e-12
     followed, _ = final("dpsgd-atc")

@@ -1,4 +1,4 @@
-"""The language model: its formula, slopes, text, refusals, and that it uses context."""
+"""The transformer language model: formula, gradients, text input and use of context."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,7 +12,7 @@ from dsgd_bench.problems import Batches, text
 from dsgd_bench.problems.transformer import Transformer
 
 FIBONACCI = "11230331404432022410" * 100
-"""Each digit is the sum of the two before, modulo 5: one is not enough."""
+"""Each digit is the sum of the previous two modulo 5, so prediction needs both."""
 
 SMALL: dict[str, Any] = {"length": 6, "width": 4, "heads": 2, "dtype": "float64"}
 
@@ -30,7 +30,7 @@ def disturbed(problem: Transformer) -> np.ndarray:
 
 
 def formula(x: np.ndarray, excerpt: np.ndarray, width: int, heads: int) -> np.ndarray:
-    """Return the scores behind each of five symbols, position by position."""
+    """Return the logits after each of five symbols, computed position by position."""
     at = 0
 
     def weights(*shape: int) -> np.ndarray:
@@ -105,7 +105,7 @@ def test_parts_are_ready_from_the_end_to_the_start(file: str) -> None:
         parts.append(part)
 
     assert problem.gradient(x, np.arange(8), g, ready) == loss
-    assert len(parts) == 1 + 4 * 2 + 1  # embedding, four matrices a layer, scores
+    assert len(parts) == 1 + 4 * 2 + 1  # embedding, four matrices per layer, logits
     ends = [problem.dimension, *(part.start for part in parts)]
     assert [part.stop for part in parts] == ends[:-1]
     assert ends[-1] == 0
@@ -121,7 +121,7 @@ def test_it_learns_what_only_the_byte_before_the_last_tells(file: str) -> None:
         mean += 0.1 * (g - mean)
         square += 0.01 * (g * g - square)
         x -= 0.01 * mean / (1 - 0.9**step) / np.sqrt(square / (1 - 0.99**step) + 1e-12)
-    # The first byte of ten has none before it. By the last alone, 2 of 5 are guessed.
+    # The first of ten bytes has no context. The last byte alone predicts 2 of 5.
     assert problem.evaluate([x])[0].accuracy >= 0.9
 
 
@@ -146,7 +146,7 @@ def test_excerpts_are_the_text_and_its_end_is_held_out(tmp_path: Path) -> None:
     content = np.frombuffer(path.read_bytes(), np.uint8)
     data = text.load(str(path), 8)
     names = np.unique(content)
-    assert data.classes == len(names) == 8  # two letters of two bytes, the first alike
+    assert data.classes == len(names) == 8  # two 2-byte letters share their first byte
     inputs = np.concatenate([data.inputs, data.held_inputs]).ravel().astype(int)
     labels = np.concatenate([data.labels, data.held_labels]).ravel().astype(int)
     np.testing.assert_array_equal(names[inputs], content[: len(inputs)])
@@ -163,7 +163,7 @@ def test_uneven_shards_are_chapters_of_the_text() -> None:
     labels = cast(np.ndarray, problem.labels)
     assert np.bincount(labels).min() >= problem.samples // 10
     seen = [labels[[batches.indices(step) for step in range(50)]] for batches in shards]
-    # With so small an alpha, nearly all of a chapter is on one rank.
+    # With such a small alpha, nearly all of a chapter is on one rank.
     assert sum(len(np.unique(chapters)) for chapters in seen) < 20
 
 

@@ -1,4 +1,4 @@
-"""The virtual fabric is strict: what MPI forbids and forgives, it refuses by name."""
+"""The strict simulated fabric reports misuse that MPI forbids but tolerates."""
 
 from collections.abc import Callable
 from typing import Any
@@ -39,7 +39,7 @@ def test_unequal_collectives_are_named_with_their_ranks() -> None:
 
 
 def test_what_all_agree_on_is_computed_once() -> None:
-    """With n ranks in a process, n looks at n values would take n times as long."""
+    """With n ranks in one process, reducing on each rank would take n times as long."""
     seen: list[list[int]] = []
 
     def largest(values: list[int]) -> int:
@@ -96,7 +96,7 @@ def test_a_window_that_only_some_ranks_free_is_a_deadlock() -> None:
 
 
 def with_window(use: Callable[[VirtualFabric, Any], None]) -> Work:
-    """Open a window on every rank, let rank 1 `use` it, and free it."""
+    """Open a window on every rank, call `use` on rank 1, and free the window."""
 
     def work(fabric: VirtualFabric) -> None:
         window = fabric.vectors(4, np.zeros(0))
@@ -217,7 +217,7 @@ def test_transfers_in_pieces_are_torn_where_nothing_protects_them() -> None:
     assert not World(2, Network(pieces=1)).run(work)[0]
 
 
-# --- waiting forever
+# --- deadlock and livelock
 
 
 def test_who_is_alone_may_compute_for_long() -> None:
@@ -244,7 +244,7 @@ def test_a_lock_that_is_never_released_is_a_spin_forever() -> None:
 
 
 def test_waiting_long_for_a_slow_network_is_no_spin() -> None:
-    """Rank 0 tries its own lock ten thousand times a second, for many seconds."""
+    """Rank 0 polls its own lock 10,000 times per second, for many seconds."""
 
     def work(fabric: VirtualFabric) -> float:
         x = np.full(2, float(fabric.rank))
@@ -306,7 +306,7 @@ def test_one_seed_is_one_schedule_and_others_differ() -> None:
     assert len({tuple(order_of_arrival(seed)) for seed in range(10)}) > 5
 
 
-# --- prices
+# --- cost model
 
 
 NETWORK: dict[str, Any] = {"latency": 1e-3, "bandwidth": 1e6}
@@ -327,7 +327,7 @@ def test_a_transfer_takes_latency_and_size_over_bandwidth(
                 getattr(window, kind)(target, part, out=values)
             else:
                 getattr(window, kind)(values, target, part)
-            assert fabric.now() == started  # it only starts
+            assert fabric.now() == started  # the call is nonblocking
             window.flush(target)
             times.append(fabric.now() - started)
         window.free()

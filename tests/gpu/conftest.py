@@ -1,4 +1,4 @@
-"""The command line, in a temporary folder, for tests that compute on a GPU."""
+"""Fixtures that run the command line in a temporary directory, for GPU tests."""
 
 import os
 import subprocess
@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-# as `dsgd_bench.arrays.cuda` has it; here a test may import CuPy first
+# same setting as in `dsgd_bench.arrays.cuda`; a test may import CuPy before that
 os.environ.setdefault("CUPY_CUDA_PER_THREAD_DEFAULT_STREAM", "1")
 
-SECONDS = 150  # far more than any command here takes; a hang ends the test
+SECONDS = 150  # a timeout for hangs; far longer than any command here takes
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""What only a GPU shows: memory, streams and launches. Results: tests/kernels."""
+"""GPU memory, streams and launches. Kernel results are tested in tests/kernels."""
 
 import os
 import threading
@@ -47,7 +47,7 @@ def test_steps_on_a_gpu_are_those_on_the_host_bit_for_bit(device, spec):
 
 def test_a_norm_on_a_gpu_is_that_on_the_host(device):
     g = np.random.default_rng(0).standard_normal(100_001).astype(np.float32)
-    # the squares are added up in another order
+    # the squares are added up in a different order
     assert updates.norm(device.put(g)) == pytest.approx(updates.norm(g), rel=1e-5)
 
 
@@ -93,7 +93,7 @@ def test_layers_allocate_nothing_once_a_batch_size_was_met(device, cuda, precisi
     if precision != "float32" and int(cuda.cupy.cuda.Device().compute_capability) < 80:
         pytest.skip(f"this GPU has no {precision}")
     random = np.random.default_rng(0)
-    batch, n, m = 3000, 30, 20  # enough rows for a sum in parts
+    batch, n, m = 3000, 30, 20  # enough rows for a multi-part reduction
     rows = device.put(random.random((500, n)).astype(np.float32))
     where = random.integers(500, size=batch)
     indices, labels = device.put(where), device.put(where % m)
@@ -118,7 +118,7 @@ def test_layers_allocate_nothing_once_a_batch_size_was_met(device, cuda, precisi
     step()
     with cuda.Allocations() as made:
         step()
-    # CuPy makes one array of its own for the number that is read
+    # CuPy allocates one array for the scalar result
     assert made.peak <= 512
 
 
@@ -128,7 +128,7 @@ def test_what_is_loaded_may_change_at_once(device):
     for k in range(20):
         values[:] = k
         arrays.load(values, out)
-        values[:] = -1  # while the copy, and the earlier ones, may be under way
+        values[:] = -1  # this copy and earlier ones may still be in flight
         sums[k] = out.sum()
     np.testing.assert_array_equal(arrays.host(sums), 200_000.0 * np.arange(20))
 
@@ -146,7 +146,7 @@ def test_threads_that_accumulate_lose_nothing(device):
     one, rounds = Scratch(y), 200
 
     def add():
-        device.__class__(0)  # a thread chooses its device itself
+        device.__class__(0)  # each thread selects its own device
         for _ in range(rounds):
             updates.accumulate(1.0, ones, y, one)
         device.finish()
@@ -171,7 +171,7 @@ def test_a_launch_takes_little_of_pythons_time(device):
             optimizer.update(x, g)
         best = min(best, (time.perf_counter() - started) / launches)
         device.finish()
-    assert best < 20e-6  # seconds; 10 are aimed at, and this host may be slow
+    assert best < 20e-6  # seconds; the target is 10 us, but this host may be slow
 
 
 def test_compiled_kernels_are_kept_on_this_host(cuda):
@@ -184,7 +184,7 @@ def test_all_is_compiled_before_the_clock_starts(cuda):
     cuda.compile_all()
     started = time.perf_counter()
     cuda.compile_all()
-    assert time.perf_counter() - started < 0.1  # seconds; compiling takes some
+    assert time.perf_counter() - started < 0.1  # compiling would take seconds
 
 
 def test_the_gpu_says_what_it_is(cuda):

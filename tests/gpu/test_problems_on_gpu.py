@@ -1,4 +1,4 @@
-"""Problems on a GPU: gradients as on the host, without allocation, and recorded."""
+"""Problems on a GPU: agreement with the host, no allocations, and CUDA graphs."""
 
 from typing import Any
 
@@ -29,7 +29,7 @@ RECORDED = [
 ]
 
 TOLERANCES = {"float64": 1e-10, "float32": 1e-4}
-"""Relative, of the whole gradient."""
+"""Relative tolerances for the whole gradient."""
 
 BATCHES = (7, 32)
 
@@ -72,9 +72,9 @@ def test_the_gradient_is_that_of_the_host(device, kind, dtype):
             loss_there = there.gradient(x_there, indices, found)
             assert loss_there == pytest.approx(loss, rel=TOLERANCES[dtype])
             errors.append(error(arrays.host(found), g))
-        # In single precision rounding may move a value across the kink of a ReLU or
-        # from one largest pixel to another, which changes one batch's gradient a bit;
-        # a mistake would show in every batch.
+        # In single precision, rounding may move a value across the kink of a ReLU or
+        # change the pixel that max pooling selects. That changes one batch's gradient
+        # slightly, whereas a bug would affect every batch.
         assert min(errors) < TOLERANCES[dtype]
         assert max(errors) < (1e-10 if dtype == "float64" else 0.05)
 

@@ -36,7 +36,7 @@ Command = Callable[..., CompletedProcess[str]]
 
 
 def curves(folder: Path) -> Curves:
-    """Return the losses at all moments by algorithm and device."""
+    """Return the losses at all evaluation points, by algorithm and device."""
     found: Curves = {}
     for path in sorted(folder.glob("*/trace.h5")):
         run = trace.open_trace(path)
@@ -49,8 +49,8 @@ def curves(folder: Path) -> Curves:
 @pytest.mark.parametrize(
     ("kind", "dtype", "tolerance"),
     [
-        # 30 steps of a smooth map carry rounding errors of 1e-16, or 6e-8, times the
-        # length of the longest sum, some hundred, and grow them by less than 2 a step
+        # Rounding errors are 1e-16 or 6e-8 times the length of the longest sum (a few
+        # hundred), and each of 30 steps of a smooth map amplifies them by less than 2.
         ("softmax", "float64", 1e-10),
         ("softmax", "float32", 1e-3),
         ("mlp", "float64", 1e-8),

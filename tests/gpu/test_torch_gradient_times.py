@@ -1,4 +1,4 @@
-"""The benchmark of gradients on a GPU: ours and torch's agree; nothing is quoted."""
+"""The GPU gradient benchmark: gradients match PyTorch's; no timings are published."""
 
 import pytest
 

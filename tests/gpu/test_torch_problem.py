@@ -1,4 +1,4 @@
-"""A PyTorch module on vectors of CuPy: the same memory, the right order, the same g."""
+"""PyTorch modules on CuPy vectors: shared memory, stream ordering and gradients."""
 
 from typing import Any
 
@@ -39,8 +39,8 @@ CASES = [
     ("resnet20", "float32", {"shape": (1, 8, 8)}),
 ]
 
-# What rounding leaves. In float32 a few units lie so near to 0 that rounding turns them
-# on or off: on the host, float32 and float64 differ by 1e-6, or, with one unit, 2e-3.
+# In float32, a few units are so close to 0 that rounding turns them on or off. On the
+# host, float32 and float64 differ by 1e-6, or by 2e-3 if one unit flips.
 TOLERANCE = {"float64": 1e-10, "float32": 1e-2}
 
 
@@ -61,7 +61,7 @@ def test_host_and_gpu_have_the_same_gradient(
     assert difference < TOLERANCE[dtype] * np.linalg.norm(g)
     judged, expected = there.evaluate([y])[0], host.evaluate([x])[0]
     assert judged.loss == pytest.approx(expected.loss, rel=1e-5)
-    # one held-out digit of 261 may lie on the border between two classes
+    # one of the 261 held-out digits may be on a decision boundary
     assert judged.accuracy == pytest.approx(expected.accuracy, abs=1.5 / 261)
 
 
@@ -79,7 +79,7 @@ def test_parameters_and_gradients_are_the_flat_vectors_themselves(gpu: Any) -> N
 
 
 def test_torch_waits_for_what_cupy_was_given_before_and_ends_first(gpu: Any) -> None:
-    """Long kernels write the model just before; the sum is taken just after."""
+    """Slow kernels write the model just before, and the gradient is read at once."""
     host, there = both(gpu, "mlp", "float64", data="generated", features=3000)
     x = host.initial()
     g = np.empty_like(x)
@@ -91,10 +91,10 @@ def test_torch_waits_for_what_cupy_was_given_before_and_ends_first(gpu: Any) -> 
     for _ in range(10):
         y.fill(np.nan)
         h.fill(np.nan)
-        long @ long  # so that the model is written late
+        long @ long  # delays the write to the model
         cupy.multiply(first, 1.0, out=y)
         there.gradient(y, batch, h)
-        copied = h.copy()  # at once, on the stream of this thread
+        copied = h.copy()  # immediately, on this thread's stream
         y.fill(np.nan)
         assert np.linalg.norm(copied.get() - g) < 1e-10 * np.linalg.norm(g)
 

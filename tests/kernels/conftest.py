@@ -1,4 +1,4 @@
-"""Where the kernels run: compiled for the host, in two orders, or on a GPU."""
+"""Kernel backends: a host build with two thread orders, or a real GPU."""
 
 import os
 from collections.abc import Callable
@@ -17,7 +17,7 @@ Operation = Callable[..., None]
 
 
 class OnHost:
-    """The public functions, sent to kernels that were compiled for the host."""
+    """The public functions, dispatched to kernels that were compiled for the host."""
 
     def __init__(self, kernels: Kernels, patch: pytest.MonkeyPatch) -> None:
         self.kernels, self._patch = kernels, patch
@@ -37,7 +37,7 @@ class OnHost:
 
 
 class OnGpu:
-    """The public functions as they are."""
+    """The public functions, unmodified."""
 
     def __init__(self, device: arrays.Host) -> None:
         self._device, self.kernels = device, arrays.gpu()
@@ -57,7 +57,7 @@ def library(tmp_path_factory):
     if on_host.COMPILER is None:
         pytest.skip("there is no g++ to compile the kernels for the host")
     folder = tmp_path_factory.getbasetemp()
-    if "PYTEST_XDIST_WORKER" in os.environ:  # all of them use one
+    if "PYTEST_XDIST_WORKER" in os.environ:  # all xdist workers share one build
         folder = folder.parent
     return on_host.build(folder)
 

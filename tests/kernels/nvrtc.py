@@ -1,4 +1,4 @@
-"""NVIDIA's run-time compiler, which needs no GPU: from its wheel or the system."""
+"""Bindings to NVRTC, loaded from its wheel or the system; no GPU is needed."""
 
 import ctypes
 import importlib.util
@@ -8,13 +8,13 @@ from dsgd_bench.arrays.kernels import OPTIONS
 
 GLOB = "nvidia/cuda_nvrtc/lib/libnvrtc.so.*"
 OF_CUPY = ("-ftz=true", "--device-as-default-execution-space")
-"""Options that CuPy adds to ours."""
+"""Compiler options that CuPy adds to this project's options."""
 
 NAMES = ("libnvrtc.so.12", "libnvrtc.so")
 
 
 def load() -> ctypes.CDLL | None:
-    """Return the library, or None where there is none."""
+    """Return the library, or None if it is not installed."""
     spec = importlib.util.find_spec("nvidia")
     for folder in spec.submodule_search_locations if spec else ():
         for path in sorted(Path(folder).parent.glob(GLOB)):
@@ -28,7 +28,7 @@ def load() -> ctypes.CDLL | None:
 
 
 class CompileError(Exception):
-    """What the compiler said."""
+    """A compilation failure, with the compiler's log."""
 
 
 def compile_for(

@@ -61,7 +61,7 @@ def _compile(library: Path) -> None:
 
 
 def functions(library: ctypes.CDLL, ascending: bool) -> Callable[[str], Launch]:
-    """Return what gives kernels that run here, each block's threads in this order."""
+    """Return a function that looks up host kernels, run in the given thread order."""
     numbers = {expression: k for k, expression in enumerate(EXPRESSIONS)}
 
     def function(expression: str) -> Launch:
@@ -87,13 +87,13 @@ def functions(library: ctypes.CDLL, ascending: bool) -> Callable[[str], Launch]:
 
 
 def kernels(library: ctypes.CDLL, ascending: bool) -> Kernels:
-    """Return kernels that run here; new memory is not zero."""
+    """Return kernels that run on the host; new memory is filled with nonzero values."""
     function = functions(library, ascending)
     return Kernels(function, lambda size, dtype: np.full(size, 77, dtype))
 
 
 def _held(argument):
-    """Return the memory from which a launch would copy an argument, as CuPy has it."""
+    """Convert a kernel argument to the ctypes value that CuPy would pass."""
     if isinstance(argument, np.ndarray):
         return ctypes.c_void_p(argument.ctypes.data)
     if type(argument) is float:

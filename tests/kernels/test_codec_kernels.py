@@ -1,4 +1,4 @@
-"""Codecs on vectors on a GPU: the bytes that NumPy writes, and the numbers it reads."""
+"""GPU codec kernels: encoded bytes and decoded values match the NumPy codecs."""
 
 from functools import partial
 
@@ -14,19 +14,19 @@ TYPES = pytest.mark.parametrize("dtype", ["float32", "float64"])
 
 
 def drawn(size, dtype):
-    """Return numbers from what half precision has not to what it cannot hold."""
+    """Return numbers whose magnitudes range from fp16 underflow to fp16 overflow."""
     random = np.random.default_rng(size)
     spread = 10.0 ** random.uniform(-9, 6, size)
     return (random.standard_normal(size) * spread).astype(dtype)
 
 
 def few(size, dtype):
-    """Return numbers of which many are equal, and whose sums are exact in any order."""
+    """Return numbers with many ties, whose sums are exact in any order."""
     return np.round(drawn(size, dtype) % 4, 0)  # up to 100,003 x 4 < 2^24
 
 
 def halfway(size, dtype):
-    """Return numbers in the middle between two of half precision, or of bfloat16."""
+    """Return numbers halfway between two adjacent fp16 or bfloat16 values."""
     random = np.random.default_rng(size)
     odd = 2 * random.integers(2**7, 2**11, size) + 1
     return np.ldexp(odd, random.integers(-30, 6, size)).astype(dtype)
@@ -45,7 +45,7 @@ def no_number(size, dtype):
 
 
 def between(place, x):
-    """Return a copy of `x` at the place, one element into memory, and that memory."""
+    """Copy `x` to the backend at an offset of one element; also return the buffer."""
     frame = place.put(np.concatenate([[42], x, [42]]).astype(x.dtype))
     return frame[1:-1], frame
 
@@ -74,7 +74,8 @@ def test_a_vector_is_coded_as_on_the_host(place, name, values, dtype):
         coded = place.put(np.full_like(expected, 99))
         place.run(partial(write, name), there, coded)
         found = place.get(coded)
-        if name == "sign" and values is not few:  # the scale is a sum in another order
+        # the scale is summed in a different order
+        if name == "sign" and values is not few:
             scales = [each[:SINGLE].view(np.float32) for each in (found, expected)]
             np.testing.assert_allclose(*scales, rtol=1e-5)
             found[:SINGLE] = expected[:SINGLE]
@@ -88,7 +89,7 @@ def test_a_vector_is_coded_as_on_the_host(place, name, values, dtype):
 
 
 def test_what_a_gpu_calls_no_number_stays_none(place):
-    """All its bits but the sign are set, so rounding up would make it -0."""
+    """A GPU's NaN has all bits but the sign set, so rounding up would make it -0."""
     x = np.full(3, 0x7FFFFFFF, np.uint32).view(np.float32)
     for name in ("bfloat16", "half"):
         coded, out = place.put(np.zeros(6, np.uint8)), place.put(np.zeros_like(x))

@@ -1,4 +1,4 @@
-"""The kernels compile for the oldest and the newest GPUs that there are in use."""
+"""Kernel compilation for the oldest and the newest GPU architectures in use."""
 
 import nvrtc
 import on_host

@@ -1,4 +1,4 @@
-"""Networks whose kernels run on the host or on a GPU, against the same with NumPy."""
+"""Neural networks on host-compiled or GPU kernels, compared with NumPy."""
 
 import contextlib
 import importlib
@@ -42,12 +42,15 @@ NETWORKS: dict[str, Any] = {
 }
 
 TOLERANCES = {"float64": 1e-10, "float32": 1e-4}
-"""Relative, of the whole gradient. In float32 an element that rounding moves across
-zero switches a ReLU, so the seed is one where none does."""
+"""Relative tolerances for the whole gradient.
+
+In float32, rounding can move an element across zero and flip a ReLU. The seed is chosen
+so that this does not happen.
+"""
 
 
 class Emulated(Host):
-    """A GPU whose kernels were compiled for the host."""
+    """An emulated GPU whose kernels were compiled for the host."""
 
     kind = "emulated"
 
@@ -64,7 +67,7 @@ def matmul(a, b, out, precision):
 
 @pytest.fixture(params=["ascending", "descending"])
 def emulated(request, library, monkeypatch):
-    """Where work goes to kernels on the host, each block's threads in this order."""
+    """Return a context that dispatches to host kernels in the given thread order."""
     ascending = request.param == "ascending"
     kernels = on_host.kernels(library, ascending)
     on_maps = MapKernels(on_host.functions(library, ascending), kernels)
@@ -99,7 +102,7 @@ CASES = [
     (kind, dtype)
     for kind in NETWORKS
     for dtype in TOLERANCES
-    if (kind, dtype) != ("resnet20", "float32")  # takes as long as all others
+    if (kind, dtype) != ("resnet20", "float32")  # as slow as all the others
 ]
 
 
@@ -113,7 +116,7 @@ def test_a_network_of_kernels_has_the_gradient_of_numpys(emulated, kind, dtype):
     loss = here.gradient(x, batch, expected)
     with emulated():
         there = make(kind, dtype, Emulated())
-        for _ in range(2):  # the second time in memory that was used
+        for _ in range(2):  # the second pass reuses dirty memory
             found_loss = there.gradient(x, batch, found)
             assert found_loss == pytest.approx(loss, rel=TOLERANCES[dtype])
             error = np.linalg.norm(found - expected)
@@ -147,7 +150,7 @@ def test_judging_with_kernels_takes_statistics_too(emulated):
 
 @pytest.mark.parametrize("kind", ["lenet", "resnet20"])
 def test_rounded_products_go_through_columns(emulated, kind):
-    """With TF32 and bfloat16 cuBLAS multiplies columns; here it rounds nothing."""
+    """TF32 and bfloat16 use im2col and cuBLAS; the emulation does not round."""
     here = make(kind, "float64", HOST)
     x = here.initial()
     expected, found = np.empty_like(x), np.full_like(x, np.nan)

@@ -1,4 +1,4 @@
-"""Every kernel against NumPy: odd sizes, slices, no number, no element."""
+"""Every kernel compared with NumPy: odd sizes, slices, NaN and empty arrays."""
 
 from functools import partial
 
@@ -14,7 +14,7 @@ TYPES = ("float32", "float64")
 SIZES = (0, 1, 2, 3, 5, 33, 1000, 5003)
 
 MARGIN = 8
-"""Elements around each array that must stay as they are."""
+"""Number of guard elements around each array, which must stay unchanged."""
 
 HEAVY = Rule(0.3, 0.9, 0.01)
 NESTEROV = Rule(0.3, 0.9, 0.01, nesterov=True)
@@ -23,7 +23,7 @@ ADAM = AdamRule(0.3, 1.7, 0.9, 0.99, 1e-8)
 
 
 def with_scratch(function, *words):
-    """Return `function` on vectors, scratch for them being its last argument."""
+    """Wrap `function` so that it gets a scratch buffer as its last argument."""
 
     def operate(*vectors):
         kept = function.__annotations__["scratch"]
@@ -34,7 +34,7 @@ def with_scratch(function, *words):
 
 
 def adam(x, g, m, v, rule):
-    """Update with running means of squares, which are never below 0."""
+    """Apply an Adam update with nonnegative second moments."""
     updates.adam(x, g, m, np.abs(v, out=v), rule, Pair.like(x))
 
 
@@ -73,13 +73,13 @@ OPERATIONS = {
         ),
     ),
 }
-"""Name: number of vectors, and the operation on them."""
+"""Name -> number of vectors, and the operation on them."""
 
 
 def compare(place, operate, inputs, *, offsets=(), rtol=0.0):
-    """Do the same to copies of arrays here and at a place; compare them all after it.
+    """Apply an operation with NumPy and on a backend, then compare all arrays.
 
-    Each array lies `offset` elements after a multiple of 16 bytes, between margins.
+    Each array starts `offset` elements past a 16-byte boundary, between guard margins.
     """
     offsets = offsets or (0,) * len(inputs)
     here, frames, views = [], [], []
@@ -152,7 +152,7 @@ def test_debiasing_divides_by_a_weight_in_the_same_memory(place, random, size, d
 # --- layers
 
 SHAPES = ((1, 1), (3, 5), (64, 10), (37, 64), (5, 129), (300, 3), (3000, 16))
-"""Rows and columns; the last one is summed in parts."""
+"""Rows and columns; the last shape needs a multi-part reduction."""
 
 
 @pytest.mark.parametrize("dtype", TYPES)
@@ -176,7 +176,7 @@ def test_rectifying_keeps_what_is_no_number(place):
 def test_the_gradient_of_a_bias_is_a_sum_over_rows(place, random, shape, dtype):
     error = random.standard_normal(shape).astype(dtype)
     db = np.empty(shape[1], dtype)
-    # rounding of a sum of so many terms, in whichever order
+    # rounding error of a sum of shape[0] terms in any order
     rtol = 4 * np.sqrt(shape[0]) * np.finfo(dtype).eps
     compare(place, layers.bias_backward, [error, db], rtol=rtol)
 
@@ -193,7 +193,7 @@ def test_errors_flow_back_where_the_layer_put_something_out(
     def operate(error, h, db):
         kept = h.copy()
         layers.bias_relu_backward(error, h, db)
-        h[...] = kept  # used up, in whichever way
+        h[...] = kept  # the operation leaves unspecified values in h
 
     rtol = 4 * np.sqrt(shape[0]) * np.finfo(dtype).eps  # as above
     compare(place, operate, [error, h, db], rtol=rtol)
@@ -215,7 +215,7 @@ def test_cross_entropy_gives_loss_and_gradient(place, random, shape, dtype):
     scores = (5 * random.standard_normal(shape)).astype(dtype)
     labels = random.integers(shape[1], size=shape[0])
     loss = np.empty(shape[0] + 1)
-    # exp and log to a few units of the last place, and a sum of so many terms
+    # a few ulps for exp and log, plus a sum of shape[1] terms
     rtol = (8 + np.sqrt(shape[1])) * np.finfo(dtype).eps
     compare(place, layers.cross_entropy, [scores, labels, loss], rtol=rtol)
 
@@ -234,7 +234,8 @@ def test_the_gradient_of_cross_entropy_is_that_of_the_loss(place, random):
         step = np.zeros_like(scores)
         step[row, column] = 1e-5
         slope = (loss_at(scores + step)[0] - loss_at(scores - step)[0]) / 2e-5
-        # second-order differences of step 1e-5: 1e-10, and rounding over the step
+        # central differences with step 1e-5 have an error of 1e-10, plus rounding /
+        # step
         np.testing.assert_allclose(gradient[row, column], slope, rtol=0, atol=1e-9)
 
 
@@ -264,7 +265,7 @@ def test_gathered_rows_are_those_of_the_indices(place, random, shape, dtype, off
 
 
 def test_bfloat16_is_rounded_to_the_nearest_and_ties_to_even(place):
-    # 8 bits of mantissa: next to 1 lie 1 - 2^-8 and 1 + 2^-7
+    # with 8 bits of mantissa, the neighbors of 1 are 1 - 2^-8 and 1 + 2^-7
     values = [1, 1 + 2**-8, 1 + 3 * 2**-8, 1 + 2**-8 + 2**-20, -1 - 2**-9, 0.0, 1e-40]
     expected = [1, 1, 1 + 2**-6, 1 + 2**-7, -1, 0.0]
     x = np.array([*values, np.inf, -np.inf, np.nan, 3.4e38], np.float32)

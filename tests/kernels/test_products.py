@@ -1,4 +1,4 @@
-"""Matrix products: what cuBLAS is asked for, answered by NumPy or by a GPU."""
+"""Matrix products: cuBLAS calls, executed by a NumPy mock or on a GPU."""
 
 import ctypes
 from typing import Any
@@ -18,7 +18,7 @@ def memory(place, count, dtype):
 
 
 def operand(place, kind, flip, lead, rows, columns):
-    """Return the matrix that cuBLAS would see, columns first, as float64."""
+    """Return the column-major matrix that cuBLAS would see, as float64."""
     if flip:
         rows, columns = columns, rows
     assert lead >= rows
@@ -29,7 +29,7 @@ def operand(place, kind, flip, lead, rows, columns):
     return seen.T if flip else seen
 
 
-def gemm_ex(*words):  # the order of arguments is cuBLAS's
+def gemm_ex(*words):  # same argument order as cuBLAS
     flip_a, flip_b, m, n, k, alpha, a, kind_a, lead_a, b, kind_b, lead_b = words[:12]
     beta, c, kind_c, lead_c, sums, _ = words[12:]
     scalar = np.float64 if sums == 70 else np.float32
@@ -53,7 +53,7 @@ def multiply(request, library):
 
 @pytest.fixture(params=["asked", pytest.param("gpu", marks=pytest.mark.gpu)])
 def product(request):
-    """Return a function that gives ``a b`` for arrays here, transposed or not."""
+    """Return a function that computes ``a b`` for host arrays, transposed or not."""
     multiply: Any
     put: Any
     get: Any
@@ -93,7 +93,7 @@ def test_a_product_is_numpys_whichever_factor_is_transposed(
     b = random.standard_normal((k, n)).astype(dtype)
     found = product(a, b, flipped=flipped)
     exact = a.astype(np.float64) @ b.astype(np.float64)
-    # sums of k products of size 1
+    # rounding error of sums of k products of order one
     np.testing.assert_allclose(found, exact, rtol=0, atol=8 * k * np.finfo(dtype).eps)
 
 
@@ -106,7 +106,7 @@ def test_less_precise_products_lose_bits_of_their_factors_only(
     b = random.standard_normal((64, 30)).astype(np.float32)
     for flipped in FLIPS:
         found = product(a, b, precision, flipped)
-        # both factors may be cut off after so many bits
+        # both factors may be truncated to `bits` bits
         bound = 2 * 2**-bits * (np.abs(a) @ np.abs(b))
         assert (np.abs(found - a.astype(float) @ b.astype(float)) <= bound).all()
 
@@ -114,5 +114,5 @@ def test_less_precise_products_lose_bits_of_their_factors_only(
 def test_float64_is_multiplied_as_it_is_whatever_the_precision(product):
     random = np.random.default_rng(3)
     a, b = random.standard_normal((2, 9, 9))
-    # rounding of sums of nine products
+    # rounding error of sums of nine products
     np.testing.assert_allclose(product(a, b, "bfloat16"), a @ b, rtol=0, atol=1e-13)

@@ -1,4 +1,4 @@
-"""The benchmark's two forms compute the same; its output has the documented lines."""
+"""The benchmark on MPI: both implementations agree, and output is as documented."""
 
 from functools import partial
 from typing import Any
@@ -20,12 +20,12 @@ from dsgd_bench.fabric.traffic import FORMS
 
 pytestmark = pytest.mark.mpi(min_size=2)
 
-LENGTH = 100_003  # blocks of the framework, the last one smaller
+LENGTH = 100_003  # several blocks, the last one partial
 
 
 @pytest.fixture
 def pair():
-    """Yield a fabric of the first two ranks, None on the others."""
+    """Yield a fabric of the first two ranks, or None on the other ranks."""
     world = MPI.COMM_WORLD
     comm: Any = world.Split(0 if world.rank < 2 else MPI.UNDEFINED)
     fabric = None if comm == MPI.COMM_NULL else MpiFabric(comm)

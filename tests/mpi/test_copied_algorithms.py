@@ -1,9 +1,9 @@
-"""A copy of an algorithm under another name fares alike on MPI, to its report.
+"""A renamed copy of an algorithm behaves the same on MPI, including its report.
 
-Times differ from run to run, so what is compared is all that a name could decide: which
-checks are made and pass, which expectations ask about it, its bound, which cells of
-its line are filled. `tests/contracts/test_renamed.py` compares every figure in
-virtual time.
+Timings vary between runs, so this test compares only the results that could depend on
+the name: the checks and their outcomes, the applicable expectations, the lower bound,
+and which table cells are filled. `tests/contracts/test_renamed.py` compares every
+number in virtual time.
 """
 
 from collections.abc import Iterator
@@ -46,7 +46,7 @@ SLOWDOWN = SlowdownSpec("constant", (0,), 3.0)
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """Yield one folder of all ranks; rank 0 removes it, whatever the test did."""
+    """Yield a directory shared by all ranks; rank 0 always removes it afterwards."""
     world = MPI.COMM_WORLD
     with TemporaryDirectory() if world.rank == 0 else nullcontext() as path:
         yield Path(world.bcast(path))
@@ -54,9 +54,9 @@ def folder() -> Iterator[Path]:
 
 @pytest.fixture(scope="module", autouse=True)
 def one_preflight() -> Iterator[None]:
-    """Measure once how busy targets answer: all runs of this module are told the same.
+    """Run the RMA progress preflight once and reuse it for all runs in this module.
 
-    It takes half a second, and here are twice as many runs as algorithms.
+    It takes half a second, and there are two runs per algorithm.
     """
     fabric = MpiFabric(MPI.COMM_WORLD)
     verdict = preflight.preflight(fabric, "none")
@@ -69,7 +69,7 @@ def one_preflight() -> Iterator[None]:
 def recorded(kind: str, warm_up: int | None, folder: Path) -> Trace | None:
     """Run a trial on all ranks, rank 0 slowed; return its trace on rank 0."""
     world = MPI.COMM_WORLD
-    folder.mkdir(exist_ok=True)  # by all: no rank writes before it is there
+    folder.mkdir(exist_ok=True)  # on every rank, so that none writes before it exists
     trial = Trial(
         ranks=world.size,
         algorithm=AlgorithmSpec(kind, {} if warm_up is None else {"warmup": warm_up}),
@@ -86,7 +86,7 @@ def recorded(kind: str, warm_up: int | None, folder: Path) -> Trace | None:
 
 
 def described(trace: Trace) -> dict[str, str]:
-    """Return what is said of a run, without what a run is free to differ in."""
+    """Return the analysis of a run, without the values that vary between runs."""
     lines = compare(combine([summarize(trace)]))
     hosts = tuple(map(str, range(trace.trial.ranks)))
     tabled = [tables.results(lines), tables.work(lines)]
@@ -100,7 +100,7 @@ def described(trace: Trace) -> dict[str, str]:
         "workers": int((trace["serves"] == 0).sum()),
         "columns": [column.name for table in tabled for column in table.columns],
         "filled": [
-            # what an asynchronous run met in a few steps is chance: nothing, perhaps
+            # in a short asynchronous run, some cells may be empty by chance
             [cell != NONE for cell in row]
             for table in tabled
             for row in table.cells

@@ -1,7 +1,7 @@
-"""The measured fabric on the MPI library at hand: exact, whole, and honest about it.
+"""The MPI fabric on the installed MPI library: exact results and no torn reads.
 
-What these tests check the virtual fabric cannot show: real atomics, real threads, and
-whether a computing target answers.
+These tests cover behavior that the simulated fabric cannot: real atomics, real threads,
+and passive-target RMA progress.
 """
 
 import threading
@@ -41,7 +41,7 @@ def all_ranks(world: Ranks) -> Callable[[Callable[[Any], Any]], list[Any]]:
 
 
 def shared(all_ranks: Any, value: Any) -> set[Any]:
-    """Return what any rank says, so that all of them fail together."""
+    """Return the set of all ranks' values, so that all ranks fail together."""
     return set(all_ranks(lambda fabric: value))
 
 
@@ -144,7 +144,7 @@ def test_adding_to_one_word_at_once_loses_and_repeats_nothing(all_ranks: Any) ->
 def test_one_rank_at_a_time_holds_a_word_taken_by_compare_and_swap(
     all_ranks: Any,
 ) -> None:
-    """A counter that is read and written unprotected, under the word as a lock."""
+    """The control word is a lock around a non-atomic read-modify-write of a counter."""
     times = 100
 
     def work(fabric: Fabric) -> tuple[int, list[int]]:
@@ -181,7 +181,7 @@ def test_one_rank_at_a_time_holds_a_word_taken_by_compare_and_swap(
 def test_no_read_is_torn_while_another_rank_writes_all_the_time(
     all_ranks: Any,
 ) -> None:
-    """Constant models of 4 MiB: every whole read is constant, every torn one is not."""
+    """The models are constant 4 MiB vectors, so a non-constant read is torn."""
 
     def work(fabric: Fabric) -> tuple[bool, float]:
         x = np.full(4 * MIB // 8, float(fabric.rank))
@@ -198,7 +198,7 @@ def test_no_read_is_torn_while_another_rank_writes_all_the_time(
 
     results = all_ranks(work)
     assert all(whole for whole, _ in results)
-    # rounding of some dozen averagings of numbers below ten
+    # rounding error of a few dozen averagings of numbers below ten
     assert abs(sum(moved for _, moved in results)) < 1e-13
     assert any(moved for _, moved in results)
 
@@ -217,7 +217,7 @@ CONSERVING = [
 
 @pytest.mark.parametrize("kind", CONSERVING)
 def test_no_mass_is_lost_in_a_hurry(all_ranks: Any, kind: str) -> None:
-    """Models of several blocks, threads that never rest; sums must come out exactly."""
+    """Sums are conserved with multi-block models and threads that never pause."""
     dimension, steps = 80_000, 40
 
     def work(fabric: Fabric) -> tuple[Array, Array, Array]:
@@ -232,7 +232,7 @@ def test_no_mass_is_lost_in_a_hurry(all_ranks: Any, kind: str) -> None:
 
     results = all_ranks(work)
     lost = sum(start - 0.1 * spent - x for start, spent, x in results)
-    # rounding of some hundred averagings and gradients of numbers of size one
+    # rounding error of a few hundred averagings and gradients of numbers of order one
     assert np.abs(lost).max() < 1e-12
 
 
@@ -304,7 +304,7 @@ def test_both_kinds_of_replicas_can_be_open_at_once(all_ranks: Any) -> None:
                     other.average_with((fabric.rank + 1) % fabric.size)
         return float(x.sum() + y.sum())
 
-    # rounding of some averagings of numbers below ten
+    # rounding error of some averagings of numbers below ten
     assert abs(sum(all_ranks(work))) < 1e-12
 
 
@@ -340,7 +340,7 @@ def test_a_progress_thread_that_is_asked_for_runs_until_the_end(
 
     def work(fabric: Any) -> Any:
         verdict = preflight.preflight(fabric, "thread")
-        fabric.start_progress()  # again: one is enough
+        fabric.start_progress()  # a second call has no effect
         started = set(threading.enumerate()) - before
         return verdict.thread, fabric.progress_running, len(started)
 
@@ -352,7 +352,7 @@ def test_a_progress_thread_that_is_asked_for_runs_until_the_end(
 def test_the_preflight_notices_a_window_that_waits_for_its_target(
     all_ranks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What the suite would do wrong with ``MPI_Win_create``; `waits` is the truth."""
+    """Windows from ``MPI_Win_create`` lack progress, so the verdict must be `waits`."""
     from dsgd_bench.fabric.mpi.bare import created
     from dsgd_bench.fabric.mpi.window import MpiVectorWindow, MpiWordWindow
 
@@ -366,7 +366,7 @@ def test_the_preflight_notices_a_window_that_waits_for_its_target(
         monkeypatch.setattr(
             fabric, "words", lambda count: MpiWordWindow(mpi, count, created)
         )
-        # On crowded cores a target may still be in the barrier, and answer from there.
+        # When oversubscribed, a target may still be in the barrier and progress there.
         for _ in range(5):
             verdict = preflight.preflight(fabric, "none")
             if verdict.pairs["same_node"].waits:  # equal on all ranks
@@ -379,7 +379,7 @@ def test_the_preflight_notices_a_window_that_waits_for_its_target(
     assert not verdict.thread
 
 
-# --- threads and ends
+# --- threads and shutdown
 
 
 def test_what_a_helper_thread_raises_is_raised_by_whoever_joins_it(

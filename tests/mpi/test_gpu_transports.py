@@ -1,4 +1,4 @@
-"""The choice of a GPU transport and its use of MPI, on the stand-in GPU."""
+"""GPU transport selection and its use of MPI, on an emulated GPU."""
 
 import threading
 

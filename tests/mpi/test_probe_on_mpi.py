@@ -1,4 +1,4 @@
-"""A short probe on real ranks: everything is measured, and nothing is impossible."""
+"""A short probe on real ranks: all measurements are present and plausible."""
 
 from collections.abc import Iterator
 from contextlib import nullcontext
@@ -33,7 +33,7 @@ def fabric() -> Iterator[MpiFabric]:
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """Yield a folder of this rank's own; those of pytest are cleaned by all at once."""
+    """Yield a per-rank directory; all ranks would clean up pytest's concurrently."""
     with TemporaryDirectory() as path:
         yield Path(path)
 
@@ -135,7 +135,7 @@ def test_on_one_node_windows_as_ours_need_no_progress(fabric, folder):
 
 
 def test_windows_of_memory_of_our_own_do_the_same(fabric):
-    """Otherwise their times would say nothing of how a window is made."""
+    """Otherwise their timings would not isolate the effect of window creation."""
     window = MpiVectorWindow(fabric, 4, np.dtype(np.float32), created)
     target = (fabric.rank + 1) % fabric.size
     window.accumulate(np.full(4, 2.0, np.float32), target, slice(0, 4))

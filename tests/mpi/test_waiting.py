@@ -1,4 +1,4 @@
-"""How ranks wait that share cores: they wake soon, and leave the cores to others."""
+"""Waiting on oversubscribed cores: ranks wake promptly and yield the CPU."""
 
 from types import SimpleNamespace
 
@@ -11,11 +11,11 @@ from dsgd_bench.fabric.mpi.communicator import Communicator
 pytestmark = pytest.mark.mpi
 
 LOOK_SECONDS = 1e-5
-"""What a poll takes here."""
+"""Duration of one poll on the fake clock."""
 
 
 class Waiting(Communicator):
-    """`Communicator` on a clock of its own, which passes while it sleeps or looks."""
+    """`Communicator` with a fake clock that advances when it sleeps or polls."""
 
     def __init__(self) -> None:
         self.time, self.polls = 0.0, 0
@@ -28,7 +28,7 @@ class Waiting(Communicator):
         self.time += seconds
 
     def noticed(self, end: float) -> tuple[float, int]:
-        """Wait until `end`; return how late that was noticed, and the polls."""
+        """Wait until `end`; return the wake-up delay and the number of polls."""
         self._poll(lambda: self._look() >= end)
         return self.time - end, self.polls
 
@@ -39,12 +39,12 @@ class Waiting(Communicator):
 
 
 def test_a_rank_with_a_core_of_its_own_never_sleeps() -> None:
-    """It would notice late that another rank has stored to memory."""
+    """Sleeping would delay noticing another rank's store to shared memory."""
     waiting = Waiting()
     waiting.crowded = False
     waiting.until(lambda: waiting._look() >= 0.1)
     assert waiting.time - 0.1 <= LOOK_SECONDS
-    assert waiting.beats == 1  # a sign of life
+    assert waiting.beats == 1  # one heartbeat
 
 
 @pytest.mark.parametrize("seconds", np.geomspace(1e-4, 1e3, 15))
@@ -58,7 +58,7 @@ def test_a_rank_notices_the_end_of_a_wait_within_a_small_share_of_it(
 
 
 def test_a_rank_that_waits_long_polls_ever_more_rarely() -> None:
-    """In the second second ten ranks take less than 2 % of one core."""
+    """After one second of waiting, ten ranks use less than 2 % of one core."""
     (_, first), (_, both) = Waiting().noticed(1.0), Waiting().noticed(2.0)
     assert 10 * (both - first) * LOOK_SECONDS < 0.02
 
