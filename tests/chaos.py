@@ -1,21 +1,23 @@
-"""Send random signals to runs at random moments, and see what is left of them.
+"""Chaos test: send random signals to runs at random times and check the aftermath.
 
     python tests/chaos.py [--signals 100] [--seconds 600] [--seed 1] [PYTHON ...]
 
-Signals are KILL, TERM, INT, and STOP with and without CONT; they go to a rank, to the
-launcher or to ``dsgd-bench run`` itself. Each study is one short trial of one of ten
-algorithms; it is hit up to three times, then it must complete. A violation is a run
-that lasts longer than it usually does, plus its watchdog, plus 15 s; a process that
-outlives its run; a shard or trace that cannot be read; a traceback of the command or of
-a rank; a last run that does not complete; anything more in /dev/shm after it. They are
-printed, as are the counts at the end. The exit status is 1 if there was any, or if the
-time was over before all signals had been sent.
+The signals are KILL, TERM, INT, and STOP with and without CONT. They go to a rank, to
+the launcher or to ``dsgd-bench run`` itself. Each study is one short trial of one of
+ten algorithms. It is signalled up to three times and must then complete.
 
-Each PYTHON is that of an environment with another MPI library; the signals are shared
-out among them. Runs mostly wait, so several lanes work side by side, each with one run
-at a time. As root, and where it is allowed, a lane has a mount namespace with a
-/dev/shm of its own, so that neither other programs nor other lanes can be blamed for
-what is in it. Elsewhere the common one is looked at once, when all lanes have ended.
+The violations are: a run that exceeds its usual duration plus the watchdog timeout plus
+15 s; a process that outlives its run; an unreadable shard or trace; a traceback from
+the command or a rank; a final run that does not complete; and new files in /dev/shm
+after it. Violations are printed, followed by the counts. The exit status is 1 if there
+was a violation, or if time ran out before all signals were sent.
+
+Each PYTHON is the interpreter of an environment with a different MPI library, and the
+signals are divided among them. Because runs mostly wait, several lanes work in
+parallel, each with one run at a time. As root, where permitted, each lane has a mount
+namespace with a private /dev/shm, so that leftover files cannot come from other
+programs or lanes. Otherwise the shared /dev/shm is checked once, after all lanes have
+ended.
 """
 
 import argparse
@@ -53,19 +55,19 @@ ALGORITHMS = (
 TARGETS = ("rank", "launcher", "run")
 WAYS = ("KILL", "TERM", "INT", "STOP", "STOP, then CONT")
 HITS = 3
-"""Signals to one study before it is left alone."""
+"""Maximum number of signals per study."""
 WATCHDOG = 3.0
-"""Seconds of it where a run takes no longer than that."""
+"""Minimum watchdog timeout, in seconds."""
 FIRST = 60.0
-"""Seconds of it until it is known how long a run takes."""
+"""Watchdog timeout in seconds until the duration of a run has been measured."""
 ALLOWED = 15.0
-"""Seconds that a run may last longer than its usual time and the watchdog."""
+"""Seconds by which a run may exceed its usual duration plus the watchdog timeout."""
 GONE = 10.0
-"""Seconds in which the processes of an ended run have to be gone, on a busy machine."""
+"""Seconds within which all processes of an ended run must exit, even under load."""
 PAUSE = 1.0
-"""Seconds between STOP and CONT, and after which a run that was stopped is killed."""
+"""Seconds between STOP and CONT, or between STOP and killing the stopped run."""
 LANES = 3
-"""Lanes for each MPI library."""
+"""Number of lanes per MPI library."""
 MARK = "DSGD_BENCH_CHAOS"
 SHM = Path("/dev/shm")
 
@@ -94,7 +96,7 @@ class Process:
 
     @property
     def role(self) -> str:
-        """Return which target this is, or nothing."""
+        """Return "rank", "launcher", or an empty string for any other process."""
         name = Path(self.words[0]).name if self.words else ""
         if "worker" in self.words:
             return "rank" if name.startswith("python") else "launcher"
@@ -104,7 +106,7 @@ class Process:
 
 
 def marked(folder: Path) -> Iterator[Process]:
-    """Yield the processes that carry the mark of a lane in their environment."""
+    """Yield the processes that have a lane's marker in their environment."""
     for entry in process_table.entries():
         if f"{MARK}={folder}" in entry.variables:
             yield Process(entry.pid, entry.words)
@@ -112,14 +114,14 @@ def marked(folder: Path) -> Iterator[Process]:
 
 @dataclass
 class Counts:
-    """What a lane has done.
+    """Statistics of a lane.
 
     Attributes
     ----------
     sent, ends, algorithms : Counter
-        Signals, exit statuses of runs, and signals to runs of each algorithm.
+        Counts of signals sent, of exit statuses, and of signals per algorithm.
     violations : list of str
-        What was wrong.
+        Descriptions of the violations.
     """
 
     sent: Counter[str] = field(default_factory=Counter)
@@ -137,21 +139,21 @@ class Counts:
 
 @dataclass
 class Lane:
-    """One run at a time, again and again.
+    """A sequence of runs, executed one at a time.
 
     Attributes
     ----------
     random : Random
-        Draws targets, ways and moments.
+        Generator of targets, signals and times.
     folder : Path
-        Of this lane; it exists.
+        Working folder of this lane, which must exist.
     signals : int
         Descriptor of a pipe that holds one byte for every signal that is to be sent;
         lanes of one library share it.
     apart : bool
-        Whether no other lane and program uses this /dev/shm.
+        Whether this lane has a private /dev/shm.
     end : float
-        When to stop, on the monotonic clock.
+        Deadline on the monotonic clock.
     """
 
     random: random.Random
@@ -165,7 +167,7 @@ class Lane:
     empty: bool = False
 
     def work(self, first: int, step: int) -> None:
-        """Make studies, hit and complete them, until time or signals are used up."""
+        """Create, signal and complete studies until the time or signals run out."""
         self.undisturbed(self.make(first))
         number = first
         while not self.over():
@@ -183,16 +185,16 @@ class Lane:
 
     @property
     def watchdog(self) -> float:
-        """The seconds that a rank may be silent: on a busy machine it starts slowly."""
+        """The watchdog timeout in seconds, which allows for slow starts under load."""
         return max([WATCHDOG, *self.durations]) if self.durations else FIRST
 
     @property
     def limit(self) -> float:
-        """The seconds that a run may take."""
+        """The time limit of a run, in seconds."""
         return max(self.durations) + self.watchdog + ALLOWED
 
     def make(self, number: int) -> Path:
-        """Write a study in a folder of its own."""
+        """Write a study in a new folder."""
         self.algorithm = ALGORITHMS[number % len(ALGORITHMS)]
         folder = self.folder / f"{number:03d}-{self.algorithm}"
         folder.mkdir()
@@ -215,7 +217,7 @@ class Lane:
                 stderr=subprocess.STDOUT,
                 text=True,
                 start_new_session=True,
-                # what runs in the background may have inherited that it ignores Ctrl-C
+                # background processes may inherit an ignored SIGINT
                 preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
             )
 
@@ -228,7 +230,7 @@ class Lane:
         print(f"VIOLATION: {self.counts.violations[-1]}", flush=True)
 
     def undisturbed(self, study: Path) -> None:
-        """Run a study without a signal; note how long it took."""
+        """Run a study without signals and record its duration."""
         began = time.monotonic()
         limit = self.limit if self.durations else 2 * FIRST
         status = self.wait(self.start(study), study, limit, "being left alone")
@@ -239,7 +241,7 @@ class Lane:
     def wait(
         self, run: subprocess.Popen[str], study: Path, limit: float, what: str
     ) -> int:
-        """Wait for a run, and for all of its processes."""
+        """Wait for a run and all of its processes to exit."""
         try:
             status = run.wait(limit)
         except subprocess.TimeoutExpired:
@@ -257,18 +259,18 @@ class Lane:
         return status
 
     def clear(self) -> None:
-        """End what is left of a run."""
+        """Kill the remaining processes of a run."""
         for process in marked(self.folder):
-            with suppress(ProcessLookupError):  # it has ended meanwhile
+            with suppress(ProcessLookupError):  # it has already exited
                 os.kill(process.pid, signal.SIGKILL)
 
     def hit(self, study: Path) -> None:
-        """Start a run, send it one signal at a random moment, and look at it."""
+        """Start a run, signal it once at a random time, and check the result."""
         target, way = self.random.choice(TARGETS), self.random.choice(WAYS)
-        share = 1.0 if target == "run" else 0.5  # the others live for a part of it
+        share = 1.0 if target == "run" else 0.5  # ranks and launcher exit sooner
         moment = self.random.uniform(0.0, share * statistics.median(self.durations))
         run = self.start(study)
-        self.victim(run, target)  # as soon as there is one
+        self.victim(run, target)  # wait until the target exists
         time.sleep(moment)
         victim = self.victim(run, target)
         what = f"{way} to {target} after {moment:.2f} s"
@@ -283,7 +285,7 @@ class Lane:
         self.look(study, what)
 
     def take_signal(self) -> bool:
-        """Take one of the signals that are to be sent; tell whether there was one."""
+        """Take one signal from the shared budget; return whether one was left."""
         try:
             self.empty = not os.read(self.signals, 1)
         except BlockingIOError:
@@ -291,7 +293,7 @@ class Lane:
         return not self.empty
 
     def victim(self, run: subprocess.Popen[str], target: str) -> int | None:
-        """Return a process of that kind as soon as there is one; None if too late."""
+        """Wait for a process of the given role; return None if the run ends first."""
         while run.poll() is None:
             if target == "run":
                 return run.pid
@@ -303,14 +305,14 @@ class Lane:
 
     def send(self, pid: int, way: str) -> None:
         name, _, then = way.partition(", then ")
-        with suppress(ProcessLookupError):  # it ended by itself at that moment
+        with suppress(ProcessLookupError):  # it has just exited
             os.kill(pid, getattr(signal, f"SIG{name}"))
             if then:
                 time.sleep(PAUSE)
                 os.kill(pid, getattr(signal, f"SIG{then}"))
 
     def look(self, study: Path, what: str) -> None:
-        """See that whatever the run has left can be read."""
+        """Check that all files left by the run are readable."""
         from dsgd_bench.errors import TraceError
         from dsgd_bench.trace import open_trace
         from dsgd_bench.trace.shard import Shard
@@ -329,7 +331,7 @@ class Lane:
                 self.blame(study, f"a traceback in {path.name} after {what}")
 
     def complete(self, study: Path, before: set[str]) -> None:
-        """Run a study to its end, and see that it is whole."""
+        """Run a study to the end and check that it is complete."""
         self.undisturbed(study)
         if not any(study.parent.glob("results/chaos/*/READY")):
             self.blame(study, "did not complete")
@@ -346,7 +348,7 @@ def shared() -> set[str]:
 
 
 def lane(options: argparse.Namespace) -> None:
-    """Be one lane, and leave the counts in its folder."""
+    """Run one lane and write its counts to its folder."""
     number, signals = options.lane
     mine = Lane(
         random.Random(f"{options.seed}-{options.folder.name}"),
@@ -365,7 +367,7 @@ def lane(options: argparse.Namespace) -> None:
 
 
 def mount() -> list[str]:
-    """Return the words that give a program a /dev/shm of its own, or none."""
+    """Return the command prefix that gives a program a private /dev/shm, if any."""
     if os.geteuid() or shutil.which("unshare") is None:
         return []
     words = ["unshare", "--mount", "--propagation", "private", "sh", "-c"]
@@ -377,7 +379,7 @@ def mount() -> list[str]:
 def start_lanes(
     python: Path, place: int, options: argparse.Namespace, apart: list[str]
 ) -> Iterator[tuple[Path, subprocess.Popen[bytes]]]:
-    """Start the lanes of one library, with their share of the signals to be sent."""
+    """Start the lanes of one MPI library with their share of the signals."""
     share = len(range(place, options.signals, len(options.pythons)))
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
@@ -395,7 +397,7 @@ def start_lanes(
 
 
 def conduct(options: argparse.Namespace) -> int:
-    """Start all lanes, add up what they have done, and print it."""
+    """Start all lanes, then sum and print their counts."""
     began, before, total = time.monotonic(), shared(), Counts()
     options.folder = Path(tempfile.mkdtemp(prefix="dsgd-bench-chaos-"))
     apart, shares = mount(), []

@@ -1,9 +1,9 @@
-"""The two worlds of the contracts: ranks in virtual time, or the ranks of MPI.
+"""Shared fixtures for running contract tests on simulated ranks or on MPI ranks.
 
-A test that takes `world` (and `size`, if the number of ranks matters) is run without
-MPI on the virtual fabric for every number in `SIZES`. Under ``mpiexec`` with
-``--with-mpi`` the same test runs on one rank and on all; what needs no MPI is then left
-out, so that not every rank repeats it.
+Without MPI, a test that takes `world` (and `size`, if the number of ranks matters) runs
+on the virtual fabric for every rank count in `SIZES`. Under ``mpiexec`` with
+``--with-mpi``, the same test runs on one rank and on all ranks. Tests that do not need
+MPI are then deselected, so that they are not repeated on every rank.
 """
 
 import gc
@@ -28,7 +28,7 @@ ON_REQUEST = {
 }
 
 ALL = 0
-"""As many ranks as were launched."""
+"""Rank count that means all launched ranks."""
 
 QUICK_SIZE = 3
 """Tests on more simulated ranks than this are marked slow."""
@@ -67,7 +67,7 @@ def size(request: pytest.FixtureRequest) -> int:
 
 @pytest.fixture(scope="session")
 def device() -> Any:
-    """The GPU; without one, or without CuPy, the test is skipped and says why."""
+    """Return the GPU, or skip the test with a reason if the GPU or CuPy is missing."""
     try:
         from dsgd_bench.arrays import cuda
     except DsgdError as error:
@@ -79,7 +79,7 @@ def device() -> Any:
 
 @pytest.fixture
 def small_blocks(monkeypatch: pytest.MonkeyPatch) -> int:
-    """Let blocks have 32 bytes; return a length of float64 that has two of them."""
+    """Set the block size to 32 bytes; return a float64 length that spans two blocks."""
     monkeypatch.setattr(vectors, "BLOCK_BYTES", 32)
     assert len(blocks(np.zeros(6))) == 2
     return 6
@@ -87,11 +87,11 @@ def small_blocks(monkeypatch: pytest.MonkeyPatch) -> int:
 
 @pytest.fixture(autouse=True, scope="session")
 def one_thread_for_products() -> Iterator[None]:
-    """Let tests that run side by side not wait for each other's threads.
+    """Use one BLAS thread, so that parallel tests do not compete for cores.
 
-    With a thread per core in each of them, a gradient of ResNet-20 took ten times as
-    much of a processor, and on a loaded machine minutes. Not by a variable: commands
-    and ranks that tests start would inherit it.
+    With one thread per core in every test process, a ResNet-20 gradient takes ten times
+    the CPU time, and minutes on a loaded machine. An environment variable is not used
+    because the commands and ranks that tests start would inherit it.
     """
     with threadpool_limits(1, "blas"):
         yield
@@ -99,10 +99,11 @@ def one_thread_for_products() -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def any_trace_is_valid() -> Iterator[None]:
-    """Switch verification off, for modules whose traces are the toys of `synthetic`.
+    """Disable trace verification, for modules that use the toy traces of `synthetic`.
 
-    A toy has no clock errors, for instance, and its last step is not cut off where
-    the budget ends. What else is said of it is what such a module is about.
+    Toy traces would fail it: for example, they have no clock errors, and their last
+    step is not truncated at the end of the budget. These modules test the rest of the
+    report.
     """
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dsgd_bench.analysis.verify.CHECKS", ())
@@ -111,9 +112,9 @@ def any_trace_is_valid() -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def few_figures() -> Iterator[None]:
-    """Let reports have no figures of single cases, which take half a second to draw.
+    """Omit the per-case figures from reports, since they take half a second to draw.
 
-    For modules that look at numbers, or at a figure about whole studies.
+    This is for modules that check numbers or study-level figures.
     """
     from dsgd_bench.report import figures
 
@@ -128,21 +129,21 @@ def command(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> Callable[..., tuple[object, str]]:
-    """Return a function that runs ``dsgd-bench`` here, and gives status and errors.
+    """Return a function that runs ``dsgd-bench`` in-process for its status and stderr.
 
-    What the command does not understand comes out of it, as the traceback does that a
-    user would see.
+    Exceptions that the command does not handle propagate to the test, just as a user
+    would see a traceback.
     """
     from dsgd_bench import cli
 
     monkeypatch.chdir(tmp_path)
-    for name in environment.THREADS:  # which commands set
+    for name in environment.THREADS:  # commands set these variables
         monkeypatch.setenv(name, "1")
 
     def run(*words: object) -> tuple[object, str]:
         try:
             status: object = cli.main([str(word) for word in words])
-        except SystemExit as refused:  # of argparse
+        except SystemExit as refused:  # raised by argparse
             status = refused.code
         return status, capsys.readouterr().err
 
@@ -150,13 +151,13 @@ def command(
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Let garbage be looked for in what tests make, not among thousands of tests."""
+    """Freeze the collected tests, so that garbage collection does not rescan them."""
     gc.collect()
     gc.freeze()
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Leave out the suites that need ranks, root or more packages, unless named."""
+    """Ignore suites that need ranks, root or extra packages, unless they are named."""
     return True if is_default_run(config) and collection_path in ON_REQUEST else None
 
 

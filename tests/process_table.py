@@ -1,7 +1,7 @@
-"""The processes of this machine, for tests that look for them or signal them.
+"""Process table helpers for tests that find or signal processes.
 
-A process may end between being listed and being read or signalled, and its number says
-nothing of its age, since numbers wrap around.
+A process may exit between being listed and being read or signalled. PIDs wrap around,
+so a PID does not indicate the age of a process.
 """
 
 import os
@@ -13,7 +13,7 @@ from pathlib import Path
 
 @dataclass(frozen=True)
 class Entry:
-    """A process as it was when it was read; `variables` are ``NAME=value``."""
+    """A snapshot of a process; `variables` are ``NAME=value`` strings."""
 
     pid: int
     parent: int
@@ -22,7 +22,7 @@ class Entry:
 
 
 def read(pid: int) -> Entry | None:
-    """Return a process; None if it has ended or belongs to another user."""
+    """Return a process, or None if it has exited or belongs to another user."""
     try:
         words, variables, status = (
             Path(f"/proc/{pid}/{name}").read_text(errors="replace").strip("\0")
@@ -37,19 +37,19 @@ def read(pid: int) -> Entry | None:
 
 
 def entries() -> Iterator[Entry]:
-    """Yield the processes that run."""
+    """Yield the running processes."""
     for path in Path("/proc").glob("[0-9]*"):
         if entry := read(int(path.name)):
             yield entry
 
 
 def children(pid: int) -> set[int]:
-    """Return the running processes that one has started itself."""
+    """Return the running direct children of a process."""
     return {entry.pid for entry in entries() if entry.parent == pid}
 
 
 def send(number: int, pids: Iterable[int]) -> None:
-    """Send a signal to those of some processes that are still there."""
+    """Send a signal to the given processes, ignoring any that have exited."""
     for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, number)

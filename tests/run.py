@@ -28,7 +28,7 @@ ROOT = Path(__file__).resolve().parent.parent
 REPORTS = ROOT / "build" / "tests"
 DEVICE = "DSGD_BENCH_TEST_DEVICE"
 LAUNCH_SECONDS = 3600
-"""Time limit of one launch. Every test has a shorter limit of its own."""
+"""Time limit of one launch. Every test has its own, shorter limit."""
 NO_TESTS = 5
 """Exit status of pytest when nothing was selected."""
 WORST = ("passed", "skipped", "failed")
@@ -157,7 +157,7 @@ def worst(reports: Iterable[Path]) -> dict[str, str]:
 
 
 def show_others(reports: Path) -> None:
-    """Print the end of what the ranks beside 0 wrote."""
+    """Print the end of the output of all ranks except rank 0."""
     for path in sorted(reports.glob("rank-*.txt")):
         lines = path.read_text(errors="replace").splitlines()
         print(f"-- {path.stem}, last lines", *lines[-40:], sep="\n")
@@ -180,7 +180,7 @@ def as_rank(size: int, reports: Path, words: list[str]) -> int:
         )
         return 2
     if world.rank:
-        # The file descriptors, so that a stack dump of a hanging test goes there too.
+        # Redirect the file descriptors, to capture stack dumps of hanging tests too.
         sink = os.open(reports / f"rank-{world.rank}.txt", os.O_WRONLY | os.O_CREAT)
         os.dup2(sink, 1)
         os.dup2(sink, 2)
@@ -191,13 +191,13 @@ def as_rank(size: int, reports: Path, words: list[str]) -> int:
             "--timeout-method=thread",
             "-p",
             "no:cacheprovider",
-            "--capture=sys",  # what a rank says before it aborts the job is not lost
+            "--capture=sys",  # keeps output printed just before a rank aborts the job
             "--color=no",
             f"--junit-xml={reports / f'rank-{world.rank}.xml'}",
             *words,
         ]
     )
-    # The first rank that ends with an error takes the others with it: end together.
+    # The first rank to exit with an error kills the others, so synchronize first.
     return world.allreduce(int(status), op=MPI.MAX)
 
 

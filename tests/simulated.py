@@ -1,4 +1,4 @@
-"""Trials simulated as those of studies are: one problem for all ranks, no shards."""
+"""Helper that simulates a trial as studies do: one shared problem and no shards."""
 
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,7 @@ def simulated(
     world: World | None = None,
     provenance: dict[str, Any] | None = None,
 ) -> trace.Trace:
-    """Return the trace of a trial in virtual time, written to a folder that exists."""
+    """Simulate a trial, write its trace to an existing folder, and return the trace."""
     problem = make(trial.problem, trial.seed)
     together = Together(
         problem,

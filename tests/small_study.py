@@ -1,4 +1,4 @@
-"""The study that tests of commands and of jobs run: one small trial, with no data."""
+"""The study used by command and job tests: one small trial that needs no data."""
 
 from functools import partial
 
@@ -28,11 +28,11 @@ def small_study(
     budget: str = "seconds = 0.3",
     seconds: float = 0.002,
 ) -> str:
-    """Return its text; `budget` is written in TOML, a gradient takes `seconds`."""
+    """Return the study text; `budget` is TOML and `seconds` is the gradient time."""
     return TEXT.format(
         kind=kind, ranks=ranks, repeats=repeats, budget=budget, seconds=seconds
     )
 
 
 on_two_nodes = partial(small_study, ranks=4, budget="seconds = 0.5", seconds=0.005)
-"""The same, two ranks on each of two nodes that share two cores."""
+"""The small study with two ranks on each of two nodes, which share two cores."""

@@ -1,10 +1,10 @@
-"""A stand-in for CuPy and a GPU, so that the way there is tested on any machine.
+"""Mock CuPy and GPU, for testing the GPU code paths on any machine.
 
-Vectors on it are a type of their own that refuses to be mixed with NumPy's, as CuPy's
-does. What is computed or copied in place only starts, as on a stream, and is carried
-out when its thread finishes, or asks for a number: what is handed to MPI or to another
-thread too early is garbage here. Kernels are the host's forms of the same operations.
-Memory shared by IPC is shared memory of the host.
+Like CuPy arrays, mock vectors have their own type and cannot be mixed with NumPy
+arrays. Computations and in-place copies are queued, as on a CUDA stream, and run when
+their thread calls `finish` or reads a value. A vector that is passed to MPI or to
+another thread too early therefore contains garbage. Kernels are the host
+implementations of the same operations, and IPC memory is host shared memory.
 
 Only `finish` and reading a value on the host synchronize the stream; a new vector holds
 garbage until then. Copies and kernels work on raw pointers on a real GPU, so here they
@@ -28,27 +28,27 @@ from numpy.lib.mixins import NDArrayOperatorsMixin
 from numpy.typing import NDArray
 
 CHUNK_BYTES = 16
-"""Small, so that the vectors of tests travel in several chunks."""
+"""Chosen small so that test vectors are transferred in several chunks."""
 
 _thread = threading.local()
 
 
 def _stream() -> list[Callable[[], None]]:
-    """Return what this thread has started and not finished."""
+    """Return this thread's queue of pending operations."""
     if not hasattr(_thread, "started"):
         _thread.started = []
     return _thread.started
 
 
 def finish() -> None:
-    """Carry out what this thread has started."""
+    """Run this thread's pending operations."""
     started = _stream()
     while started:
         started.pop(0)()
 
 
 class Vector(NDArrayOperatorsMixin):
-    """An array on the stand-in; what is done to it is done in its thread's order."""
+    """An array on the mock GPU; operations on it run in each thread's stream order."""
 
     def __init__(self, values: NDArray[Any]) -> None:
         self.values = values
@@ -80,7 +80,7 @@ class Vector(NDArrayOperatorsMixin):
     def __getitem__(self, key: Any) -> "Vector":
         keys = key if isinstance(key, tuple) else (key,)
         if not any(each is Ellipsis for each in keys):
-            keys = (*keys, ...)  # a view, of a single element too
+            keys = (*keys, ...)  # return a view, even for a single element
         return Vector(self.values[keys])
 
     def __setitem__(self, key: Any, value: Any) -> None:
@@ -132,7 +132,7 @@ class Vector(NDArrayOperatorsMixin):
 
 
 def _bare(value: Any) -> Any:
-    """Return what NumPy computes with; refuse its own arrays, as CuPy does."""
+    """Unwrap an operand for NumPy; reject NumPy arrays, as CuPy does."""
     if isinstance(value, np.ndarray) and value.ndim:
         raise TypeError("a vector on the host meets one on the GPU")
     if type(value) in (list, tuple):
@@ -186,10 +186,10 @@ def _check_alike(*arrays: NDArray[Any]) -> None:
 
 
 def _check_kernel_operands(name: str, operands: list[Any]) -> None:
-    """Require what the kernels assume without checking."""
+    """Check the preconditions that the real kernels assume without checking."""
     arrays = [operand for operand in operands if isinstance(operand, np.ndarray)]
     _check_contiguous(*arrays)
-    for array in arrays:  # coded bytes are read as 32-bit words
+    for array in arrays:  # encoded bytes are read as 32-bit words
         _check_aligned(array, max(array.itemsize, 4))
     vectors = [array for array in arrays if array.dtype != np.uint8]
     if any(vector.dtype.char not in "fd" for vector in vectors):
@@ -200,11 +200,11 @@ def _check_kernel_operands(name: str, operands: list[Any]) -> None:
 
 
 CODECS = {"bfloat16": "bfloat16", "half": "half", "signs": "sign", "largest": "top"}
-"""What kernels write and read: the codec that does so."""
+"""Format name used by the kernels -> name of the matching codec."""
 
 
 def _coding(way: str, what: str) -> Callable[..., None]:
-    """Return what writes a vector into bytes, or reads it, as a codec on the host."""
+    """Return a function that encodes or decodes a vector with a host codec."""
     from dsgd_bench.exchanges import codecs
 
     def work(source: NDArray[Any], target: NDArray[Any], count: int = 0) -> None:
@@ -217,7 +217,7 @@ def _coding(way: str, what: str) -> Callable[..., None]:
 
 
 class Kernels:
-    """The host's forms of the kernels, by name."""
+    """The host implementations of the kernels, by name."""
 
     def __getattr__(self, name: str) -> Callable[..., None]:
         from dsgd_bench import arrays
@@ -233,7 +233,7 @@ class Kernels:
         def launch(*operands: Any) -> None:
             bare = [*map(_bare, operands)]
             _check_kernel_operands(name, bare)
-            if name == "compensate_adaptively":  # its constant is the host form's own
+            if name == "compensate_adaptively":  # the host adds the constant itself
                 bare[-1] = bare[-1][:2]
             scratch = inspect.signature(host_form).parameters.get("scratch")
             if scratch is not None:
@@ -255,20 +255,20 @@ def _under(lock: Any, work: Callable[..., None], operands: list[Any]) -> None:
 
 @contextmanager
 def one_at_a_time() -> Iterator[None]:
-    """Keep other processes out: sums on a GPU are atomic."""
+    """Exclude other processes, because additions on a GPU are atomic."""
     with (Path(tempfile.gettempdir()) / "dsgd-bench-stand-in.lock").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         yield
 
 
 class Gpu:
-    """The one stand-in that every rank computes on."""
+    """The single mock GPU that all ranks use."""
 
     kind = "cuda"
     xp = np
 
     def use(self) -> None:
-        """Nothing to do."""
+        """Do nothing."""
 
     def put(self, values: Any) -> Vector:
         return _deferred(np.array(values).copy, [])
@@ -308,7 +308,7 @@ def pinned(like: Any) -> NDArray[Any]:
 def arriving(values: Any, out: NDArray[Any]) -> Iterator[slice]:
     _check_alike(_memory(values), out)
     finish()
-    for part in chunks(values):  # one by one: the others are still to come
+    for part in chunks(values):  # later chunks must not have arrived yet
         np.copyto(out[part], _memory(values)[part])
         yield part
 
@@ -340,7 +340,7 @@ class Shared:
 class Opened:
     def __init__(self, handle: bytes, length: int, dtype: Any) -> None:
         self._memory = shared_memory.SharedMemory(handle.decode())
-        # only who made it shall remove it
+        # only the creator may unlink the segment
         resource_tracker.unregister(f"/{self._memory.name}", "shared_memory")
         self.vector = Vector(np.ndarray(length, dtype, self._memory.buf))
 
@@ -352,12 +352,12 @@ class Opened:
 def _let_go(memory: shared_memory.SharedMemory) -> None:
     try:
         memory.close()
-    except BufferError:  # a view is left somewhere; the process will end soon
+    except BufferError:  # a view still exists; the process will exit soon
         memory.close = lambda: None  # type: ignore[method-assign]
 
 
 def install() -> None:
-    """Put the stand-in behind the door to CuPy."""
+    """Install the mock in the CuPy adapter modules."""
     from dsgd_bench import arrays
 
     cuda, memory = (
@@ -378,7 +378,7 @@ def install() -> None:
 
 @contextmanager
 def installed() -> Iterator[None]:
-    """Install the stand-in for one block, in a process that also runs other tests."""
+    """Install the mock temporarily, in a process that also runs other tests."""
     from dsgd_bench import arrays
 
     def unload() -> dict[str, types.ModuleType]:
@@ -406,13 +406,13 @@ def installed() -> Iterator[None]:
 
 
 GPU_AWARE_CALLS = ("Allreduce", "Allgather", "Alltoall", "Isend", "Irecv")
-"""The calls we use that CUDA-aware Open MPI supports; ``Iallreduce`` is not one."""
+"""The fabric's calls that CUDA-aware Open MPI supports; ``Iallreduce`` is not one."""
 
 
 def make_gpu_aware(fabric: Any) -> None:
     """Make an `MpiFabric` act as if its library were CUDA-aware Open MPI.
 
-    `GPU_AWARE_CALLS` accept stand-in vectors, without synchronizing the stream. Any
+    `GPU_AWARE_CALLS` accept mock GPU vectors, without synchronizing the stream. Any
     other MPI call raises a TypeError on one.
     """
     from mpi4py import MPI

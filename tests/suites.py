@@ -1,4 +1,4 @@
-"""The test suites that ``tests/run.py`` knows, and the pytest launches of each."""
+"""Test suite definitions for ``tests/run.py``: the pytest launches of each suite."""
 
 from dataclasses import dataclass, replace
 
@@ -63,7 +63,8 @@ MPI_QUICK = (
     Launch((CONTRACTS,), "not slow", f"{CORE} and not mpi-1", ranks=3),
 )
 
-# Three ranks find what holds only for powers of two; with four, one is no neighbor.
+# Three ranks expose code that assumes a power of two. With four ranks, some pairs are
+# not neighbors.
 MPI_ALL = (
     Launch(("contracts", "mpi"), ranks=3),
     Launch((CONTRACTS, "mpi"), keywords="not mpi-1", ranks=2),
@@ -121,7 +122,7 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     "hosts-sample": (replace(HOSTS, keywords="trace_claims or crosses_their_links"),),
     "page-sample": (replace(PAGE, keywords="without_an_error"),),
     "wheel-sample": (replace(WHEEL, keywords="runs_by_its_name"),),
-    # parts of the above, for work on one of them
+    # subsets of the above, for working on one area
     "serial": (Launch(WITHOUT_MPI, "not slow and not browser"),),
     "cli": (Launch(("cli",), "not slow"),),
     "mpi": MPI_ALL[:1],

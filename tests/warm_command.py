@@ -1,7 +1,7 @@
-"""Commands that start at once: copies of a process that has imported everything.
+"""Fast command start-up for tests, by forking a process with all modules imported.
 
-More than half of the processor time of a short command is its imports. How the program
-itself starts is tested in `plumbing/test_entry.py`.
+Imports account for more than half of the CPU time of a short command. The real start-up
+is tested in `plumbing/test_entry.py`.
 """
 
 import multiprocessing
@@ -19,7 +19,7 @@ OFFERED = [
     if path.parent.name in ("algorithms", "cli", "problems")
     if "torch" not in path.stem
 ]
-"""What commands import when it is asked for."""
+"""Modules that commands import lazily."""
 
 PROCESSES = multiprocessing.get_context("forkserver")
 PROCESSES.set_forkserver_preload(
@@ -31,7 +31,7 @@ PROCESSES.set_forkserver_preload(
 def run(
     words: Sequence[object], folder: Path, env: Mapping[str, str], seconds: float
 ) -> subprocess.CompletedProcess[str]:
-    """Run ``dsgd-bench`` in a process of its own; return what `subprocess.run` does."""
+    """Run ``dsgd-bench`` in a separate process; return a `CompletedProcess`."""
     with tempfile.TemporaryDirectory() as name:
         printed = [Path(name, stream) for stream in ("stdout", "stderr")]
         task = ([str(word) for word in words], folder, dict(env), printed)
@@ -52,7 +52,7 @@ def _command(
     from dsgd_bench.__main__ import main
     from dsgd_bench.report import figures
 
-    figures.OF_CASE = ()  # they take longer than all else
+    figures.OF_CASE = ()  # they take longer than everything else
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(env)

@@ -1,4 +1,4 @@
-"""The two kinds of ranks that contracts run on: simulated ones, and those of MPI."""
+"""Simulated and MPI ranks on which the contract tests run."""
 
 import os
 import sys
@@ -15,16 +15,17 @@ from dsgd_bench.testing.search import SIZES
 NAP = 1e-3
 
 DEVICE = "DSGD_BENCH_TEST_DEVICE"
-"""Environment variable: where models of the contracts lie, and how they reach others,
-such as ``stand-in:ipc`` or ``cuda:staged``; by default on the host."""
+"""Environment variable that selects the device and transport of the contract tests,
+such as ``stand-in:ipc`` or ``cuda:staged``. The default is the host.
+"""
 
 
 class Ranks(ranks.Ranks, Protocol):
-    """What `world` is."""
+    """The interface of the `world` fixture."""
 
     @property
     def most(self) -> int:
-        """The largest number of ranks."""
+        """The maximum number of ranks."""
 
 
 class VirtualRanks(ranks.VirtualRanks):
@@ -33,7 +34,7 @@ class VirtualRanks(ranks.VirtualRanks):
 
 @cache
 def first_ranks(size: int) -> Any:
-    """Return a communicator of the first ranks; hundreds of tests use the same two."""
+    """Return a communicator of the first ranks, cached because many tests reuse it."""
     from mpi4py import MPI
 
     return MPI.COMM_WORLD.Split(int(MPI.COMM_WORLD.rank >= size))
@@ -62,7 +63,7 @@ class MpiRanks:
         if everybody.rank < size:
             results = self._work(group, work)
         request = everybody.Ibarrier()
-        while not request.Test():  # politely: the ranks share cores
+        while not request.Test():  # do not spin: the ranks share cores
             time.sleep(NAP)
         return everybody.bcast(results)
 
@@ -84,9 +85,9 @@ class MpiRanks:
 
 
 def on_device(fabric: Fabric) -> Any:
-    """Return a fabric for vectors where the environment says, by default on the host.
+    """Return a fabric for the device that `DEVICE` selects, by default the host.
 
-    There ranks share their memory, or nothing but the library under `DEVICE` ``mpi``.
+    On the host, ranks use shared memory, or only MPI calls if `DEVICE` is ``mpi``.
     """
     way = os.environ.get(DEVICE, "")
     if way in ("", "mpi"):

@@ -1,4 +1,4 @@
-"""A command line to test: real subprocesses, real ranks, in a temporary folder."""
+"""Helpers that run the CLI with real subprocesses and ranks in a temporary folder."""
 
 import os
 import signal
@@ -26,7 +26,7 @@ SECONDS = 300
 
 @dataclass
 class Command:
-    """``dsgd-bench`` in a folder of its own."""
+    """Runner of ``dsgd-bench`` in its own folder."""
 
     folder: Path
 
@@ -36,7 +36,7 @@ class Command:
         return path
 
     def folder_of(self, study: Path, *changes: str) -> Path:
-        """Return where the only trial of a study has its results."""
+        """Return the results folder of a study's only trial."""
         (trial,) = read_study(study, changes).trials
         return self.folder / "results" / study.stem / trial_id(trial)
 
@@ -60,15 +60,15 @@ class Command:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
-            # tests that run in the background have inherited that they ignore Ctrl-C;
-            # pytest has no other thread here that could hold a lock
+            # Tests run in the background inherit an ignored SIGINT. `preexec_fn` is
+            # safe because pytest has no other thread here that could hold a lock.
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
         )
 
     def __call__(self, *words: object, **more: str) -> subprocess.CompletedProcess[str]:
-        """Run the command to its end."""
+        """Run the command to completion."""
         env = self.environment(**more)
-        if "PYTHONPATH" not in more:  # which a warm one would not look at
+        if "PYTHONPATH" not in more:  # a forked command would ignore it
             return warm_command.run(words, self.folder, env, SECONDS)
         return subprocess.run(
             self.words(*words),
@@ -96,7 +96,7 @@ class Command:
         )
 
     def sabotage(self, how: str, rank: int, file: Path) -> dict[str, str]:
-        """Return the environment in which `rank` breaks once `file` is there."""
+        """Return the environment that makes `rank` fail once `file` exists."""
         folders = [str(HERE / "sabotage"), os.environ.get("PYTHONPATH", "")]
         return {
             "PYTHONPATH": os.pathsep.join(filter(None, folders)),
@@ -105,7 +105,7 @@ class Command:
 
 
 def wait_until(condition: Callable[[], object], seconds: float = 240.0) -> None:
-    """Wait for something that happens at once, or much later on a busy machine."""
+    """Wait for a condition that is normally met at once, but may be slow under load."""
     end = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > end:
@@ -114,7 +114,7 @@ def wait_until(condition: Callable[[], object], seconds: float = 240.0) -> None:
 
 
 def launched_by(pid: int) -> Iterator[tuple[int, str]]:
-    """Yield every process that a run has started, with its words."""
+    """Yield every process that a run has started, with its command line."""
     mark = f"{processes.MARK}={pid}-"
     for entry in process_table.entries():
         if any(variable.startswith(mark) for variable in entry.variables):

@@ -1,4 +1,4 @@
-"""A command line to test, in a folder of its own."""
+"""Fixture that runs the CLI in a temporary folder."""
 
 from pathlib import Path
 

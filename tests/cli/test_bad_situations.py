@@ -1,4 +1,4 @@
-"""What goes wrong on real machines must cost little and be said plainly."""
+"""Failures on real machines must lose little work and be reported clearly."""
 
 import signal
 import time
@@ -14,7 +14,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY
 from dsgd_bench.trace import open_trace
 
-LONG = "study.budget={seconds=600}"  # ends only because something ends it
+LONG = "study.budget={seconds=600}"  # runs until it is interrupted
 
 
 @pytest.mark.library
@@ -47,7 +47,7 @@ def test_a_killed_rank_leaves_every_shard_readable_and_is_run_again(dsgd_bench):
     assert (trace["steps_done"] > 0).all()
     assert not (folder / READY).exists()
 
-    # the same trial, by its id, once more and unharmed; Ctrl-C would take a minute
+    # rerun the same trial id without the fault; Ctrl-C would take a minute
     resumed = dsgd_bench.start("run", study, "--set", LONG)
     wait_until(lambda: (folder / "rank-0001.h5").exists() and ran_again(folder))
     resumed.send_signal(signal.SIGINT)
@@ -80,7 +80,7 @@ def test_a_rank_that_stops_answering_is_ended_by_the_watchdog(dsgd_bench):
 def test_a_launcher_of_another_library_gives_one_sentence(dsgd_bench):
     study = dsgd_bench.study(text=dsgd_bench.study().read_text())
     fake = dsgd_bench.folder / "fake_launcher.py"
-    # starts n processes that know nothing of each other, as a wrong mpiexec does
+    # starts n unconnected processes, as a mismatched mpiexec does
     fake.write_text(
         "import subprocess, sys\n"
         "n, command = int(sys.argv[1]), sys.argv[2:]\n"
@@ -141,7 +141,7 @@ def test_ctrl_c_keeps_finished_trials_and_leaves_no_process(dsgd_bench):
     running = dsgd_bench.start("run", study, "--set", change)
     results = dsgd_bench.folder / "results" / "tiny"
     wait_until(lambda: any(results.glob(f"*/{READY}")))
-    time.sleep(0.5)  # into the middle of the next trial
+    time.sleep(0.5)  # wait until the next trial is running
     running.send_signal(signal.SIGINT)
     _, errors = running.communicate(timeout=240)
     assert running.returncode == 130
@@ -174,7 +174,7 @@ def test_two_runs_on_one_folder_share_the_work(dsgd_bench):
 )
 @pytest.mark.slow
 def test_ranks_of_a_slurm_step_that_do_not_see_each_other_are_refused(dsgd_bench, verb):
-    """`srun -n 4` with ``MpiDefault=none``: four worlds of size one, and no warning."""
+    """``srun -n 4`` with ``MpiDefault=none`` silently starts four worlds of size 1."""
     dsgd_bench.study()
     step = {"SLURM_JOB_ID": "7", "SLURM_STEP_NUM_TASKS": "4"}
     first = dsgd_bench(*verb, **step, SLURM_PROCID="0")

@@ -1,4 +1,4 @@
-"""The verb ``check`` on ranks of MPI: what virtual time cannot show."""
+"""The ``check`` command on MPI ranks, for faults that simulation cannot reveal."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What the exit status and the last line say about a study that was run."""
+"""Exit status and final output line after running a study."""
 
 import re
 import subprocess
@@ -33,7 +33,7 @@ def test_a_target_that_is_reached_is_status_0_and_one_that_is_not_4(dsgd_bench):
     missed = dsgd_bench("run", study, "--set", MISSED)
     assert (missed.returncode, last_word(missed)) == (4, "OK"), missed.stderr
     assert re.search(r"^FOM time_to_target\[adpsgd,\S+\] inf s$", missed.stdout, re.M)
-    # the other trial lies in the same folder, but is none of this study's
+    # the other trial is in the same folder but does not belong to this study
     assert "FOM trials 1 count" in missed.stdout
 
 

@@ -1,4 +1,4 @@
-"""A program that imports dsgd_bench starts ranks of MPI, and reads their results."""
+"""Launching MPI ranks and reading their results through the Python API."""
 
 import subprocess
 import sys
@@ -43,7 +43,7 @@ for results in (alone, both):
 
 @pytest.mark.slow
 def test_a_program_without_a_guard_simulates_trials_side_by_side(dsgd_bench):
-    """New processes would begin with the program, if they were given it."""
+    """Child processes must not re-execute the main module."""
     dsgd_bench.study()
     program = dsgd_bench.folder / "program.py"
     program.write_text(AT_ONCE)

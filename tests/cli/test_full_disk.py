@@ -1,7 +1,7 @@
-"""A disk without any room: the reason is printed, and so are numbers that there are.
+"""Full disk: commands print the cause and any results that are available.
 
-Each command runs in a mount namespace of its own with a small tmpfs, so that the disk
-is full for everything: traces, the log, the file ERROR, the report.
+Each command runs in its own mount namespace with a small tmpfs, so that all writes
+fail: traces, the log, the ERROR file and the report.
 """
 
 import os
@@ -29,13 +29,14 @@ pytestmark = pytest.mark.skipif(
 SMALL = small_study("allreduce", seconds=0.01)
 
 FILLING = ("study.budget={seconds=600}", "compute.seconds=1e-5")
-"""Changes by which a trial records far more than the disks below have room for, on a
-busy machine too. A full disk ends it, or the command runs into its time limit."""
+"""Overrides that make a trial record far more than the test disks can hold, even on a
+busy machine. The trial ends when the disk is full or the command times out.
+"""
 
 
 @pytest.fixture
 def on_disk(dsgd_bench):
-    """Return a function that runs a command beside a small disk named ``disk``."""
+    """Return a function that runs a command with a small tmpfs mounted at ``disk``."""
     (dsgd_bench.folder / "disk").mkdir()
 
     def run(size, *words, before="true", after="true"):
@@ -66,7 +67,7 @@ def words(dsgd_bench, verb, study, *changes):
 
 
 def temporary_files(text):
-    """Return the files of a listing that were to be renamed, or to be removed."""
+    """Return the files in a listing that should have been renamed or removed."""
     return [name for name in text.split() if ".part" in name or ".probe" in name]
 
 
@@ -85,7 +86,7 @@ def test_a_run_whose_disk_is_full_prints_the_reason(dsgd_bench, on_disk):
 
 @pytest.mark.slow
 def test_a_simulation_whose_trace_does_not_fit_is_a_failed_trial(dsgd_bench, on_disk):
-    """It was taken for a success: its file ERROR had no room and was empty."""
+    """The ERROR file is empty on a full disk, which must not count as success."""
     study = dsgd_bench.study(text=SMALL)
     changes = ("study.ranks=4", "study.budget={steps=300}")
     command = words(dsgd_bench, "simulate", study, *changes)
@@ -120,7 +121,7 @@ def test_trials_before_the_disk_was_full_are_still_reported(dsgd_bench, on_disk)
     long = small_study("allreduce", budget="seconds = 3", seconds=0.01)
     kinds = long + '\n[[algorithm]]\nkind = "localsgd"\n'
     study = dsgd_bench.study(text=kinds)
-    # whichever trial is the first: the disk is filled when it is finished
+    # fill the disk as soon as either trial has finished
     filler = (
         "(until ls disk/tiny/*/READY; do sleep 0.02; done; "
         "dd if=/dev/zero of=disk/ballast) >/dev/null 2>&1 & true"
@@ -129,7 +130,7 @@ def test_trials_before_the_disk_was_full_are_still_reported(dsgd_bench, on_disk)
     done = on_disk("2m", *command, before=f"{{ {filler}; }}")
     assert done.returncode == 1, done.stderr
     assert done.stdout.count("FOM time_per_epoch[") == 1
-    # the second trial finds it full when it begins, or when a rank flushes
+    # the second trial hits the full disk when it starts or when a rank flushes
     assert re.search(r"cannot (write|be written)", done.stderr), done.stderr
 
 

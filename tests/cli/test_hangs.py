@@ -1,4 +1,4 @@
-"""Whatever stops answering, and whenever: it is noticed, ended, and said."""
+"""Hangs of any process at any stage are detected, terminated and reported."""
 
 import os
 import signal
@@ -17,11 +17,12 @@ from dsgd_bench.io.trial_folder import ERROR, READY
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
 
-MACHINE = "watchdog = 8.0\n"  # which is also what ranks get to make their problem
+MACHINE = "watchdog = 8.0\n"  # also the time limit for building the problem
 LONG = "study.budget={seconds=60}"
 SOON = 240.0
-"""Seconds: far more than the watchdog and its margins on a busy machine, and less than
-two of the default one."""
+"""Timeout in seconds: far above the watchdog timeout and its margins on a busy machine,
+but less than twice the default watchdog timeout.
+"""
 
 
 @pytest.mark.slow
@@ -119,7 +120,7 @@ def test_a_rank_that_stops_between_the_trials_of_one_job_ends_it(dsgd_bench):
 
 @pytest.mark.slow
 def test_a_job_that_stood_still_as_a_whole_goes_on(dsgd_bench):
-    """As `scontrol suspend` does it: no process has been silent longer than another."""
+    """As with ``scontrol suspend``, all processes are silent for the same time."""
     study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
     change = "study.budget={seconds=2}"
     folder = dsgd_bench.folder_of(study, change)
@@ -127,7 +128,7 @@ def test_a_job_that_stood_still_as_a_whole_goes_on(dsgd_bench):
     wait_until((folder / "rank-0001.h5").exists)
     everybody = [running.pid, *(pid for pid, _ in launched_by(running.pid))]
     process_table.send(signal.SIGSTOP, everybody)
-    time.sleep(20.0)  # longer than the watchdog, its last resort, and the listener
+    time.sleep(20.0)  # exceeds the watchdog, fallback and listener timeouts
     process_table.send(signal.SIGCONT, everybody)
     _, errors = running.communicate(timeout=SOON)
     assert running.returncode == 0, errors
@@ -148,8 +149,8 @@ def test_a_fifo_where_a_file_of_ours_belongs_holds_up_nothing(dsgd_bench):
         os.mkfifo(pipe)
     done = dsgd_bench("run", study, "--set", repeats)
     assert done.returncode == 1, done.stderr
-    assert all(pipe.is_fifo() for pipe in pipes)  # not read nor removed: not ours
+    assert all(pipe.is_fifo() for pipe in pipes)  # neither read nor removed
     assert "Traceback" not in done.stderr
     for name in OURS[:-1]:
         assert f"{name} is in the way (it is a FIFO, not a file)" in done.stderr
-    assert "FOM trials_unreadable 1" in done.stdout  # READY says finished
+    assert "FOM trials_unreadable 1" in done.stdout  # READY marks it as finished

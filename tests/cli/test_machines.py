@@ -1,4 +1,4 @@
-"""Machines that are not what they look like: clocks, quotas, shared memory, names."""
+"""Unusual machines: clock offsets, CPU quotas, small /dev/shm and host names."""
 
 import os
 import re
@@ -20,7 +20,7 @@ STEADY = small_study(budget="seconds = 1.5", seconds=0.03)
 
 
 def possible(*words: str) -> bool:
-    """Tell whether the kernel lets us run a command."""
+    """Return whether the kernel permits a command."""
     try:
         done = subprocess.run(words, check=False, capture_output=True, timeout=SECONDS)
     except FileNotFoundError:
@@ -34,7 +34,7 @@ def value(said: str, name: str) -> float:
 
 
 def apart(dsgd_bench: Command, name: str, *unshare: str) -> Path:
-    """Write a machine file whose ranks but the first start by ``unshare``."""
+    """Write a machine file that starts all ranks except rank 0 through ``unshare``."""
     script = dsgd_bench.folder / f"{name}.sh"
     script.write_text(
         "#!/bin/sh\n"
@@ -72,8 +72,8 @@ def test_two_machines_of_one_name_are_measured_as_two_of_two_names(dsgd_bench):
         assert offsets[1] == pytest.approx(5000, abs=1)
     assert len(set(of_one.provenance["hosts"])) == 1
     assert len(set(of_two.provenance["hosts"])) == 2
-    # Steps are long, so that a busy machine hardly matters. Staleness is 0 where clocks
-    # are taken for one.
+    # Steps are long, so machine load hardly matters. Staleness would be 0 if the clock
+    # offset were ignored.
     typical = [np.nanmedian(found["waiting"]) for found in (of_one, of_two)]
     assert typical[0] == pytest.approx(typical[1], abs=0.005), "seconds of a step"
     for said in (one, two):
@@ -93,7 +93,7 @@ def test_links_of_a_host_that_is_not_there_are_refused(dsgd_bench):
 
 @pytest.fixture
 def half_a_core():
-    """Return words that start a command in a real control group with half a core."""
+    """Return a command prefix that applies a real cgroup quota of half a core."""
     for group in cgroups.groups("cpu"):
         folder = group.folder / f"dsgd-bench-test-{os.getpid()}"
         try:
@@ -141,7 +141,7 @@ def test_cpu_quota_is_told_by_doctor_plan_and_report(dsgd_bench, half_a_core):
 
 @pytest.fixture
 def small_shm(dsgd_bench):
-    """Return a function that runs a command where /dev/shm has so many MiB."""
+    """Return a function that runs a command with a /dev/shm of the given MiB."""
     mount = "mount -t tmpfs -o size={}m none /dev/shm"
     if not possible("unshare", "--mount", "sh", "-c", mount.format(1)):
         pytest.skip("no file system can be mounted on /dev/shm here")
@@ -174,7 +174,7 @@ def test_a_shared_memory_that_is_too_small_is_named_with_need_and_room(
     doctor = " ".join(small_shm(1, *dsgd_bench.words("doctor")).split())
     assert named in doctor
     run = small_shm(1, *dsgd_bench.words("run", study))
-    # Open MPI goes on without shared memory: then there is nothing to explain.
+    # Open MPI continues without shared memory, so there is no error to explain.
     assert named in run or "DSGD_BENCH_RESULT OK" in run
 
 
@@ -229,11 +229,11 @@ def test_nothing_is_left_in_shared_memory_whatever_is_killed(
     command = dsgd_bench.words("run", study)
     said = small_shm(64, sys.executable, "-c", INTERRUPTED, how, *command)
     assert "-> []" in said, said
-    assert "dsgd-bench-rank-" in said  # something was there to be removed
+    assert "dsgd-bench-rank-" in said  # there was a segment to remove
 
 
-# The file of a window has its name for less than a millisecond. To hit that moment each
-# time, the rank may not enlarge files: the kernel kills it when the library tries to.
+# A window's backing file has a name for less than a millisecond. To hit that interval
+# reliably, limit the file size: the kernel kills the rank when MPI enlarges the file.
 ALLOCATING = """
 import resource, signal, sys
 from dsgd_bench.study import rank_process

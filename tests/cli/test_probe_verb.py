@@ -1,4 +1,4 @@
-"""The probe as users start it: on ranks, its tables, its profile in a simulation."""
+"""The ``probe`` command on real ranks: its tables, and its profile in a simulation."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""The one command that answers the question for a machine and a job."""
+"""The ``recommend`` command, which ranks algorithms for a machine and a job."""
 
 import re
 
@@ -8,12 +8,12 @@ from dsgd_bench.config import read_study
 from dsgd_bench.config.shipped import studies
 
 QUICK = ("--model-bytes", "10M", "--repeats", "1", "--gradient", "0.1", "-j", "2")
-"""Smaller models are averaged ten times as often where nobody waits."""
+"""With a smaller model, asynchronous algorithms would average ten times as often."""
 
 
 @pytest.mark.slow
 def test_algorithms_are_ranked_by_what_they_take_there(dsgd_bench):
-    """One of eight workers is so slow that whoever waits for it comes late."""
+    """One of eight workers is a straggler that delays any algorithm waiting for it."""
     asked = ("recommend", "--ranks", "8", "--slow", "1:20", *QUICK)
     found = dsgd_bench(*asked)
     assert found.returncode == 0, found.stderr

@@ -1,4 +1,4 @@
-"""What a run would have taken otherwise, by the command."""
+"""The ``replay`` command, which estimates a run's time under other conditions."""
 
 import json
 from pathlib import Path
@@ -19,7 +19,7 @@ STUDY = small_study("allreduce", ranks=3, budget="steps = 40", seconds=0.01) + S
 
 
 def trace_of(dsgd_bench, verb: str) -> Path:
-    """Run or simulate the study; return where its trace lies."""
+    """Run or simulate the study; return the path of its trace."""
     assert dsgd_bench(verb, dsgd_bench.study(text=STUDY)).returncode == 0
     (found,) = dsgd_bench.folder.glob("results/tiny/*/trace.h5")
     return found

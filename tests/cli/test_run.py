@@ -1,4 +1,4 @@
-"""Running studies for real: finished, skipped, reported, inside an MPI job."""
+"""The ``run`` command: finishing, skipping, reporting, and use inside an MPI job."""
 
 import json
 from pathlib import Path
@@ -52,7 +52,7 @@ def test_a_trace_opens_in_xarray_with_units_and_adds_up(dsgd_bench):
             assert data[name].dims == dims
             assert data[name].attrs["units"] == units
         total = sum(data[name] for name in (*SPANS, "other"))
-        # 1 % is what the suite promises; what is booked twice makes 'other' negative
+        # 1 % is the documented accuracy; double-counted time makes 'other' negative
         assert np.nanmax(np.abs(total / data["duration"] - 1)) < 0.01
         assert float(data["other"].min()) > -1e-6
         assert json.loads(data.attrs["dsgd_progress"])["pairs"]["same_node"]
@@ -83,7 +83,7 @@ def test_a_study_larger_than_the_job_around_it_is_refused_in_one_sentence(dsgd_b
 @pytest.mark.library
 @pytest.mark.slow
 def test_inside_an_mpi_job_a_folder_that_is_odd_fails_its_trial_alone(dsgd_bench):
-    """As where each trial has ranks of its own."""
+    """The behavior matches that of trials that are launched separately."""
     study, repeats = dsgd_bench.study(), "study.repeats=3"
     held, cleared, whole = read_study(study, [repeats]).trials
     results = dsgd_bench.folder / "results" / "tiny"

@@ -1,4 +1,4 @@
-"""Studies in virtual time by the command: simulated, skipped, reported, refused."""
+"""The ``simulate`` command: simulating, skipping, reporting and rejecting studies."""
 
 import json
 from pathlib import Path
@@ -106,7 +106,7 @@ def test_presets_are_swept_and_told_apart_by_their_names(dsgd_bench):
 
 
 def contents(trace: Path) -> dict[str, bytes]:
-    """Return all arrays and attributes but the provenance."""
+    """Return all arrays and attributes except the provenance."""
     with h5py.File(trace) as file:
         found = {name: file[name][()].tobytes() for name in file}
         for name in set(file.attrs) - {"dsgd_provenance"}:
@@ -128,7 +128,7 @@ def test_a_seed_gives_a_trace_bit_by_bit_and_another_one_another_interleaving(
     )
     assert contents(a) == contents(b)
     assert contents(a)["loss"] != contents(c)["loss"]
-    assert open_trace(c).trial.network.seed == 2  # so that it can be repeated
+    assert open_trace(c).trial.network.seed == 2  # recorded for reproducibility
     same = open_trace(a)["samples_done"] / open_trace(a)["steps_done"]
     other = open_trace(c)["samples_done"] / open_trace(c)["steps_done"]
     assert np.array_equal(same, other)
@@ -151,7 +151,7 @@ def test_gradient_times_are_drawn_from_a_real_run(dsgd_bench):
         times = times[np.isfinite(times)]
         assert times.size > 10
         nearest = np.abs(times[:, None] - own[None, :]).min(axis=1)
-        # the model is updated within the time of the next gradient
+        # the model is updated during the next gradient computation
         assert np.median(nearest) < 1e-4
 
 

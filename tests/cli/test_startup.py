@@ -1,4 +1,4 @@
-"""What ranks do before their first step: thousands of them do it at once."""
+"""Start-up cost of a rank, which matters when thousands start at once."""
 
 import os
 import re
@@ -12,13 +12,16 @@ from dsgd_bench.bench.startup import PHASES
 from dsgd_bench.trace import open_trace
 
 FILES = 380
-"""Files that a rank may open. On a parallel file system each is a request to one server
-of metadata: 10,000 ranks with 400 files each keep one that answers 50,000 a second busy
-for 80 s. Python, NumPy, h5py, msgspec and mpi4py are 230 of them."""
+"""Maximum number of files that a rank may open.
+
+On a parallel file system, each open is a request to one metadata server. At 50,000
+requests per second, 10,000 ranks that open 400 files each keep it busy for 80 s.
+Python, NumPy, h5py, msgspec and mpi4py account for 230 files.
+"""
 
 
 def opened(text: str) -> set[str]:
-    """Return the files behind the names, a module and its bytecode being one."""
+    """Return the opened files, counting a module and its bytecode as one."""
     lines = (re.sub(r"__pycache__/(\w+)\..*", r"\1.py", name) for name in text.split())
     return {name for name in lines if name.startswith("/") and Path(name).is_file()}
 
@@ -31,11 +34,11 @@ def test_a_rank_opens_few_files(dsgd_bench: Command) -> None:
     study = dsgd_bench.study()
     done = dsgd_bench("run", study, PYTHONPATH=path, DSGD_TEST_OPENED=str(folder))
     assert done.returncode == 0, done.stdout + done.stderr
-    files = opened((folder / "1").read_text())  # 0 also merges, and asks git
+    files = opened((folder / "1").read_text())  # rank 0 also merges and runs git
     assert any(name.endswith("algorithms/adpsgd.py") for name in files), "it counts"
     assert not any(name.endswith("algorithms/sgp.py") for name in files)
     assert not any(name.endswith("problems/quadratic.py") for name in files)
-    system = ("/proc/", "/sys/", "/dev/")  # each node has its own
+    system = ("/proc/", "/sys/", "/dev/")  # node-local
     assert len([name for name in files if not name.startswith(system)]) <= FILES
 
 

@@ -1,4 +1,4 @@
-"""Stopped before the end of a job: exit status 75, and the same command goes on."""
+"""Stopping before a job ends: exit status 75, and resuming with the same command."""
 
 import os
 import signal
@@ -39,7 +39,7 @@ def test_a_stopped_trial_goes_on_where_it_was(dsgd_bench, kind):
     assert (folder / STOPPED).exists()
     assert not (folder / READY).exists()
     refused = dsgd_bench("run", study, **{stopping.FILE: str(stop)})
-    assert refused.returncode == 75  # the sign is still there: nothing is started
+    assert refused.returncode == 75  # the stop file remains, so nothing starts
     assert trace.checkpoint.find(folder) is not None
     stop.unlink()
     done = dsgd_bench("run", study, **{stopping.FILE: str(stop)})
@@ -69,7 +69,7 @@ def test_ranks_stop_by_themselves_before_the_job_ends(dsgd_bench):
 @pytest.mark.slow
 @pytest.mark.library
 def test_a_killed_launcher_leaves_no_orphan_and_no_trial_behind(dsgd_bench):
-    """Two on one folder; one dies by SIGKILL in the middle of a trial."""
+    """Two runs share a folder, and one gets SIGKILL in the middle of a trial."""
     study = dsgd_bench.study()
     change = ("--set", "study.repeats=4", "--set", "study.budget.seconds=1.0")
     victim = dsgd_bench.start("run", study, *change)

@@ -1,4 +1,4 @@
-"""Studies as jobs of the queue of this computer, from submission to finished traces."""
+"""Studies as jobs in the local queue, from submission to finished traces."""
 
 import re
 from pathlib import Path
@@ -58,7 +58,7 @@ def test_a_job_that_must_stop_goes_on_at_its_next_turn(dsgd_bench: Command) -> N
     wait_until(
         lambda: any(path.stat().st_size > 12000 for path in folder.glob("rank-*"))
     )
-    (job / "STOP").touch()  # as its keeper does
+    (job / "STOP").touch()  # as the job's supervisor does
     wait_until((job / "ended.txt").exists)
     assert "restarts: 1" in (job / "job.log").read_text()
     assert (folder / READY).exists()

@@ -1,4 +1,4 @@
-"""A PyTorch module through the command line: ranks of their own, real MPI."""
+"""Training a PyTorch module through the CLI on real MPI ranks."""
 
 import json
 
@@ -52,7 +52,7 @@ def test_a_module_in_a_file_is_trained_by_two_ranks(dsgd_bench):
             trial = json.loads(data.attrs["dsgd_trial"])
             loss = data["loss_of_mean"].values
         assert trial["problem"]["settings"]["module"].startswith("Net@")
-        # ten classes at the start, and learning from there
+        # the loss starts at chance level for ten classes and then falls
         assert loss[0] == pytest.approx(np.log(10), abs=0.3)
         assert loss[-1] < loss[0] / 2
 

@@ -1,4 +1,4 @@
-"""The page on own algorithms: its files are written, and every command of it is run."""
+"""The plug-in documentation page: write its files and run all of its commands."""
 
 import os
 import re
@@ -12,7 +12,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "your-own.md"
 BLOCK = re.compile(r"```(\w+)\n(.*?)```", re.DOTALL)
 INDENTED = re.compile(r"^    (.+)$", re.MULTILINE)
 LINE = "    row[worker.rank] += keep\n"
-"""Without it `check` prints what the page shows, indented."""
+"""Removing this line makes ``check`` print the indented output shown on the page."""
 
 NAME = re.compile(r"[Ss]ave\s+this\s+as\s+`([\w.]+)`")
 SHORTER = {
@@ -24,11 +24,11 @@ SHORTER = {
 PIP = """#!/bin/sh
 exec "{python}" -m pip "$@" --quiet --target "{site}"
 """
-"""It leaves the environment of the tests as it is."""
+"""A pip wrapper that leaves the test environment unchanged."""
 
 
 def steps():
-    """Yield the name of a file and its text, or no name and a command, as they come."""
+    """Yield the page's steps in order: (file name, text), or a command with no name."""
     text, end = PAGE.read_text(), 0
     for block in BLOCK.finditer(text):
         before, (kind, content) = text[end : block.start()], block.groups()
@@ -43,9 +43,9 @@ def steps():
 
 @pytest.fixture
 def shell(tmp_path):
-    """Return a function that types a command; pip leaves this environment as it is.
+    """Return a function that runs a shell command; pip installs to a separate folder.
 
-    Reports have no figures, which would take half of the time.
+    Report figures are disabled because they would take half of the time.
     """
     site, tools = tmp_path / "site", tmp_path / "bin"
     for folder in (site, tools):
@@ -93,6 +93,6 @@ def test_the_page_shows_what_check_says_of_a_wrong_matrix(tmp_path, shell):
     assert text.count(LINE) == 1
     (tmp_path / name).write_text(text.replace(LINE, ""))
     shown = INDENTED.findall(BLOCK.sub("", PAGE.read_text()))
-    said = shell(shown[-1].strip(), 1)  # how to see it again
+    said = shell(shown[-1].strip(), 1)  # the command that reproduces it
     assert len(shown) == 4
     assert set(shown) <= set(said.splitlines())

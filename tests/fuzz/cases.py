@@ -1,6 +1,7 @@
-"""What is done with damaged files, and what is right: a sentence, never a wrong number.
+"""Fuzz cases: damaged files must give an error message, never a wrong number.
 
-A kind of case is a function from a seed and a number to what was wrong with it.
+Each kind of case is a function that takes a seed and a case number and returns a
+description of the failure, if any.
 """
 
 import contextlib
@@ -56,7 +57,7 @@ copies = 4
 """
 SMALL = STUDY.replace('["adpsgd", "sgp", "asgd"]', '"adpsgd"').replace("12", "4")
 FIGURES = 0.01
-"""Share of the damaged folders that are reported with figures."""
+"""Fraction of the damaged folders whose report includes figures."""
 
 LAST = re.compile(r"DSGD_BENCH_RESULT (OK|FAIL) id=[0-9a-f]{12}")
 METRIC = re.compile(r"^FOM (\w+)\[\S+\] (\S+) \S+$", re.M)
@@ -64,12 +65,12 @@ COUNT = re.compile(r"^FOM (trials\w*) (\d+) count$", re.M)
 
 
 def stream(seed: int, kind: str, number: int) -> Random:
-    """Return the chance of one case: the same, whichever others are done."""
+    """Return the random generator of one case, independent of all other cases."""
     return random.Random(f"{seed} {kind} {number}")
 
 
 def command(*words: object) -> tuple[int, str, str]:
-    """Run a command in this process; return status, output and errors."""
+    """Run a command in this process; return its status, stdout and stderr."""
     workers.limited()
     out, errors = io.StringIO(), io.StringIO()
     with contextlib.redirect_stdout(out), contextlib.redirect_stderr(errors):
@@ -83,9 +84,10 @@ def command(*words: object) -> tuple[int, str, str]:
 def virtual(
     job: Job, folder: TrialFolder, ends: Any = None, fresh: Path | None = None
 ) -> Ended:
-    """Run a trial as its ranks would, but in virtual time; return how it ended.
+    """Run a trial on simulated ranks and return its outcome.
 
-    One that begins anew reads nothing: it is taken from `fresh`, where it lies ready.
+    A trial without a checkpoint reads no files, so its precomputed results are copied
+    from `fresh`, if given.
     """
     trials.clear(folder, checkpoints=job.machine.when_stopped != "resume")
     job.write(folder.job)
@@ -104,12 +106,12 @@ def virtual(
 
 
 def draw(wanted: bool) -> None:
-    """Let reports have figures, or not: they take seconds, and read nothing more."""
+    """Enable or disable report figures, which take seconds and read no further data."""
     setattr(report, "find_spec", find_spec if wanted else lambda _: None)  # noqa: B010
 
 
 def starting(virtual: runner.Start) -> Callable[..., runner.StudyOutcome]:
-    """Return `run_study`, but for how a trial is run where nobody says so."""
+    """Return a wrapper of `run_study` that uses `virtual` as the default launcher."""
 
     def run(*words: Any) -> runner.StudyOutcome:
         return run_study(*words[:4], *(words[4:] or [virtual]))
@@ -118,7 +120,7 @@ def starting(virtual: runner.Start) -> Callable[..., runner.StudyOutcome]:
 
 
 def prepare(home: Path) -> None:
-    """Make what is damaged: a study with finished, stopped and failed trials."""
+    """Create the study to be damaged, with finished, stopped and failed trials."""
     runner.run_study = starting(virtual)
     cli.parser = functools.cache(cli.parser)
     draw(False)
@@ -155,7 +157,7 @@ def truth(home: Path) -> Counter[tuple[str, str]]:
 
 
 def plain(status: int, out: str, errors: str) -> str:
-    """Say what is wrong with any command's output, whatever it was to do."""
+    """Return any violation of the output rules that apply to every command."""
     if status not in (0, 1, 2, 3, 4, 75):
         return f"status {status}"
     both = out + errors
@@ -167,7 +169,7 @@ def plain(status: int, out: str, errors: str) -> str:
 
 
 def configuration(home: Path, seed: int, number: int) -> str:
-    """Read a mutated study, and plan it; or a mutated machine file."""
+    """Read and plan a mutated study, or read a mutated machine file."""
     chance = stream(seed, "configurations", number)
     studies = sorted((ROOT / "configs").rglob("*.toml"))
     machines = sorted((ROOT / "jobs").rglob("*.toml"))
@@ -186,7 +188,7 @@ def configuration(home: Path, seed: int, number: int) -> str:
 
 
 def folder(home: Path, truth: Counter[tuple[str, str]], seed: int, number: int) -> str:
-    """Damage one to three files of a study, and let every verb meet them."""
+    """Damage one to three files of a study and run every command on it."""
     chance = stream(seed, "folders", number)
     with tempfile.TemporaryDirectory(dir=home) as place:
         study = Path(place) / "results" / "toy"
@@ -200,7 +202,7 @@ def folder(home: Path, truth: Counter[tuple[str, str]], seed: int, number: int) 
             claim = chance.choice(sorted(p for p in study.iterdir() if p.is_dir()))
             (claim / ".claim").write_bytes(chance.choice(mutate.TEXTS))
             if chance.random() < 0.7:
-                os.utime(claim / ".claim", (0, 0))  # nobody has been there for long
+                os.utime(claim / ".claim", (0, 0))  # make the lease expire
         traces = [path for path in chosen if path.name == "trace.h5"]
         draw(chance.random() < FIGURES)
         wrong = _report(study, truth)
@@ -209,7 +211,7 @@ def folder(home: Path, truth: Counter[tuple[str, str]], seed: int, number: int) 
 
 
 def _chosen(chance: Random, there: list[Path]) -> Path:
-    """Choose a file, traces and marks more often than what lies beside them."""
+    """Choose a file, preferring traces and status markers."""
     traces = [path for path in there if path.name == "trace.h5"]
     return chance.choice(traces if traces and chance.random() < 0.4 else there)
 
@@ -222,7 +224,7 @@ def _report(study: Path, truth: Counter[tuple[str, str]]) -> str:
 
 
 def _verbs(home: Path, study: Path, chance: Random, one: Path | None) -> str:
-    """Let the other verbs meet a study, of which `one` trace is damaged."""
+    """Run the remaining commands on a study in which the trace `one` is damaged."""
     toy, results = home / "toy.toml", ("--results", study.parent)
     others: list[tuple[object, ...]] = []
     others.append(chance.choice((("status", study), ("status", toy, *results))))
@@ -238,7 +240,7 @@ def _verbs(home: Path, study: Path, chance: Random, one: Path | None) -> str:
             return f"{words[0]}: {wrong}"
     status, out, _ = answer
     counts = {name: int(count) for name, count in COUNT.findall(out)}
-    if "another dsgd-bench" in out:  # there is a claim, and it is a new one
+    if "another dsgd-bench" in out:  # an unexpired lease exists
         return ""
     if status in (0, 4) and counts.get("trials") != len(TRIALS):
         return f"run: counts {counts} of {len(TRIALS)} trials, status {status}"
@@ -250,7 +252,7 @@ TRIALS = ("adpsgd", "sgp", "asgd")
 
 
 def _marked(study: Path) -> tuple[int, int]:
-    """Return the trials that finished or failed, and all of which there is anything."""
+    """Count the trials that finished or failed, and the trials with any known file."""
     folders = [path for path in study.iterdir() if path.is_dir()]
     ended = [f for f in folders if (f / "READY").exists() or (f / "ERROR").exists()]
     marks = ("READY", "ERROR", "STOPPED", "job.json", "trace.h5")
@@ -261,7 +263,7 @@ def _marked(study: Path) -> tuple[int, int]:
 def _miscounted(
     status: int, out: str, marked: tuple[int, int], truth: Counter[tuple[str, str]]
 ) -> str:
-    """Say which number of a report is not what was put in."""
+    """Describe any number in a report that differs from the expected one."""
     if status == 2:
         return ""
     last = LAST.fullmatch(out.rstrip("\n").rpartition("\n")[2])
@@ -282,7 +284,7 @@ def _miscounted(
 
 
 def piece(home: Path, seed: int, number: int) -> str:
-    """Read a damaged checkpoint or shard, and merge what lies beside it."""
+    """Read a damaged checkpoint or shard, and merge the shards in its folder."""
     chance = stream(seed, "pieces", number)
     (source,) = (home / "results" / "toy").glob("*/checkpoint")
     with tempfile.TemporaryDirectory(dir=home) as place:
@@ -330,7 +332,7 @@ def _numbers(read: Any) -> bytes:
 
 
 def resume(home: Path, seed: int, number: int) -> str:
-    """Damage a checkpoint, and let `run` go on from it, as people do, with MPI."""
+    """Damage a checkpoint and resume from it with ``run`` on real MPI ranks."""
     chance = stream(seed, "resumes", number)
     (saved,) = (home / "results" / "toy").glob("*/checkpoint")
     with tempfile.TemporaryDirectory(dir=home) as place:

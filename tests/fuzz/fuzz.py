@@ -1,12 +1,12 @@
-"""Damage files on purpose, and see that every command says so in a sentence.
+"""Fuzzer: damage files and check that every command reports a clear error.
 
     python tests/fuzz/fuzz.py [--seed N] [--scale X] [--only KIND:NUMBER]
 
-5,000 configurations, 2,000 damaged results folders, 500 checkpoints and shards, 1,000
-bundles, 1,000 archives, and 20 checkpoints that a run with ranks goes on from, times
-the scale. No traceback, nothing that takes more than 10 s of a processor or 1 GB, no
-wrong count. The last lines are counts per kind; the exit status is 1 if anything was
-wrong.
+At scale 1, it tries 5,000 configurations, 2,000 damaged results folders, 500
+checkpoints and shards, 1,000 bundles, 1,000 archives, and 20 checkpoints that are
+resumed on MPI ranks. A case fails on a traceback, a wrong count, or use of more than 10
+s of CPU time or 1 GB of memory. The output ends with counts per kind. The exit status
+is 1 if any case failed.
 """
 
 import argparse
@@ -18,9 +18,9 @@ from functools import partial
 from pathlib import Path
 
 for _name in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
-    os.environ.setdefault(_name, "1")  # before NumPy: processes are forked
+    os.environ.setdefault(_name, "1")  # before NumPy loads: workers are forked
 
-# Where PYTHONSAFEPATH is set, as for all that ranks start, it is not there by itself.
+# With PYTHONSAFEPATH set, as for ranks, the script's folder is not on the path.
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 import cases  # noqa: E402
@@ -35,13 +35,13 @@ SIZES = {
     "archives": 1000,
     "resumes": 20,
 }
-"""Cases of each kind, at scale 1; the last are whole commands with ranks."""
+"""Number of cases of each kind at scale 1; the last kind launches MPI ranks."""
 
 SHOWN = 5
 
 
 def fuzz(seed: int, kinds: dict[str, range], *, jobs: int) -> list[workers.Failure]:
-    """Do cases of some kinds; print how many there were; return those that failed."""
+    """Run cases of the given kinds, print their counts, and return the failures."""
     failures: list[workers.Failure] = []
     with tempfile.TemporaryDirectory(prefix="dsgd-fuzz-") as folder:
         home = Path(folder)
@@ -71,7 +71,7 @@ def fuzz(seed: int, kinds: dict[str, range], *, jobs: int) -> list[workers.Failu
 
 
 def _worked() -> float:
-    """Return the seconds that processors have worked for cases so far."""
+    """Return the CPU seconds used by cases so far."""
     return sum(os.times()[2:4])
 
 

@@ -1,4 +1,4 @@
-"""Ways to damage what a file holds, all of them drawn from one stream of chance."""
+"""File mutations for the fuzzer, all drawn from one random generator."""
 
 import os
 import re
@@ -51,7 +51,7 @@ TEXTS = (
     *(b"\x00" * 64, b"[" * 20_000, b'{"a":' * 5_000, b"caf\xe9\n", b"\x1b[31mred\n"),
     *(b"9" * 5_000, b'{"study": 1}', "\N{SNOWMAN}".encode("utf-16"), b"1e999", b"NaN"),
 )
-"""What a file may hold instead."""
+"""Replacement contents for a file."""
 
 
 def text(random: Random, content: str) -> bytes:
@@ -110,7 +110,7 @@ def _letter(random: Random, content: str) -> str:
 
 
 def flipped(random: Random, content: bytes, most: int) -> bytes:
-    """Return bytes with up to `most` of their bits flipped, half of them in front."""
+    """Flip up to `most` bits, about half of them within the first 4096 bytes."""
     changed = bytearray(content)
     for _ in range(random.randint(1, most)):
         end = len(changed) if random.random() < 0.5 else min(len(changed), 4096)
@@ -125,13 +125,13 @@ def flip(random: Random, path: Path) -> None:
 
 
 def cut(random: Random, path: Path) -> None:
-    """Cut off the end of a file."""
+    """Truncate a file."""
     content = path.read_bytes()
     path.write_bytes(content[: random.randrange(len(content) + 1)])
 
 
 def replace(random: Random, path: Path) -> None:
-    """Let something else lie in the place of a file."""
+    """Replace a file with something else of the same name."""
     path.unlink()
     what = random.randrange(8)
     if what == 0:
@@ -159,7 +159,7 @@ def swap(random: Random, path: Path) -> None:
 
 
 def edit(random: Random, path: Path) -> None:
-    """Change values, shapes or attributes of an HDF5 file, as its library does."""
+    """Change values, shapes or attributes of an HDF5 file through h5py."""
     with h5py.File(path, "r+") as file:
         names = [name for name in file if isinstance(file[name], h5py.Dataset)]
         name = random.choice(names or ["nothing"])
@@ -189,10 +189,10 @@ OTHERS = (flip, cut, replace, replace, swap)
 
 
 def damage(random: Random, path: Path) -> None:
-    """Damage one file in some way."""
+    """Apply a random mutation to one file."""
     ways = HDF5 if path.suffix == ".h5" else OTHERS
     way = random.choice(ways)
     try:
         way(random, path)
     except (OSError, KeyError, ValueError, TypeError, RuntimeError):
-        path.write_bytes(b"damaged twice")  # nothing to change any more in that way
+        path.write_bytes(b"damaged twice")  # the mutation no longer applies

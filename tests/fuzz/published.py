@@ -1,4 +1,4 @@
-"""Fuzz cases for the files that users pass on: bundles and archives."""
+"""Fuzz cases for the files that users share: bundles and archives."""
 
 import hashlib
 import io

@@ -1,4 +1,4 @@
-"""Cases in processes that have little memory and time, and may die."""
+"""Worker processes that run fuzz cases under memory and time limits, and may crash."""
 
 import json
 import os
@@ -11,13 +11,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 SECONDS, PATIENCE, MEMORY, BATCH = 10, 300, 2**30, 100
-"""Limits of a command: of a processor's time, and of time where the machine is busy
-with something else; of memory in bytes. Cases of a process."""
+"""Limits per command (CPU seconds, wall-clock seconds on a busy machine, and bytes of
+memory), and the number of cases per process.
+"""
 
 
 @dataclass(frozen=True)
 class Failure:
-    """A case that went wrong, and how."""
+    """A failed case and the reason for its failure."""
 
     kind: str
     number: int
@@ -25,23 +26,23 @@ class Failure:
 
 
 Work = Callable[[int], str]
-"""Does one case; says what was wrong, or nothing. Whatever it raises is wrong, too."""
+"""Function that runs one case and describes any failure. An exception also fails."""
 
 
 def limited() -> None:
-    """Give the next part of a case its time."""
+    """Start the time limits for the next part of a case."""
     signal.alarm(PATIENCE)
     signal.setitimer(signal.ITIMER_PROF, SECONDS)
 
 
 def unlimited() -> None:
-    """Let the next part of a case take any time."""
+    """Remove the time limits for the next part of a case."""
     signal.alarm(0)
     signal.setitimer(signal.ITIMER_PROF, 0)
 
 
 def run(kind: str, numbers: Iterable[int], work: Work, jobs: int) -> list[Failure]:
-    """Do cases in some processes at a time; return those that went wrong."""
+    """Run cases in parallel processes and return the failures."""
     left = list(numbers)
     batches = [left[at : at + BATCH] for at in range(0, len(left), BATCH)]
     failures: list[Failure] = []
@@ -110,5 +111,5 @@ def _start(batch: list[int], work: Work, notes: Path) -> int:
 def _one(work: Work, number: int) -> str:
     try:
         return work(number)
-    except BaseException:  # noqa: BLE001 - whatever it is, it is what is looked for
+    except BaseException:  # noqa: BLE001 - any exception is a finding
         return traceback.format_exc()[-3000:]

@@ -1,6 +1,6 @@
-"""Emulated hosts for the tests of this folder, and jobs that run on them.
+"""Fixtures for emulated hosts and for jobs that run on them.
 
-Where this machine cannot have such hosts, every test is skipped and says why.
+If this machine cannot emulate hosts, every test is skipped with the reason.
 """
 
 import os
@@ -28,10 +28,10 @@ def all_hosts() -> Iterator[Hosts]:
 
 @pytest.fixture
 def hosts(all_hosts: Hosts) -> Iterator[Hosts]:
-    """Four hosts at 200 Mbit/s each, nothing running on them."""
+    """Provide four idle hosts with 200 Mbit/s links."""
     up(all_hosts, "-n", 4, "--rate", "200mbit")
     yield all_hosts
-    process_table.send(signal.SIGKILL, all_hosts.processes())  # of a test that failed
+    process_table.send(signal.SIGKILL, all_hosts.processes())  # left by a failed test
 
 
 Job = Callable[..., Any]

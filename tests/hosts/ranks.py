@@ -1,6 +1,7 @@
-"""What the ranks of these tests do: ``python -m mpi4py ranks.py ANSWER NAME [WORDS]``.
+"""Rank programs of these tests: ``python -m mpi4py ranks.py ANSWER NAME [WORDS]``.
 
-Every function gets the fabric and its words; rank 0 writes all results, by rank.
+Every function receives the fabric and its command-line arguments. Rank 0 writes the
+results of all ranks, in rank order.
 """
 
 import json
@@ -20,13 +21,13 @@ from dsgd_bench.fabric.traffic import FORMS
 from dsgd_bench.host import network_counters
 
 SETTLING = 0.2
-"""Seconds until the last acknowledgments are under way."""
+"""Seconds to wait until the last acknowledgments have been sent."""
 
 
 def meet(fabric: Any, nbytes: str) -> dict[str, Any]:
-    """Average a vector; say who this is and what crossed this host's devices."""
+    """Average a vector; return this rank's identity and its host's NIC traffic."""
     x = np.full(int(nbytes) // 8, float(fabric.rank))
-    fabric.average(x.copy())  # connects
+    fabric.average(x.copy())  # establishes the connections
     fabric.barrier()
     time.sleep(SETTLING)
     before = network_counters.read()
@@ -46,11 +47,11 @@ def meet(fabric: Any, nbytes: str) -> dict[str, Any]:
 
 
 def bare(fabric: Any, nbytes: str) -> dict[str, list[float]]:
-    """Do every form of traffic once; return what crossed this host's devices."""
+    """Run each raw-MPI traffic pattern once; return this host's NIC traffic."""
     traffic = BareTraffic(fabric.comm, int(nbytes))
     found = {}
     for form in FORMS:
-        traffic.calls(form)()  # connects
+        traffic.calls(form)()  # establishes the connections
         fabric.barrier()
         time.sleep(SETTLING)
         before = network_counters.read()
@@ -65,7 +66,7 @@ def bare(fabric: Any, nbytes: str) -> dict[str, list[float]]:
 
 
 def put_around(fabric: Any, length: str) -> list[int]:
-    """Put a long vector into the next rank's window; say where it differs there."""
+    """Put a long vector into the next rank's window; report any mismatches there."""
     size, after = int(length), (fabric.rank + 1) % fabric.size
     window = fabric.vectors(size + 2, np.zeros(1))
     values = np.arange(float(size)) + fabric.rank
@@ -82,7 +83,7 @@ def put_around(fabric: Any, length: str) -> list[int]:
 
 
 def there_and_back(fabric: Any, nbytes: str, times: str) -> list[float]:
-    """Send vectors between ranks 0 and 1, 2 and 3; return the seconds of both."""
+    """Time round trips of vectors between ranks 0 and 1, and between ranks 2 and 3."""
     partner = fabric.rank ^ 1
     vector, messages, seconds = np.ones(int(nbytes) // 8), fabric.messages(), []
     for _ in range(int(times) + 1):
@@ -96,19 +97,19 @@ def there_and_back(fabric: Any, nbytes: str, times: str) -> list[float]:
             messages.wait()
         seconds.append(fabric.now() - started)
     messages.close()
-    return seconds[1:]  # the first one connects
+    return seconds[1:]  # the first includes connection setup
 
 
 def answering(fabric: Any, mode: str, busy: str) -> dict[str, Any]:
-    """Measure whether a busy target answers, with busy phases of so many seconds."""
+    """Measure passive-target RMA progress with busy phases of `busy` seconds."""
     preflight.BUSY_SECONDS = float(busy)
-    # a target that leaves the barrier later than that answers from within it
+    # a target that leaves the barrier later than this makes progress inside it
     preflight.HEAD_START_SECONDS = float(busy) / 10
     return msgspec.to_builtins(preflight.preflight(fabric, mode))
 
 
 def fail(fabric: Any) -> None:
-    """Let one rank raise while the others wait for it."""
+    """Raise on one rank while the others wait for it."""
     if fabric.rank == fabric.size - 1:
         raise RuntimeError("this rank was told to fail")
     fabric.barrier()

@@ -1,4 +1,4 @@
-"""Whole trials on several hosts: their books, and their ends."""
+"""Complete trials on several hosts: traffic accounting and termination."""
 
 import os
 import signal
@@ -53,7 +53,7 @@ def start(hosts, folder, *words):
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        # tests that run in the background have inherited that they ignore Ctrl-C
+        # tests run in the background inherit an ignored SIGINT
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
     )
 
@@ -73,14 +73,14 @@ def test_the_bytes_that_a_trace_claims_are_those_on_the_links(hosts, tmp_path):
         assert sorted(set(hosts_of_ranks)) == ["host1", "host2", "host3", "host4"]
     assert set(found) == set(kinds)
     for kind, ratio in found.items():
-        # Open MPI moves everything twice in one-sided exchanges over TCP (measured)
+        # Open MPI transfers all data twice in one-sided exchanges over TCP (measured)
         twice = kind.startswith("adpsgd") and "Open MPI" in library
-        # acknowledgments and control words come to 1 to 3 % here
+        # acknowledgments and control words add 1 to 3 % here
         assert ratio == pytest.approx(2.0 if twice else 1.0, rel=0.05), kind
 
 
 def everywhere(hosts):
-    """Say whether something runs on each of the four hosts."""
+    """Return whether a process is running on each of the four hosts."""
     counts = [line.split() for line in hosts.script("status").splitlines()[1:]]
     return all(int(processes) for name, *_, processes in counts if name != "ctl")
 

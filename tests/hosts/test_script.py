@@ -1,4 +1,4 @@
-"""hosts.sh itself: it makes what it says, twice if asked twice, and cleans up."""
+"""The hosts.sh script: setup, repeated setup and cleanup."""
 
 import subprocess
 from pathlib import Path
@@ -9,7 +9,7 @@ from virtual_hosts import CANNOT, ROOT, SCRIPT, Hosts, eventually, up
 
 @pytest.fixture
 def own(all_hosts: Hosts):
-    """Two hosts of another prefix, beside those of the other tests."""
+    """Provide two hosts whose prefix differs from the one that other tests use."""
     hosts = Hosts(f"{all_hosts.prefix}x-")
     up(hosts, "-n", 2, "--rate", "100mbit", "--slow", "host2=10mbit")
     yield hosts
@@ -72,7 +72,7 @@ def test_down_ends_what_runs_and_leaves_nothing(all_hosts):
         assert sleeper.wait(20) != 0
     assert own.namespaces() == []
     assert (devices(), configured()) == before
-    own.script("down")  # nothing to do is no error
+    own.script("down")  # a no-op is not an error
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Ranks on several hosts: what crosses the links, how fast, and who must help."""
+"""Ranks on several hosts: traffic volume, bandwidth and RMA progress."""
 
 import math
 
@@ -10,15 +10,16 @@ from dsgd_bench.fabric.traffic import FORMS
 
 MIB = 2**20
 RATE = 200e6
-"""Bit/s of the hosts' links."""
+"""Bandwidth of the hosts' links, in bit/s."""
 PAYLOAD = 3948 / 4014
-"""Part of a frame that TCP carries: 4000 bytes less 52 of IP, TCP and a time stamp, in
-14 more of Ethernet."""
+"""Payload fraction of a frame: a 4000-byte packet has 52 bytes of IP, TCP and timestamp
+headers, and Ethernet adds 14 bytes.
+"""
 
 
 @pytest.fixture(scope="module")
 def met(all_hosts, tmp_path_factory):
-    """What four ranks found that averaged a vector of 4 MiB."""
+    """Return the results of four ranks that averaged a 4 MiB vector."""
     up(all_hosts, "-n", 4, "--rate", "200mbit")
     return all_hosts.answer(tmp_path_factory.mktemp("met"), "meet", 4 * MIB)
 
@@ -29,10 +30,10 @@ def test_an_average_over_hosts_crosses_their_links(met):
     for rank in met:
         assert rank["nodes"] == hosts
         assert rank["mean"] == [1.5, 1.5]
-        # Whatever the algorithm, nobody can tell the others less than its own vector
+        # With any algorithm, each rank must send at least one full vector.
         assert rank["sent"] > 4 * MIB
         assert rank["received"] > 4 * MIB
-    # The least for all together are 2(n - 1) vectors; the most by sending all to all.
+    # The total is at least 2(n - 1) vectors, and at most that of an all-to-all.
     sent = PAYLOAD * sum(rank["sent"] for rank in met)
     assert 6 * 4 * MIB < sent < 1.05 * 12 * 4 * MIB
 
@@ -43,7 +44,7 @@ def test_bare_traffic_crosses_the_links_as_its_form_says(job):
     for name in FORMS.keys() - chosen_by_the_library:
         models = FORMS[name].models(4)
         counted = np.array([rank[name] for rank in ranks]) * PAYLOAD / (2 * MIB)
-        # control words and frames that TCP sends again come on top, a fifth at most
+        # control words and TCP retransmissions add at most 20 %
         assert np.round(counted[:, 0]).tolist() == models.sum(axis=1).tolist(), name
         assert np.round(counted[:, 1]).tolist() == models.sum(axis=0).tolist(), name
 
@@ -66,14 +67,15 @@ def test_clocks_of_hosts_are_compared_and_these_are_one(met):
 
 
 def rate(seconds, nbytes):
-    """Bit/s on the line, of the best time: others may have held the cores."""
+    """Return the wire bandwidth in bit/s from the best time, to discount CPU load."""
     return 8 * 2 * nbytes / PAYLOAD / min(seconds)
 
 
 def test_a_link_is_as_fast_as_it_was_made(job):
-    first, _, third, _ = job("there_and_back", 2 * MIB, 12)  # who began has it all back
+    # initiators time the round trip
+    first, _, third, _ = job("there_and_back", 2 * MIB, 12)
     for seconds in (first, third):
-        # A fact of the token bucket; less for the start of TCP, and for crowded cores
+        # The token bucket sets the rate; TCP slow start and CPU contention lower it.
         assert 0.7 * RATE < rate(seconds, 2 * MIB) < 1.1 * RATE
 
 
@@ -91,7 +93,7 @@ OPERATIONS = {"put", "get", "accumulate", "fetch_and_op"}
 
 
 def preflight(job, mode):
-    """Return the operations against a busy target on another host, by name."""
+    """Return the preflight results for a busy remote target, by operation name."""
     found = job("answering", mode, BUSY, ranks=2)
     assert found[0] == found[1]
     assert set(found[0]["pairs"]) == {"other_node"}
@@ -127,10 +129,10 @@ def test_the_preflight_finds_by_itself_that_a_thread_is_needed(job):
 
 @pytest.mark.timeout(300)
 def test_exchanges_over_links_are_whole_and_lose_nothing(hosts, tmp_path):
-    """The contracts of replicas and inboxes, and the fabric's tests, over TCP.
+    """Run the replica, inbox and fabric tests over TCP.
 
-    Between hosts a buffer that is reused too early is a lost message, on one host
-    nobody notices.
+    Reusing a buffer too early loses a message between hosts, but goes unnoticed on a
+    single host.
     """
     for name in ("host1", "host2", "host3", "host4"):
         hosts.script("shape", name, "none")
@@ -139,10 +141,10 @@ def test_exchanges_over_links_are_whole_and_lose_nothing(hosts, tmp_path):
     tests += ["mpi/test_fabric.py"]
     words = [str(ROOT / "tests/run.py"), "rank", "3", str(tmp_path)]
     words += [str(ROOT / "tests" / name) for name in tests]
-    # Not on every graph, which takes minutes; the preflight is tested above.
+    # Testing every graph would take minutes. The preflight is tested above.
     words += ["-k", "not mpi-1 and not many_exchanges and not preflight"]
     words += [f"--rootdir={ROOT}"]
-    # half a minute on a free machine, and minutes on a busy one
+    # takes half a minute on an idle machine, and minutes on a busy one
     status = hosts.start(3, words, log, seconds=280)
     said = log.read_text()
     assert status == 0, said[-4000:]

@@ -1,4 +1,4 @@
-"""Slow links in software against the same links made of a real network."""
+"""Software-emulated slow links compared with traffic-shaped network links."""
 
 import subprocess
 import sys
@@ -30,11 +30,14 @@ links = { LINKS }
 SLOW = "ranks = [1], rate = 20e6"
 
 FACTOR = 3.0
-"""Within which factor the real time per step is that in software. Bits taken for bytes
-are 8, a link that nobody slowed is over 20. No closer, since it is a time: headers take
-5 % of the shaped link, ranks share cores, and where both directions are busy at once a
-real link with TCP was found up to 1.5 times slower than its rate, probably as
-acknowledgments wait behind data. ``configs/links.toml`` measures the ratios."""
+"""Allowed ratio between the step times on shaped and on software-emulated links.
+
+Confusing bits with bytes gives a ratio of 8, and an unthrottled link more than 20. The
+tolerance cannot be tighter: headers take 5 % of the shaped link, ranks share cores, and
+TCP with traffic in both directions was measured up to 1.5 times slower than the link
+rate, probably because acknowledgments queue behind data. ``configs/links.toml``
+measures the ratios.
+"""
 
 
 def seconds_per_step(hosts, folder: Path, links: str) -> dict[str, float]:

@@ -1,4 +1,4 @@
-"""Hosts that this machine emulates, and programs that run on them."""
+"""Helpers that emulate hosts on this machine and run programs on them."""
 
 import json
 import os
@@ -22,17 +22,17 @@ ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = ROOT / "jobs/emulate/hosts.sh"
 CANNOT = 77
 SECONDS = 100
-"""Far more than any job here takes; a hang ends the test."""
+"""Timeout far above the duration of any job here, so that a hang ends the test."""
 
 
 @dataclass
 class Hosts:
-    """The hosts of one prefix; those of others on this machine are not touched."""
+    """The emulated hosts with one name prefix; other hosts are not touched."""
 
     prefix: str
 
     def script(self, *words: object, check: bool = True) -> str:
-        """Run hosts.sh; return what it printed, complaints included."""
+        """Run hosts.sh and return its stdout and stderr."""
         done = self.attempt(*words)
         if check and done.returncode:
             pytest.fail(f"hosts.sh {words}: {done.stdout}")
@@ -57,7 +57,7 @@ class Hosts:
         return sorted(path.name for path in paths)
 
     def processes(self) -> list[int]:
-        """Return whatever runs in any of the namespaces."""
+        """Return the processes that run in any of the namespaces."""
         return [
             int(pid)
             for name in self.namespaces()
@@ -74,9 +74,9 @@ class Hosts:
 
     @property
     def machine(self) -> Machine:
-        """The machine file that users have, from whatever folder."""
+        """The shipped machine file, adapted to work from any folder."""
         machine = read_machine(ROOT / "jobs/emulate/hosts.toml")
-        # mpi4py puts the folder of a script in the place of the first
+        # mpi4py replaces the first path entry with the script's folder
         path = os.pathsep.join((str(Path(__file__).parent), str(ROOT)))
         ours = {"DSGD_BENCH_HOSTS": self.prefix, "PYTHONPATH": path}
         return msgspec.structs.replace(
@@ -86,7 +86,7 @@ class Hosts:
         )
 
     def machine_file(self, folder: Path) -> Path:
-        """Write it for the command line."""
+        """Write the machine file for use on the command line."""
         machine = self.machine
         lines = [f"launcher = {json.dumps(machine.launcher)}", "[env]"]
         lines += [f"{name} = {json.dumps(text)}" for name, text in machine.env.items()]
@@ -97,7 +97,7 @@ class Hosts:
     def start(
         self, ranks: int, words: list[str], log: Path, *, seconds: int = SECONDS
     ) -> int:
-        """Run a program on `ranks` hosts, `seconds` at most; return its exit status."""
+        """Run a program on `ranks` hosts for at most `seconds`; return its status."""
         python, machine = sys.executable, self.machine
         command = [*launch.starter(ranks, machine, python), python, "-m", "mpi4py"]
         return processes.run(

@@ -1,4 +1,4 @@
-"""Commands in Slurm's place whose answers a test writes; jobs have names here."""
+"""Fake Slurm commands with scripted responses, which keep track of job names."""
 
 import os
 import shutil
@@ -54,18 +54,18 @@ esac""",
     "scontrol": """
 echo "slurm_load_jobs error: Invalid job id specified" >&2; exit 1""",
 }
-"""Name -> what it does; {0} is a folder in which tests say and read things."""
+"""Command name -> script; {0} is the folder through which tests control it."""
 
 
 class FakeSlurm:
-    """A folder that the commands read, with a study in the working folder."""
+    """The control folder of the fake commands, with a study in the working folder."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.results = Path("results/study")
 
     def answers(self, body: str) -> None:
-        """Let sbatch run this; `queued` puts the job, whose number is $job, in."""
+        """Set the script that sbatch runs; in it, `queued` enqueues job $job."""
         (self.folder / "answer").write_text(body)
 
     def submit(self, *words: str, study: str = "study.toml") -> int:
@@ -83,18 +83,18 @@ class FakeSlurm:
         return dict(line.split("=", 1) for line in lines if "=" in line)
 
     def queue(self, state: str) -> None:
-        """Let all jobs be in this state."""
+        """Put all jobs in the given state."""
         path = self.folder / "queue"
         lines = [line.split("|") for line in path.read_text().splitlines()]
         path.write_text("".join(f"{job}|{state}|{name}\n" for job, _, name in lines))
 
     def records(self) -> dict[Path, records.Record]:
-        """Return what is kept of jobs."""
+        """Return the stored job records."""
         return records.read(self.results / "jobs")
 
 
 def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSlurm:
-    """Put the commands on the PATH, and a study and a machine where we work."""
+    """Put the commands on PATH, and a study and machine file in the working folder."""
     folder, programs, place = (tmp_path / name for name in ("slurm", "bin", "work"))
     for path in (folder, programs, place):
         path.mkdir()

@@ -1,10 +1,10 @@
-"""Traces whose every number follows from a few lines of arithmetic.
+"""Synthetic traces whose values all follow from simple arithmetic.
 
-A toy cluster: a gradient takes `COMPUTE` seconds, on a slow rank s times that (the
-excess is injected); every step moves a model for `MOVING` seconds and mixes for
-`MIXING`. Whoever keeps step waits for the slowest rank; anything else waits for nobody.
-The loss of the average model falls as exp(-samples / `FALL`). Staleness, traffic and
-weights are what the rules say.
+On the toy cluster, a gradient takes `COMPUTE` seconds, or s times as long on a slow
+rank (the excess is injected delay). Every step spends `MOVING` seconds transferring a
+model and `MIXING` seconds mixing. Synchronous algorithms wait for the slowest rank; the
+others never wait. The loss of the average model decays as exp(-samples / `FALL`).
+Staleness, traffic and weights have their theoretical values.
 """
 
 import json
@@ -38,7 +38,7 @@ from dsgd_bench.trace.variables import STEP
 COMPUTE, MOVING, MIXING, OTHER = 0.02, 0.001, 0.0005, 0.0005
 BATCH, EPOCH, FALL = 32, 1440, 4000.0
 MESSAGE = 2600.0
-"""Bytes of one model."""
+"""Size of one model in bytes."""
 
 PROVENANCE: dict[str, Any] = {
     "time_utc": "2025-01-01T00:00:00Z",
@@ -75,7 +75,7 @@ def trial(
 
 @dataclass
 class Toy:
-    """A trace in memory: what the analysis asks of `trace.Trace`, and no more."""
+    """An in-memory trace with only the parts of `trace.Trace` that analysis uses."""
 
     trial: Trial
     arrays: dict[str, Any]
@@ -95,7 +95,7 @@ class Toy:
 
     @property
     def time_to_target(self) -> TimeToTarget:
-        """The first evaluation point at the target, held by all workers."""
+        """The first evaluation point at which all workers have reached the target."""
         arrays = self.arrays
         met = self.trial.measure.met(arrays["loss_of_mean"], arrays["accuracy_of_mean"])
         if not met.any():
@@ -114,9 +114,9 @@ class Toy:
 
 
 def run(of: Trial, *, noise: float = 0.0, moments: int = 20) -> Any:
-    """Return a `Toy`, taken for the trace that a trial leaves on the toy cluster.
+    """Return a `Toy` that serves as the trace of a trial on the toy cluster.
 
-    `noise` stretches every second of the run, so that repeats differ.
+    `noise` scales all times of the run, so that repeats differ.
     """
     algorithm = ALGORITHMS[of.algorithm.kind]
     servers = algorithm.servers(of.algorithm.settings, of.ranks)
@@ -187,7 +187,7 @@ def run(of: Trial, *, noise: float = 0.0, moments: int = 20) -> Any:
 
 
 def _fill(arrays: dict[str, Any], ranks: int, moments: int) -> None:
-    """Add what is missing, and steps that a rank did not take, as NaN."""
+    """Fill missing variables, and steps that a rank did not take, with NaN."""
     width = max(table.shape[1] for name, table in arrays.items() if _is_step(name))
     sizes = {"rank": ranks, "step": width, "moment": moments}
     sizes["pair"] = len(arrays["exchanges"])
@@ -203,7 +203,7 @@ def _is_step(name: str) -> bool:
 
 
 def _models(algorithm: Algorithm, of: Trial, workers: int) -> float:
-    """Return the models that a worker sends per gradient; "e" is 1."""
+    """Return the number of models that a worker sends per gradient, with "e" = 1."""
     known = algorithm.sent(of.algorithm.settings, of.ranks)
     if known is not None:
         return known
@@ -213,7 +213,7 @@ def _models(algorithm: Algorithm, of: Trial, workers: int) -> float:
 def _staleness(
     algorithm: Algorithm, of: Trial, others: np.ndarray, workers: int
 ) -> np.ndarray:
-    """Return the staleness of each worker's gradients, as the rules have it."""
+    """Return the theoretical staleness of each worker's gradients."""
     factor = of.slowdown.factor
     if algorithm.staleness == "none":
         return np.full(workers, np.nan)
@@ -222,14 +222,14 @@ def _staleness(
     if algorithm.staleness == "steps":
         return np.full(workers, factor)
     stale = np.full(workers, factor * (workers - 1.0))
-    # a slow worker's gradients are rare: the others lack hardly any of them
+    # a slow worker's gradients are rare, so the others miss hardly any of them
     stale[others] = workers - 1.0 - (0.5 if factor > 1.0 else 0.0)
     _, most = algorithm.stale(algorithm.setup(of.algorithm.settings, of.ranks))
     return np.minimum(stale, most)
 
 
 def _with_servers(table: np.ndarray, servers: int, name: str) -> np.ndarray:
-    """Return the workers' rows with one row per server, which handles each message."""
+    """Append one row per server, which handles each message, to the workers' rows."""
     if not servers:
         return table
     handled = int(np.isfinite(table).sum())
@@ -244,7 +244,7 @@ def _with_servers(table: np.ndarray, servers: int, name: str) -> np.ndarray:
 
 
 def save(toy: Toy, study: Path) -> Path:
-    """Write a trial's folder as a finished run leaves it; return the folder."""
+    """Write the folder of a finished trial and return its path."""
     folder = study / trial_id(toy.trial)
     folder.mkdir(parents=True)
     Job(study.name, toy.trial, Machine()).write(folder / "job.json")

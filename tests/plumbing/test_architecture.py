@@ -1,4 +1,4 @@
-"""The rooms of the house: who may import whom, and what every file keeps to."""
+"""Architecture rules: allowed imports between packages, and per-file conventions."""
 
 import ast
 import re
@@ -20,16 +20,16 @@ algorithms < config < trace < trial < study
 trace < analysis < report
 study report < bench < probe replay testing < cli
 """
-"""Rooms import from those before them; rooms side by side do not know each other."""
+"""Packages may import from earlier layers, but not from others in the same layer."""
 
 PUBLIC = {"__init__", "__main__"}
-"""Files above all rooms: what is imported, and what is started."""
+"""Top-level files above all packages: the import and command entry points."""
 
 APART = {
     "fabric": {"problems"},
     "algorithms": {"problems"},
 }
-"""Room -> rooms it must not know although the direction would allow it."""
+"""Package -> packages that it must not import, although the layering allows it."""
 
 DOORS = {
     "mpi4py": {"fabric/mpi"},
@@ -52,7 +52,7 @@ DOORS = {
         "problems/torch_source.py",
     },
 }
-"""Foreign library -> the only files or folders that import it."""
+"""Third-party library -> the only files or folders that may import it."""
 
 LIGHT = (
     "dsgd_bench",
@@ -63,7 +63,7 @@ LIGHT = (
     "dsgd_bench.study.launch",
     "dsgd_bench.problems",
 )
-"""Modules that must cost little to import."""
+"""Modules that must be cheap to import."""
 
 MAX_BODY = 40
 
@@ -83,7 +83,7 @@ def tree_of(path: Path) -> ast.Module:
 
 @cache
 def imports(path: Path) -> tuple[str, ...]:
-    """Return the dotted name of everything a file imports, functions included."""
+    """Return the dotted names of all imports in a file, including inside functions."""
     return tuple(_imports(path))
 
 
@@ -108,7 +108,7 @@ MODULES = {module_of(path): path for path in FILES}
 
 @cache
 def files_imported(path: Path) -> set[str]:
-    """Return the modules of ours that a file imports, for types only included."""
+    """Return the project modules that a file imports, including type-only imports."""
     found = set()
     for imported in imports(path):
         words = imported.split(".")
@@ -119,7 +119,7 @@ def files_imported(path: Path) -> set[str]:
 
 
 def circles(arrows: dict[str, set[str]]) -> list[list[str]]:
-    """Return the sets of nodes that reach each other: Tarjan's algorithm."""
+    """Return the strongly connected components (Tarjan's algorithm)."""
     order: dict[str, int] = {}
     lowest: dict[str, int] = {}
     stack: list[str] = []
@@ -149,11 +149,11 @@ def rooms_imported(path: Path) -> set[str]:
     rooms = {words[1] for words in ours if words[0] == "dsgd_bench" and words[1:]}
     return rooms & ROOMS - {
         room_of(path)
-    }  # `from dsgd_bench import __version__` is free
+    }  # `from dsgd_bench import __version__` is always allowed
 
 
 def before() -> dict[str, set[str]]:
-    """Return for each room those that it may import from, as `DIRECTION` has them."""
+    """Return the packages that each package may import according to `DIRECTION`."""
     found: dict[str, set[str]] = {}
     for line in DIRECTION.strip().splitlines():
         earlier: set[str] = set()
@@ -197,7 +197,7 @@ def test_imports_run_one_way():
 
 @pytest.mark.parametrize("file", ["updates.py", "layers.py"])
 def test_every_operation_on_vectors_is_used_by_more_than_benchmarks(file):
-    """A kernel that only its test and its benchmark call has no use."""
+    """A kernel that only its test and its benchmark call is dead code."""
     offered = {
         node.name
         for node in tree_of(PACKAGE / "arrays" / file).body
@@ -230,7 +230,7 @@ def parents(name: str) -> set[str]:
 
 
 def test_variables_of_a_batch_system_are_named_in_its_room_only():
-    """Whoever wants to know something of the job around asks `batch.around`."""
+    """Other code must query the enclosing batch job through `batch.around`."""
     assert [
         name_of(path)
         for path in FILES
@@ -255,7 +255,7 @@ def test_no_body_is_too_long_to_read():
 
 
 def test_the_package_never_asserts():
-    """An assert vanishes under -O; errors are those of dsgd_bench.errors."""
+    """Asserts are removed under -O; use the exceptions in dsgd_bench.errors."""
     assert [
         f"{name_of(path)}:{node.lineno}"
         for path in FILES
@@ -265,7 +265,7 @@ def test_the_package_never_asserts():
 
 
 def is_one_sentence(node: ast.expr) -> bool:
-    """Tell whether a text has one line, and no full stop at its end."""
+    """Return whether a text is a single line without a final period."""
     parts = node.values if isinstance(node, ast.JoinedStr) else [node]
     texts = [
         str(part.value) if isinstance(part, ast.Constant) else "" for part in parts
@@ -293,7 +293,7 @@ WALKS = {"glob", "rglob", "scandir", "walk"}
 
 
 def stops_early(call: ast.Call) -> bool:
-    """Tell whether a call asks a walk through folders for less than all of it."""
+    """Return whether a call consumes only part of a directory walk."""
     inside = {
         node.func.attr
         for argument in call.args[:1]
@@ -304,7 +304,7 @@ def stops_early(call: ast.Call) -> bool:
 
 
 def test_walks_through_folders_go_to_their_ends():
-    """One that stops early keeps its folder open until memory is tidied up."""
+    """An abandoned walk keeps its directory open until garbage collection."""
     assert [
         f"{name_of(path)}:{node.lineno}"
         for path in FILES
@@ -338,17 +338,17 @@ def test_a_skipped_test_gives_its_reason():
 
 NAMES = re.compile(r"trace\.h5|log\.txt|job\.json|rank-.*\.h5|\.claim$|\.lock$")
 WHOLE_NAMES = {"READY", "ERROR", "STOPPED", "checkpoint"}
-"""Marks and folders of a trial's folder; as parts of sentences they are words."""
+"""Names in a trial folder that match only whole strings, as they are also words."""
 
 OTHER_WORDS = {
     ("batch/slurm/states.py", "STOPPED"),
     ("trace/__init__.py", "checkpoint"),
 }
-"""A state of Slurm, and a module."""
+"""Exceptions: a Slurm job state and a module name."""
 
 
 def texts(path: Path) -> Iterator[str]:
-    """Yield the texts in a file's code: no docstrings, and no explanations of names."""
+    """Yield the string literals of a file, except docstrings of any kind."""
     tree = tree_of(path)
     nodes = list(ast.walk(tree))
     bare = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
@@ -374,7 +374,7 @@ Definition = ast.FunctionDef | ast.ClassDef
 
 
 def public(node: ast.Module | ast.ClassDef) -> list[Definition]:
-    """Return public functions, classes or methods; who reads may write, too."""
+    """Return the public functions, classes or methods, except property setters."""
     return [
         each
         for each in node.body
@@ -397,10 +397,10 @@ def classes() -> dict[str, ast.ClassDef]:
 
 
 def promised(node: ast.ClassDef) -> set[str]:
-    """Return the methods that another class describes, for this one to have.
+    """Return the methods for which a class inherits documentation.
 
-    Those of its bases, and of the protocol that its docstring begins with: that of
-    `MpiWindow` begins with ```base.Window```.
+    They come from its base classes and from the protocol named at the start of its
+    docstring. For example, the docstring of `MpiWindow` begins with ```base.Window```.
     """
     bases = [ast.unparse(base).partition("[")[0] for base in node.bases]
     first = (ast.get_docstring(node) or "").split("`")
@@ -416,7 +416,7 @@ def promised(node: ast.ClassDef) -> set[str]:
 
 
 def bare(path: Path) -> Iterator[str]:
-    """Yield what is public in a file, and has no docstring of its own or inherited."""
+    """Yield a file's public definitions that lack an own or inherited docstring."""
     tree = tree_of(path)
     if tree.body and not ast.get_docstring(tree):
         yield "the module"
@@ -458,7 +458,7 @@ def test_the_bare_package_needs_nothing_but_numpy():
 
 
 SHARED = {"base", "facts", "bounds"}
-"""What algorithms stand on: no rule of a paper is in there."""
+"""Support modules of the algorithms, which contain no update rule from a paper."""
 
 ALGORITHM_FILES = [
     path
@@ -487,7 +487,7 @@ def test_an_algorithm_is_short():
 
 
 def test_an_algorithm_is_its_papers_rule_and_nothing_else():
-    """No clock, no account, no library of messages: the fabric keeps all of that."""
+    """Clocks, time accounting and message passing belong in the fabric."""
     beyond = {}
     for path in ALGORITHM_FILES:
         nodes = list(ast.walk(tree_of(path)))

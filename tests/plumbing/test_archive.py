@@ -1,4 +1,4 @@
-"""Results that are kept: the same numbers, nothing twice, and no file of others."""
+"""Results archive: exact round trips, no duplicates, and no use of unrelated files."""
 
 import re
 import sqlite3
@@ -18,7 +18,7 @@ DAYS = {"a": "2026-12-01T03:00:00Z", "b": "2026-12-02T03:00:00Z"}
 
 
 def saved(folder, commit, host="node1", *, noise=0.0, repeats=6):
-    """Write the runs of one commit; return them as they are read."""
+    """Write the runs of one commit and return them as read back."""
     for repeat in range(repeats):
         toy = synthetic.run(synthetic.trial(repeat=repeat), noise=noise, moments=200)
         toy.provenance |= {"commit": {"hash": commit * 40}, "time_utc": DAYS[commit]}
@@ -122,7 +122,7 @@ def test_commands_keep_results_and_compare_with_them(tmp_path, monkeypatch, caps
         cli.main(["compare", "archive.db@2026-12-01", "b", "--fail-above", "1%"]) == 5
     )
     assert "FOM points_slower 1 count" in capsys.readouterr().out
-    # all of it is two commits, of which the last run of each trial counts
+    # the whole archive has two commits, and the latest run of each trial is used
     assert cli.main(["compare", "archive.db", "archive.db@node1"]) == 0
     said = capsys.readouterr().out
     assert "In archive.db 6 trials run again later: the last run counts." in said

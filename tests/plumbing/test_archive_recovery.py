@@ -1,4 +1,4 @@
-"""Archives of a release, of a killed writer, with damaged rows, and on old SQLite."""
+"""Archive recovery: released formats, killed writers, damaged rows and old SQLite."""
 
 import lzma
 import re

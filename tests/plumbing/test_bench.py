@@ -131,7 +131,7 @@ def test_percentiles_and_extremes_are_columns_when_asked_for():
 
 
 def witnessed(spans, duration):
-    """Return columns of three equal steps, and stamps that fit 1 s per step."""
+    """Return columns of three equal steps, and timestamps that match 1 s per step."""
     columns = {name: np.zeros(3) for name in SPANS}
     columns["compute"] += spans
     columns["duration"] = np.full(3, duration)
@@ -194,7 +194,7 @@ def test_kernels_are_timed_beside_their_naive_forms(tmp_path, capsys, monkeypatc
     assert written["provenance"]["host"]
     rows = {row["kernel"]: row for row in written["rows"]}
     assert len(rows["update"]["seconds"]) == 2
-    # the blocks of `Scratch` were made before; views and iterators are small
+    # the blocks of `Scratch` are preallocated; views and iterators are small
     for name, row in rows.items():
         if row["size"] and name != "cross-entropy, both ways":  # allocates per sample
             assert row["temporary_bytes"] < 0.1 * 1024**2, name
@@ -204,7 +204,7 @@ def test_kernels_are_timed_beside_their_naive_forms(tmp_path, capsys, monkeypatc
 def test_a_share_of_the_floor_is_the_bound_over_the_time():
     case = Case("update", lambda: None, lambda: None, nbytes=500)
     found = Found(case, "100", [4.0], [9.0], [1.0], 200, 0, 0)
-    # a copy moves 200 bytes per second: 500 take 2.5 seconds, and took 4
+    # a copy moves 200 bytes/s, so 500 bytes need 2.5 s; the measured time is 4 s
     assert found.share == 2.5 / 4.0
 
 
@@ -235,7 +235,7 @@ def test_on_several_ranks_every_codec_is_timed_beside_the_plain_mean(capsys):
     assert lines[-1] == " ".join(["dsgd-bench bench codecs", *words])
     found = figures(lines)
     assert found.keys() == {f"mean_times_faster_{name}_64KiB" for name in CODECS}
-    # at 1 MB/s only bytes count
+    # at 1 MB/s, only the message size matters
     whole, halved, bits = (
         found[f"mean_times_faster_{name}_64KiB"][0]
         for name in ("whole", "bfloat16", "sign")

@@ -1,4 +1,4 @@
-"""The benchmark of gradients: its options, its floor, its table; nothing is quoted."""
+"""Gradient benchmark: options, roofline and table, without checking real timings."""
 
 import json
 import math
@@ -51,8 +51,11 @@ def test_wrong_options_end_the_program_with_status_2(words, capsys):
 
 
 def test_resnet20_multiplies_as_often_as_is_known():
-    """4.06e7 a picture: Y. He et al., "Soft filter pruning for accelerating deep
-    convolutional neural networks", IJCAI 2018, table 1, as everybody since."""
+    """The reference value is 4.06e7 multiplications per image.
+
+    See Y. He et al., "Soft filter pruning for accelerating deep convolutional neural
+    networks", IJCAI 2018, table 1.
+    """
     total = sum(layer.operations for layer in resnet20((3, 32, 32))) / 2
     assert total == pytest.approx(4.06e7, rel=0.002)
 
@@ -67,7 +70,7 @@ def test_a_gradient_has_three_products_for_a_layer_and_two_for_the_first(name):
 
 @pytest.mark.parametrize("name", CASES)
 def test_the_layers_that_are_counted_are_those_of_the_problem(name):
-    """Weights are the matrices of the layers; the rest is biases and scales."""
+    """Weights are the layers' matrices; other parameters are biases and scales."""
     case = CASES[name]
     problem = case.problem("float32", HOST)
     layers = case.products(case.shape)
@@ -130,7 +133,7 @@ def test_what_torch_could_not_do_is_a_dash():
 
 @pytest.fixture
 def bench(monkeypatch, capsys):
-    """Return a function that runs the benchmark, its floor made up, and its lines."""
+    """Return a function that runs the benchmark with a fake roofline for its output."""
     monkeypatch.setattr(
         "dsgd_bench.bench.gradient_times.measured_floor", lambda device, options: FLOOR
     )

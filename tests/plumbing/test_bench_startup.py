@@ -1,4 +1,4 @@
-"""The benchmark of starting and ending: its phases, its table; nothing is started."""
+"""Start-up and shutdown benchmark: phases and table, without launching ranks."""
 
 from dsgd_bench.bench.startup import PHASES, Found, StartupOptions, report
 from dsgd_bench.host import milestones

@@ -1,4 +1,4 @@
-"""The least time per step on known links: formulas, by hand, and the report on them."""
+"""Lower bounds on the step time for known links: formulas and their report."""
 
 import csv
 from typing import Any
@@ -28,7 +28,7 @@ from dsgd_bench.spec.trial import (
 pytestmark = pytest.mark.usefixtures("few_figures")
 
 M = 1000
-"""Bytes of a model; links of 8 M bit/s carry one per second, so B is M bytes/s."""
+"""Model size in bytes. A link of 8 M bit/s carries one model per second: B = M."""
 
 HOSTS = ("a", "b", "c", "d")
 EVEN = Links(HOSTS, 8.0 * M, {})
@@ -56,7 +56,7 @@ def seconds(kind, links=EVEN, **how):
 
 
 BY_HAND = [
-    # four hosts, a model per second; t is 1 s, then 1/3 s
+    # four hosts, one model per second; the gradient time t is 1 s, then 1/3 s
     ("allreduce", {}, 1 + 1.5, THIRD + 1.5),
     ("allreduce-coded", {}, 1 + 0.75, THIRD + 0.75),
     ("ef21", {}, 1 + 0.75, THIRD + 0.75),
@@ -78,7 +78,7 @@ BY_HAND = [
     ("osgp", {"tau": 2}, 1, 0.5),
     ("osgp", {"tau": 0}, 2, THIRD + 1),
     ("ssgd", {}, 1 + 4, THIRD + 4),  # three workers: three models out, one in
-    ("ssgd", {"servers": 2}, 1 + 2, THIRD + 2),  # two and two
+    ("ssgd", {"servers": 2}, 1 + 2, THIRD + 2),  # two workers, two servers
     ("odsgd", {}, 4, 4),
     ("asgd", {}, 3, 3),  # 1 + 2 alone; the server takes three models per round
     ("asgd", {"servers": 2}, 3, THIRD + 2),
@@ -119,10 +119,11 @@ def test_long_gradients_hide_what_lies_beside_them():
         ("dpsgd-atc", 1 + 20),
         ("sgp", 1 + 10),
         ("osgp", 10),
-        ("ssgd", 1 + 2 * 10),  # its gradient and its model
+        ("ssgd", 1 + 2 * 10),  # sends a gradient, receives a model
         ("odsgd", 2 * 10),
-        ("asgd", 3 / (2 / 3 + 1 / 21)),  # two workers at their pace, one at its own
-        # two of three draw c for a third of their exchanges: 4 s each, c's 10 s
+        ("asgd", 3 / (2 / 3 + 1 / 21)),  # two fast workers and one slow worker
+        # two of three workers pick c for a third of their exchanges, which then average
+        # 4 s; each exchange of c takes 10 s
         ("adpsgd-waitfree", 1),
         ("swift", 1),
         ("dasgd", 1),
@@ -133,16 +134,16 @@ def test_one_slow_link_holds_up_whom_the_rule_lets_wait_for_it(kind, expected):
 
 
 def test_pairs_that_hold_a_slow_replica_keep_it_from_the_others():
-    # c's replica is held 10 s per exchange; a third of everybody's are with it, so all
-    # three others together do not get through more than 3 gradients in 10 s, and each
-    # gradient of c itself would cost as much as three of theirs
+    # Each exchange locks c's replica for 10 s, and a third of all exchanges involve it.
+    # The other three workers thus complete at most 3 gradients in 10 s, and each
+    # gradient of c itself would cost as much as three of theirs.
     assert seconds("adpsgd", UNEVEN) == pytest.approx(4 / 0.3)
     assert bound(trial("adpsgd-delta"), M, UNEVEN) is None, "not derived"
 
 
 def test_ranks_of_one_host_share_its_link_and_need_none_among_themselves():
     two = Links(("a", "a", "b", "b"), 8.0 * M, {})
-    # of the ring 0-1-2-3 the edges 1-2 and 3-0 cross; of the ring's sums the same
+    # edges 1-2 and 3-0 of the ring 0-1-2-3 cross hosts, also in a ring all-reduce
     assert seconds("dpsgd", two) == pytest.approx(2)
     assert seconds("allreduce", two) == pytest.approx(1 + 1.5)
     assert seconds("dpsgd", two, graph="complete") == pytest.approx(4)  # 2 to 2
@@ -154,7 +155,7 @@ def test_a_slow_worker_sets_the_pace_of_those_who_wait_for_it():
     slow = SlowdownSpec(kind="constant", ranks=(1,), factor=5.0)
     assert seconds("allreduce", slowdown=slow) == pytest.approx(5 + 1.5)
     assert seconds("dpsgd", slowdown=slow) == pytest.approx(5)
-    # three gradients per second and one in five
+    # three workers at one gradient per second, and one at a gradient in 5 s
     assert seconds("dasgd", slowdown=slow) == pytest.approx(4 / 3.2)
 
 
@@ -167,7 +168,7 @@ def test_there_is_no_bound_where_none_can_be_known():
 
 
 def test_every_algorithm_of_ours_says_all_that_is_asked_of_it():
-    """Else reports of our own studies would warn of it."""
+    """Otherwise the reports of the shipped studies would contain warnings."""
     assert not {name: each.unsaid for name, each in ALGORITHMS.items() if each.unsaid}
 
 
@@ -200,7 +201,7 @@ def test_a_machine_names_its_links_and_refuses_what_is_no_rate(tmp_path):
 # ------------------------------------------------------------------ measured
 
 FAST = 20.8e6
-"""Bit/s at which one model of the toy cluster takes a millisecond."""
+"""Bandwidth in bit/s at which one model of the toy cluster takes a millisecond."""
 
 
 def toy(kind, *, slow=None, noise=0.0, factor=1.0):
@@ -216,7 +217,7 @@ def toy(kind, *, slow=None, noise=0.0, factor=1.0):
 def test_time_per_step_is_that_of_the_steps_after_the_first():
     extra = synthetic.MOVING + synthetic.MIXING + synthetic.OTHER
     made = toy("allreduce")
-    made.arrays["duration"][:, 0] += 1.0  # a first step that takes a second more
+    made.arrays["duration"][:, 0] += 1.0  # the first step takes an extra second
     made.arrays["start"][:, 1:] += 1.0
     found = speed.time_per_step(made)
     assert found == pytest.approx(synthetic.COMPUTE + extra)
@@ -256,11 +257,11 @@ def folders(tmp_path_factory):
     home = tmp_path_factory.mktemp("results")
     for kind in ("allreduce", "adpsgd-waitfree"):
         made = toy(kind)
-        if kind == "allreduce":  # what a ring of four needs on such links, and a third
+        if kind == "allreduce":  # 4/3 of the time of a four-rank ring on these links
             bare = {"form": "all-reduce", "seconds": [0.002]}
             made.provenance |= {"bare_traffic": bare}
         synthetic.save(made, home / "even" / "links")
-        # twice the time, so half the gradients per second are kept
+        # twice the time, so half the throughput is retained
         synthetic.save(toy(kind, slow="n2", noise=1.0), home / "slow" / "links")
     return home / "even" / "links", home / "slow" / "links"
 

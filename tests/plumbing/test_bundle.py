@@ -1,4 +1,4 @@
-"""Results in one file: whole elsewhere, and refused where anything was changed."""
+"""Result bundles: they are complete on another machine, and rejected if modified."""
 
 import gzip
 import hashlib
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.usefixtures("few_figures", "any_trace_is_valid")
 
 @pytest.fixture(scope="module")
 def results(tmp_path_factory):
-    """Return the results of two studies of one name."""
+    """Return the results of two studies with the same name."""
     home = tmp_path_factory.mktemp("results")
     for place, factor in (("first", 1.0), ("second", 10.0)):
         for kind in ("allreduce", "adpsgd"):

@@ -1,4 +1,4 @@
-"""What ranks need of a machine and what it has: quotas and shared memory, in words."""
+"""Messages about required and available CPU quota and shared memory."""
 
 from types import SimpleNamespace
 
@@ -31,7 +31,7 @@ def study(tmp_path):
 
 @pytest.fixture
 def cores(monkeypatch):
-    """Return a function that gives this machine cores, and a quota of them."""
+    """Return a function that sets this machine's core count and CPU quota."""
 
     def give(count, quota=None):
         monkeypatch.setattr(provenance, "cores", lambda: count)
@@ -43,7 +43,7 @@ def cores(monkeypatch):
 
 @pytest.fixture
 def room(monkeypatch):
-    """Return a function that leaves so many MiB in /dev/shm."""
+    """Return a function that sets the free space in /dev/shm, in MiB."""
 
     def leave(mib):
         found = SimpleNamespace(f_bavail=mib, f_frsize=shared_memory.MIB)

@@ -1,4 +1,4 @@
-"""Quotas and limits of control groups: both versions, nested, mixed, in containers."""
+"""Quotas and limits of cgroups: v1 and v2, nested, hybrid, and in containers."""
 
 import os
 import subprocess
@@ -14,14 +14,14 @@ V2 = "cgroup2 cgroup2 rw,nsdelegate"
 
 
 class Tree:
-    """A root with ``/proc`` and control groups of our own making."""
+    """A fake root directory with ``/proc`` and cgroups."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
         (root / "proc/self").mkdir(parents=True)
 
     def mounted(self, *mounts: tuple[str, str, str]) -> None:
-        """Write the mounts: the group that is mounted, where, and of which kind."""
+        """Write the mount table: each mount's cgroup, mount point and type."""
         lines = [
             f"{30 + number} 25 0:{number} {inside} {place} rw,relatime - {kind}\n"
             for number, (inside, place, kind) in enumerate(mounts)
@@ -166,7 +166,7 @@ def test_ranks_share_a_quota_as_they_share_cores(quotas, threads, sharing, cores
 
 
 def real_group(version: int) -> Path:
-    """Return the folder of a new group of this machine with half a core."""
+    """Return the folder of a new real cgroup with a quota of half a core."""
     for group in cgroups.groups("cpu"):
         if group.version != version:
             continue

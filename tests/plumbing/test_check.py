@@ -1,4 +1,4 @@
-"""The verb ``check``: what it says of algorithms that are wrong in one line."""
+"""Output of the ``check`` command for algorithms with a one-line bug."""
 
 import re
 import shlex
@@ -33,7 +33,7 @@ def mine(x, worker):
 
 @pytest.fixture
 def check(tmp_path, monkeypatch, capsys):
-    """Return a function that checks, in virtual time, and gives status and output."""
+    """Return a function that runs a simulated check for its status and output."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("COLUMNS", "200")
 

@@ -1,4 +1,4 @@
-"""One trial, one runner: on one host, between hosts, and after a death."""
+"""Trial leases: one runner per trial on a host, across hosts, and after a crash."""
 
 import json
 import multiprocessing
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.timeout(60)
 
 
 def of_another_host(folder: Path, *, age: float = 0.0, **more: object) -> None:
-    """Leave a claim as a process on another host would."""
+    """Write a lease as a process on another host would."""
     claim = {"host": "far", "kernel": "another", "process": 1, "job": "", "start": "0"}
     path = folder / trial_folder.CLAIM
     path.write_text(json.dumps({**claim, **more}))
@@ -29,7 +29,7 @@ def of_another_host(folder: Path, *, age: float = 0.0, **more: object) -> None:
 
 
 def claim(folder: Path, number: int) -> bool:
-    """Claim a folder as one who comes late does, too: only if its holder is dead."""
+    """Try to take a folder's lease, which succeeds only if no live owner has it."""
     return lock._claimed(folder, f'{{"process": {number}}}', sure=False)
 
 
@@ -91,7 +91,7 @@ def test_a_claim_of_another_host_counts_while_it_is_touched(tmp_path: Path) -> N
 def test_a_claim_without_a_process_counts_until_it_is_too_old(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, process: object
 ) -> None:
-    """Signals to 0 and -1 reach many processes, some of which always run."""
+    """PIDs 0 and -1 address groups of processes, some of which are always running."""
     monkeypatch.setattr(lock, "_flock", lambda _: lock.UNKNOWN)
     ours = json.loads(lock._ourselves().text())
     for age, expected in ((0.0, False), (lock.STALE + 1, True)):
@@ -103,7 +103,7 @@ def test_a_claim_without_a_process_counts_until_it_is_too_old(
 def test_the_claim_of_an_earlier_start_of_the_same_job_does_not_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A requeued job may land on other nodes; its first start is dead."""
+    """A requeued job may run on other nodes, and its previous instance is dead."""
     monkeypatch.setenv("SLURM_JOB_ID", "17")
     monkeypatch.setenv("SLURM_RESTART_COUNT", "1")
     of_another_host(tmp_path, job="18")
@@ -132,13 +132,13 @@ def test_a_holder_touches_its_claim(
 def test_of_many_who_take_over_from_a_dead_one_at_once_one_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without locks, as on a file system that has none."""
+    """No locks are used, as on a file system that does not support them."""
     of_another_host(tmp_path, age=lock.STALE + 1)
     together, alone = threading.Barrier(4, timeout=30), threading.Lock()
     write = files.write_text
 
     def at_once(path: Path, text: str) -> None:
-        together.wait()  # all have seen that the holder is dead
+        together.wait()  # all have seen that the owner is dead
         with alone:
             write(path, text)
         together.wait()

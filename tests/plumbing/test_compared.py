@@ -1,4 +1,4 @@
-"""What has become faster or slower between two sets of runs of the same points."""
+"""Regression detection between two sets of runs of the same configurations."""
 
 import re
 from dataclasses import replace
@@ -20,15 +20,15 @@ from dsgd_bench.report.runs import Runs, read
 
 POINTS, REPEATS = 16, 10
 SHARED, NOISE = 0.1, 0.02
-"""Deviations of the logarithm of a time: by the seed, and of each run."""
+"""Standard deviations of the log time: per seed and per run."""
 
 END = 4.0
-"""Seconds after which a run of the toy cluster ends."""
+"""Duration of a run on the toy cluster, in seconds."""
 
 
 @cache
 def point(kind="allreduce", **settings):
-    """Return the runs of a point, all alike."""
+    """Return identical runs of one configuration."""
     row = summarize(synthetic.run(synthetic.trial(kind, **settings)))
     trials = (
         replace(row.trial, id=f"{row.trial.id}-{k}", repeat=k, seed=k)
@@ -38,7 +38,7 @@ def point(kind="allreduce", **settings):
 
 
 def timed(rows, seconds, **changes):
-    """Return the same runs with other times to the target; None is never."""
+    """Return the runs with new times to target; None means never reached."""
     return [
         replace(row, target=Target(at), **changes)
         for row, at in zip(rows, seconds, strict=True)
@@ -46,7 +46,7 @@ def timed(rows, seconds, **changes):
 
 
 def studies(stream, slower=()):
-    """Return the same points before and after; some have become slower by a factor."""
+    """Return configurations before and after a change that slows some by a factor."""
     before, after = [], []
     for place in range(POINTS):
         rows = point(factor=1.0 + place)
@@ -64,7 +64,7 @@ def test_runs_of_the_same_commit_hardly_ever_differ():
         found = between(*studies(stream))
         assert len(found) == POINTS
         wrong += any(change.told is not Told.OPEN for change in found)
-    assert wrong <= 9  # of 5 % at most, more would come with a probability of 3 %
+    assert wrong <= 9  # at an error rate of 5 %, more has a probability of 3 %
 
 
 def test_a_point_that_takes_a_tenth_longer_is_named_and_no_other():
@@ -115,7 +115,7 @@ def test_runs_that_no_longer_reach_the_target_are_slower():
     (change,) = between(rows, never, allowed=0.5)
     assert change.beyond
     assert change.found.ratio.high == np.inf
-    # a run that diverges ends at once: that is not sooner
+    # a diverged run ends immediately, which must not count as faster
     soon = replace(rows[0].quality, curve=((0.1, 2.3),))
     lost = [replace(row, quality=soon, status="diverged") for row in never[:-1]]
     (change,) = between(rows, [*lost, never[-1]])
@@ -156,7 +156,7 @@ def test_every_trial_is_a_run_or_counted_as_left_out(tmp_path):
 
 
 def saved(folder, *, noise=0.0, kinds=("allreduce", "adpsgd"), repeats=6, commit="a"):
-    """Write a study of some repeats; return its folder."""
+    """Write a study with several repeats; return its folder."""
     for kind in kinds:
         for repeat in range(repeats):
             trial = synthetic.trial(kind, repeat=repeat)

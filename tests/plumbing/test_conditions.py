@@ -1,4 +1,4 @@
-"""The study that answers for a machine and a job, and the map of two conditions."""
+"""The study behind ``recommend``, and the winner map over two conditions."""
 
 import argparse
 import csv
@@ -204,7 +204,7 @@ def test_conditions_beside_end_when_the_first_should_have_been_there():
 
 @pytest.mark.slow
 def test_the_first_three_on_links_of_200_mbit_are_those_that_were_measured(tmp_path):
-    """By time per epoch: the study of links has no target."""
+    """The ranking uses time per epoch, because the links study has no target."""
     with (ROOT / "results" / "reference" / "links-bare.csv").open() as file:
         measured = {
             row["algorithm"]: float(row["time_per_epoch [s]"])
@@ -344,7 +344,7 @@ target = { loss = 0.9 }
 
 @pytest.mark.slow
 def test_what_would_change_the_verdict_is_what_asking_there_gives(tmp_path):
-    """Workers become slow at a moment that only runs with slow gradients reach."""
+    """The slowdown starts at a time that only runs with slow gradients reach."""
     study, speeds = tmp_path / "mine.toml", tmp_path / "speeds.csv"
     study.write_text(LATER)
     speeds.write_text("seconds,rank,factor\n3,0,100\n3,1,10\n3,2,10\n")

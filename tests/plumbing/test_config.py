@@ -1,4 +1,4 @@
-"""What a study or machine file may say, and the one sentence when it may not."""
+"""Valid study and machine files, and the error messages for invalid ones."""
 
 import json
 import tomllib
@@ -58,7 +58,7 @@ def study(tmp_path):
 
 @pytest.fixture
 def refusal(study, tmp_path):
-    """Return a function that gives the sentence with which a study is refused."""
+    """Return a function that gives the error message for an invalid study."""
 
     def read(text, overrides=()):
         with pytest.raises(ConfigError) as caught:
@@ -99,7 +99,7 @@ def test_the_machine_without_a_batch_system_shows_every_key_with_its_default():
         "links",
         "local",
         "slurm",
-    }  # of other machines; jobs/README.md has them
+    }  # these need other machines; see jobs/README.md
     assert set(tomllib.loads(path.read_text())) == {*Machine.__struct_fields__} - tables
 
 
@@ -109,7 +109,7 @@ def test_the_smoke_study_compares_both_algorithms_with_and_without_a_slow_rank()
     both = {(kind, s) for kind in ("allreduce", "adpsgd") for s in (1.0, 10.0)}
     assert both <= asked
     assert {t.ranks for t in trials} == {4}
-    # 2 s to start and end each, and the whole must stay under a minute
+    # each trial adds 2 s of start-up and shutdown; the total must be under a minute
     assert sum(t.budget.seconds + 2 for t in trials) < 60
 
 
@@ -335,7 +335,7 @@ def test_an_impossible_combination_is_refused(refusal, changes, said):
     ["kind='asgd'", "kind='easgd', servers=2", "kind='async-localsgd', servers=2"],
 )
 def test_whole_gradients_can_be_clipped(study, change):
-    """One server has all of them; where workers take steps of their own, they have."""
+    """A single server has whole gradients, as do workers that take local steps."""
     [only] = study(PLAIN, [f"algorithm={{{change}}}\noptimizer.clip=1"]).trials
     assert only.optimizer.clip == 1
 

@@ -1,7 +1,7 @@
-"""Files for containers, packagers and experiment managers: short, parsed, and right.
+"""Contributed files for containers, package managers and experiment managers.
 
-The frameworks themselves are not installed: stand-ins take the names that the files
-use, and the regular expressions are run against what the suite really prints.
+The frameworks are not installed. Stubs provide the names that the files use, and the
+regular expressions are matched against the suite's real output.
 """
 
 import ast
@@ -28,12 +28,12 @@ ROOT = Path(__file__).resolve().parents[2]
 CONTRIB = ROOT / "contrib"
 FILES = sorted(path for path in CONTRIB.glob("*/*") if path.is_file())
 NUMBER = r"([+-]?\d*\.?\d+(?:[eE][-+]?\d+)?)"
-"""What JUBE puts for its variable ``jube_pat_fp``."""
+"""The value of JUBE's variable ``jube_pat_fp``."""
 
 
 @pytest.fixture(scope="module")
 def output(tmp_path_factory):
-    """Return what the suite prints for two trials, one of which reached its target."""
+    """Return the suite's output for two trials, one of which reached its target."""
     folder = tmp_path_factory.mktemp("results")
     for trial in (
         synthetic.trial("adpsgd", factor=10.0),
@@ -49,7 +49,7 @@ def output(tmp_path_factory):
 
 @pytest.fixture
 def load(monkeypatch):
-    """Return a function that imports a file beside stand-ins for other modules."""
+    """Return a function that imports a file with stubs for its dependencies."""
 
     def imported(path, **modules):
         for name, content in modules.items():
@@ -66,7 +66,7 @@ def load(monkeypatch):
 
 
 def required(extra=""):
-    """Return the requirements that setup.cfg states, name -> least version."""
+    """Return the requirements in setup.cfg, as name -> minimum version."""
     setup = configparser.ConfigParser()
     setup.read(ROOT / "setup.cfg")
     text = setup["options"]["install_requires"]
@@ -76,7 +76,7 @@ def required(extra=""):
 
 
 def same_version(one, other):
-    """Compare "2" with "2.0"."""
+    """Compare versions, treating "2" and "2.0" as equal."""
     return one.removesuffix(".0") == other.removesuffix(".0")
 
 
@@ -140,7 +140,7 @@ def test_the_reframe_test_runs_the_suite_and_reads_its_figures(load, output):
     test.set_figures_of_merit()
     assert test.perf_variables.keys() == found.METRICS.keys()
     for value, unit in test.perf_variables.values():
-        assert value > -1e-9  # rounding of a share of nothing
+        assert value > -1e-9  # a zero share may round below zero
         assert unit in ("s", "1")
 
 
@@ -235,7 +235,7 @@ def test_the_conda_environment_needs_what_setup_needs():
     assert (here.resolve() / "setup.cfg").exists()
     stated = dict(word.partition(">=")[::2] for word in plain)
     wanted = required() | required("report")
-    wanted["matplotlib-base"] = wanted.pop("matplotlib")  # conda's without a GUI
+    wanted["matplotlib-base"] = wanted.pop("matplotlib")  # conda's package, no GUI
     assert wanted.items() <= stated.items()
     assert "mpich" in stated
 
@@ -271,7 +271,7 @@ ELEMENTS = {
     "result": {"use", "table"},
     "table": {"column"},
 }
-"""Elements and what they hold, as far as they are used, from JUBE's jube.dtd."""
+"""The elements in use and their allowed contents, from JUBE's jube.dtd."""
 
 
 def test_the_jube_benchmark_has_jubes_elements_and_patterns_that_match(output):

@@ -1,4 +1,4 @@
-"""What is counted is what is reported: every trial asked for, once, by all verbs."""
+"""Trial counts: every command counts each requested trial exactly once."""
 
 import shutil
 
@@ -40,7 +40,7 @@ def fails(trial, reason="rank 1 was killed"):
 
 
 def counts(standing):
-    """Return the figures of merit that count, by name; each trial is in one of them."""
+    """Return the FOM trial counts by name; each trial is in exactly one of them."""
     words = [line.split() for line in standing.lines()]
     found = {name: int(value) for _, name, value, unit in words if unit == "count"}
     found = {name.removeprefix("trials_"): found[name] for name in found}
@@ -49,7 +49,7 @@ def counts(standing):
 
 
 def of_status(folder):
-    """Return what `status` counts."""
+    """Return the counts that ``status`` reports."""
     return status.look(folder).counts
 
 
@@ -101,7 +101,7 @@ def test_a_failed_trial_whose_job_is_damaged_is_counted_as_failed(tmp_path, left
     found = read_report(tmp_path / "toy")
     assert counts(found.standing()) == {"trials": 3, "finished": 2, "failed": 1}
     assert last_word(found.standing()) == "FAIL"
-    text = " ".join(found.terminal().split())  # which is folded where it is wide
+    text = " ".join(found.terminal().split())  # undo line wrapping
     assert f"{broken} failed (rank 1 was killed), and its job.json cannot" in text
     assert of_status(tmp_path / "toy") == {"finished": 2, "failed": 1}
 
@@ -169,7 +169,7 @@ def test_a_folder_of_trials_that_have_only_begun_says_so(tmp_path):
         read_report(tmp_path)
 
 
-# ------------------------------------------------------------- what a run concludes
+# ------------------------------------------------------------------- outcome of a run
 
 
 def conclude(capsys, folder, outcome):

@@ -1,4 +1,4 @@
-"""Documents that say what the code says, and links that lead somewhere."""
+"""Consistency of the documentation with the code, and validity of its links."""
 
 import ast
 import re
@@ -58,7 +58,7 @@ def test_the_page_on_graphs_says_what_the_graphs_are():
 
 
 def graph_of(entry):
-    """Return what the page on algorithms says an algorithm runs on."""
+    """Return the graph that the algorithms page lists for an algorithm."""
     if "servers" in entry.settings:
         return "servers"
     if "graph" not in entry.settings:
@@ -116,7 +116,7 @@ def test_the_trace_format_explains_every_family_of_staleness():
 
 
 def test_the_page_on_tests_names_tests_that_are_there_and_every_algorithm():
-    """A row names files, and after each the tests in it."""
+    """Each row lists files, each followed by tests that it contains."""
     rows = re.findall(
         r"^\| (.+?) \| .+ \| (.+) \|$",
         (ROOT / "docs" / "tests.md").read_text(),

@@ -1,4 +1,4 @@
-"""Traces of earlier schemas open, under the names of today, and make reports."""
+"""Traces of earlier schemas open with current variable names and produce reports."""
 
 import lzma
 from pathlib import Path
@@ -25,7 +25,7 @@ BY_SCHEMA = {
 }
 
 RENAMED = (1, 2, 3)
-"""Schemas whose variables have the former names."""
+"""Schemas that use the old variable names."""
 
 each = pytest.mark.parametrize(
     ("schema", "name"),
@@ -156,7 +156,7 @@ def test_a_results_folder_of_schema_3_gives_its_table(tmp_path, capsys):
         folder = study / Path(name).parent.name
         folder.mkdir(parents=True)
         unpacked(name, folder)
-        (folder / "READY").touch()  # as every finished trial has it
+        (folder / "READY").touch()  # every finished trial has this file
     assert main(["report", str(study)]) in (0, 3)
     printed = capsys.readouterr().out
     assert "FOM trials_finished 4 count" in printed

@@ -1,4 +1,4 @@
-"""Text is UTF-8, whatever the locale of a machine says."""
+"""Text files are UTF-8 regardless of the locale."""
 
 import ast
 from pathlib import Path
@@ -22,7 +22,7 @@ def without_encoding(tree):
         owner = getattr(getattr(function, "value", None), "id", "")
         if owner in ("files", "h5d", "os", "tarfile", "ledger", "super"):
             continue
-        position = 0 if is_method else 1  # of the mode, where a file is opened
+        position = 0 if is_method else 1  # index of the mode argument
         modes = [a.value for a in node.args[position:] if isinstance(a, ast.Constant)]
         named = [k.value for k in node.keywords if k.arg == "mode"]
         modes += [value.value for value in named if isinstance(value, ast.Constant)]
@@ -33,7 +33,7 @@ def without_encoding(tree):
 
 
 def not_a_file(node):
-    """Say whether a method called open has nothing to do with a path."""
+    """Return whether a method named ``open`` is unrelated to files."""
     owner = getattr(node.func, "value", None)
     return isinstance(owner, ast.Call) and getattr(owner.func, "id", "") == "super"
 

@@ -1,4 +1,4 @@
-"""Counters of energy, in folders and of a driver that are made up."""
+"""Energy counters, read from fake sysfs folders and a mock GPU driver."""
 
 import ctypes
 import math

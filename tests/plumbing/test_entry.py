@@ -1,4 +1,4 @@
-"""The command before it is a command, and what surrounds it: Ctrl-C, folders, names."""
+"""The CLI entry point: Ctrl-C during start-up, working folders and names."""
 
 import os
 import subprocess
@@ -64,7 +64,7 @@ def test_what_ranks_start_does_not_look_into_the_working_folder_either():
 
 
 def test_every_way_in_which_ranks_are_started_leaves_the_working_folder_out():
-    """Scripts, documents and templates too: ``-m`` never without ``-P``."""
+    """``-m`` always needs ``-P``, also in scripts, documents and templates."""
     root = Path(__file__).resolve().parents[2]
     files = [
         root / "README.md",

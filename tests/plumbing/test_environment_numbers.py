@@ -1,4 +1,4 @@
-"""Numbers that launchers and batch systems leave in the environment, odd ones too."""
+"""Parsing of numeric environment variables from launchers and batch systems."""
 
 import ast
 import time
@@ -18,7 +18,7 @@ from dsgd_bench.study import launch, stale_segments, stopping
 PACKAGE = Path(environment.__file__).parent
 
 ODD = ("2(x1)", "-1", "1.5", "1e3", "x", " 4", "4\n", "²", "٤", "9" * 19, "9" * 5000)
-"""What is no whole number for a launcher, some of which Python would take for one."""
+"""Values that are not valid integers here, although Python accepts some of them."""
 
 STUDY = """
 [study]
@@ -33,7 +33,7 @@ kind = "allreduce"
 
 @pytest.fixture(autouse=True)
 def clean(monkeypatch, tmp_path):
-    """Leave no variable of a launcher, and a small study in the working folder."""
+    """Unset all launcher variables and write a small study to the working folder."""
     for name in (*environment.COUNTED, VARIABLES.end, stopping.FILE, "SLURM_JOB_ID"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.chdir(tmp_path)
@@ -127,7 +127,7 @@ def test_an_end_that_is_no_time_is_refused(ends, monkeypatch, capsys):
     assert f"{VARIABLES.end} is {ends!r}" in capsys.readouterr().err
 
 
-# --- what a machine file gives to ranks ---
+# --- variables that a machine file sets for ranks ---
 
 
 @pytest.mark.parametrize(
@@ -152,10 +152,10 @@ def test_odd_environment_names_in_a_machine_file_are_refused(text, said, tmp_pat
 # --- one function reads them all ---
 
 READS = {"environ", "getenv", "variables", "inherited"}
-"""Names under which the environment is known in this package."""
+"""Names that refer to the environment in this package."""
 
 TURNS = {"int", "float", "isdigit", "isdecimal", "isnumeric"}
-"""What makes numbers of texts, and what would ask whether that can be done."""
+"""Functions that convert strings to numbers or test whether that is possible."""
 
 MAY = {"environment.py:number"}
 
@@ -187,7 +187,7 @@ def functions(path):
     "path", sorted(PACKAGE.rglob("*.py")), ids=lambda path: path.name
 )
 def test_only_one_function_makes_a_number_of_the_environment(path):
-    """Found by form: who reads the environment does not turn texts into numbers."""
+    """Static check: code that reads the environment must not parse numbers itself."""
     found = {
         f"{path.relative_to(PACKAGE)}:{function.name}"
         for function in functions(path)

@@ -1,6 +1,6 @@
-"""Every expectation holds on a study that keeps to the rules, and fails on its breach.
+"""Every expectation holds on a conforming study and fails when it is violated.
 
-The studies are synthetic: eight ranks, a slowdown of 10 on rank 0, equal runs.
+The studies are synthetic: eight ranks, a slowdown of 10 on rank 0, identical runs.
 """
 
 import json
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.usefixtures("few_figures")
 RANKS, FACTOR = 8, 10.0
 LAWFUL = [kind for kind, a in ALGORITHMS.items() if a.other_traffic is None]
 UNASKED = ("jitter", "slow-network")
-"""Expectations of studies of another kind."""
+"""Expectations that apply only to other kinds of studies."""
 
 SETTINGS = {"odsgd": {"warmup": 0}}
 FREE = "rates-add-up"
@@ -50,7 +50,7 @@ def toys(kinds, factors=(1.0, FACTOR), *, settings=None):
 
 
 def answers(traces, repeats=MIN_RUNS):
-    """Return the answers by name, with as many runs of each trace."""
+    """Return the answers by expectation name, using `repeats` runs of each trace."""
     once = [summarize(toy) for toy in traces.values()]
     rows = [
         replace(row, trial=replace(row.trial, repeat=repeat, seed=repeat))
@@ -61,7 +61,7 @@ def answers(traces, repeats=MIN_RUNS):
 
 
 def verdict(name, traces, *, subject=""):
-    """Return the verdict on one expectation; of a subject, its finding's."""
+    """Return the verdict on one expectation, or on its findings for `subject`."""
     answer = answers(traces)[name]
     if not subject:
         return answer.verdict
@@ -93,7 +93,7 @@ def test_on_a_study_that_keeps_to_the_rules_every_expectation_holds(lawful, name
 def test_every_algorithm_is_judged_by_its_time_and_its_traffic(lawful):
     timed = [*lawful["all-wait"].findings, *lawful[FREE].findings]
     known = {kind for kind in LAWFUL if keeps_step(kind) is not None}
-    # a worker that abandons gradients has no rate of its own to compare with
+    # a worker that abandons gradients has no baseline throughput to compare with
     known -= {kind for kind in known if "restarts" in ALGORITHMS[kind].traits}
     assert {f.subject.partition(",")[0] for f in timed} == known
     sent = lawful["traffic"].findings
@@ -116,11 +116,11 @@ def test_what_our_acid_sends_more_than_the_papers_is_marked_and_explained():
         assert "momentum copy" in finding.why
 
 
-# --- each fails on a breach
+# --- each expectation fails when violated
 
 
 def stretch(toy, by):
-    """Make the run `by` times slower, its steps as before."""
+    """Make the run `by` times slower without changing its steps."""
     toy.arrays["elapsed"] *= by
 
 
@@ -129,12 +129,12 @@ def scale(toy, name, by):
 
 
 def wait(toy, *, rank=slice(None), share=1.0):
-    """Let workers wait for a `share` of a gradient more in every step."""
+    """Add a wait of `share` times the gradient time to every step."""
     toy.arrays["waiting"][rank] += share * synthetic.COMPUTE
 
 
 def blame(toy):
-    """Have everybody wait for rank 2, which is not slow."""
+    """Make all ranks wait for rank 2, which is not slow."""
     toy.arrays["waited_for"] += 2.0
 
 
@@ -238,7 +238,7 @@ def test_an_exchange_beside_the_gradient_must_not_cost_more(beside, after):
 
 
 def random(toy):
-    """Say that the run was slowed at random, not constantly."""
+    """Mark the run's slowdown as random rather than constant."""
     spec = SlowdownSpec(kind="transient", factor=FACTOR, probability=0.1)
     toy.trial = msgspec.structs.replace(toy.trial, slowdown=spec)
 
@@ -255,7 +255,7 @@ def test_random_delays_must_not_cost_more_than_where_all_wait():
 
 
 def test_what_was_under_way_after_the_last_step_was_sent():
-    """An overlapped exchange every 8 steps: 5 of 54 steps, and a sixth afterwards."""
+    """With an exchange every 8 steps, 5 end within 54 steps and a sixth afterwards."""
     traces = toys(["overlap-localsgd"], factors=[1.0])
     (toy,) = traces.values()
     toy.arrays["steps_done"][:] = 54
@@ -267,7 +267,7 @@ def test_what_was_under_way_after_the_last_step_was_sent():
 
 
 def test_sums_of_many_gradients_leave_more_unsent():
-    """K = 4: on average 1.5 more of every other worker's are missing."""
+    """With K = 4, on average 1.5 more gradients of each other worker are missing."""
     traces = toys(["dasgd"], settings={"every": 4})
     for toy in traces.values():
         toy.arrays["bytes_out"] /= 4
@@ -279,7 +279,7 @@ def test_sums_of_many_gradients_leave_more_unsent():
     assert verdict("typical-staleness", alone) == FAILS
 
 
-# --- what cannot be judged
+# --- undecidable expectations
 
 
 def test_simulated_workers_that_keep_step_by_chance_show_no_staleness():
@@ -340,7 +340,7 @@ def test_where_nobody_reached_the_target_nobody_was_first():
     assert verdict("first-to-target", traces) == OPEN
 
 
-# --- how it is shown
+# --- presentation
 
 
 @pytest.fixture(scope="module")
@@ -361,7 +361,7 @@ def test_the_terminal_shows_what_does_not_hold_and_why(written):
     after = text.split("What the papers expect")[1]
     assert "adpsgd, 10x on rank 0: 1." in after
     assert "8 ranks share 2 cores" in " ".join(after.split())
-    assert "? cannot be decided here: slow-network" not in after  # none is concerned
+    assert "? cannot be decided here: slow-network" not in after  # it applies to no run
     assert max(map(len, after.splitlines())) <= 100
 
 

@@ -1,4 +1,4 @@
-"""The files of a report's figures: formats for papers, and the data of each."""
+"""Figure files of a report: publication formats and the data behind each figure."""
 
 import csv
 from typing import Any
@@ -30,7 +30,7 @@ def studies(tmp_path_factory):
 
 @pytest.fixture
 def rows(studies, tmp_path):
-    """Return a function that draws figures of one kind, and reads the data of them."""
+    """Return a function that draws figures of one kind and reads their data."""
 
     def read(kind: str) -> list[dict[str, str]]:
         drawings, remarks = figures.draw(studies, tmp_path, kind)
@@ -66,7 +66,7 @@ def test_a_paper_gets_its_formats_without_latex(studies, tmp_path, monkeypatch):
     _, *others = drawings[0].others
     pdf, pgf, svg = (path.read_bytes() for path in others)
     assert pdf.startswith(b"%PDF")
-    assert b"/Type3" not in pdf  # which journals refuse
+    assert b"/Type3" not in pdf  # journals reject Type 3 fonts
     assert rb"\begin{pgfpicture}" in pgf
     assert b"no slowdown" in pgf
     assert b"<svg" in svg
@@ -119,7 +119,7 @@ def test_a_run_without_steps_has_no_slices():
 
 @pytest.mark.slow
 def test_the_panel_has_room_below_the_names_of_many_algorithms(tmp_path):
-    """One of them is so long that all stand in one column."""
+    """One name is so long that the legend has a single column."""
     slowmo = {"every": 8, "outer_lr": 1.0, "outer_momentum": 0.5, "nesterov": False}
     for name in list(ALGORITHMS)[:20]:
         settings = slowmo if name == "diloco" else None
@@ -128,7 +128,7 @@ def test_the_panel_has_room_below_the_names_of_many_algorithms(tmp_path):
     studies = report.read_report(tmp_path / "toy").studies
     assert "outer_momentum 0.5" in str([line.algorithm for line in studies[0].lines])
     _, remarks = figures.draw(studies, tmp_path, "loss")
-    assert remarks == []  # matplotlib says where there is no room
+    assert remarks == []  # matplotlib warns if the layout does not fit
 
 
 def test_of_thousands_of_ranks_some_have_a_dot_the_slowest_among_them(tmp_path):

@@ -1,4 +1,4 @@
-"""Compressed data files are read, and binary ones are called what they are."""
+"""Compressed data files are read, and binary files are identified by type."""
 
 import bz2
 import gzip

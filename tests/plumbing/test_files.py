@@ -1,4 +1,4 @@
-"""Only files are read and replaced, whole, whatever lies under their names."""
+"""Safe file access: only regular files are read, and replacement is atomic."""
 
 import os
 import stat

@@ -1,4 +1,4 @@
-"""Floors of the benchmarks: how copies and products are counted; nothing is quoted."""
+"""Benchmark rooflines: accounting of copies and matrix products, with a fake clock."""
 
 import numpy as np
 import pytest
@@ -11,7 +11,7 @@ from dsgd_bench.errors import ConfigError
 
 @pytest.fixture
 def clock(monkeypatch):
-    """A clock that only moves when it is told to."""
+    """Provide a manually advanced clock."""
     now = [0.0]
     monkeypatch.setattr(floors, "monotonic", lambda: now[0])
     return now

@@ -1,4 +1,4 @@
-"""Words and names of files whose bytes are no UTF-8, such as one in Latin-1."""
+"""Arguments and file names that are not valid UTF-8, such as Latin-1 ones."""
 
 import argparse
 import os
@@ -36,18 +36,18 @@ ranks_per_node = 2
 """
 
 VALUES = {"--set": f'problem.kind="{CAFE}"'}
-"""What options get that do not take a word for itself."""
+"""Values for options that need more than a plain word."""
 
 STARTED = (
     *("run", "simulate", "replay", "plan", "submit", "status", "report", "probe"),
     *("compare", "archive", "history", "timeline", "bundle", "verify"),
 )
-"""Verbs that people type, and that take words of theirs."""
+"""User-facing commands that accept free-form arguments."""
 
 
 @pytest.fixture(autouse=True)
 def here(tmp_path, monkeypatch):
-    """Leave a study where commands are run, and let none of them start ranks."""
+    """Write a study to the working folder and prevent commands from launching ranks."""
 
     def nothing(*_, **__):
         raise LaunchError("nothing is started here")
@@ -58,7 +58,7 @@ def here(tmp_path, monkeypatch):
 
 
 def options(verb):
-    """Return the options of a verb that take a value."""
+    """Return the options of a command that take a value."""
     (verbs,) = [
         action
         for action in cli.parser()._actions
@@ -116,7 +116,7 @@ def test_all_files_may_lie_in_a_folder_of_such_a_name(command, monkeypatch, with
     assert command("report", here / "results", "--mllog")[0] == 0
     (trace,) = here.glob("results/study/*/trace.h5")
     assert command("replay", trace, "--json", here / "replay.json")[0] == 0
-    # a script is UTF-8, so its job would not find the folder
+    # job scripts are UTF-8, so the job would not find the folder
     other = ("--results", here / "other")
     status, said = command("submit", study, *machine, *other)
     assert status == cli.REFUSED

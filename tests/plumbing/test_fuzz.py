@@ -1,4 +1,4 @@
-"""A part of `make fuzz`, in pieces: damaged files end in sentences."""
+"""A sample of `make fuzz`: damaged files must produce clear error messages."""
 
 import subprocess
 import sys
@@ -14,8 +14,11 @@ PIECES = {
     "bundles": (30, 1),
     "archives": (30, 1),
 }
-"""Cases of each kind, and into how many tests they are split: a tenth of all, or
-fewer of the kinds that take some tenths of a second of a processor each."""
+"""Number of cases of each kind, and the number of tests they are split into.
+
+This is a tenth of the full run, or less for kinds whose cases each take several tenths
+of a CPU second.
+"""
 
 
 def shares():
@@ -26,7 +29,7 @@ def shares():
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)  # some hundred commands, on a machine that may be busy
+@pytest.mark.timeout(600)  # hundreds of commands, possibly on a busy machine
 @pytest.mark.parametrize(("kind", "first", "last"), list(shares()))
 def test_damaged_files_end_in_a_sentence(kind, first, last):
     words = ["--jobs", "1", "--only", f"{kind}:{first}-{last}"]

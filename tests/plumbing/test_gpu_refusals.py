@@ -1,4 +1,4 @@
-"""What is said where there is no GPU, or not the right CuPy; CuPy is a stub here."""
+"""Error messages for a missing GPU or a wrong CuPy, tested with a CuPy stub."""
 
 import subprocess
 import sys
@@ -47,7 +47,7 @@ def stub(folder: Path, *, count: str = "no_device", driver: int = 13000) -> None
 
 
 def said(folder: Path, code: str = "arrays.device('cuda')") -> str:
-    """Return the one sentence with which `code` is refused."""
+    """Return the error message that running `code` produces."""
     program = (
         f"import sys; sys.path.insert(0, {str(folder)!r})\n"
         "from dsgd_bench import arrays\n"

@@ -1,4 +1,4 @@
-"""How long emulated gradients take: distributions, and times from real runs."""
+"""Emulated gradient times: distributions, and times taken from real runs."""
 
 import h5py
 import numpy as np
@@ -24,7 +24,7 @@ def test_a_distribution_has_the_mean_and_variation_asked_for(distribution, varia
     spec = ComputeSpec("emulated", MEAN, distribution, variation)
     times = drawn(spec)
     assert (times > 0).all()
-    # five standard errors of the mean; the variance of a long tail is less sure
+    # five standard errors of the mean; the variance estimate of a long tail is noisier
     error = 5 * variation / np.sqrt(MANY)
     assert times.mean() == pytest.approx(MEAN, rel=error)
     assert times.std() / times.mean() == pytest.approx(variation, rel=0.05)

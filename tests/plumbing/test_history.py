@@ -1,4 +1,4 @@
-"""A point over time: one line per measurement, and marks where it changed."""
+"""History of a configuration: one line per measurement, with changes marked."""
 
 import re
 from dataclasses import replace
@@ -19,7 +19,7 @@ REPEATS = 10
 
 
 def measured(day, commit, seconds, kind="allreduce", host="node1"):
-    """Return the runs of a point on one day, with times around some seconds."""
+    """Return one day's runs of a configuration, with times around a given value."""
     row = summarize(synthetic.run(synthetic.trial(kind)))
     stream = np.random.default_rng(day)
     for repeat, noise in enumerate(stream.normal(0.0, 0.01, REPEATS)):
@@ -34,7 +34,7 @@ def measured(day, commit, seconds, kind="allreduce", host="node1"):
 
 
 def over_time():
-    """Return runs of five nights: two of one commit, and one slower from the fourth."""
+    """Return five nights of runs: two share a commit, and the last two are slower."""
     nights = [("a", 1.0), ("a", 1.0), ("b", 1.0), ("c", 1.2), ("d", 1.2)]
     rows = [row for day, night in enumerate(nights, 1) for row in measured(day, *night)]
     return Runs("archive.db", (*rows, *measured(3, "b", 2.0, "adpsgd")))

@@ -1,4 +1,4 @@
-"""What makes two ranks neighbors, and which host a name means."""
+"""Detection of ranks on the same node, and matching of host names."""
 
 import os
 
@@ -102,7 +102,7 @@ def test_links_of_a_host_that_no_rank_is_on_are_refused(monkeypatch):
     check_links(machine("HOST1", "host2.site.org"), ["host1.site.org", "host2"])
     with pytest.raises(ConfigError, match=r"names host3, and .* host1, host2:"):
         check_links(machine("host1", "host3"), ["host1", "host1", "host2"])
-    monkeypatch.setenv("SLURM_JOB_NODELIST", "host[1-4]")  # of this job, without a rank
+    monkeypatch.setenv("SLURM_JOB_NODELIST", "host[1-4]")  # host3 is allocated but idle
     check_links(machine("host3"), ["host1", "host2"])
 
 
@@ -118,7 +118,7 @@ def test_the_rates_of_links_are_those_of_the_hosts_that_are_meant():
 def test_a_process_number_of_another_container_says_nothing_of_its_life(
     tmp_path, monkeypatch
 ):
-    """No process here has the number, but it is the holder's in its own namespace."""
+    """The PID does not exist here, but is valid in the owner's PID namespace."""
     claim = tmp_path / trial_folder.CLAIM
     with monkeypatch.context() as there:
         there.setattr(identity, "namespace", lambda _: "pid:[1]")

@@ -1,4 +1,4 @@
-"""Trials are the same if the same was asked for, whatever keys came later."""
+"""Trial ids depend only on the requested settings, not on keys added later."""
 
 import shutil
 from dataclasses import replace
@@ -30,7 +30,7 @@ from dsgd_bench.study.decision import FINISHED, Ended
 from dsgd_bench.trace import Trace, trials
 
 EARLIER = Path(__file__).parent / "earlier"
-"""Jobs as commit cf87a62 wrote them, in folders called by the ids of that time."""
+"""Jobs written by commit cf87a62, in folders named after that commit's ids."""
 
 STUDY = """
 [study]
@@ -47,7 +47,7 @@ kind = ["dpsgd", "allreduce"]
 [measure]
 copies = 4
 """
-"""What was asked of commit cf87a62."""
+"""The study that was run with commit cf87a62."""
 
 
 def trial(**changes: object) -> Trial:
@@ -242,7 +242,7 @@ def test_an_earlier_folder_counts_as_its_trial_in_a_report(tmp_path):
     assert standing.states == ((trial_id(toy.trial), Outcome.FINISHED),)
 
 
-# --- settings that are called otherwise today
+# --- renamed settings
 
 
 def test_a_setting_that_was_renamed_is_the_same_trial():

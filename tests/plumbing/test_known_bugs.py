@@ -1,4 +1,4 @@
-"""Known bugs of MPI libraries: who is warned, and who is left in peace."""
+"""Warnings about known MPI library bugs appear only for affected setups."""
 
 from typing import Any
 

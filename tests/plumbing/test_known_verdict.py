@@ -1,4 +1,4 @@
-"""A preflight's verdict is taken over where nothing that it depends on has changed."""
+"""A preflight result is reused if nothing that it depends on has changed."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -21,7 +21,7 @@ def earlier(tmp_path):
 
 
 def alone() -> Any:
-    """Return a fabric of one rank that notes whether its progress thread runs."""
+    """Return a single-rank fabric that records whether its progress thread runs."""
     fabric = SimpleNamespace(kind="mpi", rank=0, running=False)
     fabric.gather = lambda value: [value]
     fabric.start_progress = lambda: setattr(fabric, "running", True)

@@ -1,4 +1,4 @@
-"""Command lines and environments, compared word for word; no rank is started."""
+"""Exact launch command lines and environments; no rank is started."""
 
 import os
 import stat
@@ -22,7 +22,7 @@ WORKER = ["-P", "-m", "mpi4py", "-m", "dsgd_bench", "worker", str(TRIAL)]
 
 
 def mpiexec(folder: Path, family: str) -> Path:
-    """Write an mpiexec that knows only its version."""
+    """Write a fake mpiexec that only prints its version."""
     folder.mkdir(exist_ok=True)
     path = folder / "mpiexec"
     path.write_text(f"#!/bin/sh\ncat <<'END'\n{ANSWERS[family]}\nEND\n")

@@ -1,4 +1,4 @@
-"""Shared memory of killed ranks: when it is removed, and which of it."""
+"""Cleanup of shared memory left by killed ranks: when it runs and what it removes."""
 
 import mmap
 import subprocess
@@ -32,7 +32,8 @@ def test_nothing_is_started_where_there_can_be_none(machine, variables):
 
 
 def test_only_what_no_process_uses_is_removed(tmp_path):
-    # Not in /dev/shm itself, where the ranks of other tests make and remove such files.
+    # Avoid the real /dev/shm, where the ranks of other tests create and remove such
+    # files.
     remove = stale_segments.REMOVE.replace("/dev/shm", str(tmp_path))
     used, left, other = (tmp_path / n for n in ("mpich_shm_a", "mpich_shm_b", "other"))
     for path in (used, left, other):
@@ -43,7 +44,7 @@ def test_only_what_no_process_uses_is_removed(tmp_path):
 
 
 def test_a_failure_is_said_and_does_not_stop_the_run(monkeypatch, capsys, tmp_path):
-    monkeypatch.setenv("PATH", str(tmp_path))  # where there is no srun
+    monkeypatch.setenv("PATH", str(tmp_path))  # srun is not on this PATH
     for name, value in AGAIN.items():
         monkeypatch.setenv(name, value)
     stale_segments.remove(BY_PMI2)

@@ -1,4 +1,4 @@
-"""The queue of this computer: one job after the other, whatever becomes of each."""
+"""The local job queue runs jobs in order, regardless of how each one ends."""
 
 import multiprocessing
 import os
@@ -25,11 +25,11 @@ from dsgd_bench.study import stopping
 LONG = "01:00:00"
 
 WAITS = "for _ in {1..3000}; do [ -e go ] && break; sleep 0.02; done\n"
-"""Shell: wait for a file of the test, but not for ever."""
+"""Shell code that waits, with a timeout, for a file that the test creates."""
 
 
 class Queue:
-    """Submits scripts that write down what they do, and tells their states."""
+    """Helper that submits self-logging scripts and reports their job states."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -38,7 +38,7 @@ class Queue:
         self.numbers: dict[str, int] = {}
 
     def submit(self, name: str, script: str, **asked: Any) -> None:
-        """Submit a script, in which `say` writes the name and some words."""
+        """Submit a script in which `say` logs the job name and its arguments."""
         folder = self.write(name, script, **asked)
         job = LocalQueue().submit(folder, self.jobs[folder]).job
         self.numbers[name] = int(job)
@@ -46,7 +46,7 @@ class Queue:
     def write(
         self, name: str, script: str, limit: str = LONG, restarts: int = 0
     ) -> Path:
-        """Write what `submit` keeps of a job; return its folder."""
+        """Write the files that ``submit`` stores for a job; return its folder."""
         folder = self.folder / name
         folder.mkdir()
         say = f'cd {self.folder}; say() {{ echo {name} "$@" >>said; }}\n'
@@ -74,13 +74,13 @@ class Queue:
         return {folder.name: state for folder, state in told.items()}
 
     def ends(self, **expected: str) -> None:
-        """Wait until no job lives; compare how they have ended."""
+        """Wait until all jobs have ended and check their final states."""
         until(lambda: not any(map(states.alive, self.states().values())))
         logs = [(folder / LOG).read_text() for folder in self.jobs]
         assert self.states() == expected, logs
 
     def lines(self) -> list[str]:
-        """Return what the scripts have said."""
+        """Return the lines that the scripts have logged."""
         return self.said.read_text().splitlines() if self.said.exists() else []
 
 
@@ -132,7 +132,7 @@ def test_a_job_is_ended_at_its_time_limit_and_goes_on_at_its_next_turn(
     queue.submit("a", f"{sleeps}; say wakes", restarts=1)
     queue.submit("b", "say runs")
     until(queue.lines)
-    os.kill(queue.numbers["a"], signal.SIGALRM)  # as at the end of an hour
+    os.kill(queue.numbers["a"], signal.SIGALRM)  # as when the time limit expires
     queue.ends(a="completed", b="completed")
     assert queue.lines() == ["a sleeps", "b runs", "a wakes"]
 
@@ -200,7 +200,7 @@ def test_how_a_job_has_ended_is_believed_only_if_it_can_be(queue: Queue) -> None
     assert queue.states() == {"a": "may be alive (on elsewhere)"}
 
 
-# --- the verbs ---
+# --- commands ---
 
 STUDY = """
 [study]

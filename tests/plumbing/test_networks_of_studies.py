@@ -1,4 +1,4 @@
-"""The table [network] of a study: presets, what is laid over them, what is refused."""
+"""The [network] table of a study: presets, overrides and invalid values."""
 
 import pytest
 import synthetic

@@ -1,4 +1,4 @@
-"""Counters of network devices, in made-up folders that look like the kernel's."""
+"""NIC counters, read from fake sysfs folders."""
 
 import math
 

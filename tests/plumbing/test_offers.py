@@ -1,4 +1,4 @@
-"""Tables whose entries are imported when they are asked for."""
+"""Registries whose entries are imported lazily."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""What other programs read: figures of merit, the last line, MLPerf's log lines."""
+"""Machine-readable output: figures of merit, the result line and MLPerf log lines."""
 
 import json
 import re
@@ -122,7 +122,7 @@ def test_mllog_lines_have_the_fields_of_mlperf_and_go_by_time(tmp_path):
     begun = datetime.fromisoformat(synthetic.PROVENANCE["time_utc"]).timestamp()
     assert found[0]["time_ms"] == 1000 * begun
     stop = next(event for event in found if event["key"] == "run_stop")
-    # the toy's last judged moment is at the end of its budget of four seconds
+    # the toy's last evaluation point is at the end of its four-second budget
     assert stop["time_ms"] == pytest.approx(1000 * begun + 4000, abs=200)
 
 
@@ -151,7 +151,7 @@ def test_mllog_has_what_mlperf_requires_once_and_one_value_per_evaluation(tmp_pa
         once.split(), 1
     )
     assert keys.index("init_stop") < keys.index("run_start") < keys.index("run_stop")
-    # 20 moments, with a block between each two
+    # 20 evaluation points, with a block between consecutive ones
     assert keys.count("eval_accuracy") == keys.count("eval_stop") == 20
     assert keys.count("block_start") == keys.count("block_stop") == 19
     values = {event["key"]: event["value"] for event in found}
@@ -197,7 +197,7 @@ def test_mllog_names_the_optimizer_and_counts_held_out_samples(kind, tmp_path):
     found = [json.loads(line.partition(" ")[2]) for line in lines]
     values = {event["key"]: event["value"] for event in found}
     assert values["opt_name"] == kind
-    assert values["train_samples"] + values["eval_samples"] == 1797  # all digits
+    assert values["train_samples"] + values["eval_samples"] == 1797  # all digit images
 
 
 def test_report_prints_mllog_lines_on_request_only(tmp_path, capsys):

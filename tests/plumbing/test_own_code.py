@@ -1,4 +1,4 @@
-"""Own code in a study: named by its place, known by its text, run only when asked."""
+"""Plug-ins in a study: named by path, identified by content, run only on request."""
 
 import subprocess
 import sys

@@ -1,7 +1,7 @@
-"""The report's page in a real browser: no errors, and what a reader does with it works.
+"""The HTML report in a real browser: no errors, and working interactions.
 
-A second page holds the first in a frame of a given width, does what a reader would, and
-writes what it found where the browser prints it.
+A wrapper page embeds the report in a frame of a given width, performs a reader's
+actions, and writes its findings where the browser prints them.
 """
 
 import functools
@@ -122,7 +122,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def visit(folder: Path) -> Iterator[Callable[..., Any]]:
-    """Return a function that opens the page and returns what a script finds there."""
+    """Return a function that opens the page and returns the result of a script."""
     quiet = type("Quiet", (SimpleHTTPRequestHandler,), {"log_message": lambda *_: None})
     server = ThreadingHTTPServer(
         ("127.0.0.1", 0), functools.partial(quiet, directory=str(folder))
@@ -142,7 +142,7 @@ def visit(folder: Path) -> Iterator[Callable[..., Any]]:
             ],
             capture_output=True,
             text=True,
-            timeout=300,  # it takes seconds, but not beside much other work
+            timeout=300,  # takes seconds, but much longer under load
             check=True,
         )
         said = [line for line in done.stderr.splitlines() if ":CONSOLE" in line]
@@ -171,7 +171,7 @@ def test_the_page_shows_all_without_an_error_and_fits(visit, width):
 
 
 def test_every_text_stands_out_from_what_is_behind_it(visit):
-    """4.5 is what WCAG 2.2 asks of small text."""
+    """WCAG 2.2 requires a contrast ratio of 4.5 for small text."""
     worst, text = visit(CONTRAST)
     assert worst >= 4.5, text
 
@@ -228,7 +228,7 @@ def test_a_figure_is_enlarged_and_fits_again(visit):
 
 
 def test_a_trial_unfolds_and_fits_a_telephone(visit):
-    """A summary that has the focus unfolds at a key as it does at a click."""
+    """A focused summary element expands on a key press just as on a click."""
     reached, trials, heights, needed, room = visit(
         """
         const all = page.querySelector(".trials"), one = all.querySelector("details");
@@ -268,7 +268,7 @@ def test_trials_are_filtered_by_their_settings(visit):
 
 @pytest.mark.parametrize("width", WIDTHS)
 def test_a_row_leads_to_its_trials_and_each_of_them_back(visit, width):
-    """Also where the table is sorted, and where filters hide what a link leads to."""
+    """This also holds when the table is sorted or a filter hides the link target."""
     row, names, there, again, back = visit(
         FOLLOW
         + """

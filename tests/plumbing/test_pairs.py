@@ -1,4 +1,4 @@
-"""Whether runs that share their seeds tell which algorithm is faster."""
+"""Paired significance tests for runs that share their seeds."""
 
 from itertools import product
 from math import exp, inf
@@ -19,18 +19,18 @@ from dsgd_bench.analysis.statistics import CONFIDENCE, Estimate, ratio_of_median
 
 STUDIES = 2000
 SHARED = NOISE = 0.1
-"""Deviations of the logarithm of a time: by the seed, and of each run."""
+"""Standard deviations of the log time: per seed and per run."""
 
 
 def times(stream, runs, *, ratio=1.0):
-    """Return times of two algorithms of which half of the variance is shared."""
+    """Return times of two algorithms that share half of their variance."""
     seeds = stream.normal(0.0, SHARED, runs)
     own, theirs = np.exp(seeds + stream.normal(0.0, NOISE, (2, runs)))
     return own * ratio, theirs
 
 
 def pairs(own, theirs, end=inf):
-    """Return the runs as pairs; what takes longer than `end` was stopped then."""
+    """Return the runs as pairs, with times above `end` censored."""
     return [
         (Time(min(a, end), a <= end), Time(min(b, end), b <= end))
         for a, b in zip(own.tolist(), theirs.tolist(), strict=True)
@@ -44,7 +44,7 @@ def test_intervals_contain_the_ratio_as_often_as_they_say(runs):
     for _ in range(STUDIES):
         found = paired(pairs(*times(stream, runs, ratio=0.8)))
         inside += found.ratio.low <= 0.8 <= found.ratio.high
-    # 6 runs have one interval only, of 96.9 %
+    # with 6 runs, the only available interval has 96.9 % coverage
     assert 0.935 < inside / STUDIES < (0.98 if runs == 6 else 0.97)
 
 
@@ -72,7 +72,7 @@ def test_of_twenty_equal_algorithms_hardly_ever_one_is_called_faster():
 
 
 def test_pairs_tell_more_than_two_heaps_of_runs():
-    """Theory for equal weights: sqrt(1/2) of the width, and medians need more yet."""
+    """In theory pairing scales the width by sqrt(1/2), and medians are wider still."""
     stream, widths = np.random.default_rng(7), []
     for _ in range(100):
         own, theirs = times(stream, 20)
@@ -84,7 +84,7 @@ def test_pairs_tell_more_than_two_heaps_of_runs():
 
 @pytest.mark.parametrize("runs", [1, 2, 5, 6, 8])
 def test_the_chance_is_that_of_all_signs(runs):
-    """Every sign of every logarithm is as likely as the other one if both are equal."""
+    """Under the null hypothesis, both signs of each log ratio are equally likely."""
     logs = np.random.default_rng(runs).normal(0.3, 0.5, runs)
 
     def chance(signed):
@@ -114,7 +114,7 @@ def test_as_many_runs_as_were_wanted_tell():
         logs = stream.normal(np.log(0.9), 0.145, number)
         found = paired([(Time(exp(value)), Time(1.0)) for value in logs])
         told += tell([found]) == [Told.FASTER]
-    assert number == 30  # 29 are needed, rounded up to the next look
+    assert number == 30  # 29 are needed, rounded up to the next interim analysis
     assert 0.7 < told / 200 < 0.9
 
 
@@ -131,7 +131,7 @@ def test_a_run_that_was_not_done_is_later_not_as_fast_as_its_end():
     found = paired([*late, (Time(4.0), Time(3.0))])
     assert found.ratio.value >= 1.0
     assert found.ratio.high == inf
-    assert tell([found]) == [Told.OPEN]  # it may have been done at 2
+    assert tell([found]) == [Told.OPEN]  # the censored runs might have finished at 2
     found = paired([(Time(5.0, done=False), Time(3.0))] * 8)
     assert tell([found]) == [Told.SLOWER]
 
@@ -149,7 +149,7 @@ def test_a_difference_has_the_interval_of_its_pairs():
     found = difference([*zip(seeds + apart, seeds, strict=True)])
     assert found.low < found.value < found.high
     assert found.value == pytest.approx(0.01, abs=0.002)
-    assert found.high - found.low < 0.01  # not that of the seeds
+    assert found.high - found.low < 0.01  # excludes the variation between seeds
     assert difference([(0.9, 0.8)]).confidence is None
     assert difference([]) is None
 

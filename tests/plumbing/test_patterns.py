@@ -1,4 +1,4 @@
-"""Patterns of messages, timed on networks whose numbers are known."""
+"""Message patterns, timed on networks with known parameters."""
 
 from pathlib import Path
 
@@ -49,7 +49,7 @@ def test_the_table_shows_what_ports_do_not_explain():
     lines = tables.sharing(probed(4, topology=narrow))
     off = {line[:12].strip(): line.split()[-1] for line in lines if line[0] != "#"}
     assert off["one message"] == "+0%"
-    assert int(off["ring"][:-1]) <= -50  # 4 times as long, and ports explain 2 at most
+    assert int(off["ring"][:-1]) <= -50  # 4x slower; the NIC model explains at most 2x
 
 
 @pytest.mark.parametrize(("left", "rate"), [(0.75, 2 * 8000 / 0.5), (1.1, 0.0)])

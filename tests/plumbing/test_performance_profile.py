@@ -1,4 +1,4 @@
-"""How often each algorithm is how near to the fastest."""
+"""Performance profiles: how often each algorithm is within a factor of the fastest."""
 
 from math import inf
 

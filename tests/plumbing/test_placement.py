@@ -1,4 +1,4 @@
-"""Where ranks run: sets of cores as text, who shares them, and the map in words."""
+"""Rank placement: formatting of core sets, shared cores, and the placement summary."""
 
 import json
 
@@ -27,9 +27,9 @@ def test_sets_of_cores_are_written_as_the_kernel_writes_them(numbers, text):
     ("cores", "threads", "sharing"),
     [
         ([{0}, {1}, {2}], None, set()),
-        ([{0, 1}, {0, 1}], None, set()),  # two ranks that may move, two cores
+        ([{0, 1}, {0, 1}], None, set()),  # two unpinned ranks on two cores
         ([{0, 1}, {0, 1}, {0, 1}], None, {0, 1, 2}),
-        ([{0}, {0}, {0, 1, 2, 3}], None, {0, 1}),  # idle cores help nobody pinned
+        ([{0}, {0}, {0, 1, 2, 3}], None, {0, 1}),  # idle cores do not help pinned ranks
         ([{0}, {1}, {0, 1}], None, {0, 1, 2}),
         ([{0, 1}, {2, 3}], [2, 2], set()),
         ([{0, 1}, {2, 3}], [2, 3], {1}),
@@ -116,7 +116,7 @@ def test_a_trace_keeps_every_place_and_gives_it_back():
         "shares": False,
     }
     assert placement.read(written) == places
-    for each in written:  # as the first versions wrote them
+    for each in written:  # the format of the earliest versions
         del each["quotas"], each["kernel"]
     assert placement.read(written) == places
 

@@ -1,4 +1,4 @@
-"""What a report says of where ranks ran, and of bugs that they could have met."""
+"""Report sections on rank placement and on MPI bugs that may have affected a run."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from dsgd_bench.host.placement import Place, arrange
 
 
 def places(*cores: str) -> Any:
-    """Return the places of ranks on one node, as a trace keeps them."""
+    """Return the placement of ranks on one node, as stored in a trace."""
     found = [
         Place(host="node1", cpus=core, cores=core, threads=1, gpu="") for core in cores
     ]

@@ -1,4 +1,4 @@
-"""What a study would cost, said before it is run."""
+"""Cost estimates for a study before it is run."""
 
 import time
 import tracemalloc
@@ -51,7 +51,7 @@ def test_memory_counts_models_copies_velocity_and_data():
         )
     )
     assert cost.model_bytes == 4000
-    # replica, the model that was read, gradient; velocity; copies; centers
+    # replica, model as read, and gradient; velocity; snapshots; centers
     models = 3 + 1 + 7 + 50
     assert cost.memory_per_rank == models * 4000 + plan.INTERPRETER_BYTES
 
@@ -62,7 +62,7 @@ def test_only_servers_hold_a_gradient_of_every_worker():
     def memory(kind, ranks):
         return plan.cost(trial(kind, ranks=ranks, network=network)).memory
 
-    tables = 2 * 4000 * 256  # two of them, in which each worker has a gradient
+    tables = 2 * 4000 * 256  # two tables, each with one gradient per worker
     more = memory("ringleader", 257) - memory("asgd", 257)
     assert tables < more < 1.1 * tables + 257 * 4000
 
@@ -108,7 +108,7 @@ def test_traffic_is_a_model_per_gradient_a_result_or_nothing():
 
 @pytest.mark.parametrize(("kind", "rounds"), [("allreduce", 10), ("adpsgd", 16 / 15.1)])
 def test_duration_follows_who_waits_for_whom(kind, rounds):
-    """One of 16 ranks ten times slower: all wait, or n/((n - m) + m/s) of the time."""
+    """One of 16 ranks is 10x slower: all wait, or time scales by n/((n - m) + m/s)."""
     cost = plan.cost(
         trial(
             kind,
@@ -150,7 +150,7 @@ def test_one_exchange_per_gradient_is_one_message_on_any_graph():
 
 
 def test_servers_compute_nothing_and_get_no_samples():
-    """Ten samples are one round of ten workers; twelve could not share them."""
+    """Ten samples are one round for ten workers, but could not be split over twelve."""
     problem = ProblemSpec("message", batch=1, settings={"samples": 10})
     served = AlgorithmSpec("ssgd", {"servers": 2})
     changes = {"problem": problem, "budget": BudgetSpec(epochs=4.0)}

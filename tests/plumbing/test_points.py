@@ -1,4 +1,4 @@
-"""Trials are of one point if their settings are equal, whatever they look like."""
+"""Trials belong to one configuration if their settings are equal, however printed."""
 
 import csv
 import math
@@ -19,7 +19,7 @@ from dsgd_bench.spec.strict import exact, nearly
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec, SlowLinksSpec, Study
 
 RATES = (0.12345678, 0.12345699)
-"""Equal to six digits, as which they are printed in many places."""
+"""Values that are equal to six digits, the precision of much of the output."""
 
 
 def trial(lr=0.1, **more):
@@ -57,7 +57,7 @@ def test_six_digits_are_not_enough_to_make_two_settings_one_point(tmp_path, caps
 def test_two_rates_of_a_study_are_two_points_in_all_that_a_report_has(
     tmp_path, monkeypatch
 ):
-    """From the study file on: table, summary.csv, figures of merit and legends."""
+    """End to end from the study file: table, summary.csv, FOM lines and legends."""
     path = tmp_path / "toy.toml"
     path.write_text(
         """
@@ -92,7 +92,7 @@ def test_two_rates_of_a_study_are_two_points_in_all_that_a_report_has(
 
 
 def texts_drawn(monkeypatch):
-    """Return a list that gets the legends and labels of each figure that is drawn."""
+    """Return a list that collects the legends and labels of every figure drawn."""
     drawn = []
     save = Figure.savefig
 

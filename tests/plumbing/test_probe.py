@@ -1,6 +1,6 @@
-"""The probe without MPI: lines through times, what is sampled, who is paired, verdicts.
+"""The probe without MPI: line fits, sampling, rank pairing and verdicts.
 
-The times are made from known lines, so what must come out is known.
+The times are generated from known lines, so the expected results are known.
 """
 
 from pathlib import Path
@@ -64,7 +64,7 @@ def test_a_single_size_that_is_far_off_does_not_move_the_line(place):
 
 
 def test_what_short_ones_save_does_not_raise_the_rate():
-    """The first 10 kB pass for free, as in the bucket of a shaped link."""
+    """The first 10 kB are free, as with the token bucket of a shaped link."""
     free = 1e4
     times = SECONDS + 8 * np.maximum(np.array(SIZES) - free, 0.0) / RATE
     found = fit.line(SIZES, list(times))
@@ -99,7 +99,7 @@ def test_whatever_was_measured_there_is_a_line(seed):
     assert found.seconds >= 0
     assert found.rate >= 0
     line = found.seconds + (8 * np.array(SIZES) / found.rate if found.rate else 0)
-    # as many ratios above 1 as below would be the best line of all; none is far from it
+    # an ideal fit has as many ratios above 1 as below; no fit is far from that
     assert 0.1 < np.mean(line > times) < 0.9
 
 
@@ -183,7 +183,7 @@ def test_groups_double_up_to_all(size, found):
 
 
 def found_busy(**verdicts: tuple[float, float]) -> dict[str, dict[str, Answer]]:
-    """Return answers of ``put`` and ``get`` of each kind of window."""
+    """Return the results for ``put`` and ``get`` on each kind of window."""
     alone = {flavor: {"put": 1e-5, "get": t[0]} for flavor, t in verdicts.items()}
     after = {flavor: {"put": 1e-5, "get": t[1]} for flavor, t in verdicts.items()}
     return busy.answers(alone, after)

@@ -1,4 +1,4 @@
-"""Commands that end, fail, hang or are interrupted; none leaves anything behind."""
+"""Subprocesses that exit, fail, hang or are interrupted leave nothing behind."""
 
 import os
 import signal
@@ -15,11 +15,11 @@ from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import processes
 
 SOON = 20.0
-"""Seconds after which something that should have happened at once has not."""
+"""Timeout in seconds for events that should happen immediately."""
 
 
 def alive(pid: int) -> bool:
-    """Say whether a process runs; one that only waits to be collected does not."""
+    """Return whether a process is running; zombies do not count."""
     return process_table.read(pid) is not None
 
 
@@ -78,7 +78,7 @@ def test_a_log_that_cannot_be_written_is_one_sentence(tmp_path):
 
 
 def family_of_sleepers(extra: str = "") -> list[str]:
-    """Return a command that starts a child and a child in a session of its own."""
+    """Return a command that starts two children, one of them in a new session."""
     script = f"{extra} sleep 600 & echo $!; setsid sleep 600 & echo $!; echo $$; wait"
     return ["sh", "-c", script]
 
@@ -108,7 +108,7 @@ def test_an_exception_ends_all_children_even_deaf_ones_in_other_sessions(log, de
 
 
 def test_children_that_outlive_their_parent_are_ended(log):
-    # it says its number itself: while it becomes another program, it shows no mark
+    # the child prints its own PID, because its marker is not visible during exec
     child = "setsid sh -c 'echo $$; while :; do sleep 1; done'"
     command = ["sh", "-c", f"{{ {child} & }} | head -n 1"]
     assert processes.run(command, os.environ, log) == 0
@@ -128,7 +128,7 @@ def test_other_launches_are_left_alone(log, tmp_path):
 
 
 def test_what_a_killed_run_has_left_is_ended_by_the_next_one(log):
-    """A launcher that is deaf to the signal that its parent's death sends it."""
+    """The launcher ignores its parent-death signal."""
     deaf = family_of_sleepers("trap '' TERM;")
     script = textwrap.dedent(
         f"""

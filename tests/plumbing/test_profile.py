@@ -1,4 +1,4 @@
-"""Machine profiles: written, read, refused, and turned into simulated networks."""
+"""Machine profiles: writing, reading, validation and conversion to network models."""
 
 import json
 import lzma
@@ -236,9 +236,9 @@ def test_a_profile_of_the_first_probe_is_read(file):
 def test_without_fitted_ports_rings_tell_of_them_if_each_rank_has_its_own(
     per_node, ports
 ):
-    """A port that carries 1.5 both ways lets 0.75 through each way.
+    """A NIC with a duplex factor of 1.5 carries 0.75 of its bandwidth each way.
 
-    On a ring two messages each way share the 0.8 of that which is left.
+    On a ring, contention leaves 0.8 of that, shared by two messages in each direction.
     """
     profile = a_profile(far=True)
     each_way = 0.75 * profile.pairs["far"]["send_receive"].rate

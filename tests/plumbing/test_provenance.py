@@ -1,4 +1,4 @@
-"""What is recorded about host, software and environment, and what is not."""
+"""Provenance: which facts about host, software and environment are recorded."""
 
 import json
 import os

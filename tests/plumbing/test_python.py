@@ -1,4 +1,4 @@
-"""``import dsgd_bench as db``: its examples run, and what cannot be is a sentence."""
+"""The Python API (``import dsgd_bench as db``): examples and error messages."""
 
 import doctest
 import json
@@ -66,7 +66,7 @@ def test_the_examples_of_docstrings_run(module):
 
 @pytest.mark.slow
 def test_the_notebook_runs_and_gives_what_is_stored_in_it(tmp_path, monkeypatch):
-    monkeypatch.delenv("MPLBACKEND")  # a kernel shows figures by one of its own
+    monkeypatch.delenv("MPLBACKEND")  # a Jupyter kernel uses its own backend
     stored = (ROOT / "docs" / "notebook.ipynb").read_text()
     (tmp_path / "made.ipynb").write_text(stored)
     execute = Path(sys.executable).with_name("jupyter-execute")
@@ -77,9 +77,9 @@ def test_the_notebook_runs_and_gives_what_is_stored_in_it(tmp_path, monkeypatch)
 
 
 def outputs(cell):
-    """Return what a cell prints, and in which forms it shows its values."""
+    """Return a cell's printed text and the formats of its displayed values."""
     found = cell.get("outputs", [])
-    # what is printed slowly is stored as several texts
+    # slowly printed output is stored in several pieces
     printed = "".join(line for each in found for line in each.get("text", []))
     return printed, [{*each["data"]} for each in found if "data" in each]
 

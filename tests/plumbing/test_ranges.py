@@ -1,4 +1,4 @@
-"""Every number that a user may give has two ends, and beyond them is one sentence."""
+"""Every numeric setting has two bounds, and values outside them give a clear error."""
 
 import math
 import time
@@ -19,7 +19,7 @@ WITHOUT_ENDS = {
     "Profile.dsgd_profile": "it is compared with the one version that is read",
     "Job.job": "none",
 }
-"""Numbers without ends, and why."""
+"""Unbounded numbers, with the reason for each."""
 
 RECORDS = [
     value
@@ -44,7 +44,7 @@ def numbers(kind: Any, name: str):
 
 
 def ends(info):
-    """Return the lowest and the highest number of a type, or None."""
+    """Return the lower and upper bound of a type, or None."""
     step = 1 if isinstance(info, inspect.IntType) else 0
     low = info.ge if info.ge is not None else info.gt
     high = info.le if info.le is not None else info.lt
@@ -56,7 +56,7 @@ def ends(info):
 
 
 def of_records():
-    """Yield every number of every record that is read from a file."""
+    """Yield every numeric field of every record that is read from a file."""
     for record in RECORDS:
         for key, (kind, _) in strict.keys_of(record).items():
             yield from numbers(kind, f"{record.__name__}.{key}")
@@ -95,12 +95,12 @@ NEEDS: dict[str, dict[str, Any]] = {
     "optimizer.schedule.length": {"optimizer.schedule.kind": "cosine"},
     "optimizer.schedule.warmup": {"optimizer.schedule.kind": "warmup-step"},
 }
-"""Key -> what a study must say for it to count."""
+"""Key -> other settings that a study needs for the key to take effect."""
 
 
 @cache
 def asked() -> dict[str, tuple[str, Any, str, str]]:
-    """Return every number of a study: where -> key, type, problem and algorithm."""
+    """Return every numeric setting: location -> key, type, problem and algorithm."""
     found: dict[str, tuple[str, Any, str, str]] = {}
     for name, (kind, _) in (study_keys.known() | study_keys.STUDY).items():
         key = f"study.{name}" if name.partition(".")[0] in IN_STUDY else name
@@ -121,15 +121,15 @@ def asked() -> dict[str, tuple[str, Any, str, str]]:
     return {
         where: asks
         for where, asks in found.items()
-        if list(numbers(asks[1], "")) and asks[2] != "torch"  # which may not be here
+        if list(numbers(asks[1], "")) and asks[2] != "torch"  # may not be installed
     }
 
 
 SMALL = {"problem.data": '"generated"', "problem.samples": "100"}
-"""Changes that make a problem of pictures one of a moment."""
+"""Overrides that make an image problem quick to build."""
 
 IN_STUDY = ("ranks", "seed", "budget", "repeats", "zip")
-"""What a study file has in [study]."""
+"""Keys of the [study] table."""
 
 
 def text(value: Any) -> str:
@@ -139,7 +139,7 @@ def text(value: Any) -> str:
 
 
 def study(key: str, value: Any, problem: str, algorithm: str) -> list[str]:
-    """Return the changes to a study that make one number what it is asked to be."""
+    """Return the overrides that set one number of a study to a given value."""
     changes = {
         "problem": f'{{ kind = "{problem}", batch = 1 }}',
         "algorithm": f'{{ kind = "{algorithm}" }}',
@@ -170,7 +170,7 @@ seconds = 0.002
 
 
 def extremes(kind: Any) -> list[Any]:
-    """Return values at and beyond the ends of a type, and some that are no numbers."""
+    """Return values at and beyond the bounds of a type, and some non-numbers."""
     (_, info), *_ = numbers(kind, "")
     low, high = ends(info)
     return [

@@ -1,4 +1,4 @@
-"""A damaged HDF5 file ends in a TraceError: no other exception, no crash, no wait."""
+"""A damaged HDF5 file raises TraceError, never another exception, a crash or a hang."""
 
 import os
 import random
@@ -20,7 +20,7 @@ TRIES = 60
 
 
 def run(kind, folder):
-    """Run a trial of two ranks, each of which leaves its shard beside the trace."""
+    """Run a two-rank trial that keeps its shards next to the trace."""
     folder.mkdir()
     trial = test_verify.a_trial(kind, ranks=2)
     World(2).run(Run(trial, folder, "toy", "auto", {}))

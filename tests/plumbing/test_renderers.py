@@ -1,4 +1,4 @@
-"""One table for the terminal, in Markdown and on the page."""
+"""Rendering of one table for the terminal, Markdown and HTML."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Repeats that are added until they tell which algorithm is faster."""
+"""Adding repeats until the difference between algorithms is significant."""
 
 import shutil
 
@@ -42,7 +42,7 @@ def test_repeats_are_added_to_what_is_open_and_to_its_reference():
     added = list(more_repeats(asked, lines(asked, 0.1), most=30))
     for kind in ("allreduce", "adpsgd"):
         repeats = [each.repeat for each in added if each.algorithm.kind == kind]
-        assert repeats == [1, 2, 3, 4, 5]  # six tell the clearest difference
+        assert repeats == [1, 2, 3, 4, 5]  # significance needs at least six runs
     assert all(trial.seed == SEED + trial.repeat for trial in added)
 
 

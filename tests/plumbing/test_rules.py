@@ -1,6 +1,6 @@
-"""What goes together: graphs, servers, momentum, as an algorithm says of itself.
+"""Compatibility rules for graphs, servers and momentum, as algorithms declare them.
 
-The algorithms here are made up, so that the rules are tested and not the table.
+The algorithms here are fake, so that the rules are tested and not the registry.
 """
 
 import pytest
@@ -31,7 +31,7 @@ def serving(x, worker, *, servers: Servers = 1, graph: GraphName = "ring"):
 
 @pytest.fixture
 def study(tmp_path, monkeypatch):
-    """Return a function that reads a study of algorithms that are made up."""
+    """Return a function that reads a study of fake algorithms."""
 
     def add(name, steps, *traits, sent=to_neighbors):
         facts = Facts(
@@ -60,7 +60,7 @@ def study(tmp_path, monkeypatch):
 
 @pytest.fixture
 def refusal(study):
-    """Return a function that gives the sentence with which a trial is refused."""
+    """Return a function that gives the error message for an invalid trial."""
 
     def read(*words, **more):
         with pytest.raises(ConfigError) as caught:
@@ -105,19 +105,19 @@ def test_directed_graphs_are_for_algorithms_that_can_run_on_them(study, refusal,
 
 
 def test_a_graph_that_is_undirected_over_so_few_ranks_is_no_obstacle(study):
-    """One hop ahead is one hop back between two ranks."""
+    """With two ranks, the next rank is also the previous one."""
     assert study("both-ways", "graph = 'exponential'", more=["study.ranks=2"])
 
 
 def test_a_changing_graph_is_refused_too(refusal, monkeypatch):
-    """Three peers of four ranks, then the two at either side: directed in no step."""
+    """The graph alternates between complete and ring, so no step is directed."""
     from dsgd_bench import graphs
 
     both = tuple(graphs.make(name, 4).neighbors for name in ("complete", "ring"))
     changing = graphs.Graph("", both)
     assert not changing.directed
     monkeypatch.setitem(graphs.GRAPHS, "ring", lambda size: changing)
-    # a ring that was built before must not be remembered
+    # bypass the cache, which may hold a ring built earlier
     monkeypatch.setattr(graphs, "_built", graphs._built.__wrapped__)
     assert "which is changing over 4 workers" in refusal("both-ways", "graph = 'ring'")
 
@@ -165,7 +165,7 @@ def test_a_file_of_edges_is_read_with_the_study(study, refusal, tmp_path):
 
 
 def test_a_graph_joins_the_workers_only(study, refusal):
-    """Of four ranks three are workers: no power of two."""
+    """Three of the four ranks are workers, and three is not a power of two."""
     sentence = refusal("served", "graph = 'hypercube'")
     assert "needs a power of two of ranks, not 3" in sentence
     assert study("served", "graph = 'hypercube'", "servers = 2")
@@ -225,13 +225,13 @@ def test_an_algorithm_with_its_own_momentum_refuses_the_optimizers(study, refusa
 
 
 def test_one_algorithm_of_a_study_can_be_without_the_momentum_of_the_others(study):
-    """As the sentence of the refusal says."""
+    """This is the remedy that the error message suggests."""
     alone = "optimizer = { momentum = 0 }"
     trial = study("pushed", alone, more=["optimizer.momentum=0.9"])
     assert trial.optimizer.momentum == 0
 
 
-# --- what is sent
+# --- data sent
 
 
 def test_models_sent_follow_the_graph_of_the_workers(study):

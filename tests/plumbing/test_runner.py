@@ -1,4 +1,4 @@
-"""What a run does with each trial's folder, before any rank is started."""
+"""Handling of each trial's folder by the runner, before any rank is started."""
 
 import os
 import queue
@@ -30,7 +30,7 @@ TRIAL = Trial(
 )
 STUDY = Study("tiny", Path("tiny.toml"), (TRIAL,))
 REFUSING = Machine(launcher=("false", "{ranks}"))
-"""A launcher that starts nothing: a trial that is run fails."""
+"""A launcher that starts nothing, so that every launched trial fails."""
 
 
 class Silent:
@@ -57,7 +57,7 @@ def test_a_trial_that_failed_before_is_run_again(tmp_path: Path) -> None:
 
 
 def test_ranks_that_did_not_find_each_other_are_known(tmp_path: Path) -> None:
-    """As `faulthandler` ends a process whose library holds the interpreter."""
+    """Mimic `faulthandler` ending a process whose library holds the GIL."""
     script = (
         "import faulthandler, time; faulthandler.dump_traceback_later(0.1, exit=True); "
         "time.sleep(60)"
@@ -70,7 +70,7 @@ def test_ranks_that_did_not_find_each_other_are_known(tmp_path: Path) -> None:
 def test_a_trial_that_fails_elsewhere_meanwhile_is_not_tried_once_more(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The elements of a job array would all try it one after the other."""
+    """Otherwise every task of a job array would retry it in turn."""
     (folder_of(tmp_path) / ERROR).write_text("it broke\n")
     monkeypatch.setattr(lock, "now_there", lambda _: 0.0)
     assert run(tmp_path).failed == [(TRIAL, "it broke")]
@@ -160,7 +160,7 @@ def test_a_bar_shows_how_far_an_evaluation_is() -> None:
 def test_a_trial_whose_folder_cannot_be_held_is_named_by_its_own_number(
     tmp_path: Path,
 ) -> None:
-    """Not by that of the last one that could be started."""
+    """It must not get the number of the last trial that could be started."""
     odd = msgspec.structs.replace(TRIAL, seed=1)
     (tmp_path / "tiny").mkdir()
     (tmp_path / "tiny" / trial_id(odd)).touch()

@@ -1,7 +1,7 @@
-"""Excess loss against everybody's gradients: power laws, speedups, table and figure.
+"""Excess loss against total gradients: power laws, speedups, table and figure.
 
-On the toy cluster n workers with K steps each end with an excess of
-`CONSTANT` (n K)^-1/2 on average; a step takes all of them `STEP` seconds.
+On the toy cluster, n workers that take K steps each have a mean excess loss of
+`CONSTANT` (n K)^-1/2. Each step takes `STEP` seconds.
 """
 
 from dataclasses import replace
@@ -27,7 +27,7 @@ WORKERS = (1, 4, 16)
 
 
 def run(workers, steps, kind="allreduce", *, power=-0.5, repeat=0, optimum=OPTIMUM):
-    """Return a trace whose losses fall along a line, twice the excess to nothing."""
+    """Return a trace whose excess loss falls linearly from twice its mean to zero."""
     of = synthetic.trial(kind, ranks=workers, repeat=repeat, target=None)
     of = structs.replace(
         of,
@@ -45,7 +45,7 @@ def run(workers, steps, kind="allreduce", *, power=-0.5, repeat=0, optimum=OPTIM
     toy.arrays["moment_time"] = moments * steps * STEP
     toy.arrays["loss_of_mean"] = losses
     own = np.full((workers, 5), np.nan)
-    own[::2] = OPTIMUM + 3 * (losses - OPTIMUM)  # of every other worker
+    own[::2] = OPTIMUM + 3 * (losses - OPTIMUM)  # for every second worker
     toy.arrays["local_loss"] = own
     return toy
 

@@ -1,4 +1,4 @@
-"""Shared memory of killed ranks is removed, and nobody else's, whatever its name."""
+"""Cleanup removes the shared memory of killed ranks, never that of other programs."""
 
 import json
 import os
@@ -41,9 +41,9 @@ time.sleep(60)
 
 @pytest.fixture
 def shm(tmp_path):
-    """Return a folder that stands for /dev/shm, with a file of another program."""
+    """Return a fake /dev/shm that contains a file of another program."""
     (tmp_path / "mpich_shm_another_0").write_bytes(bytes(4096))
-    os.utime(tmp_path / "mpich_shm_another_0", (1e9, 1e9))  # from long before
+    os.utime(tmp_path / "mpich_shm_another_0", (1e9, 1e9))  # a very old file
     return tmp_path
 
 
@@ -135,7 +135,7 @@ shared_memory.record(folder)
 def test_a_rank_is_dead_while_the_kernel_still_frees_its_memory(shm):
     with start(shm, "recorded", code="model = b'x' * 2**29" + RANK) as rank:
         rank.kill()
-        with suppress(OSError):  # a launch waits no longer than this for its ranks
+        with suppress(OSError):  # the launcher waits only this long for its ranks
             while Path(f"/proc/{rank.pid}/environ").read_bytes():
                 pass
         shared_memory.sweep(shm)
@@ -164,7 +164,7 @@ def test_a_file_that_took_the_name_meanwhile_is_not_ours(shm):
 
 
 def forged(shm: Path, **changes: object) -> Path:
-    """Leave the note of a dead rank, with changes."""
+    """Write the record of a dead rank, with the given changes."""
     end(start(shm, "recorded"))
     (place,) = shm.glob(shared_memory.NOTE + "*")
     place.write_text(json.dumps(json.loads(place.read_text()) | changes))
@@ -218,7 +218,7 @@ def test_the_folder_of_a_killed_launcher_of_open_mpi_is_removed(
 def test_the_folder_of_a_launcher_killed_before_its_ranks_began_is_removed(tmp_path):
     from dsgd_bench.host import processes
 
-    (tmp_path / "ompi.1").mkdir()  # of another launcher
+    (tmp_path / "ompi.1").mkdir()  # belongs to another launcher
     killed = "mkdir -p $TMPDIR/ompi.$$/file && kill -KILL $$"
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
     log = tmp_path / "log"

@@ -1,7 +1,7 @@
-"""What parameter servers did: from traces to rates, shares, bytes, knees, a figure.
+"""Parameter server report: throughput, time shares, bytes, saturation and figure.
 
-The toy server needs `SERVE` seconds per gradient, k servers 1/k of that each; so it is
-busy all the time from (COMPUTE + SERVE / k) / (SERVE / k) workers on.
+The toy server needs `SERVE` seconds per gradient, and k servers need 1/k of that each.
+They are therefore saturated from (COMPUTE + SERVE / k) / (SERVE / k) workers on.
 """
 
 import csv
@@ -21,14 +21,14 @@ pytestmark = pytest.mark.usefixtures("few_figures")
 
 WORKERS = (1, 2, 4, 8)
 SERVE = 0.005
-"""Seconds that one server needs for a gradient; several share it."""
+"""Service time per gradient in seconds, which is divided among the servers."""
 
 
 def served(kind="asgd", *, workers, servers=1, repeat=0):
-    """Return the trace of workers at servers of which each takes `SERVE` / servers.
+    """Return a trace in which each server takes `SERVE` / servers per gradient.
 
-    A step of a worker takes `COMPUTE` and the service; once a server is always busy,
-    the workers wait for each other. Of its work half is transfer, half update.
+    A worker's step takes `COMPUTE` plus the service time. Once the servers are
+    saturated, workers queue. The service time is half transfer and half update.
     """
     settings = {"servers": servers} if servers > 1 else {}
     ranks = workers + servers
@@ -97,7 +97,7 @@ def test_shares_and_bytes_of_a_server_follow_from_its_work(workers, count):
 
 
 def test_two_servers_move_the_knee_to_twice_as_many_workers():
-    # the highest rate is k / SERVE, workers alone deliver 1 / COMPUTE each
+    # peak throughput is k / SERVE; an unhindered worker delivers 1 / COMPUTE
     assert servers.knee(line(1)) == pytest.approx(COMPUTE / SERVE, rel=0.01)
     more = (*WORKERS, 16)
     assert servers.knee(line(2, more)) == pytest.approx(2 * COMPUTE / SERVE, rel=0.01)
@@ -157,7 +157,7 @@ def test_the_figure_has_a_line_per_number_of_servers_and_marks_the_knee():
     assert found == pytest.approx([COMPUTE / SERVE, 2 * COMPUTE / SERVE], rel=0.01)
     (ideal,) = (each for each in rates.lines if each.get_linestyle() == "--")
     assert ideal.get_ydata()[1] / ideal.get_xdata()[1] == pytest.approx(1 / COMPUTE)
-    # one server: 1, 2, 4 and 8 workers ask for 1/25 s each, at most for all its time
+    # one server: 1, 2, 4 and 8 workers each use 1/25 of its time, up to saturation
     busy = [min(each * SERVE / (COMPUTE + SERVE), 1.0) for each in WORKERS]
     shown = [100 * (1 - share) for share in busy]
     assert list(idle.lines[0].get_ydata()) == pytest.approx(shown, abs=1e-6)

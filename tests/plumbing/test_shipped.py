@@ -1,4 +1,4 @@
-"""Studies and machine files that come with the package, called by their names."""
+"""Lookup by name of the studies and machine files shipped with the package."""
 
 import shlex
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Foreign text is shown as it is, and numbers come first, whatever the output is."""
+"""Output of untrusted text, and priority of the numbers on any kind of output."""
 
 import ast
 import csv
@@ -28,7 +28,7 @@ NASTY = (
     "FOM loss[forged] 0 1\r\x1b[31mred\x1b]0;title\x07\u202egnp.\u2028 [/b] [old] :b:"
     " | ![x](http://y) `code` $a$ \udcff\x85"
 )
-"""Line ends, escapes, marks of direction, and the markup of all our outputs."""
+"""Line breaks, escapes, bidirectional marks, and markup of all output formats."""
 
 
 # ---------------------------------------------------------------- each kind of output
@@ -64,29 +64,29 @@ def test_a_cell_that_looks_like_a_formula_is_a_text(text):
     assert escape.cell(-1.5) == -1.5
 
 
-# ----------------------------------------------------------------- who prints, and how
+# ------------------------------------------------------------- modules that may print
 
 PRINTERS = {"print", "input", "pprint"}
 STREAMS = {"stdout", "stderr", "__stdout__", "__stderr__"}
 ALLOWED = {
-    # it makes what it prints safe, and so is the only one
+    # the only general printer, because it sanitizes its output
     "io/printing.py": PRINTERS | STREAMS,
-    # before anything is imported; a sentence of ours
+    # prints a fixed message before anything is imported
     "__main__.py": {"print", "stderr"},
-    # JSON, into the pipe to the process that asked
+    # writes JSON to the pipe of the parent process
     "trace/inspector.py": {"print"},
-    # what fails there is silenced, not printed to
+    # silences a broken stream and does not print to it
     "cli/__init__.py": {"stdout"},
-    # both are flushed before the process ends by force
+    # flushes both streams before a forced exit
     "fabric/mpi/fabric.py": STREAMS,
-    # faulthandler writes names of our functions, from C, when Python may be stuck
+    # faulthandler writes function names from C, when Python may be stuck
     "study/watchdog.py": {"stderr"},
 }
-"""File -> names that it may use all the same."""
+"""File -> printing names that it is allowed to use."""
 
 
 def printing(path: Path) -> set[str]:
-    """Return the names of what a file prints with, without `show` and `display`."""
+    """Return the names that a file uses to print, other than `show` and `display`."""
     found = set()
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
@@ -175,7 +175,7 @@ def test_a_console_shows_text_as_it_is(capsys):
 
 
 def drawn_by(path: Path) -> str:
-    """Return the name of a ring that is drawn in a file."""
+    """Return the name of a ring graph that is defined in a file."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text("0 1\n1 0\n1 2\n2 1\n2 3\n3 2\n3 0\n0 3\n")
     return f"file:{path}"
@@ -183,7 +183,7 @@ def drawn_by(path: Path) -> str:
 
 @pytest.fixture
 def hostile(tmp_path, monkeypatch):
-    """Return a study in which every text that can be foreign is nasty."""
+    """Return a study in which every untrusted text contains hostile characters."""
     monkeypatch.setitem(synthetic.PROVENANCE, "cpus\n" + NASTY, NASTY)
     monkeypatch.setitem(synthetic.PROVENANCE, "known_bugs", [NASTY])
     monkeypatch.setitem(synthetic.PROVENANCE, "mpi_library", NASTY)
@@ -213,7 +213,7 @@ def test_nothing_foreign_is_markup_in_a_file_of_the_report(hostile):
     found = write_report(hostile)
     texts = {path.name: path for path in found.files if path.suffix != ".png"}
     for name in ("report.md", "report.html"):
-        # the command at the end of the first is a block of code: there all is text
+        # the first file ends with a command in a code block, where markup is literal
         text = texts[name].read_text().partition("\n    dsgd-bench report")[0]
         assert "<script>alert" not in text
         assert name == "report.html" or "](http" not in text
@@ -281,7 +281,7 @@ def test_an_error_is_one_line_whatever_the_user_wrote(capsys):
     assert line.startswith(r"dsgd-bench: no\nsuch\x1b[31m folder does not exist")
 
 
-# ---------------------------------------------------------------- outputs that are odd
+# ------------------------------------------------------------- unusual output streams
 
 
 @pytest.fixture(scope="module")
@@ -360,7 +360,7 @@ def test_a_users_settings_of_matplotlib_change_nothing(plain_study, tmp_path, wh
     assert lines[-1].startswith("DSGD_BENCH_RESULT")
     drawn = list((tmp_path / "o" / "figures").glob("*.png"))
     assert drawn or "The report has no figures" in done.stdout.decode()
-    if what != "no encoding":  # with that, the library cannot even be loaded
+    if what != "no encoding":  # the library cannot even be loaded in that case
         assert len(drawn) == 3
 
 
@@ -403,7 +403,7 @@ def test_a_figure_that_fails_is_named_and_all_else_is_there(
     ]
 
 
-# ------------------------------------------------ files that are asked for on the side
+# -------------------------------------------------------------- optional output files
 
 KERNELS, PROBLEMS = ("bench", "kernels", "--json"), ("bench", "problems", "--json")
 JSON, FIGURE = ("replay", "trace.h5", "--json"), ("replay", "trace.h5", "--figure")

@@ -1,4 +1,4 @@
-"""`make show-gpu`: what it runs, what it says where it cannot; programs are stubs."""
+"""`make show-gpu`: its commands and error messages, tested with stub programs."""
 
 import os
 import shutil
@@ -22,8 +22,9 @@ case "$1 $2" in
 *) echo new; echo new >$6;;
 esac
 """
-"""Does what the command would leave behind; one study misses its target, which is a
-result, and one benchmark fails."""
+"""Stub that writes the command's output files. One study misses its target, which is a
+valid result, and one benchmark fails.
+"""
 
 
 @pytest.fixture
@@ -31,7 +32,7 @@ def make(tmp_path, monkeypatch):
     """Return a function that runs make in a folder where everything is installed."""
     monkeypatch.chdir(tmp_path)
     shutil.copy(MAKEFILE, tmp_path)
-    for name in ("CUDA", "MAKEFLAGS", "MAKELEVEL", "MPI"):  # of a make around this
+    for name in ("CUDA", "MAKEFLAGS", "MAKELEVEL", "MPI"):  # set by an outer make
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("PATH", f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
     for folder in (".venv/bin", "results/gpu"):
@@ -81,7 +82,7 @@ def test_a_part_that_fails_stops_no_other_and_is_named_at_the_end(make):
         Path("results/gpu", name).write_text("old\n")
     done = make("CUDA=13", gpus="GPU 0: NVIDIA H200")
     assert done.returncode != 0
-    *_, said, _ = done.stderr.splitlines()  # the last word is make's own
+    *_, said, _ = done.stderr.splitlines()  # the last line comes from make
     assert said == "show-gpu: failed: bench-problems"
     asked = [line.split() for line in Path("asked").read_text().splitlines()]
     assert asked[0] == ["tests/run.py", "gpu"]

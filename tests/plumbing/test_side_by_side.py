@@ -1,4 +1,4 @@
-"""Trials simulated by several processes are those that one simulates."""
+"""Parallel simulation gives the same results as serial simulation."""
 
 import multiprocessing
 import os
@@ -91,7 +91,7 @@ except KeyboardInterrupt:  # perhaps before all helpers had started
 
 
 class Noting(Silent):
-    """Keeps how every trial ended, and the largest number of helpers."""
+    """Recorder of every trial's outcome and of the peak number of helper processes."""
 
     def __init__(self) -> None:
         self.ends: list[str] = []
@@ -148,7 +148,7 @@ def test_a_trial_that_a_helper_finishes_just_before_its_turn_counts_as_finished(
             folder = tmp_path / study.name / trial_id(words[0])
             folder.mkdir()
             (folder / READY).touch()
-            later = time.time() + 1  # than this run began, on any file system's clock
+            later = time.time() + 1  # after this run's start on any file system clock
             os.utime(folder / READY, (later, later))
 
     def start(*_: Any) -> Any:
@@ -169,7 +169,7 @@ def test_a_trial_that_a_helper_finishes_just_before_its_turn_counts_as_finished(
 def test_helpers_end_with_who_started_them_and_say_nothing(
     tmp_path: Path, number: int, said: str
 ) -> None:
-    """Ctrl-C comes to all processes, while a helper still imports what it needs."""
+    """Ctrl-C reaches all processes while a helper is still importing modules."""
     (tmp_path / "program.py").write_text(PROGRAM)
     (tmp_path / "work.py").write_text(WORK)
     with subprocess.Popen(
@@ -186,5 +186,5 @@ def test_helpers_end_with_who_started_them_and_say_nothing(
             os.killpg(first.pid, number)
         else:
             first.send_signal(number)
-        # the output ends when no process has it any more
+        # the pipe closes only when all processes have exited
         assert first.communicate(timeout=30)[0] == said

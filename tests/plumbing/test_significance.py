@@ -1,4 +1,4 @@
-"""Error rates under repeated looks, the resolution of times, and missed targets."""
+"""Error rates under sequential testing, time resolution, and missed targets."""
 
 import json
 from dataclasses import replace
@@ -117,7 +117,7 @@ def test_a_real_difference_is_found_by_adding_repeats(until_told, record_propert
     stream = np.random.default_rng(1)
 
     def measure(kind, repeat):
-        mean = np.log(0.87) if kind == "adpsgd" else 0.0  # one deviation of the ratio
+        mean = np.log(0.87) if kind == "adpsgd" else 0.0  # 1 sigma of the log ratio
         return run(kind, repeat, float(np.exp(stream.normal(mean, 0.1))))
 
     kinds = ("allreduce", "adpsgd")

@@ -21,7 +21,7 @@ kind = "allreduce"
 
 @pytest.fixture
 def study(tmp_path):
-    """Return a function that reads a study with these lines on slowdowns."""
+    """Return a function that reads a study with the given slowdown settings."""
 
     def read(*lines: str):
         path = tmp_path / "study.toml"

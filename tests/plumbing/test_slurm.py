@@ -1,4 +1,4 @@
-"""Studies as Slurm jobs, with commands in Slurm's place that a test can read."""
+"""Studies as Slurm jobs, tested with fake Slurm commands."""
 
 import os
 import re
@@ -30,7 +30,7 @@ HERE = Path(__file__).parents[2] / "jobs"
 TEMPLATES = sorted(
     path.name for path in HERE.glob("*.sbatch.j2") if path.name != "base.sbatch.j2"
 )
-SECONDS = 38.0  # of one trial: 100 steps of 0.36 s and what starting takes, 2 s
+SECONDS = 38.0  # per trial: 100 steps of 0.36 s, plus 2 s of start-up
 
 STUDY = """
 [study]
@@ -85,12 +85,12 @@ FAKE = {
         done
         exit "$(cat {0}/status)" """,
 }
-"""Name -> what it does; {0} is a folder in which tests say and read things."""
+"""Command name -> script; {0} is the folder through which tests control it."""
 
 
 @pytest.fixture
 def slurm(tmp_path, monkeypatch):
-    """Put commands that a test can read in Slurm's place; return their folder."""
+    """Install fake Slurm commands; return their control folder."""
     folder, programs = tmp_path / "slurm", tmp_path / "bin"
     folder.mkdir()
     programs.mkdir()
@@ -145,7 +145,7 @@ def scripts_of(order):
 
 
 def options_of(text):
-    """Read #SBATCH lines as Slurm does: words, quotes, no commands."""
+    """Parse #SBATCH lines as Slurm does: with quoting, but no command substitution."""
     lines = re.findall(r"^#SBATCH (.*)$", text, re.MULTILINE)
     words = [word for line in lines for word in shlex.split(line)]
     pairs = (word.partition("=") for word in words)
@@ -188,7 +188,7 @@ def test_every_template_asks_for_the_allocation_and_runs_the_trials(files, templ
     options = options_of(large)
     assert options["--nodes"] == "2"  # 4 ranks, at most 3 on a node
     assert options["--ntasks"] == "4"
-    assert options["--ntasks-per-node"] == "2"  # dealt evenly, not 3 + 1
+    assert options["--ntasks-per-node"] == "2"  # spread evenly, not 3 + 1
     assert options["--cpus-per-task"] == "2"
     assert options["--time"] == "01:00:00"
     assert options["--signal"] == "B:USR1@90"
@@ -240,7 +240,7 @@ def test_everything_the_machine_file_can_say_arrives(files, template):
     assert {"--exclusive", "--requeue"} <= set(options)
     assert options["--mem"] == "0"
     assert options["--kill-on-invalid-dep"] == "yes"
-    assert options["--cpus-per-task"] == "1"  # as many as threads
+    assert options["--cpus-per-task"] == "1"  # equals the thread count
     order = ["module purge", "module load gcc/13", "module load mpi", "module list"]
     order += ["ulimit -s unlimited\n", "export A='b c'\n", " -P -m dsgd_bench run "]
     places = [text.index(line) for line in order]
@@ -332,7 +332,7 @@ def test_an_option_that_is_none_or_set_already_is_refused(files, option, said):
 
 
 def test_commands_in_texts_arrive_as_text(files, slurm, monkeypatch):
-    """Run the script: nothing of a value is run, and the program gets it whole."""
+    """Run the script: values reach the program intact and are never executed."""
     evil = "$(touch pwned); touch pwned & #%j"
     place = files / evil
     place.mkdir()
@@ -415,7 +415,7 @@ def test_a_job_must_be_longer_than_what_it_needs_to_stop(files):
 
 @pytest.fixture
 def job(files, slurm, monkeypatch):
-    """Return a function that starts a job's script with a program of the test."""
+    """Return a function that runs a job script with a test program."""
     change(files / "machine.toml", ("cores_per_rank = 2", "restarts = 2"))
     monkeypatch.setattr(sys, "executable", shutil.which("python"))
     order = order_of(files)
@@ -478,7 +478,7 @@ def test_an_array_task_requeues_only_itself(files, slurm, monkeypatch, job_id):
 def test_a_job_ends_as_its_program_does(job, slurm, status):
     (slurm / "status").write_text(str(status))
     assert job().wait(30) == status
-    assert not (slurm / "control").exists()  # not put back
+    assert not (slurm / "control").exists()  # not requeued
 
 
 def test_a_restarted_job_does_not_find_the_old_file_stop(job, slurm, files):
@@ -493,7 +493,7 @@ def test_a_restarted_job_does_not_find_the_old_file_stop(job, slurm, files):
 def test_the_end_of_the_job_is_asked_for_where_slurm_does_not_tell(job, slurm, said):
     (slurm / "end").write_text(said)
     assert job(TZ="UTC").wait(30) == 0
-    # 2030 began 21915 days, of 60 years with 15 leap days, after 1970
+    # 2030 starts 21915 days after 1970 (60 years with 15 leap days)
     expected = str(21915 * 86400) if said.startswith("2030") else None
     assert environment(slurm).get("SLURM_JOB_END_TIME") == expected
 
@@ -504,7 +504,7 @@ def test_the_end_of_the_job_is_taken_from_slurm_where_it_tells(job, slurm):
     seen = environment(slurm)
     assert seen["SLURM_JOB_END_TIME"] == "12345"
     assert seen["SRUN_CPUS_PER_TASK"] == "2"
-    assert "SLURM_EXPORT_ENV" not in seen  # else srun gives ranks no environment
+    assert "SLURM_EXPORT_ENV" not in seen  # or srun would not export the environment
 
 
 # --- submission ---
@@ -544,7 +544,7 @@ def test_a_duration_that_is_not_known_is_not_invented(files, slurm, capsys):
 
 
 def test_a_group_that_cannot_end_in_time_is_warned_of(files, slurm, capsys):
-    # 114 s are to fit into one job of 180 s less 90 s to stop in
+    # 114 s must fit into a job of 180 s minus a stop margin of 90 s
     change(files / "machine.toml", ("01:00:00", "00:03:00"))
     send("--dry-run")
     warning = " ".join(capsys.readouterr().out.split())
@@ -659,7 +659,7 @@ def test_failed_trials_can_be_sent_alone(files, slurm, capsys):
     listed = order.folder / "jobs" / sent(slurm)[0] / "trials.txt"
     assert listed.read_text() == f"{trial_id(broken)} {naming.description(broken)}\n"
     assert "not sent: 1 finished, 4 not failed\n" in capsys.readouterr().out
-    send("--failed")  # now it is in a job's hands
+    send("--failed")  # now it belongs to a job
     assert len(sent(slurm)) == 1
     send()  # the rest
     assert len(sent(slurm)) == 3
@@ -688,7 +688,7 @@ def test_legacy_trials_are_sent_again_only_on_request(files, slurm, capsys):
 
 
 def rename_to_earlier(order):
-    """Give every trial's folder a name of an earlier version; return the names."""
+    """Rename every trial folder to an earlier version's id; return the names."""
     places = {}
     for number, trial in enumerate(order.study.trials):
         folder = order.folder / trial_id(trial)
@@ -741,7 +741,7 @@ def test_what_sbatch_refuses_is_not_recorded(files, slurm, capsys):
     assert [path.name for path in jobs.iterdir()] == [trial_folder.LOCK]
     (slurm / "refusal").unlink()
     send()
-    assert len(sent(slurm)) == 3  # the refused one and both
+    assert len(sent(slurm)) == 3  # the rejected job and both others
 
 
 def test_without_slurm_there_is_one_sentence(files, monkeypatch, tmp_path, capsys):

@@ -1,4 +1,4 @@
-"""Whatever Slurm's commands answer: nothing is sent twice, and nothing is lost."""
+"""No response from Slurm causes a job to be submitted twice or lost."""
 
 import json
 import os
@@ -26,7 +26,7 @@ ACCEPTED = {
     "a sentence beside other numbers": 'echo 2026; echo "Submitted batch job $job"',
     "retries": 'echo "sbatch: error: timed out, sleeping and retrying" >&2; echo $job',
 }
-"""Answers that say that a job was accepted."""
+"""Responses that mean that a job was accepted."""
 
 TIMED_OUT = "sbatch: error: Batch job submission failed: Socket timed out on send/recv"
 
@@ -50,7 +50,7 @@ UNCLEAR = {
     "no answer from its child": "sleep 30 & wait",
     "an end that leaves a child": "sleep 30 &",
 }
-"""Answers after which a job may be queued or not."""
+"""Responses that leave it unknown whether a job was queued."""
 
 REFUSED = {
     "sbatch: error: Batch job submission failed: Invalid partition name specified": (
@@ -67,12 +67,12 @@ REFUSED = {
 
 @pytest.fixture
 def fake(tmp_path, monkeypatch):
-    """Put commands in Slurm's place whose answers a test writes."""
+    """Install fake Slurm commands with scripted responses."""
     return fake_slurm.installed(tmp_path, monkeypatch)
 
 
 def impatient_with(answer, monkeypatch):
-    """Do not wait long for what does not answer; all others may take their time."""
+    """Shorten the timeout only for the command that does not respond."""
     if answer.startswith("sleep"):
         monkeypatch.setattr(calls, "TIMEOUT_SECONDS", 4.0)
 
@@ -131,10 +131,10 @@ def test_after_an_unclear_answer_the_folder_stays_and_nothing_is_sent_again(
     out = capsys.readouterr().out
     assert "may be queued" in out
     assert re.search(r"3 +queued", out)
-    # it appears after all
+    # the job appears in the queue after all
     (fake.folder / "queue").write_text(f"101|RUNNING|{record.name}\n")
     assert queue.of_records(fake.records()) == {folder: "running"}
-    # or it never does
+    # or it never appears
     (fake.folder / "queue").write_text("")
     monkeypatch.setattr(queue, "SETTLING", timedelta(0))
     assert queue.of_records(fake.records()) == {folder: "gone"}

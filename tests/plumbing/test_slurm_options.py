@@ -1,4 +1,4 @@
-"""Options and variables that change what submit means: refused, or not passed on."""
+"""Options and variables that would alter a submission are rejected or removed."""
 
 from pathlib import Path
 
@@ -13,7 +13,7 @@ from dsgd_bench.errors import ConfigError
 
 @pytest.fixture
 def fake(tmp_path, monkeypatch):
-    """Put commands in Slurm's place whose answers a test writes."""
+    """Install fake Slurm commands with scripted responses."""
     return fake_slurm.installed(tmp_path, monkeypatch)
 
 
@@ -33,7 +33,7 @@ REFUSED = {
     "--dependency=singleton": "a name of its own",
     "--array=1-9": "slurm.array",
 }
-"""Option -> what the sentence says, in a machine file and in a template alike."""
+"""Option -> expected error text, for both machine files and templates."""
 
 SET_ALREADY = ("--outp=x", "--error=x", "--arr=1", "--job=x", "--no-req", "--sig=B:1@1")
 
@@ -118,7 +118,7 @@ def test_what_stands_behind_the_first_command_is_no_option(fake):
 def test_a_variable_that_changes_what_submit_means_is_named_and_not_passed_on(
     name, fake, monkeypatch, capsys
 ):
-    monkeypatch.setenv(name, "")  # sbatch asks only whether some of them are there
+    monkeypatch.setenv(name, "")  # for some, sbatch checks only that they are set
     assert fake.submit() == 0
     assert f"{name} is not passed on to sbatch: " in capsys.readouterr().err
     assert name not in fake.saw("sbatch")
@@ -130,7 +130,7 @@ def test_what_a_script_says_is_not_undone_by_a_variable(fake, monkeypatch, capsy
         monkeypatch.setenv(name, value)
     assert fake.submit() == 0
     seen = fake.saw("sbatch")
-    assert seen["SBATCH_ACCOUNT"] == "b"  # the machine file leaves it open
+    assert seen["SBATCH_ACCOUNT"] == "b"  # the machine file does not set it
     assert seen["SBATCH_MEM_PER_NODE"] == "1G"
     assert "SBATCH_TIMELIMIT" not in seen
     path = Path("machine.toml")

@@ -1,4 +1,4 @@
-"""Every state of a job counts as it should, and the page says the same as the code."""
+"""Classification of every Slurm job state, in the code and in the documentation."""
 
 import re
 from pathlib import Path
@@ -22,12 +22,12 @@ KNOWN = (
     "LAUNCH_FAILED RECONFIG_FAIL UPDATE_DB POWER_UP_NODE "
     "EXPEDITING"
 )
-"""What the manuals of squeue and sacct name, and the flags of slurm.h."""
+"""The states in the squeue and sacct manuals, and the flags in slurm.h."""
 
 
 @pytest.fixture
 def fake(tmp_path, monkeypatch):
-    """Put commands in Slurm's place whose answers a test writes."""
+    """Install fake Slurm commands with scripted responses."""
     return fake_slurm.installed(tmp_path, monkeypatch)
 
 

@@ -1,4 +1,4 @@
-"""Staleness that follows from the times of all ranks' steps, on hand-made traces."""
+"""Staleness derived from the step times of all ranks, on synthetic traces."""
 
 import numpy as np
 import pytest
@@ -17,7 +17,7 @@ def test_alone_nothing_happens_between_reading_and_updating():
 
 @pytest.mark.parametrize("size", [2, 3, 8])
 def test_staggered_workers_meet_one_gradient_of_every_other_one(size):
-    """Round robin: while one computes, each of the others applies one."""
+    """Round robin: while one worker computes, each other one applies a gradient."""
     offsets = np.arange(size)[:, None] / 8  # exact in binary
     start = offsets + np.arange(6.0)
     tau = applied_meanwhile(start, np.ones_like(start))
@@ -29,21 +29,21 @@ def test_a_slow_worker_meets_many_and_the_others_hardly_one():
     start = np.array([fast, slow])
     duration = np.array([np.ones(10), [8.0, *[NAN] * 9]])
     tau = applied_meanwhile(start, duration)
-    # the fast one's ends at 1, 2, ... 8 lie between 0.5 and 8.5
+    # the fast worker's steps end at 1, 2, ... 8, all between 0.5 and 8.5
     assert tau[1, 0] == 8
     assert np.isnan(tau[1, 1:]).all()
     np.testing.assert_array_equal(tau[0], [0] * 8 + [1, 0])
 
 
 def test_in_lock_step_the_gradients_of_a_round_lack_those_before_them():
-    """S_t is in 0 .. n-1: all read at once, and create one after the other."""
+    """S_t is in 0 .. n-1: all workers read at once and create gradients in turn."""
     created = np.array([[1.0, 2.0], [1.1, 2.1], [1.2, 2.2]])
     included = np.array([[0.0, 3.0]] * 3)
     np.testing.assert_array_equal(missing(created, included), [[0, 0], [1, 1], [2, 2]])
 
 
 def test_gradients_that_were_never_sent_count_as_missing():
-    """Two workers that send nothing: each lacks all of the other one's."""
+    """Two workers send nothing, so each misses all gradients of the other."""
     created = np.array([[1.0, 2.0, 3.0], [1.5, 2.5, 3.5]])
     included = np.array([[0.0, 1.0, 2.0]] * 2)
     np.testing.assert_array_equal(missing(created, included), [[0, 1, 2], [1, 2, 3]])

@@ -1,4 +1,4 @@
-"""The stand-in GPU rejects invalid operands and never synchronizes implicitly."""
+"""The mock GPU rejects invalid operands and never synchronizes implicitly."""
 
 import numpy as np
 import pytest

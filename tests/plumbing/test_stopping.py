@@ -1,4 +1,4 @@
-"""When to stop: a file, or the end of the job."""
+"""Stop conditions: a stop file, or the end of the batch job."""
 
 import time
 from pathlib import Path
@@ -43,7 +43,7 @@ def test_it_is_time_so_many_seconds_before_the_end_of_the_job(
 
 
 def test_an_end_that_is_no_time_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As Slurm has it where jobs have no limit."""
+    """Slurm reports such values for jobs without a time limit."""
     monkeypatch.setenv(VARIABLES.end, "Unknown")
     assert not stopping.due(MARGIN)
 

@@ -65,7 +65,7 @@ def test_a_crashed_run_has_neither_time():
 
 def test_the_shares_are_those_of_the_ranks_summed_time():
     shares = summary(factor=10).times.shares
-    # One rank of four is slowed; the other three wait for what it was slowed by.
+    # One rank of four is slowed; the other three wait for its injected delay.
     step = COMPUTE * 10 + EXTRA
     assert shares["compute"] == pytest.approx(COMPUTE / step)
     assert shares["injected"] == pytest.approx(9 * COMPUTE / step / 4)
@@ -87,7 +87,7 @@ def test_traffic_exchanges_and_staleness_are_per_step():
     assert row.traffic.exchanges == pytest.approx(1.0)
     slow, *others = row.times.steps_per_rank
     assert slow < others[0] == others[1] == others[2]
-    # rank 0's gradients meet ten of each other worker's, theirs hardly one
+    # rank 0's gradients miss ten of each other worker's; theirs hardly miss rank 0's
     assert row.staleness.per_rank == pytest.approx((30.0, 2.5, 2.5, 2.5))
     mean = (30.0 * slow + 2.5 * sum(others)) / (slow + sum(others))
     assert (row.staleness.mean, row.staleness.largest) == (pytest.approx(mean), 30.0)
@@ -103,7 +103,7 @@ def test_only_workers_are_counted_and_servers_told_apart():
     assert row.traffic.bytes_out == pytest.approx(MESSAGE)
     assert row.traffic.server_out == pytest.approx(MESSAGE)
     assert row.traffic.server_in == pytest.approx(MESSAGE)
-    # the synthetic servers do nothing but wait, the workers never
+    # the synthetic servers only wait, and the workers never do
     assert row.times.shares["waiting"] == pytest.approx(0.0)
     assert row.staleness.mean == 2.0
     assert row.times.per_epoch == pytest.approx(EPOCH * (COMPUTE + EXTRA) / (3 * BATCH))
@@ -142,11 +142,11 @@ def test_the_widest_distance_and_the_extreme_weights_are_kept():
     assert (row.quality.widest, row.quality.distance) == (0.7, 0.0)
     assert (row.weights.least, row.weights.most) == (0.25, 1.0)
     assert row.weights.departure == pytest.approx(0.75 / 4)
-    assert summary("osgp").weights.departure is None  # its workers do not step together
+    assert summary("osgp").weights.departure is None  # its workers are not in lockstep
     assert summary().weights.least is None
 
 
-# --- loose set-staleness: what any worker lacks
+# --- loose set-staleness: gradients that any worker is missing
 
 
 def test_alone_there_is_nothing_that_another_one_lacks():
@@ -156,7 +156,7 @@ def test_alone_there_is_nothing_that_another_one_lacks():
 
 @pytest.mark.parametrize("size", [2, 3, 8])
 def test_in_lock_step_any_worker_lacks_none_to_n_minus_one(size):
-    """K = 1, every sum arriving before the next round: the place in the round."""
+    """With K = 1 and delivery within the round, staleness is the position in it."""
     rounds = np.arange(6.0)
     created = rounds + np.arange(size)[:, None] / 100
     delivered = np.tile(rounds + 1, (size, 1))
@@ -172,7 +172,7 @@ def test_gradients_that_are_never_delivered_pile_up():
 
 
 def test_a_worker_with_rare_sums_keeps_all_others_behind():
-    """The second sends after three gradients; each is there at once, and seen so."""
+    """The second worker sends after three gradients; all delivery is immediate."""
     created = np.array([[1.0, 2.0, 3.0, 4.0], [1.5, 2.5, 3.5, 4.5]])
     delivered = np.array([[1.0, 2.0, 3.0, 4.0], [0.0, 0.0, 3.0, 3.0]])
     found = loose(created, created + 0.1, delivered)

@@ -1,4 +1,4 @@
-"""Is this process a rank of an MPI job? Launchers leave signs, and so do shells."""
+"""Detection of an enclosing MPI job from launcher and shell environment variables."""
 
 import os
 import sys
@@ -11,12 +11,12 @@ from dsgd_bench.host import environment
 
 @pytest.fixture
 def signs(monkeypatch):
-    """Return a function that makes these the only signs there are."""
+    """Return a function that sets the given variables and clears related ones."""
 
     def leave(**variables):
         looked_at = (*environment.STARTED_AS, *environment.RANK_IS)
         for name in (*looked_at, "SLURM_JOB_ID", *environment.THREADS):
-            monkeypatch.setenv(name, "")  # so that what a test sets is taken back
+            monkeypatch.setenv(name, "")  # so that monkeypatch restores it
             monkeypatch.delenv(name)
         for name, value in variables.items():
             monkeypatch.setenv(name, value)
@@ -49,7 +49,7 @@ def test_threads_are_limited_unless_the_user_said_more(signs):
 
 
 def test_threads_are_limited_where_numpy_is_loaded_already(signs):
-    """As in every command: they had four times the processor time of a simulation."""
+    """Every command does this; extra threads quadruple a simulation's CPU time."""
     signs()
     with threadpool_limits(2, "blas"):
         environment.limit_threads()

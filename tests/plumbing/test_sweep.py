@@ -15,7 +15,7 @@ BASE = {
 
 @pytest.fixture
 def study(tmp_path):
-    """Return a function that reads a study of some tables laid over a plain one."""
+    """Return a function that reads a base study with some tables overridden."""
 
     def read(overrides=(), more="", **tables):
         text = "".join(
@@ -30,7 +30,7 @@ def study(tmp_path):
 
 
 def seen(study, *names):
-    """Return the sorted values that the trials have under some names."""
+    """Return the sorted values that the trials have for the given keys."""
     rows = [tuple(trial.flat().get(name) for name in names) for trial in study.trials]
     return sorted(rows)
 

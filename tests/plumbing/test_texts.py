@@ -1,4 +1,4 @@
-"""Texts that a user wrote: what is none is refused, in words that tell what it is."""
+"""User-written text files: other content is rejected, and its type is named."""
 
 import os
 import threading
@@ -29,7 +29,7 @@ kind = "allreduce"
 
 @pytest.fixture
 def refusal(tmp_path):
-    """Return a function that gives the sentence with which a study is refused."""
+    """Return a function that gives the error message for an invalid study."""
 
     def read(content: bytes | str, overrides=()) -> str:
         path = tmp_path / "study.toml"
@@ -161,7 +161,7 @@ def test_a_name_that_no_file_can_have_is_refused(tmp_path):
 
 
 def through_a_pipe(content: bytes) -> str:
-    """Read what a shell's <(...) would give."""
+    """Read through a pipe, as with a shell's process substitution <(...)."""
     out, into = os.pipe()
 
     def write() -> None:

@@ -1,4 +1,4 @@
-"""A run as a timeline: every step's parts fill it, and arrows tell who was awaited."""
+"""Timeline export: slices fill each step, and arrows show which rank was awaited."""
 
 import json
 
@@ -45,7 +45,7 @@ def test_the_parts_of_a_step_fill_it_one_after_the_other(toy, events):
 @pytest.mark.parametrize("offset", [0.0, -0.3, 86400.0])
 @pytest.mark.parametrize("drift", [0.0, 1e-4])
 def test_slices_nest_exactly_in_nanoseconds(offset, drift):
-    """Perfetto drops the others. Clock corrections can make recorded steps overlap."""
+    """Perfetto drops unnested slices; clock corrections can make steps overlap."""
     toy = synthetic.run(synthetic.trial("allreduce", factor=3.0), noise=np.pi / 10)
     toy.arrays["start"] = toy["start"] * (1 - drift) + offset
     events = json.loads(text(toy, 1000))["traceEvents"]
@@ -72,7 +72,7 @@ def test_arrows_come_from_the_rank_that_was_waited_for(toy, events):
     begins = {e["id"]: e for e in events if e["ph"] == "s"}
     ends = {e["id"]: e for e in events if e["ph"] == "f"}
     assert begins.keys() == ends.keys()
-    assert {e["tid"] for e in begins.values()} == {0}  # the slow one
+    assert {e["tid"] for e in begins.values()} == {0}  # the straggler
     assert {e["tid"] for e in ends.values()} == {1, 2, 3}
     assert all(begins[number]["ts"] == ends[number]["ts"] for number in ends)
 

@@ -18,7 +18,7 @@ FLOOR = Floor(bandwidth=1e10, rate=1e11)
 
 @pytest.fixture
 def bench(monkeypatch, capsys):
-    """Return a function that runs the benchmark, its floor made up, and its lines."""
+    """Return a function that runs the benchmark with a fake roofline for its output."""
     monkeypatch.setattr(
         "dsgd_bench.bench.gradient_times.measured_floor", lambda device, options: FLOOR
     )
@@ -39,14 +39,15 @@ def bench(monkeypatch, capsys):
 def test_torch_computes_the_same_gradient(bench, name, dtype):
     lines = bench(names=(name,), dtype=dtype, batches=(16,), iterations=1)
     (row,) = [line for line in lines if line.startswith(f"{name} ")]
-    # what rounding leaves; in float32 it may turn a unit near 0 on or off
+    # rounding error; in float32 it may switch a unit near 0 on or off
     assert float(row.split()[10]) < {"float64": 1e-10, "float32": 1e-2}[dtype]
 
 
 def test_another_gradient_than_ours_is_refused(bench, monkeypatch):
     from dsgd_bench.bench.torch_forms import TorchForms
 
-    monkeypatch.setattr(TorchForms, "take", lambda self, x: None)  # its own first model
+    # keeps its initial model
+    monkeypatch.setattr(TorchForms, "take", lambda self, x: None)
     with pytest.raises(DsgdError, match="report this as an error of dsgd-bench"):
         bench()
 

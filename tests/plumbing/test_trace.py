@@ -1,4 +1,4 @@
-"""From shards to a trace: whole runs, crashed runs, missing and broken shards."""
+"""Merging shards into a trace: complete and crashed runs, missing and broken shards."""
 
 import json
 import time
@@ -49,7 +49,7 @@ def test_time_in_a_collective_is_split_at_the_last_arrival(folder):
     found = trace.open_trace(folder / "trace.h5")
     assert found.status == "exhausted"
     assert found.provenance == {"host": "here", "held_out_samples": 0}
-    # rank 0 is done after one step's time and waits for the other two
+    # rank 0 finishes after one step time and waits for two more
     np.testing.assert_allclose(found["waiting"][0], 2 * STEP, rtol=1e-3)
     np.testing.assert_allclose(found["waiting"][1], 0.0, atol=1e-9)
     assert (found["waited_for"][0] == 1).all()
@@ -59,7 +59,7 @@ def test_time_in_a_collective_is_split_at_the_last_arrival(folder):
 
 
 HALF = {"environment": {"LD_LIBRARY_PATH": "/caf\udce9"}}
-"""A variable with a byte that is not UTF-8, as Python gives it."""
+"""A variable with a non-UTF-8 byte, as Python decodes it."""
 
 
 @pytest.mark.parametrize("in_memory", [False, True])
@@ -84,7 +84,7 @@ def test_a_trace_of_an_earlier_version_that_has_such_bytes_is_read(folder):
     assert trace.open_trace(folder / "trace.h5").provenance == HALF
 
 
-@pytest.mark.parametrize("steps", [5, 500])  # of a few, and packed
+@pytest.mark.parametrize("steps", [5, 500])  # a small trace and a compressed one
 @pytest.mark.slow
 def test_every_variable_has_its_dimensions_unit_and_meaning(tmp_path, steps):
     trial = Trial(
@@ -148,7 +148,7 @@ def test_a_truncated_trace_is_refused_in_a_sentence(folder):
 def test_rows_of_the_warm_up_are_not_recorded_however_long_windows_take(
     tmp_path, monkeypatch
 ):
-    """Seen on a crowded machine: the first flush came before the clock was started."""
+    """On a loaded machine, the first flush can occur before the clock starts."""
     monkeypatch.setattr("dsgd_bench.trace.shard.FLUSH_PERIOD", 0.001)
     trial = Trial(
         ranks=1,
@@ -158,7 +158,7 @@ def test_rows_of_the_warm_up_are_not_recorded_however_long_windows_take(
     )
     ledger = Ledger(time.perf_counter)
     ledger.open()
-    ledger.close_step(loss=1.0, samples=32)  # the warm-up's
+    ledger.close_step(loss=1.0, samples=32)  # the warm-up step
     rank = SimpleNamespace(rank=0, kind="mpi", ledger=ledger)
     facts = trace.Facts(
         trial, "toy", {}, Verdict(thread=False, pairs={}), 1, "mpi", 0, "none", 8

@@ -1,4 +1,4 @@
-"""Bare forms of traffic: what crosses the links, and what the benchmark prints."""
+"""Raw-MPI traffic patterns: link traffic and benchmark output."""
 
 import numpy as np
 import pytest

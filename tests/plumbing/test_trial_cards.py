@@ -1,4 +1,4 @@
-"""What the page has of every trial: settings that can be read again, and pictures."""
+"""Trial cards on the HTML page: settings that can be parsed back, and images."""
 
 import base64
 import io
@@ -52,7 +52,7 @@ def test_a_card_says_how_to_repeat_the_trial_and_how_it_went(cards):
     assert again.endswith(f"{card.id}/trace.h5 --results again")
     assert timeline.startswith("dsgd-bench timeline ")
     assert card.outcome.startswith("at the target after ")
-    assert card.checks.endswith("checks fail")  # a toy lacks variables
+    assert card.checks.endswith("checks fail")  # a toy trace lacks variables
     assert card.checks.startswith(f"{len(card.failures)} of ")
 
 
@@ -72,7 +72,7 @@ def test_a_crashed_trial_has_its_settings_and_reason(cards):
 
 
 def pixels(shares):
-    """Return what a reader of PNG files sees in a picture, shape (rows, columns, 4)."""
+    """Decode a PNG image into an array of shape (rows, columns, 4)."""
     content = base64.b64decode(heat_map.address(shares).partition(",")[2])
     return matplotlib.image.imread(io.BytesIO(content))
 

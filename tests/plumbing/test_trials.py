@@ -1,4 +1,4 @@
-"""The trials of a folder: links, what is ours there, and who writes into it when."""
+"""Trial folders: symbolic links, file ownership, and who may write when."""
 
 import json
 import multiprocessing
@@ -76,7 +76,7 @@ def made(folder: Path, *names: str) -> Path:
     return folder
 
 
-# ------------------------------------------------ which trials are there
+# -------------------------------------------------------------------- trial discovery
 
 
 def test_trials_behind_links_are_found_and_each_is_found_once(tmp_path: Path) -> None:
@@ -126,11 +126,11 @@ def test_the_gravest_mark_does_not_hide_that_a_trial_has_finished(
     assert TrialFolder(made(tmp_path, *marks)).outcome == state
 
 
-# ----------------------------------------------- what is ours is removed
+# ------------------------------------------------- only the suite's files are removed
 
 
 def with_foreign_files(folder: Path) -> dict[str, str]:
-    """Put files of other people into a folder; return what they hold."""
+    """Put unrelated files into a folder; return their contents."""
     found = {"notes.txt": NOTES, "data/rank-0000.h5": NOTES, "trace.h5.bak": NOTES}
     for name, text in found.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
@@ -143,7 +143,7 @@ def holds(folder: Path, found: dict[str, str]) -> bool:
 
 
 def test_a_run_leaves_foreign_files_in_a_linked_trial_folder(tmp_path: Path) -> None:
-    """The folder of a trial was a link to a folder of other people's files."""
+    """The trial folder is a link to a folder of unrelated files."""
     far = tmp_path / "far"
     found = with_foreign_files(far)
     made(tmp_path / "tiny")
@@ -244,10 +244,10 @@ def test_one_odd_trial_does_not_keep_the_others_from_running(tmp_path: Path) -> 
     assert (tmp_path / "tiny" / trial_id(trial(2))).read_text() == NOTES
 
 
-# -------------------------------------------- who writes there, and when
+# ----------------------------------------------------------- writes require the lease
 
 WATCH: list[Any] = []
-"""What is called for every change to the file system, while there is one."""
+"""The active callback, if any, for every change to the file system."""
 
 
 def _audited(event: str, arguments: tuple[Any, ...]) -> None:
@@ -263,7 +263,7 @@ sys.addaudithook(_audited)
 
 @contextmanager
 def watched(folder: Path) -> Iterator[list[str]]:
-    """Yield the names that are changed in a folder while nobody has claimed it."""
+    """Yield the names that are changed in a folder while nobody holds its lease."""
     early: list[str] = []
     busy: list[bool] = []
 
@@ -287,7 +287,7 @@ def watched(folder: Path) -> Iterator[list[str]]:
 def test_whatever_is_written_into_a_trials_folder_is_written_under_its_claim(
     tmp_path: Path,
 ) -> None:
-    """By the contract, not by luck: probes and clocks of others were cleared away."""
+    """Another process could otherwise delete probe and clock files that are in use."""
     folder = tmp_path / "tiny" / trial_id(trial())
     with watched(folder) as early:
         made(folder, "probe")
@@ -313,7 +313,7 @@ def test_a_claim_that_is_refused_writes_nothing_but_the_lock(tmp_path: Path) -> 
 def test_the_clock_of_the_file_system_is_read_without_a_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Another process clears the folder while this one looks at the clock."""
+    """Another process clears the folder while this one reads the clock."""
     ask = os.fstat
 
     def interrupted(descriptor: int) -> os.stat_result:
@@ -346,7 +346,7 @@ def test_a_folder_that_goes_between_making_and_claiming_it_is_made_again(
 def test_a_lock_on_a_file_that_is_no_longer_there_is_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The folder is removed and made again while the lock is being taken."""
+    """The folder is removed and recreated while the lock is being acquired."""
     folder, original, seen = made(tmp_path / "trial"), lock._flock, list[int]()
 
     def late(descriptor: int) -> str:
@@ -381,7 +381,7 @@ def test_no_lock_empties_a_foreign_file(tmp_path: Path) -> None:
 def test_a_process_of_another_container_with_our_number_is_another(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Containers share host name and kernel, and both begin to count at 1."""
+    """Containers share the host name and kernel, and both number PIDs from 1."""
     monkeypatch.setattr(lock, "_flock", lambda _: lock.UNKNOWN)
     with lock.held(tmp_path) as first:
         assert first
@@ -413,7 +413,7 @@ def test_race_one_folder_four_runs_share_a_study_and_each_trial_is_run_once(
     assert {path.name for folder in folders for path in folder.iterdir()} == kept
 
 
-# ------------------------------------------------------- what is written
+# ---------------------------------------------------------------------- written files
 
 
 def test_a_job_is_written_whole_and_not_over_what_is_no_file(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Speeds, rates and cables are read as people and programs write tables."""
+"""Parsing of speed, bandwidth and link tables in the formats of common tools."""
 
 import bz2
 import gzip

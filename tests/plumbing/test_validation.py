@@ -1,7 +1,7 @@
-"""Simulated beside measured: which points are compared, how far off, table and figure.
+"""Simulated against measured results: matching, errors, table and figure.
 
-The simulated toy takes a tenth more time than the measured one, and every third of its
-gradients is one staler.
+The simulated toy run takes 10 % longer than the measured one, and the staleness of
+every third gradient is higher by one.
 """
 
 import csv
@@ -25,7 +25,7 @@ FACTORS = (1.0, 10.0)
 
 
 def foretold(measured, network="ethernet-10", **changes):
-    """Return the simulation of a toy's trial: a tenth slower, some gradients staler."""
+    """Return a toy trial's simulation: 10 % slower, with some staler gradients."""
     trial = msgspec.structs.replace(measured.trial, network=preset(network), **changes)
     toy = synthetic.run(trial)
     toy.fabric = "virtual"
@@ -66,7 +66,7 @@ def test_points_are_compared_with_their_own_simulation(folder):
         assert pair.measured.group.first.fabric == "mpi"
         assert pair.simulated.group.first.fabric == "virtual"
         assert pair.error == pytest.approx(0.1)
-        assert len(pair.measured.group.rows) == 2  # repeats of one point
+        assert len(pair.measured.group.rows) == 2  # repeats of one configuration
 
 
 def test_the_distance_of_staleness_is_the_share_that_moved(folder):

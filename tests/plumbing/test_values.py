@@ -1,4 +1,4 @@
-"""Whatever variable of a trace is impossible, it is refused, and by its name."""
+"""An impossible value in any trace variable is rejected, and the variable is named."""
 
 from typing import Any
 
@@ -138,7 +138,7 @@ def test_a_rank_that_does_not_exist_is_named(path, name):
 def test_the_report_names_the_variable(tmp_path):
     place = test_verify.finished(tmp_path, "adpsgd")
     with h5py.File(place, "r+") as file:
-        file["waited_for"][0, 0] = 1e18  # and nobody counts so many ranks
+        file["waited_for"][0, 0] = 1e18  # not a plausible rank
     found = report.write_report(tmp_path)
     assert found.standing().invalid
     assert "variable waited_for" in " ".join(found.terminal(columns=200).split())
@@ -149,7 +149,7 @@ def test_the_report_names_the_variable(tmp_path):
 def test_whatever_number_a_variable_has_a_report_is_printed(
     tmp_path, monkeypatch, value
 ):
-    """Its trace fails verification, most times, and is shown all the same."""
+    """The trace usually fails verification, but is still reported."""
     monkeypatch.setattr("dsgd_bench.report.find_spec", lambda name: None)  # no figures
     place = test_verify.finished(tmp_path, "adpsgd")
     undamaged = place.read_bytes()

@@ -1,4 +1,4 @@
-"""A valid trial passes every check; a trace broken in some way fails the right one."""
+"""A valid trial passes every check, and each kind of damage fails the right one."""
 
 import functools
 
@@ -51,14 +51,14 @@ def a_trial(kind, *, ranks=RANKS, budget="steps", **more):
 
 
 def make(folder, kind, **more):
-    """Return the trace of such a trial in virtual time."""
+    """Simulate such a trial and return its trace."""
     folder.mkdir(exist_ok=True)
     return simulated(a_trial(kind, **more), folder, provenance=PROVENANCE)
 
 
 @pytest.fixture(scope="module")
 def recorded(tmp_path_factory):
-    """Return a function that makes each trace once; a test breaks a copy of it."""
+    """Return a function that creates each trace once; tests damage a copy."""
 
     @functools.cache
     def once(kind, **more):
@@ -111,7 +111,7 @@ def test_what_was_found_and_expected_is_said_in_words(recorded):
 
 
 def negative_rest(arrays):
-    arrays["compute"][1, 2] += 0.001  # booked twice, so the rest is below zero
+    arrays["compute"][1, 2] += 0.001  # counted twice, so "other" becomes negative
     arrays["other"][1, 2] -= 0.001
 
 

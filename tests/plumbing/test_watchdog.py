@@ -1,4 +1,4 @@
-"""Silence, seen from both sides: by what hangs, and by the process that started it."""
+"""Hang detection, both inside a rank and in the process that launched it."""
 
 import os
 import signal
@@ -16,7 +16,7 @@ from dsgd_bench.study.watchdog import Listener, Silence
 
 
 class Clock:
-    """A clock that is moved by hand."""
+    """A manually advanced clock."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 0.0
@@ -45,7 +45,7 @@ def test_time_in_which_we_ourselves_stood_still_is_nobodys_silence(clock):
 
 
 def heard(clock, listener, seconds: float) -> None:
-    """Listen for some time, a look each second."""
+    """Advance the clock by `seconds`, polling the listener once per second."""
     for _ in range(int(seconds)):
         clock.now += 1.0
         listener()
@@ -122,7 +122,7 @@ def test_a_rank_that_does_not_move_shows_its_stacks_and_ends_the_job(tmp_path):
 
 
 def test_a_rank_in_which_no_thread_of_python_runs_is_ended_too():
-    """As MPI_Init and MPI_Finalize are called: the interpreter is held meanwhile."""
+    """The GIL is held throughout, as during MPI_Init and MPI_Finalize."""
     done = run(
         """
         import ctypes

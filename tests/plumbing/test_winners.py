@@ -1,4 +1,4 @@
-"""The map of winners: who is first where, of studies that vary two conditions."""
+"""The winner map: the fastest algorithm in studies that vary two conditions."""
 
 from typing import Any
 
@@ -36,7 +36,7 @@ def test_who_waits_for_nobody_is_first_where_a_worker_is_slow(target):
 
 
 def test_the_gain_is_that_of_the_times_per_epoch():
-    """All wait for the slow one, or three workers and a tenth of one do the work."""
+    """Either all wait for the straggler, or the work is done by 3.1 workers."""
     found = winners.winner_map(lines("allreduce", "adpsgd", target=None))
     own = synthetic.MOVING + synthetic.MIXING + synthetic.OTHER
     slow, fast = 10 * synthetic.COMPUTE + own, synthetic.COMPUTE + own
@@ -124,5 +124,5 @@ def test_the_figure_names_the_winner_in_every_cell_and_draws_the_border():
     assert sorted(words) == ["adpsgd"] * 4 + ["allreduce"] * 2
     assert [list(line.get_ydata()) for line in axes.lines] == [[0.5, 0.5]] * 2
     colors = {patch.get_facecolor() for patch in axes.patches}
-    assert len(colors) == 3  # stronger where ten times as slow is avoided
+    assert len(colors) == 3  # a stronger color where a 10x slowdown is avoided
     figure.canvas.draw()

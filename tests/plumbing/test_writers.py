@@ -1,4 +1,4 @@
-"""Every writer replaces files only: no FIFO, device or folder, and links stay."""
+"""Writers replace only regular files, never FIFOs, devices, folders or links."""
 
 import os
 import shutil
@@ -128,13 +128,13 @@ def test_a_report_replaces_no_folder_or_fifo(tmp_path, name):
 
 @pytest.fixture
 def few_figures(monkeypatch):
-    """As in other modules, but for some tests only."""
+    """Omit per-case figures, as the shared fixture does, for selected tests only."""
     monkeypatch.setattr("dsgd_bench.report.figures.OF_CASE", ())
 
 
 @pytest.mark.slow
 def test_a_report_replaces_no_text_that_no_report_has_written(tmp_path, few_figures):
-    """Of a paper, say, whose folder `--out` names."""
+    """For example, `--out` may name the folder of a paper."""
     out = tmp_path / "out"
     out.mkdir()
     for name in BEGINNINGS:
@@ -162,7 +162,7 @@ def test_a_report_replaces_the_one_before_and_empty_files(tmp_path, few_figures)
 
 
 def everything(folder):
-    """Return a report that has all files there are: of servers, and of simulations."""
+    """Return a report with every kind of file, including servers and simulations."""
     measured = ran("asgd")
     for each in (measured, foretold(measured)):
         synthetic.save(each, folder / "toy")
@@ -170,7 +170,7 @@ def everything(folder):
 
 
 def test_a_checkpoint_is_not_written_through_a_link_to_a_folder(tmp_path):
-    """Ranks made theirs in whatever the name of an unfinished checkpoint led to."""
+    """Ranks must not follow a link that has the name of an unfinished checkpoint."""
     far = tmp_path / "far"
     far.mkdir()
     (far / "rank-0000.h5").write_text("of somebody")

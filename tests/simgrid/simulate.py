@@ -1,9 +1,10 @@
-"""Let SimGrid carry flows: a question in JSON on the input, seconds in the file named.
+"""SimGrid driver: reads flows as JSON from stdin and writes their times to a file.
 
-It is run by the Python that has SimGrid, which is not that of the tests, so it imports
-nothing of ours. Its model of networks is CM02, max-min fair, without what it knows of
-TCP: no corrections of rates or latencies, no acknowledgements on the way back, and no
-latency at all, since flows with a longer one would get less there.
+It runs under the interpreter that has SimGrid, which may differ from the one that runs
+the tests, so it does not import dsgd_bench. The network model is CM02 (max-min fair)
+without TCP effects: no bandwidth or latency corrections and no reverse acknowledgment
+traffic. Latencies are zero, because CM02 gives less bandwidth to flows with a higher
+latency.
 """
 
 import importlib
@@ -22,7 +23,7 @@ SETTINGS = (
 
 
 def platform(question):
-    """Make the hosts and links, and the route between each two hosts."""
+    """Create the hosts, the links, and a route between each pair of hosts."""
     zone = simgrid.NetZone.create_full_zone("cluster")
     hosts = [zone.create_host(f"node{k}", 1e9) for k in range(question["nodes"])]
     links = [
@@ -38,7 +39,7 @@ def platform(question):
 
 
 def carry(hosts, flows, ended):
-    """Start every flow when it is due, and note when each has ended."""
+    """Start each flow at its start time and record its completion time."""
     under_way = []
     for source, target, size, start in flows:
         simgrid.this_actor.sleep_until(start)
@@ -49,7 +50,7 @@ def carry(hosts, flows, ended):
 
 
 def change(links, changes):
-    """Give links the rates that they have from some moments on."""
+    """Apply the scheduled changes of link bandwidth."""
     for moment, number, rate in changes:
         simgrid.this_actor.sleep_until(moment)
         links[number].set_bandwidth(rate)

@@ -1,4 +1,4 @@
-"""Flows take as long as in SimGrid, which the field has validated for twenty years."""
+"""Flow completion times compared with SimGrid, a long-validated network simulator."""
 
 import json
 import subprocess
@@ -30,18 +30,18 @@ UNEVEN = (
     "a,top,15e9",
     "c,top,15e9",
 )
-"""Cables of a network that is no tree, with several shortest ways."""
+"""Links of a network that is not a tree and has several shortest paths."""
 
 PRECISION = 1e-5
-"""Up to which SimGrid shares links by default (its ``maxmin/precision``)."""
+"""SimGrid's default precision of bandwidth sharing (``maxmin/precision``)."""
 
 Message = tuple[int, int, int, float]
-"""From where, to where, bytes, and when it starts."""
+"""Source, destination, size in bytes, and start time."""
 
 
 @pytest.fixture(scope="module")
 def python() -> str:
-    """Return a Python that has SimGrid: ours, or Debian's."""
+    """Return an interpreter that has SimGrid: the current one or Debian's."""
     for path in (sys.executable, "/usr/bin/python3"):
         tried = subprocess.run(
             [path, "-c", "import simgrid"], capture_output=True, check=False
@@ -52,7 +52,7 @@ def python() -> str:
 
 
 def drawn(random: np.random.Generator) -> list[Message]:
-    """Draw sets of 2 to 200 messages; no message of one set meets those of another."""
+    """Draw sets of 2 to 200 messages; different sets do not overlap in time."""
     found = []
     for k in range(SETS):
         starts = np.sort(random.uniform(0, 0.2, random.integers(2, 201)))
@@ -64,10 +64,10 @@ def drawn(random: np.random.Generator) -> list[Message]:
 
 
 def falling() -> tuple[str, ...]:
-    """Draw rates of some nodes, which fall while the messages of a set are under way.
+    """Draw node bandwidths that fall while the messages of a set are in flight.
 
-    They rise again between two sets only: in SimGrid no flow is ever quicker than the
-    slowest of its links was when it started.
+    They rise again only between sets, because in SimGrid a flow never exceeds the
+    bandwidth that its slowest link had when the flow started.
     """
     random = np.random.default_rng(1)
     return tuple(
@@ -117,7 +117,7 @@ def test_they_do(
 
 
 def changes(link: Link) -> Iterator[tuple[float, float]]:
-    """Yield the moments at which a link's rate changes, and its rate from then on."""
+    """Yield the times at which a link's bandwidth changes, and the new bandwidth."""
     until = 0.0
     while link.changing is not None and until < inf:
         now, (left, until) = until, link.changing(until)
@@ -130,7 +130,7 @@ def simulated(
     messages: list[Message],
     out: Path,
 ) -> np.ndarray:
-    """Return when SimGrid's flows have ended, over the same links."""
+    """Return the completion times of the flows in SimGrid, on the same links."""
     links = list(dict.fromkeys(link for route in routes.values() for link in route))
     question = {
         "nodes": NODES,

@@ -1,8 +1,8 @@
-"""A real Slurm of four virtual nodes on this machine, and jobs that go through it.
+"""Fixtures for a real Slurm cluster of four virtual nodes on this machine.
 
-`jobs/emulate/slurm.sh` brings the cluster up once per session, and down again; one that
-is up already is used, and stays. Which MPI library is tested is a matter of the
-interpreter that runs pytest: there is one environment per library.
+`jobs/emulate/slurm.sh` starts and stops the cluster once per session. A cluster that is
+already running is used and left running. The interpreter that runs pytest determines
+the MPI library: there is one environment per library.
 """
 
 import os
@@ -21,13 +21,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if HERE in item.path.parents:
             item.add_marker(pytest.mark.slurm)
-            # by signal: the thread method ends pytest, and the cluster would stay
+            # the thread method would exit pytest and leave the cluster running
             item.add_marker(pytest.mark.timeout(TEST_SECONDS, method="signal"))
 
 
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[dict[str, str]]:
-    """The environment in which Slurm's commands find the cluster."""
+    """Provide the environment in which Slurm commands find the cluster."""
     for program in ("slurmctld", "slurmd", "srun", "munged"):
         if not shutil.which(program, path=f"{os.environ['PATH']}:/usr/sbin"):
             pytest.skip(f"there is no {program} on this machine")
@@ -56,5 +56,5 @@ def slurm(cluster: dict[str, str], tmp_path: Path) -> Iterator[Slurm]:
 
 @pytest.fixture(params=LAUNCHERS)
 def launcher(request: pytest.FixtureRequest) -> list[str]:
-    """Words that start the ranks: every way that this environment's MPI offers."""
+    """Return each launcher command that this environment's MPI supports."""
     return LAUNCHERS[request.param]

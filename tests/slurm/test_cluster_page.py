@@ -1,4 +1,4 @@
-"""The ten commands of docs/cluster.md, run as they stand there."""
+"""The ten commands of docs/cluster.md, run as written."""
 
 import re
 import shutil
@@ -23,7 +23,7 @@ def commands() -> list[str]:
 
 
 class Newcomer:
-    """Somebody who types commands on the login node, one after the other."""
+    """A new user who types commands on the login node, in order."""
 
     def __init__(self, slurm: Slurm) -> None:
         self.slurm = slurm
@@ -31,7 +31,7 @@ class Newcomer:
         self.left = commands()
 
     def type(self, beginning: str) -> str:
-        """Run the next command of the page, which begins so; return what it prints."""
+        """Run the page's next command, checking its prefix; return its output."""
         command = self.left.pop(0)
         assert command.startswith(beginning)
         line = f"cd {self.folder} && source .venv/bin/activate && {command}"
@@ -42,10 +42,10 @@ class Newcomer:
         return said
 
     def clone_and_install(self) -> None:
-        """Do what the first two commands do, with what is here already.
+        """Emulate the first two commands using the existing checkout and environment.
 
-        The clone is a copy, so that changes not committed yet are tested, too. The
-        environment is the one that runs the tests: `make install` made it.
+        The clone is a copy, so that uncommitted changes are tested too. The environment
+        is the one that runs the tests, which `make install` created.
         """
         assert self.left.pop(0) == "git clone ADDRESS dsgd-bench && cd dsgd-bench"
         shutil.copytree(ROOT, self.folder, ignore=LEFT_OUT, symlinks=True)
@@ -61,7 +61,7 @@ class Newcomer:
 
 
 def shorten(study: Path) -> None:
-    """Leave five short trials of ten: tests of submit run the others, too."""
+    """Reduce the ten trials to five short ones; the submit tests run all ten."""
     text = study.read_text()
     for found, short in (("seconds = 3.0", "seconds = 0.5"), ("[1, 10]", "1")):
         assert found in text
@@ -70,7 +70,7 @@ def shorten(study: Path) -> None:
 
 
 def give_up_cores(machine: Path) -> None:
-    """Edit the machine file as a site of two cores needs it: ranks that wait, yield."""
+    """Edit the machine file for a two-core site, so that waiting ranks yield."""
     lines = [f'{name} = "{value}"' for name, value in launch.SHARING[FAMILY].items()]
     machine.write_text("\n".join([machine.read_text(), "[env]", *lines, ""]))
 
@@ -97,7 +97,7 @@ def test_the_ten_commands_lead_from_login_node_to_report(slurm):
     assert "nothing was sent" in dry
     first = job_in(newcomer.type("dsgd-bench submit"))
 
-    # the cluster takes the nodes away as soon as one of the five trials is finished
+    # cancel the job as soon as one of the five trials has finished
     results = newcomer.folder / "results" / "smoke"
     until(lambda: len([*results.glob("*/READY")]) > 0, 60, slurm.report(first))
     slurm.ask("scancel", first)

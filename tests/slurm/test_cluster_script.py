@@ -1,4 +1,4 @@
-"""The script that makes the virtual cluster takes away all that it made."""
+"""The virtual cluster script removes everything that it created."""
 
 import os
 import shutil
@@ -15,9 +15,9 @@ WHERE = f"{os.environ['PATH']}:/usr/sbin"
 
 @pytest.fixture
 def other(cluster):
-    """Where a second cluster, beside that of the tests, would be."""
+    """Provide the location of a second cluster, separate from the main one."""
     with TemporaryDirectory(ignore_cleanup_errors=True) as folder:
-        Path(folder).chmod(0o755)  # munged's socket is for all users
+        Path(folder).chmod(0o755)  # all users need access to munged's socket
         place = {"STATE_DIR": folder, "SLURM_PORT": "17817"}
         try:
             yield place
@@ -31,7 +31,7 @@ def processes(folder: str) -> list[str]:
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             words = path.read_bytes().decode(errors="replace").replace("\0", " ")
-        except OSError:  # it has ended
+        except OSError:  # it has exited
             continue
         if folder in words:
             found.append(words)
@@ -57,7 +57,7 @@ def test_up_and_down_may_be_repeated_and_leave_nothing(other):
 def test_a_cluster_that_came_up_in_part_is_taken_down_whole(other, tmp_path):
     folder = other["STATE_DIR"]
     before = HOSTS.read_text()
-    with socket.create_server(("127.0.0.1", 17820)):  # also just after a daemon had it
+    with socket.create_server(("127.0.0.1", 17820)):  # even if just released
         done = script("up", check=False, **other)
         assert done.returncode == 1
         assert "port 17820 is taken" in done.stderr
@@ -91,7 +91,7 @@ def test_a_process_that_took_over_a_number_is_not_killed(other):
     folder = Path(other["STATE_DIR"])
     (folder / "made-by-slurm.sh").touch()
     (folder / "run").mkdir()
-    # this very process, which is no slurmctld
+    # the PID of this process, which is not a slurmctld
     (folder / "run" / "slurmctld.pid").write_text(f"{Path('/proc/self').readlink()}\n")
     script("down", **other)
     assert not folder.exists()

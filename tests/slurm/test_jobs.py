@@ -1,4 +1,4 @@
-"""What a batch system does to a running study: arrays, dependencies, failures."""
+"""Studies under Slurm: job arrays, dependencies and failures."""
 
 import pytest
 from small_study import on_two_nodes
@@ -41,14 +41,14 @@ for left in /dev/shm/mpich_shm_*; do
     test ! -f "$left" || head -c $(stat -c %s "$left") /dev/urandom >"$left"
 done'
 """
-"""On both nodes, memory that killed ranks of MPICH have left gets another content."""
+"""Job step that corrupts the shared memory left by killed MPICH ranks on both nodes."""
 
 
 def test_a_requeued_job_runs_only_what_is_not_finished(slurm):
-    """What was killed does not stand in the way of what has the same name.
+    """Segments left by killed ranks must not break new segments of the same name.
 
-    Steps of this job: one that spoils, the first trial, the second, which is killed;
-    put back, one that spoils, one that removes, the second trial.
+    The job's steps are: corruption, the first trial, and the second trial, which is
+    killed. After the requeue they are: corruption, cleanup, and the second trial.
     """
     text = on_two_nodes(repeats=2, budget="seconds = 6")
     study = slurm.write("tiny.toml", text)
@@ -56,7 +56,7 @@ def test_a_requeued_job_runs_only_what_is_not_finished(slurm):
     results = slurm.folder / "results" / "tiny"
     job = slurm.submit(SPOIL + RUN.format(study=study, machine=machine))
     until(lambda: len([*results.glob("*/READY")]) == 1, 60, slurm.report(job))
-    # ranks of the second have met once they write
+    # the ranks of the second trial have connected once they write a shard
     until(lambda: len([*results.glob("*/rank-0000.h5")]) == 2, 60, slurm.report(job))
     (first,) = results.glob("*/READY")
     finished = first.stat().st_mtime_ns

@@ -1,4 +1,4 @@
-"""Every launcher of every MPI library starts one world over two nodes."""
+"""Every launcher of every MPI library starts one MPI world across two nodes."""
 
 import pytest
 from small_study import on_two_nodes

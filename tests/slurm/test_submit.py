@@ -26,27 +26,27 @@ restarts = {restarts}
 array = {array}
 """
 
-STEPS = 600  # 9 s at least: time to be stopped in
+STEPS = 600  # at least 9 s, which leaves time to stop the trial
 
 
 def machine(
     slurm: Slurm, launcher: list[str], *, margin=20, time="5", restarts=0, array=1
 ) -> Path:
-    """Write a machine file with [slurm] beside copies of the project's templates."""
+    """Write a machine file with a [slurm] table, and copy the templates next to it."""
     for template in (ROOT / "jobs").glob("*.sbatch.j2"):
         shutil.copy(template, slurm.folder)
     path = slurm.machine(launcher)
     more = SLURM.format(
         margin=margin, time=time, restarts=restarts, array=array, family=FAMILY
     )
-    # keys of the file itself come before its tables
+    # top-level TOML keys must precede tables
     margin_line, _, table = more.partition("\n\n")
     path.write_text(margin_line + "\n" + path.read_text() + "\n" + table)
     return path
 
 
 def submit(slurm: Slurm, study: Path, path: Path, *words: object) -> list[str]:
-    """Submit a study; return the numbers of the jobs that were sent."""
+    """Submit a study; return the ids of the submitted jobs."""
     done = slurm.dsgd_bench("submit", study, "--machine", path, *words)
     assert done.returncode == 0, done.stdout + done.stderr
     return re.findall(r"^job (\d+)", done.stdout, re.MULTILINE)
@@ -70,7 +70,7 @@ def long_study(slurm: Slurm, algorithm: str, step: float = 0.015) -> tuple[Path,
 @pytest.mark.parametrize("name", LAUNCHERS)
 def test_the_smoke_study_goes_from_template_to_ready(slurm, name):
     study = ROOT / "configs" / "smoke.toml"
-    # as it is with Open MPI; with MPICH test_cluster_page.py does that
+    # Open MPI runs the study unchanged; for MPICH, test_cluster_page.py does so
     short = ["study.budget={seconds=0.5}", "slowdown.factor=1"]
     changes = short if FAMILY == "mpich" else []
     words = [word for change in changes for word in ("--set", change)]
@@ -89,7 +89,7 @@ def test_the_smoke_study_goes_from_template_to_ready(slurm, name):
 
 
 def test_jobs_of_an_array_share_a_folder_and_run_every_trial_once(slurm):
-    # two ranks each, so that three jobs at once do not crowd two cores
+    # two ranks each, so that three concurrent jobs do not overload two cores
     text = small_study(repeats=6, budget="seconds = 0.2", seconds=0.005)
     study = slurm.write("tiny.toml", text)
     (job,) = submit(slurm, study, machine(slurm, LAUNCHER, array=3))
@@ -122,7 +122,7 @@ def test_a_job_that_is_told_to_stop_is_requeued_and_resumed(slurm, algorithm):
 
 
 def growing(folder: Path) -> bool:
-    """Say whether the trial is in the middle: its first shard has been flushed."""
+    """Return whether the trial is in progress: its first shard has been flushed."""
     shard = folder / "rank-0000.h5"
     return shard.exists() and shard.stat().st_size > EMPTY
 
@@ -131,20 +131,21 @@ EMPTY = 20_000
 
 
 def assert_complete(folder: Path, algorithm: str) -> None:
-    """All steps are in the trace, those before the stop too, which it tells of."""
+    """Assert that the trace records one interruption and all steps around it."""
     trace = open_trace(folder / "trace.h5")
     assert len(trace.interruptions) == 1
     steps = trace["steps_done"]
     if algorithm == "allreduce":
         assert (steps == STEPS).all()
-    else:  # each may take two more until it knows that all have been taken
+    # each rank may take two extra steps before it sees that the budget is used up
+    else:
         assert 4 * STEPS <= steps.sum() <= 4 * (STEPS + 2)
 
 
 def test_a_job_stops_before_its_time_limit_and_what_is_left_is_sent_again(slurm):
-    """The limit comes near once the trial runs, however long the ranks took to start.
+    """The time limit is brought forward once the trial runs, however slow its start.
 
-    Slurm looks at limits every 30 s, and then sends its signal; the trial takes 48 s.
+    Slurm checks limits every 30 s and then sends its signal; the trial takes 48 s.
     """
     study, folder = long_study(slurm, "allreduce", step=0.08)
     (job,) = submit(slurm, study, machine(slurm, LAUNCHER, margin=240, time="20"))

@@ -1,4 +1,4 @@
-"""Jobs on the virtual cluster: submit, look, wait, clean up."""
+"""Helpers that submit, query, await and clean up jobs on the virtual cluster."""
 
 import os
 import re
@@ -25,18 +25,18 @@ LAUNCHERS = {
     "openmpi": {"mpirun": ["mpirun", "--bind-to", "none", "-n", "{ranks}"]},
     "intel": {"mpiexec": ["mpiexec", "-n", "{ranks}"]},
 }.get(FAMILY, {})
-"""Name -> words that start the ranks in an allocation, for this environment's MPI."""
+"""Name -> launcher command inside an allocation, for this environment's MPI."""
 
 ENDED = {"COMPLETED", "FAILED", "CANCELLED", "TIMEOUT", "NODE_FAIL", "DEADLINE"}
-"""States of jobs that will not run any more."""
+"""Terminal job states."""
 
 GOOD = {"0:0", "4:0"}
-"""Exit codes of a study that ran; 4: it missed a target, as it may on busy cores."""
+"""Exit codes of a completed study; 4 is a missed target, possible on busy cores."""
 
 TEST_SECONDS = 300  # several times what a test takes on two busy cores
 JOB_SECONDS = 120
-COMMAND_SECONDS = 60  # Slurm's answer in milliseconds, ours in a second
-LOOK_AGAIN = (1, 5)  # seconds after which a question without an answer is asked again
+COMMAND_SECONDS = 60  # Slurm commands take milliseconds, dsgd-bench a second
+LOOK_AGAIN = (1, 5)  # seconds to wait before each retry of an unanswered query
 
 MACHINE = """
 launcher = {launcher}
@@ -46,7 +46,7 @@ launcher = {launcher}
 
 
 def surroundings() -> dict[str, str]:
-    """Return this process's environment without a Slurm job it may be part of."""
+    """Return this process's environment without any enclosing Slurm job."""
     return {
         name: value
         for name, value in os.environ.items()
@@ -57,7 +57,7 @@ def surroundings() -> dict[str, str]:
 def script(
     *words: str, check: bool = True, **more: str
 ) -> subprocess.CompletedProcess[str]:
-    """Run the project's script; its words are in the error if it fails."""
+    """Run the cluster script; if it fails, include its output in the error."""
     done = subprocess.run(
         [SCRIPT, *words],
         env={**os.environ, **more},
@@ -74,13 +74,13 @@ def script(
 
 @dataclass
 class Slurm:
-    """The cluster as one test sees it: a folder of its own, from which it submits."""
+    """One test's view of the cluster, with its own submission folder."""
 
     env: dict[str, str]
     folder: Path
 
     def __call__(self, *words: object, **more: str) -> subprocess.CompletedProcess[str]:
-        """Run a command on the login node; the test judges how it went."""
+        """Run a command on the login node without checking its exit status."""
         return subprocess.run(
             [str(word) for word in words],
             cwd=self.folder,
@@ -93,17 +93,17 @@ class Slurm:
         )
 
     def ask(self, *words: object) -> str:
-        """Run a command of Slurm that has to work; return what it prints."""
+        """Run a Slurm command that must succeed; return its output."""
         done = self(*words)
         if done.returncode:
             pytest.fail(described(done))
         return done.stdout
 
     def look(self, *words: object) -> str:
-        """Run a command of Slurm that changes nothing; return what it prints.
+        """Run a read-only Slurm command, with retries; return its output.
 
-        Once in some ten thousand times the controller of a busy machine gives no
-        answer, so it is asked again before that counts as one.
+        On a busy machine, the controller fails to answer about once in tens of
+        thousands of queries.
         """
         for pause in LOOK_AGAIN:
             done = self(*words)
@@ -123,15 +123,15 @@ class Slurm:
         return path
 
     def machine(self, launcher: list[str], more: str = "") -> Path:
-        """Write a machine file whose ranks give up their core while they wait."""
+        """Write a machine file whose ranks yield the CPU while they wait."""
         lines = [f'{key} = "{value}"' for key, value in launch.SHARING[FAMILY].items()]
         text = MACHINE.format(launcher=launcher, more=more) + "\n".join(lines)
         return self.write("machine.toml", text + "\n")
 
     def submit(self, body: str, *options: str, nodes: int = 2) -> str:
-        """Submit a batch script for 2 ranks on each of some nodes; return its id.
+        """Submit a batch script with 2 ranks per node; return the job id.
 
-        ``$PYTHON`` in it is the interpreter that runs the tests.
+        In the script, ``$PYTHON`` is the interpreter that runs the tests.
         """
         words = ["sbatch", "--parsable", f"--nodes={nodes}", "--ntasks-per-node=2"]
         words += ["--time=10", "--open-mode=append", "--output=%x-%j.out", *options]
@@ -139,30 +139,30 @@ class Slurm:
         return self.ask(*words, self.write("job.sh", text)).strip()
 
     def show(self, job: str) -> dict[str, str]:
-        """Return what the controller knows about a job."""
+        """Return the controller's record of a job."""
         text = self.look("scontrol", "--oneliner", "show", "job", job)
         return dict(re.findall(r"(\S+?)=(\S*)", text))
 
     def wait(
         self, job: str, *states: str, seconds: float = JOB_SECONDS
     ) -> dict[str, str]:
-        """Wait until a job is in one of some states (by default: it has ended)."""
+        """Wait until a job is in one of the given states (by default, has ended)."""
         wanted = set(states) or ENDED
         until(lambda: self.show(job)["JobState"] in wanted, seconds, self.report(job))
         return self.show(job)
 
     def start_now(self, job: str) -> None:
-        """Let a requeued job start, which Slurm would hold back for two minutes."""
+        """Start a requeued job now; Slurm would hold it for two minutes."""
         self.wait(job, "PENDING", "RUNNING")
-        time.sleep(2)  # nodes know by the second until when a job was revoked
+        time.sleep(2)  # nodes record job revocation times in whole seconds
         self.ask("scontrol", "update", f"jobid={job}", "StartTime=now")
 
     def output(self, job: str) -> str:
-        """Return what a job has printed until now."""
+        """Return a job's output so far."""
         return self.printed(f"*-{job}.out")
 
     def printed(self, files: str = "*.out") -> str:
-        """Return what jobs of this test have printed into files of such a name."""
+        """Return the output that this test's jobs wrote to matching files."""
         found = sorted(self.folder.rglob(files))
         return "".join(path.read_text(errors="replace") for path in found)
 
@@ -170,7 +170,7 @@ class Slurm:
         return lambda: f"{self.show(job)}\n{self.output(job)}"
 
     def jobs(self) -> list[str]:
-        """Return the jobs of this test that wait or run."""
+        """Return this test's pending and running jobs."""
         listed = self.look("squeue", "-h", "-o", "%A %Z")
         rows = [line.split() for line in listed.split("\n")]
         return [row[0] for row in rows if row and row[1].startswith(str(self.folder))]
@@ -182,7 +182,7 @@ class Slurm:
 
 
 def described(done: subprocess.CompletedProcess[str]) -> str:
-    """Return how a command failed: its words, its status, all that it printed."""
+    """Describe a failed command: its arguments, exit status and output."""
     words = " ".join(map(str, done.args))
     return f"{words}: status {done.returncode}: {done.stdout}{done.stderr}"
 
@@ -190,7 +190,7 @@ def described(done: subprocess.CompletedProcess[str]) -> str:
 def until(
     condition: Callable[[], bool], seconds: float, why: Callable[[], str] = str
 ) -> None:
-    """Poll until something holds; fail, and say `why`, if that takes too long."""
+    """Poll until a condition holds; fail with `why` on timeout."""
     end = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > end:

@@ -1,6 +1,6 @@
-"""The package as users get it, with the oldest versions that it allows.
+"""The installed wheel, with the oldest dependency versions that it allows.
 
-The newest ones are those of the environment that all other tests run in.
+All other tests run in an environment with the newest versions.
 """
 
 import os
@@ -28,7 +28,7 @@ SHORT = (
 
 
 class Elsewhere:
-    """An environment that has nothing of the checkout, and a folder outside of it."""
+    """An environment and a working folder that are isolated from the checkout."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -67,7 +67,7 @@ class Elsewhere:
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory):
-    """The wheel, made from the source distribution as installers make it."""
+    """Build the wheel from the source distribution, as installers do."""
     folder = tmp_path_factory.mktemp("dist")
     subprocess.run(
         [sys.executable, "-m", "build", "--outdir", folder, ROOT],

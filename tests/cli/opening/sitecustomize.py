@@ -1,7 +1,7 @@
-"""Notes every file that a process opens, for tests/cli/test_startup.py.
+"""Hook that records every file a process opens, for tests/cli/test_startup.py.
 
-Python imports this at start-up where its folder is on PYTHONPATH. At its end a rank
-writes the names into DSGD_TEST_OPENED, a folder, as a file of its number.
+Python imports this module at start-up if its folder is on PYTHONPATH. At exit, each
+rank writes the paths to a file named after its rank in the folder DSGD_TEST_OPENED.
 """
 
 import atexit

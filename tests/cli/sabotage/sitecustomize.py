@@ -1,11 +1,12 @@
-"""Breaks one rank of a real job in the middle of its run, for tests/cli.
+"""Fault injection into one rank of a running MPI job, for tests/cli.
 
-Python imports this at start-up where its folder is on PYTHONPATH. DSGD_TEST_SABOTAGE is
-``HOW:RANK:FILE``: as soon as FILE has been written to by the run, the process that is
-RANK raises an exception in its main thread (raise), is killed (kill), stops answering
-(stop), or finds its disk full (full: its files may not grow any more). One that stops
-when it takes leave of the others (stop-leaving) or before its first trial, in a job
-around all trials (stop-between), does not wait for FILE.
+Python imports this module at start-up if its folder is on PYTHONPATH.
+DSGD_TEST_SABOTAGE is ``HOW:RANK:FILE``. As soon as the run has written to FILE, rank
+RANK raises an exception in its main thread (raise), is killed (kill), stops responding
+(stop), or can no longer enlarge files, as on a full disk (full).
+
+Two modes do not wait for FILE: the rank stops during shutdown (stop-leaving), or before
+its first trial in a job that runs all trials (stop-between).
 """
 
 import ctypes
@@ -22,9 +23,10 @@ RANKS = ("PMI_RANK", "OMPI_COMM_WORLD_RANK")
 
 
 def has_rows(shard: Path) -> bool:
-    """Tell whether a shard would have steps if its rank were killed now.
+    """Return whether a shard would contain steps if its rank were killed now.
 
-    Its size does not tell: a flush lengthens the file before it writes the header.
+    The file size is not enough, because a flush extends the file before it writes the
+    header.
     """
     import h5py
 
