@@ -65,7 +65,7 @@ INTERFACES = {
 }
 """Page -> module, its public names, and what to say first."""
 
-BOUNDS = "measuring.md#bounds-on-links-of-known-rate"
+BOUNDS = "measuring.md#lower-bounds-on-the-step-time"
 
 RANKS = 8
 """For numbers that depend on it."""
