@@ -107,7 +107,11 @@ def after_server(case: Case) -> Bound:
 
 
 def restarting_server(case: Case) -> Bound:
-    """Return the server bound if, with `restart`, only updates trigger a model send."""
+    """Return the server bound if, with `restart`, only updates trigger a model send.
+
+    With `restart`, a worker receives a model after each update, not after each of its
+    gradients, so the bound has one transfer per gradient instead of two.
+    """
     if not case.setup.settings["restart"]:
         return after_server(case)
     rates = 1 / (case.compute + own_link(case))
@@ -130,8 +134,8 @@ def overlapped_server(case: Case) -> Bound:
 def after_pair(case: Case) -> Bound:
     """Return the bound for a gradient followed by a full-duplex pairwise exchange.
 
-    A replica takes part in one exchange at a time. Per gradient, it is in its own
-    exchange and, on average, in one that another worker initiates.
+    A replica takes part in one exchange at a time, and on average in two per gradient:
+    one that its own worker initiates, and one that another worker initiates.
     """
     seconds = pairwise(case, 1, overlapped=False)
     return Bound(seconds, "max(t + M/B, 2M/B)")

@@ -8,7 +8,7 @@ all workers synchronously compute in every step
 
 The gradient is computed at the model that is being sent, so the exchange overlaps with
 it, and a gradient reaches the neighbors one step later than in `dpsgd-atc`. Weight
-decay is applied to the averaged model, which has the same effect on the global mean.
+decay is applied after the averaging; the global mean moves as if it came before.
 
 Traffic      one model to every neighbor in every step
 Memory       three vectors (model, gradient, initial model), one more per neighbor

@@ -30,12 +30,12 @@ def definition(row: Row) -> str | None:
 
 
 def has_legacy(rows: Iterable[Row]) -> bool:
-    """Return whether any run uses the legacy definition."""
+    """Return whether any run uses the legacy definition of time to target."""
     return any(row.target.legacy for row in rows)
 
 
 def is_mixed(rows: Iterable[Row]) -> bool:
-    """Return whether the runs use both definitions."""
+    """Return whether the runs mix legacy and current times to target."""
     return {LEGACY, CAUSAL} <= set(map(definition, rows))
 
 

@@ -96,7 +96,8 @@ def judged(
 ) -> Finding:
     """Check that `measured` is in [low, high]; the verdict is `OPEN` if it is None.
 
-    An `Estimate` fails only if its entire confidence interval is outside the range.
+    An `Estimate` fails only if its entire confidence interval is outside the range;
+    otherwise, if its value is outside, the verdict is `FEW`.
     `why` explains a value outside the range and defaults to `circumstances(line)`.
     """
     if measured is None:
@@ -157,8 +158,8 @@ def slower(baseline: Group, factor: float) -> tuple[float, float]:
     """Return the range of a straggler's step time relative to a normal step.
 
     Only the gradient computation is slowed. The rest of a step either takes the same
-    time or overlaps with the gradient, so the range is ``1 + (s - 1) c`` to s, where c
-    is the fraction of time spent computing without slowdown.
+    time or overlaps with the gradient, so the range is ``1 + (s - 1) c`` to s. Here s
+    is `factor`, and c is the fraction of time that `baseline` spends computing.
     """
     computing = baseline.shares.get("compute", 1.0)
     return 1.0 + (factor - 1.0) * computing, factor

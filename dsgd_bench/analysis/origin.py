@@ -36,7 +36,8 @@ class Origin(msgspec.Struct, frozen=True):
     oversubscribed : bool
         Whether ranks share cores.
     cores, cores_allowed : int, float or None
-        Cores available to all ranks of a node under their quotas, and to rank 0.
+        Number of cores available to all ranks of a node together, within their CPU
+        quotas, and number of cores available to rank 0.
     cpu_quota : int, float or None
         The cgroup CPU quota of rank 0, in cores; None if there is no limit.
     placement : list of Arranged

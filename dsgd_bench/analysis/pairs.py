@@ -51,7 +51,7 @@ NEVER = 1e6
 and its mean with its negative is 0 instead of NaN."""
 
 DIGITS = 9
-"""Decimal places used to compare times; equal simulated times differ by rounding."""
+"""Decimal places kept in log ratios, so that rounding errors do not break ties."""
 
 
 class Time(NamedTuple):
@@ -92,7 +92,7 @@ class Paired:
         algorithm is faster. Censored times count as infinite, so the value and its
         bounds can be 0 or infinity.
     chance : float
-        Two-sided p-value of a single look at all pairs, ignoring the resolution.
+        Two-sided p-value of a single test of all pairs, ignoring the resolution.
     deviation : float
         Standard deviation of the log ratios; 0 for a single pair.
     p_value : float or None
@@ -116,7 +116,7 @@ class Paired:
 
     @property
     def sequential_p(self) -> float:
-        """The p-value that remains valid under repeated looks at the results."""
+        """The p-value that remains valid when tests are repeated as runs are added."""
         return self.chance if self.p_value is None else self.p_value
 
 
@@ -124,8 +124,8 @@ def paired(pairs: Sequence[tuple[Time, Time]]) -> Paired | None:
     """Compare the times of pairs of runs that share their seeds.
 
     A pair is dropped if both times are censored or one is zero. A censored time counts
-    as infinite in the estimate. The interval and the p-values are valid for any true
-    time after the end of the censored run.
+    as infinite in the estimate. The interval and the p-values are valid however much
+    longer the censored run would have taken.
 
     Parameters
     ----------
@@ -148,7 +148,8 @@ def paired(pairs: Sequence[tuple[Time, Time]]) -> Paired | None:
     counted = np.where(late, NEVER, lower)
     least, typical, most = _averages(lower, counted, upper)
     if abs(np.median(typical)) > STEEPEST >= abs(np.median(counted)):
-        # Walsh averages break down at 29 % of misses, the median only at 50 %.
+        # The Hodges-Lehmann estimate becomes infinite once 29 % of the pairs are
+        # censored. Use the plain median, which tolerates up to 50 %.
         typical = counted
     ratio = _ratio(least, typical, most, count)
     # The signed-rank statistic is the number of Walsh averages on the minority side.
@@ -223,7 +224,10 @@ def _exp(value: float) -> float:
 
 
 def _sequential_p(margins: Floats) -> float:
-    """Return the smallest level at which a look so far finds the margins positive."""
+    """Return the sequential p-value of the test for positive margins.
+
+    It is the smallest significance level that any interim test so far would meet.
+    """
     agreeing = int(np.cumprod(margins > 0.0).sum())
     levels = [1.0, 2.0 ** (1 - agreeing) / UNANIMOUS_SHARE]
     for count, share in LOOK_SHARES.items():
@@ -287,8 +291,9 @@ def wanted(one: Paired, comparisons: int = 1) -> int | None:
     Returns
     -------
     int or None
-        The next look of the schedule with enough power. None if there is none up to
-        `MOST` pairs, or if the difference is below the resolution of the times.
+        The number of pairs at the next scheduled test that has enough power. None if
+        no test up to `MOST` pairs has, or if the difference is below the resolution of
+        the times.
     """
     count, first = one.ratio.count, fewest(comparisons)
     shift = abs(log(one.ratio.value)) if one.shift is None else one.shift

@@ -42,7 +42,7 @@ SAMPLES = 2
 """Minimum number of samples per worker: one batch of the proxy workload."""
 
 SMALL_SET, LARGE_SET = 256, 10_000
-"""Size of the proxy training set, and its minimum size if the ranks need more."""
+"""Default size of the proxy training set, and its minimum size once it is enlarged."""
 
 LARGE_SET_TARGET = 0.6
 """Target loss on the large set, which the proxy model cannot fit as closely."""
@@ -51,7 +51,7 @@ STEP_SAMPLES = 8
 """Smallest global batch size at which the proxy workload trains stably."""
 
 CONTROL = "independent"
-"""The control that is added to a user's study that has none."""
+"""The no-communication algorithm, added to a user's study that has no control."""
 
 VALUES: dict[str, tuple[float, ...]] = {
     "latency": (1e-5, 1e-4, 1e-3, 1e-2),
@@ -226,7 +226,8 @@ def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:
 def _stand_in(asked: Conditions, samples: int) -> dict[str, Any]:
     """Return the overrides that adapt the proxy workload to the number of ranks.
 
-    `samples` is given by a map over ranks, whose cells must share one problem.
+    A map that varies the number of ranks passes `samples`, the minimum size of the
+    training set, so that all of its cells train on the same problem.
     """
     if not samples and SAMPLES * asked.ranks < STEP_SAMPLES:
         return {"problem.batch": math.ceil(STEP_SAMPLES / asked.ranks)}
@@ -348,7 +349,10 @@ def variations(asked: Conditions) -> list[Conditions]:
 
 
 def slower(asked: Conditions, other: Conditions) -> float:
-    """Return an upper bound, at least 1, on the slowdown of the variant `other`."""
+    """Return an upper bound on the ratio of run times, `other` to `asked`.
+
+    The result is at least 1.
+    """
     slow = 1.0 if asked.slows else other.slow
     return max(1.0, slow * other.gradient / asked.gradient)
 

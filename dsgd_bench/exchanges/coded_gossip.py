@@ -87,7 +87,8 @@ class Differences(Resource):
 
     def mix(self, x: Array, gamma: float) -> None:
         """Exchange differences, then compute ``x_i <- x_i + gamma (s_i - xh_i)``."""
-        # `turn` counts whole cycles, so each step of the cycle covers all elements
+        # The `stride` codec takes its offset from `turn`. Counting whole cycles lets
+        # every step of the cycle go through all offsets, and so send all elements.
         turn, number = divmod(self._step, len(self._cycle))
         known, difference = self._cycle[number], self._difference
         self._step += 1

@@ -8,10 +8,10 @@ model and subtracts it from the partner's remainders. The partner does not take 
 later recovers the change by comparing its remainders with those it published. Integer
 addition is exact, so the sum of all models is conserved.
 
-The pending change is also known only modulo 2^b. A control word therefore bounds the
-grid steps by which other ranks have moved a model since its pending changes were last
-applied. Before they could overflow b bits, the initiator applies them on the owner's
-behalf: it reads the full model, updates it, and writes it back.
+The pending change is also known only modulo 2^b. A control word therefore holds an
+upper bound on its size, in grid steps. Before the pending change could overflow b bits,
+the initiator applies it on the owner's behalf: it reads the full model, updates it, and
+writes it back.
 """
 
 from typing import Any, Literal, NamedTuple
@@ -132,7 +132,7 @@ class CodedReplicas(Replicas):
         self._show()
 
     def _settle(self) -> None:
-        """Apply the changes that other ranks made to the remainders to the model."""
+        """Update the model with the changes that other ranks made to its remainders."""
         self._take_in_all()
         if self._model is not self._values:
             copy(self._values, self._model)

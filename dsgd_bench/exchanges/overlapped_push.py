@@ -31,16 +31,16 @@ class OverlappedPush(PushSum):
     Messages use one-sided RMA through an `Inbox`. The shares of step k are split off
     immediately, and a helper thread sends them once the messages of step k - tau have
     arrived. The receiver adds a share on arrival, and blocks on it at the end of step
-    k + tau. All messages of a step are thus in flight together. If they were sent
-    immediately, they would contend with messages of other steps on some links while
+    k + tau. All messages of a step are thus in flight together. Without the helper
+    thread's wait, they would contend with messages of other steps on some links while
     other links were idle, and the workers would never resynchronize. With tau = 0, the
     transfer completes within the step, and messages are added in the order of `Push`.
 
     The protocol is deadlock-free:
 
     1. A worker that waits for a message or for a free slot adds every message that
-       arrives, and a worker that computes does so afterwards. Every ring buffer thus
-       eventually has a free slot, and every send that has started completes.
+       arrives, and a computing worker adds them after its gradient. Every ring buffer
+       thus eventually has a free slot, and every send that has started completes.
     2. Among the workers that wait for a message, consider the one with the fewest
        steps. Its source has reached the step of that message or will reach it, and
        sends once the messages of earlier steps have arrived, which they do by
@@ -50,9 +50,10 @@ class OverlappedPush(PushSum):
     3. A worker announces that it leaves, after which no worker waits for it. It keeps
        adding messages until all its sources have left.
 
-    A step calls either `send`, `wait_for` and `collect`, or only `add_then_split`. The
-    latter takes only messages of earlier steps. A ring buffer is then full only if its
-    receiver is in an earlier step than its sender, so the argument for tau = 0 applies.
+    A step calls either the three methods `send`, `wait_for` and `collect`, or
+    `add_then_split` alone, which takes only messages of earlier steps. A ring buffer is
+    then full only if its receiver is in an earlier step than its sender, so the
+    argument for tau = 0 applies.
 
     Parameters
     ----------
@@ -216,7 +217,9 @@ class OverlappedPush(PushSum):
         return True
 
     def _pause(self, tries: int, rest: Callable[[float], None] | None = None) -> int:
-        """Back off after an empty poll, record both as waiting, and return `tries` + 1.
+        """Back off after an empty poll, and return `tries` + 1.
+
+        Both the poll and the pause count as waiting.
 
         Pass the inbox's `rest` if only the arrival of a message can end the wait.
         """

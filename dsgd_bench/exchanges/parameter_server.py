@@ -31,8 +31,8 @@ returns the reply: the shard itself, the message, or another array."""
 
 SENT_AT, VERSION, STALENESS, LAST = range(4)
 """Header fields. SENT_AT is the send time. VERSION is the model version that a worker's
-vector is based on, or a server's new version. Replies also carry the STALENESS of the
-answered message, and in LAST the rank that the server waited for last."""
+vector is based on, or a server's new version. In a reply, STALENESS is the staleness of
+the answered message, and LAST is the last rank that the server waited for."""
 
 LEAVING = -1.0
 """The VERSION value by which a worker announces that it will send no more messages."""
@@ -281,7 +281,7 @@ class Center(Resource):
         self._mark = now
 
     def close(self) -> None:
-        """Notify the servers that this worker leaves; free the channels, collective."""
+        """Notify the servers that this worker leaves and free channels; collective."""
         if self._rank < self.workers:
             self._header[VERSION] = LEAVING
             for server in self._parts:
@@ -301,7 +301,7 @@ class SynchronousCenter(Center):
     Replies are sent one at a time. Concurrent replies would all arrive together, and
     the inbound direction of the servers' links would be idle until then. Sequential
     replies finish no later, and the first worker can send its next gradient meanwhile.
-    A reply never waits for a worker, which posts its receive before it sends.
+    A reply never waits for its worker, because workers post the receive before sending.
     """
 
     def __init__(

@@ -95,7 +95,10 @@ class SlowPorts:
         return self._through(ports, nbytes, start) + self.seconds
 
     def round_trip(self, rank: int, there: int, back: int) -> float:
-        """Return when an RMA operation with `there` bytes out, `back` in, completes."""
+        """Return the completion time of an RMA operation on `rank`.
+
+        The request carries `there` bytes and the reply `back` bytes.
+        """
         own = self._rank
         asked = self.carry(own, rank, there or WORD) + self.seconds
         return (self.carry(rank, own, back, asked) if back else asked) + self.seconds

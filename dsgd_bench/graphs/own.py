@@ -34,7 +34,7 @@ def adopted(name: str, build: Any) -> Callable[..., Graph]:
 
     def graph(size: int, *words: str) -> Graph:
         try:
-            with seeded(0):  # a generator function runs only inside `_of`
+            with seeded(0):  # also covers `_of`, where a generator's body runs
                 made = build(size, *words)
                 return made if isinstance(made, Graph) else _of(made, size)
         except ConfigError:

@@ -22,7 +22,7 @@ _FILE_NAME = re.compile(
     r"|edgelist|parquet|gz|bz2|xz|zip|so(?:\.\d+)*)(?::\w+)?",
     re.IGNORECASE,
 )
-"""Last components of a path that are kept; any other may be a user's directory."""
+"""File names kept at the end of a path; any other name may be a user's directory."""
 
 _URL = re.compile(r"\b[a-zA-Z][\w+.-]{0,30}://\S+")
 _URL_LOGIN = re.compile(r"(?<=://)\S+(?=@)")

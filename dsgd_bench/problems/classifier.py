@@ -26,7 +26,7 @@ from dsgd_bench.problems.layers.network import Builder, Network, Unit
 from dsgd_bench.problems.sampling import drawn, estimated
 
 SMALL = 512
-"""Largest batch size that is allocated in order to measure its memory use."""
+"""Largest batch size whose memory use is measured rather than extrapolated."""
 
 CHUNK = 512
 """Samples evaluated at a time, so that they stay in the cache for all models."""

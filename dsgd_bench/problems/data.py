@@ -31,7 +31,7 @@ NAMES = ("digits", "generated", *catalog.DATA_SETS)
 """Valid values of the ``data`` setting."""
 
 CHUNK = 65_536
-"""Generated samples that are shifted to their class centers at a time."""
+"""Number of generated samples to which the class centers are added in one pass."""
 
 HELD = 6
 """One in `HELD` samples of a LIBSVM file is held out, as for generated data."""
@@ -210,7 +210,7 @@ def digits(dtype: np.dtype[Any]) -> Data:
 def generated(size: Size, *, seed: int, dtype: np.dtype[Any]) -> Data:
     """Generate a Gaussian mixture with one component of equal variance per class.
 
-    An additional fifth of the samples (at least one) is generated and held out. The
+    The held-out set has a fifth as many samples as the training set (at least one). The
     classes are equally likely and overlap, so no model reaches perfect accuracy. For
     any number of features, the inputs have about the same norm as the digits, so the
     same learning rates work.

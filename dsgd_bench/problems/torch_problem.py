@@ -51,13 +51,13 @@ ESTIMATED = 4096
 """Maximum number of training samples used to estimate running statistics."""
 
 SETTLING_PASSES = 100
-"""Training passes that adapt statistics with an unknown update rule to a model."""
+"""Training passes used to re-estimate statistics whose update rule is unknown."""
 
 SETTLING_BATCH = 64
 """Samples in each of those passes."""
 
 PROBE_BATCHES = (2, 32, 96)
-"""Batch sizes tried in turn in training mode, where a module may need a minimum."""
+"""Batch sizes tried in turn, because a module may need a minimum size for training."""
 
 PROBE_STEP = 1e-3
 """Largest change of a parameter between the models with which a module is probed."""

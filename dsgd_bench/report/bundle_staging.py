@@ -94,8 +94,9 @@ class Staging:
     def _job(self, source: TrialFolder) -> dict[str, Any] | None:
         """Return the published job of a trial; None if its file cannot be read.
 
-        Different withheld values of a variable are numbered, so that the report still
-        warns about runs with different machine files.
+        If an environment variable is withheld, its distinct values are replaced by
+        numbered placeholders, so that the report still warns about runs with different
+        machine files.
         """
         try:
             original = json.loads(files.read_bytes(source.job))

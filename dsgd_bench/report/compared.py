@@ -127,7 +127,7 @@ class Compared:
             yield f"Surely slower by more than {100 * self.allowed:g} %: {which}."
 
     def _legacy_warnings(self) -> Iterator[str]:
-        """Yield a warning if any compared run uses the legacy definition."""
+        """Yield a warning if any compared run uses the legacy time to target."""
         groups = [g for change in self.changes for g in (change.before, change.after)]
         if not any(definitions.has_legacy(group.rows) for group in groups):
             return
@@ -179,7 +179,7 @@ class Compared:
 
 
 def _mixed_points(before: Runs, after: Runs) -> set[Point]:
-    """Return the common configurations whose runs use both definitions."""
+    """Return common configurations that mix legacy and current times to target."""
     earlier, later = points(before.rows), points(after.rows)
     return {
         name

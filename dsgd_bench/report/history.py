@@ -149,7 +149,7 @@ def _history(name: str, rows: Sequence[Row]) -> History:
 
 
 def warnings(histories: Iterable[History]) -> list[str]:
-    """Return a warning if any time shown uses the legacy definition."""
+    """Return a warning if any time to target shown uses the legacy definition."""
     shown = (e for each in histories if each.unit == TO_TARGET for e in each.entries)
     if not any(definitions.has_legacy(entry.group.rows) for entry in shown):
         return []

@@ -18,7 +18,7 @@ REMEDY = (
 
 
 def legacy_runs(evidence: Evidence) -> Iterator[str]:
-    """Count the runs of a study that use the legacy definition."""
+    """Count the runs of a study that use the legacy definition of time to target."""
     rows = evidence.rows
     if count := sum(row.target.legacy for row in rows):
         effect = (

@@ -43,8 +43,9 @@ def render(studies: Sequence[Study], command: str, drawings: Sequence[Drawn]) ->
     command : str
         The command that generated the report, shown as the page's last line.
     drawings : sequence of Drawn
-        Figures, embedded as SVG. One whose attribute ``opens`` names a study follows
-        that study's verdicts; all others follow the last study.
+        Figures, embedded as SVG. The first figure whose attribute ``opens`` names a
+        study is placed after that study's verdicts. All other figures are placed after
+        the last study.
     """
     openings: dict[str, Drawn] = {}
     others = []

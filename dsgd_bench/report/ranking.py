@@ -19,7 +19,7 @@ SENTENCES = {
 """Description of a worker's activity for each time category."""
 
 BUSY = 0.9
-"""Compute fraction from which `why` reports computing rather than an overhead."""
+"""Minimum share of compute time at which `why` names computing, not an overhead."""
 
 CLEARLY = 1.1
 """Speedup needed to report a different winner under conditions simulated only once."""

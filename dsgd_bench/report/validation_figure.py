@@ -20,7 +20,7 @@ CAPTION = (
     " gradients that are at most so stale."
 )
 BANDS = (5.0, 15.0)
-"""Accuracy goals in percent, for half of the configurations and for all of them."""
+"""Goals for the median and the largest error of the simulator, in percent."""
 BROAD: dict[str, Any] = {"linewidth": 5.0, "alpha": 0.35}
 """Wide, translucent line style of measured CDFs; simulated ones are drawn on top."""
 

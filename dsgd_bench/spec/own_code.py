@@ -9,7 +9,8 @@ A module in a package is imported normally, because it may need the rest of its 
 and its source is compared with the copy in the trial. The hash also covers the user's
 modules that the plug-in imports.
 
-Code is loaded only after `pin` or `trust`, which are never called to read results.
+Code is loaded only after `pin`, `trust` or `recognize` has allowed it. Reading results
+never calls these functions.
 """
 
 import hashlib
@@ -45,7 +46,7 @@ def is_reference(text: str) -> bool:
     """Return whether a string is a plug-in reference such as ``mine.py:my_sgd``.
 
     The location must contain a dot; otherwise the string would look like a graph name
-    with an argument. Entry points of installed packages may still use such locations.
+    with an argument. Entry points of installed packages may omit the dot.
     """
     found = REFERENCE.fullmatch(text)
     return found is not None and "." in found["place"]
@@ -142,7 +143,7 @@ def used(values: Iterable[Any]) -> dict[str, Source]:
 
 
 def trust(sources: Mapping[str, Source]) -> None:
-    """Allow the plug-ins of a trial that the user requested to be run."""
+    """Allow a trial's plug-ins to run; call only if the user asked to run the trial."""
     _known.update(sources)
 
 
@@ -181,7 +182,8 @@ def _current_source(place: str, folder: Path | None) -> Source:
 def _check_imports(source: Source) -> None:
     """Reject imported modules that differ from those the study was read with.
 
-    A module that is missing here fails only if the plug-in does import it.
+    A module that is missing on this host is accepted; the plug-in fails later if it
+    imports that module.
     """
     from dsgd_bench.spec.module_imports import extra_folder, find_module, module_hash
 

@@ -230,10 +230,10 @@ class MeasureSpec(
 ):
     """Target loss or accuracy, and evaluation settings.
 
-    The loss curve has at most `copies` intervals. The loss on a larger training set is
-    estimated from `sample` samples; with 0 it is exact. `final_average` affects the
-    time to target: "charged" includes the time to form the average model if no rank
-    holds it, and "free" excludes that time, as most papers do.
+    The loss curve has at most `copies` intervals. If the training set has more than
+    `sample` samples, the loss is estimated from that many; with 0 it is always exact.
+    `final_average` affects the time to target: "charged" includes the time to form the
+    average model if no rank holds it, and "free" excludes it, as most papers do.
     """
 
     target_loss: AnyNumber | None = None

@@ -1,6 +1,6 @@
 """Cleanup of stale MPICH shared-memory segments on the nodes of a requeued job.
 
-Under Slurm's PMI2, a step of a requeued job has the same name as in the previous run.
+Under Slurm's PMI2, a job step has the same name before and after the job is requeued.
 MPICH derives its segment names from that name, so new ranks attach to segments left by
 killed ranks, and fail or hang in ``MPI_Init`` (MPICH 5.0.2, Slurm 22.05).
 """

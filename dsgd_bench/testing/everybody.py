@@ -90,7 +90,8 @@ def final_model(case: Case) -> None:
     if "lossy" in case.algorithm.traits or not case.algorithm.traits:
         _check_lossy_final_model(case, walks, moved)
         return
-    # messages may be in flight, so accept from one step to three times the distance
+    # messages may be in flight, so accept any distance between one step and three times
+    # the expected distance
     wrong = (moved < 0.09) | (moved > 0.3 * steps)
     if wrong.any():
         came = f"{moved[wrong][0]:.6g}"
@@ -157,10 +158,13 @@ def sequential_adam(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
 def takes(algorithm: Algorithm, spec: OptimizerSpec) -> bool:
     """Return whether one worker of an algorithm should match the optimizer `spec`.
 
-    It does not if the algorithm also updates the model with raw gradients or its own
-    momentum, or if these terms are missing from the model at which a gradient is
-    computed while the server's reply is pending. A free-running algorithm applies
-    weight decay and schedules only when its helper thread applies a gradient.
+    The exceptions are:
+
+    - Adam and clipping, if the algorithm applies raw gradients or its own momentum.
+    - Momentum, if the algorithm has its own, or computes a gradient while the server's
+      reply is pending, at a model that lacks the momentum term.
+    - Momentum, weight decay and clipping, if the algorithm has the trait ``plain``, or
+      is free-running and so leaves the update to its helper thread.
     """
     apart = algorithm.traits & {"own-momentum", "sgd"}
     if apart and (spec.kind != "sgd" or spec.clip):

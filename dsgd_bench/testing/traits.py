@@ -36,7 +36,7 @@ from dsgd_bench.testing.ranks import VirtualRanks
 MOMENTUM = OptimizerSpec(lr=0.2, momentum=0.9)
 
 ADAMW = OptimizerSpec("adamw", lr=0.02, epsilon=0.01)
-"""A smaller epsilon would amplify rounding errors in zero gradients into full steps."""
+"""With a smaller epsilon, the rounding error of a zero gradient causes a full step."""
 
 CLIPPED = OptimizerSpec(lr=0.2, clip=0.1)
 

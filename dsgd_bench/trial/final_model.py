@@ -19,8 +19,9 @@ class FinalModel:
     x : array of shape (dim,)
         The array that the algorithm is about to be given.
     algorithm : Algorithm
-        If it is asynchronous or has servers, updates may arrive while its generator is
-        being closed. Such writes to `x` are more recent than the last model yielded.
+        The plug-in. If it is asynchronous or has servers, updates may still be written
+        to `x` while its generator is being closed. In that case `x` is the final model,
+        because it is more recent than the last model yielded.
     """
 
     def __init__(self, x: Array, algorithm: Algorithm) -> None:

@@ -16,8 +16,8 @@ from dsgd_bench.spec.network import Operation
 Kind: TypeAlias = Operation | Literal["exchange"]
 
 NO_RANK = -1
-"""Sentinel that disables the fast path for local words. Without hardware progress, even
-an operation on its own words must let a rank serve pending requests."""
+"""Sentinel that disables the fast path for local words. Without hardware progress, a
+rank must serve pending requests even when it only accesses its own words."""
 
 UNPRICED = -1.0
 """Sentinel completion time of an operation that is stalled on a busy target."""
