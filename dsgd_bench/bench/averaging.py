@@ -33,6 +33,10 @@ TRIES = 7
 BARRIERS = 200
 """Number of barriers timed to estimate the latency."""
 
+DESCRIPTION = """\
+Measure the framework's overhead for pairwise model averaging between two
+ranks, compared with raw MPI calls."""
+
 
 @dataclass(frozen=True)
 class AverageOptions(Options):
@@ -51,7 +55,13 @@ class AverageOptions(Options):
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser("average", iterations=cls.iterations, warm_up=cls.warm_up)
+        parser = Parser(
+            "average",
+            DESCRIPTION,
+            example="-m 1M:16M",
+            iterations=cls.iterations,
+            warm_up=cls.warm_up,
+        )
         parser.add_sizes(cls.sizes)
         return cls(**vars(parser.parse_args(words)), words=tuple(words))
 

@@ -33,6 +33,11 @@ SHARE = 0.01
 ZEROS = 0.9
 """Fraction of zeros in the sparse test vector, as in a mean of sparsified vectors."""
 
+DESCRIPTION = """\
+Measure the encoding and decoding throughput of each compression codec,
+compared with a memory copy. With several ranks, time the compressed
+all-reduce instead."""
+
 
 @dataclass(frozen=True)
 class CodecOptions(Options):
@@ -57,10 +62,21 @@ class CodecOptions(Options):
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser("codecs", iterations=cls.iterations, warm_up=cls.warm_up)
+        parser = Parser(
+            "codecs",
+            DESCRIPTION,
+            example="-m 4M",
+            iterations=cls.iterations,
+            warm_up=cls.warm_up,
+        )
         parser.add_sizes(cls.sizes)
-        parser.add_ranks(cls.ranks, "ranks; with several, time means over all of them")
-        parser.add_argument("--machine", type=Path, help="machine file, see jobs/")
+        parser.add_ranks(cls.ranks, "number of ranks; 2 or more time the all-reduce")
+        parser.add_argument(
+            "--machine",
+            type=Path,
+            help="machine file that defines how ranks are launched (default: this "
+            "host)",
+        )
         return cls(**vars(parser.parse_args(words)), words=tuple(words))
 
 

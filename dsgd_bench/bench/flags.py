@@ -55,15 +55,33 @@ class Parser(argparse.ArgumentParser):
     ----------
     name : str
         Name of the benchmark.
+    description : str
+        Description for the help, which is not rewrapped.
+    example : str
+        Options of the example command in the help.
     iterations, warm_up : int
         Defaults of ``-i`` and ``-x``.
     """
 
-    def __init__(self, name: str, *, iterations: int, warm_up: int) -> None:
-        super().__init__(prog=f"dsgd-bench bench {name}")
+    def __init__(
+        self,
+        name: str,
+        description: str,
+        *,
+        example: str,
+        iterations: int,
+        warm_up: int,
+    ) -> None:
+        command = f"dsgd-bench bench {name}"
+        super().__init__(
+            prog=command,
+            description=description,
+            epilog=f"example:\n  {command} {example}",
+            formatter_class=argparse.RawDescriptionHelpFormatter,
+        )
         add_samples(self, iterations=iterations, warm_up=warm_up)
 
-    def add_ranks(self, default: int, what: str = "ranks") -> None:
+    def add_ranks(self, default: int, what: str = "number of ranks") -> None:
         """Add ``-n``, the number of ranks."""
         self.add_argument(
             "-n",
@@ -81,7 +99,10 @@ class Parser(argparse.ArgumentParser):
     def add_json(self) -> None:
         """Add ``--json``, which writes all samples rather than only the medians."""
         self.add_argument(
-            "--json", type=Path, metavar="FILE", help="write all numbers there too"
+            "--json",
+            type=Path,
+            metavar="FILE",
+            help="also write all samples to FILE as JSON (default: no file)",
         )
 
 
@@ -96,7 +117,7 @@ def add_samples(
         type=samples,
         metavar="N",
         default=iterations,
-        help=f"samples that count (default: {iterations})",
+        help=f"number of timed iterations (default: {iterations})",
     )
     add(
         "-x",
@@ -104,7 +125,7 @@ def add_samples(
         type=warm_ups,
         metavar="N",
         default=warm_up,
-        help=f"samples that come before them (default: {warm_up})",
+        help=f"number of warm-up iterations (default: {warm_up})",
     )
     add(
         "-z",
@@ -112,20 +133,20 @@ def add_samples(
         type=percentiles,
         metavar="P,...",
         default=(),
-        help="also print these percentiles, such as 99,90",
+        help="also print these percentiles, such as 99,90 (default: none)",
     )
     add(
         "-f",
         dest="full",
         action="store_true",
-        help="also print minimum, maximum and number of samples",
+        help="also print the minimum, maximum and number of samples",
     )
 
 
 def add_sizes(
     parser: argparse.ArgumentParser,
     default: tuple[int, ...],
-    what: str = "of the models",
+    what: str = "model size",
 ) -> None:
     """Add ``-m``, the message or model sizes in bytes."""
     parser.add_argument(
@@ -135,8 +156,16 @@ def add_sizes(
         type=sizes,
         metavar="[MIN:]MAX",
         default=default,
-        help=f"bytes {what}, with K, M or G; from MIN, doubling, to MAX",
+        help=f"{what} in bytes; K, M and G are powers of 1024, and MIN:MAX doubles "
+        f"the size from MIN to MAX (default: {_format_sizes(default)})",
     )
+
+
+def _format_sizes(values: tuple[int, ...]) -> str:
+    """Format sizes as MIN:MAX if they are a doubling series, or else as a list."""
+    if len(values) > 2 and values == tuple(values[0] << i for i in range(len(values))):
+        return f"{short(values[0])}:{short(values[-1])}"
+    return ", ".join(map(short, values))
 
 
 def whole(text: str, least: int, most: int) -> int:

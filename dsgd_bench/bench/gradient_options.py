@@ -10,6 +10,10 @@ from dsgd_bench.arrays.blas import PRECISIONS
 from dsgd_bench.bench.cases import CASES, SAMPLES
 from dsgd_bench.bench.flags import Options, Parser, count
 
+DESCRIPTION = """\
+Time the gradients of the built-in neural networks, compared with the roofline
+and with PyTorch."""
+
 
 @dataclass(frozen=True)
 class ProblemOptions(Options):
@@ -51,16 +55,54 @@ class ProblemOptions(Options):
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser("problems", iterations=cls.iterations, warm_up=cls.warm_up)
+        parser = Parser(
+            "problems",
+            DESCRIPTION,
+            example="--problem resnet20 --batch 32,128 --threads 4",
+            iterations=cls.iterations,
+            warm_up=cls.warm_up,
+        )
+        cls._add_workload(parser)
         add = parser.add_argument
-        add("--device", choices=("cpu", "cuda"), default=cls.device)
+        add(
+            "--threads",
+            type=count,
+            metavar="N",
+            default=cls.threads,
+            help="number of BLAS and PyTorch threads (default: %(default)s)",
+        )
+        add(
+            "--no-torch",
+            dest="torch",
+            action="store_false",
+            help="skip the comparison with PyTorch",
+        )
+        add(
+            "--no-compile",
+            dest="compiled",
+            action="store_false",
+            help="skip the comparison with torch.compile",
+        )
+        parser.add_json()
+        return cls(**vars(parser.parse_args(words)), words=tuple(words))
+
+    @classmethod
+    def _add_workload(cls, parser: Parser) -> None:
+        """Add the options that select the device, networks and number formats."""
+        add = parser.add_argument
+        add(
+            "--device",
+            choices=("cpu", "cuda"),
+            default=cls.device,
+            help="device to compute on (default: %(default)s)",
+        )
         add(
             "--problem",
             dest="names",
             type=networks,
             metavar="NAME,...",
             default=cls.names,
-            help=f"some of {', '.join(CASES)} (default: all)",
+            help=f"networks to time: {', '.join(CASES)} (default: all)",
         )
         add(
             "--batch",
@@ -68,20 +110,20 @@ class ProblemOptions(Options):
             type=counts,
             metavar="N,...",
             default=(),
-            help="samples of a gradient (default: one size for each network)",
+            help="batch sizes in samples (default: one size per network)",
         )
-        add("--dtype", choices=("float32", "float64"), default=cls.dtype)
+        add(
+            "--dtype",
+            choices=("float32", "float64"),
+            default=cls.dtype,
+            help="element type (default: %(default)s)",
+        )
         add(
             "--precision",
             choices=PRECISIONS,
             default=cls.precision,
-            help="how a GPU multiplies float32",
+            help="precision of float32 matrix products on a GPU (default: %(default)s)",
         )
-        add("--threads", type=count, metavar="N", default=cls.threads)
-        add("--no-torch", dest="torch", action="store_false")
-        add("--no-compile", dest="compiled", action="store_false")
-        parser.add_json()
-        return cls(**vars(parser.parse_args(words)), words=tuple(words))
 
 
 def networks(text: str) -> tuple[str, ...]:

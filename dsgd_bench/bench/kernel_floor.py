@@ -45,6 +45,10 @@ SAMPLE_SECONDS = 2e-3
 SIDES = {"cpu": 1024, "cuda": 4096}
 """Order of the matrices in the square product."""
 
+DESCRIPTION = """\
+Time the array operations that the algorithms and problems use, compared with
+the roofline: the measured memory bandwidth and flop rate of the device."""
+
 
 @dataclass(frozen=True)
 class KernelOptions(Options):
@@ -76,17 +80,33 @@ class KernelOptions(Options):
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser("kernels", iterations=cls.iterations, warm_up=cls.warm_up)
+        parser = Parser(
+            "kernels",
+            DESCRIPTION,
+            example="-m 4M --dtype float64",
+            iterations=cls.iterations,
+            warm_up=cls.warm_up,
+        )
         add = parser.add_argument
         parser.add_sizes(cls.sizes)
-        add("--device", choices=("cpu", "cuda"), default=cls.device)
+        add(
+            "--device",
+            choices=("cpu", "cuda"),
+            default=cls.device,
+            help="device to compute on (default: %(default)s)",
+        )
         add(
             "--precision",
             choices=("float32", "tf32", "bfloat16"),
             default=cls.precision,
-            help="of products on a GPU",
+            help="precision of float32 matrix products on a GPU (default: %(default)s)",
         )
-        add("--dtype", choices=("float32", "float64"), default=cls.dtype)
+        add(
+            "--dtype",
+            choices=("float32", "float64"),
+            default=cls.dtype,
+            help="element type (default: %(default)s)",
+        )
         parser.add_json()
         return cls(**vars(parser.parse_args(words)), words=tuple(words))
 

@@ -46,6 +46,9 @@ DIMENSION = 1024
 CLOSINGS = 100
 """Number of `close_step` calls per timing sample, and the number of samples."""
 
+DESCRIPTION = """\
+Measure the overhead of tracing per step, and the accuracy of the step timers."""
+
 
 @dataclass(frozen=True)
 class RecordingOptions(Options):
@@ -73,12 +76,33 @@ class RecordingOptions(Options):
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser("recording", iterations=cls.iterations, warm_up=cls.warm_up)
+        parser = Parser(
+            "recording",
+            DESCRIPTION,
+            example="--steps 500 --seconds 2ms",
+            iterations=cls.iterations,
+            warm_up=cls.warm_up,
+        )
         add = parser.add_argument
         parser.add_ranks(cls.ranks)
-        add("--steps", type=count, default=cls.steps, help="steps of a run")
-        add("--seconds", type=seconds, default=cls.seconds, help="of a step")
-        add("--folder", type=Path, default=None, help="where to write the shards")
+        add(
+            "--steps",
+            type=count,
+            default=cls.steps,
+            help="number of steps per rank in each run (default: %(default)s)",
+        )
+        add(
+            "--seconds",
+            type=seconds,
+            default=cls.seconds,
+            help="emulated compute time per step in seconds (default: %(default)s)",
+        )
+        add(
+            "--folder",
+            type=Path,
+            default=None,
+            help="folder for the per-rank trace files (default: a temporary folder)",
+        )
         return cls(**vars(parser.parse_args(words)), words=tuple(words))
 
 

@@ -57,6 +57,10 @@ DIGITS = ProblemSpec("softmax", batch=4, settings={"data": "digits"})
 TIMING = ProblemSpec("message", batch=1, settings={"dimension": 1, "samples": 2**20})
 """Problem for timing-only runs: one number represents the model in transfers."""
 
+DESCRIPTION = """\
+Measure the simulator's throughput in steps and events per second, and its
+memory use."""
+
 
 @dataclass(frozen=True)
 class SimulatorOptions(Options):
@@ -90,19 +94,54 @@ class SimulatorOptions(Options):
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser("simulator", iterations=cls.iterations, warm_up=cls.warm_up)
+        parser = Parser(
+            "simulator",
+            DESCRIPTION,
+            example="-n 64,1024 --steps 50",
+            iterations=cls.iterations,
+            warm_up=cls.warm_up,
+        )
+        cls._add_workload(parser)
+        return cls(**vars(parser.parse_args(words)), words=tuple(words))
+
+    @classmethod
+    def _add_workload(cls, parser: Parser) -> None:
+        """Add the options that describe the simulated runs."""
         add = parser.add_argument
-        add("-n", dest="workers", type=_counts, metavar="N,...", default=cls.workers)
-        add("--algorithm", choices=_WITHOUT_SERVERS, default=cls.algorithm)
-        add("--dimension", type=count, default=cls.dimension, help="elements of models")
-        add("--steps", type=count, default=cls.steps, help="steps per worker")
+        add(
+            "-n",
+            dest="workers",
+            type=_counts,
+            metavar="N,...",
+            default=cls.workers,
+            help="numbers of simulated ranks (default: "
+            f"{','.join(map(str, cls.workers))})",
+        )
+        add(
+            "--algorithm",
+            choices=_WITHOUT_SERVERS,
+            default=cls.algorithm,
+            help="algorithm to simulate (default: %(default)s)",
+        )
+        add(
+            "--dimension",
+            type=count,
+            default=cls.dimension,
+            help="model size in float32 elements (default: %(default)s)",
+        )
+        add(
+            "--steps",
+            type=count,
+            default=cls.steps,
+            help="number of steps per worker (default: %(default)s)",
+        )
         add(
             "--digits",
             type=ranks,
             default=cls.digits,
-            help="ranks of softmax on digits",
+            help="number of ranks in an additional run of softmax regression on the "
+            "digits data set (default: %(default)s)",
         )
-        return cls(**vars(parser.parse_args(words)), words=tuple(words))
 
 
 _WITHOUT_SERVERS = [name for name, a in ALGORITHMS.items() if not a.servers({}, 2)]

@@ -29,6 +29,10 @@ PHASES = ("imports", "MPI_Init", "preflight", "trial", "merging", "ending")
 RMA progress; warm-up, step and evaluation; merging the shards into one trace; and
 shutdown until the launcher exits."""
 
+DESCRIPTION = """\
+Measure the launch and shutdown time of a trial, phase by phase, using trials
+of a single step."""
+
 
 @dataclass(frozen=True)
 class StartupOptions(Options):
@@ -51,14 +55,20 @@ class StartupOptions(Options):
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser("startup", iterations=cls.iterations, warm_up=cls.warm_up)
+        parser = Parser(
+            "startup",
+            DESCRIPTION,
+            example="-n 2,4 -i 3",
+            iterations=cls.iterations,
+            warm_up=cls.warm_up,
+        )
         parser.add_argument(
             "-n",
             dest="sizes",
             type=_sizes,
             metavar="N,...",
             default=cls.sizes,
-            help=f"ranks (default: {','.join(map(str, cls.sizes))})",
+            help=f"numbers of ranks (default: {','.join(map(str, cls.sizes))})",
         )
         return cls(**vars(parser.parse_args(words)), words=tuple(words))
 

@@ -38,6 +38,10 @@ BATCH = 32
 SOFTMAX = ProblemSpec("softmax", batch=BATCH)
 LR = 0.1
 
+DESCRIPTION = """\
+Measure the framework's overhead per training step on two ranks, compared with
+a training loop that calls MPI directly."""
+
 
 @dataclass(frozen=True)
 class StepOptions(Options):
@@ -46,7 +50,13 @@ class StepOptions(Options):
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser("steps", iterations=cls.iterations, warm_up=cls.warm_up)
+        parser = Parser(
+            "steps",
+            DESCRIPTION,
+            example="-i 20 -z 90,99",
+            iterations=cls.iterations,
+            warm_up=cls.warm_up,
+        )
         return cls(**vars(parser.parse_args(words)), words=tuple(words))
 
 

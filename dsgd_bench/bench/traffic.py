@@ -25,6 +25,10 @@ considered to be serialized."""
 Times = Mapping[str, Sequence[float]]
 """Times in seconds, by traffic pattern."""
 
+DESCRIPTION = """\
+Time the algorithms' traffic patterns with raw MPI calls, compared with the
+serialization time on the links."""
+
 
 @dataclass(frozen=True)
 class LinkOptions(Options):
@@ -49,11 +53,20 @@ class LinkOptions(Options):
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser("links", iterations=cls.iterations, warm_up=cls.warm_up)
+        parser = Parser(
+            "links",
+            DESCRIPTION,
+            example="-n 4 --machine cluster.toml",
+            iterations=cls.iterations,
+            warm_up=cls.warm_up,
+        )
         parser.add_sizes(cls.sizes)
         parser.add_ranks(cls.ranks)
         parser.add_argument(
-            "--machine", type=Path, help="machine file, see jobs/; its [links] count"
+            "--machine",
+            type=Path,
+            help="machine file that defines how ranks are launched and, in [links], "
+            "the link bandwidths (default: this host)",
         )
         return cls(**vars(parser.parse_args(words)), words=tuple(words))
 

@@ -33,6 +33,10 @@ if TYPE_CHECKING:
 HOST = "host"
 WAYS = ("staged", "gpu-aware", "ipc")
 
+DESCRIPTION = """\
+Time GPU-to-GPU model transfers by staging through host memory, by GPU-aware
+MPI and by CUDA IPC."""
+
 
 @dataclass(frozen=True)
 class TransportOptions(Options):
@@ -57,13 +61,20 @@ class TransportOptions(Options):
     @classmethod
     def from_argv(cls, words: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
-        parser = Parser("transports", iterations=cls.iterations, warm_up=cls.warm_up)
+        parser = Parser(
+            "transports",
+            DESCRIPTION,
+            example="-m 1M:16M --json transports.json",
+            iterations=cls.iterations,
+            warm_up=cls.warm_up,
+        )
         parser.add_sizes(cls.sizes)
         parser.add_argument(
             "--device",
             choices=("cuda", "cpu"),
             default=cls.device,
-            help="where models lie; cpu shows the host's times alone",
+            help="device that holds the models; cpu times host memory only "
+            "(default: %(default)s)",
         )
         parser.add_json()
         return cls(**vars(parser.parse_args(words)), words=tuple(words))

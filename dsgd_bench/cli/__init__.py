@@ -8,7 +8,13 @@ from collections.abc import Callable, Sequence
 from typing import NoReturn
 
 from dsgd_bench import __version__
-from dsgd_bench.cli.verb_parts import FAILED, INTERRUPTED, REFUSED, Verbs
+from dsgd_bench.cli.verb_parts import (
+    FAILED,
+    INTERRUPTED,
+    REFUSED,
+    Verbs,
+    format_section,
+)
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -45,8 +51,56 @@ VERBS = Offers[Callable[[Verbs], None]](
         "bench-rank": "bench_rank.add",
     },
 )
-"""Registry of the functions that add each subcommand, in the order of ``--help``. The
-last four subcommands are internal: the suite launches them on MPI ranks."""
+"""Registry of the functions that add each subcommand. The last four subcommands are
+internal: the suite launches them on MPI ranks."""
+
+GROUPS = {
+    "run studies": {
+        "plan": "estimate the memory use, traffic and duration of a study",
+        "run": "run a study on MPI and print the report",
+        "submit": "submit a study to Slurm or a local queue",
+        "status": "show the progress of a study and its jobs",
+    },
+    "simulate and predict": {
+        "simulate": "run a study in the discrete-event simulator",
+        "recommend": "predict the fastest algorithm for a machine and workload",
+        "replay": "attribute a run's time to stragglers and the network",
+        "probe": "measure a machine profile for the simulator",
+    },
+    "analyze results": {
+        "report": "write tables, figures and an HTML page from results",
+        "timeline": "export a run for Perfetto or Chrome's trace viewer",
+        "compare": "find regressions between two sets of results",
+        "history": "show archived timings by commit",
+    },
+    "store and share results": {
+        "archive": "store timings in an SQLite database",
+        "bundle": "pack results, report and checksums into one file",
+        "verify": "check a bundle",
+    },
+    "set up studies and plug-ins": {
+        "list": "list algorithms, problems, studies and other components",
+        "new": "write an algorithm, problem, study or machine template",
+        "data": "download and verify public data sets",
+        "check": "run the contract tests on an algorithm",
+    },
+    "diagnose the installation": {
+        "doctor": "check the MPI library, launcher, cores and HDF5",
+        "bench": "run microbenchmarks of the suite itself",
+    },
+}
+"""Sections of ``--help``: title -> command -> summary. Omits the internal commands."""
+
+DESCRIPTION = """\
+Benchmark distributed SGD algorithms on MPI or in simulation: find out which
+one reaches a target loss first on your cluster, and why."""
+
+EPILOG = """\
+examples:
+  dsgd-bench doctor
+  dsgd-bench run smoke
+
+Each command has its own help, such as: dsgd-bench run --help"""
 
 UNPRINTED = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF)
 """Error numbers that indicate a full or unusable standard output."""
@@ -111,13 +165,17 @@ class _Parser(argparse.ArgumentParser):
 
 def parser(asked: str = "") -> argparse.ArgumentParser:
     """Return the parser for the subcommand `asked`, or for all if it is unknown."""
+    sections = [format_section(title, group) for title, group in GROUPS.items()]
     top: argparse.ArgumentParser = _Parser(
         prog="dsgd-bench",
-        description="Which distributed SGD algorithm reaches the target first on this "
-        "cluster, and why?",
+        description="\n\n".join([DESCRIPTION, *sections]),
+        epilog=EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     top.add_argument("--version", action="version", version=__version__)
-    verbs = top.add_subparsers(required=True, metavar="VERB")
+    verbs = top.add_subparsers(
+        required=True, metavar="VERB", help="one of the commands listed above"
+    )
     for verb in [asked] if asked in VERBS else VERBS:
         VERBS[verb](verbs)
     return top

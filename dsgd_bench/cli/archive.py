@@ -3,24 +3,31 @@
 import argparse
 from pathlib import Path
 
-from dsgd_bench.cli.verb_parts import Verbs
+from dsgd_bench.cli.verb_parts import Verbs, add_command
 from dsgd_bench.io import printing
+
+DESCRIPTION = """\
+Store the timings of finished trials in an SQLite database, which compare and
+history can read."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
-        "archive", help="keep the times of finished trials in a file, for compare"
+    verb = add_command(
+        verbs,
+        "archive",
+        DESCRIPTION,
+        "dsgd-bench archive results/smoke --to archive.db",
     )
     verb.add_argument(
-        "results", type=Path, nargs="+", help="folders, such as results/smoke"
+        "results", type=Path, nargs="+", help="results folders, such as results/smoke"
     )
     verb.add_argument(
         "--to",
         type=Path,
         metavar="FILE",
         default=Path("archive.db"),
-        help="the SQLite database; made if there is none (default: archive.db)",
+        help="SQLite database, created if it does not exist (default: archive.db)",
     )
     verb.add_argument(
         "--include-names",

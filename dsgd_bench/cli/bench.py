@@ -2,34 +2,50 @@
 
 import argparse
 
-from dsgd_bench.cli.verb_parts import Verbs, check_target
+from dsgd_bench.cli.verb_parts import Verbs, add_command, check_target, format_section
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
+
+DESCRIPTION = """\
+Run a microbenchmark of the suite itself, in the style of the OSU
+micro-benchmarks. MPI ranks are launched as needed."""
+
+SUMMARIES = {
+    "average": "overhead of pairwise averaging over raw MPI calls",
+    "codecs": "throughput of the compression codecs",
+    "exchange": "intra-node exchanges through shared memory and MPI",
+    "kernels": "array operations compared with the roofline",
+    "links": "traffic patterns compared with the link bandwidth",
+    "problems": "gradient times compared with the roofline and PyTorch",
+    "recording": "overhead of tracing, and accuracy of the step timers",
+    "simulator": "throughput and memory use of the simulator",
+    "startup": "launch and shutdown time of a trial",
+    "steps": "overhead per step over a raw-MPI training loop",
+    "transports": "GPU-to-GPU transfer times",
+}
+"""One-line summary of each benchmark, listed here so that help need not import them."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
+    verb = add_command(
+        verbs,
         "bench",
-        help="time the suite itself, as OSU times MPI; bench NAME -h prints more",
+        f"{DESCRIPTION}\n\n{format_section('benchmarks', SUMMARIES)}",
+        "dsgd-bench bench steps",
+        "dsgd-bench bench exchange -n 4 -m 4M",
     )
     verb.add_argument(
         "name",
-        choices=(
-            "average",
-            "codecs",
-            "exchange",
-            "kernels",
-            "links",
-            "problems",
-            "recording",
-            "simulator",
-            "startup",
-            "steps",
-            "transports",
-        ),
+        choices=tuple(SUMMARIES),
+        help="benchmark to run",
     )
-    verb.add_argument("words", nargs=argparse.REMAINDER, metavar="...")
+    verb.add_argument(
+        "words",
+        nargs=argparse.REMAINDER,
+        metavar="...",
+        help="options of the benchmark; see dsgd-bench bench NAME --help",
+    )
     verb.set_defaults(verb=bench)
 
 

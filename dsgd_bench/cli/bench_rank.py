@@ -2,15 +2,22 @@
 
 import argparse
 
-from dsgd_bench.cli.verb_parts import Verbs
+from dsgd_bench.cli.verb_parts import Verbs, add_command
 from dsgd_bench.errors import DsgdError
+
+DESCRIPTION = """\
+Internal: run one rank of a microbenchmark. The bench command launches it."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser("bench-rank", help="be one rank for bench")
-    verb.add_argument("name")
-    verb.add_argument("words", nargs=argparse.REMAINDER)
+    verb = add_command(
+        verbs, "bench-rank", DESCRIPTION, "mpiexec -n 2 dsgd-bench bench-rank steps"
+    )
+    verb.add_argument("name", help="benchmark to run")
+    verb.add_argument(
+        "words", nargs=argparse.REMAINDER, help="options of the benchmark"
+    )
     verb.set_defaults(verb=bench_rank)
 
 

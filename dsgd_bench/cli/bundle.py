@@ -8,48 +8,59 @@ from contextlib import suppress
 from math import inf
 from pathlib import Path, PurePosixPath
 
-from dsgd_bench.cli.verb_parts import INVALID, Verbs, check_target
+from dsgd_bench.cli.verb_parts import INVALID, Verbs, add_command, check_target
 from dsgd_bench.io import printing
+
+DESCRIPTION = """\
+Pack results, their report, a description and checksums into one .tar.gz file
+for sharing. Recipients can check it with verify."""
+
+VERIFY_DESCRIPTION = """\
+Check the checksums, runs and report of a bundle."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the ``bundle`` subcommand to the parser."""
-    verb = verbs.add_parser(
+    verb = add_command(
+        verbs,
         "bundle",
-        help="results, report, description and checksums in one file, for others",
+        DESCRIPTION,
+        "dsgd-bench bundle results/smoke --out smoke.tar.gz",
     )
-    verb.add_argument("results", type=Path, nargs="+", help="results folders")
+    verb.add_argument(
+        "results", type=Path, nargs="+", help="results folders, such as results/smoke"
+    )
     verb.add_argument(
         "--out",
         type=Path,
         metavar="FILE",
-        help="where it is written (default: the name of the first folder, .tar.gz)",
+        help="output file (default: the name of the first folder, plus .tar.gz)",
     )
     verb.add_argument(
         "--include-names",
         action="store_true",
-        help="publish paths and the names of users, accounts, partitions and modules",
+        help="include paths and the names of users, accounts, partitions and modules",
     )
     verb.add_argument(
         "--include-errors",
         action="store_true",
-        help="publish the error messages of failed trials, which may quote secrets",
+        help="include the error messages of failed trials, which may contain secrets",
     )
     verb.set_defaults(verb=bundle)
 
 
 def add_verify(verbs: Verbs) -> None:
     """Add the ``verify`` subcommand to the parser."""
-    verb = verbs.add_parser(
-        "verify", help="check a bundle: checksums, runs, and its report"
+    verb = add_command(
+        verbs, "verify", VERIFY_DESCRIPTION, "dsgd-bench verify smoke.tar.gz"
     )
-    verb.add_argument("bundle", type=Path, help="what dsgd-bench bundle has written")
+    verb.add_argument("bundle", type=Path, help="file written by dsgd-bench bundle")
     verb.add_argument(
         "--max-size",
         type=_megabytes,
         metavar="MB",
-        help="limit of its unpacked size in megabytes (default: 100 times the size of "
-        "the file, at least 64 and at most 16000)",
+        help="maximum unpacked size in megabytes (default: 100 times the file "
+        "size, at least 64 and at most 16000)",
     )
     verb.set_defaults(verb=verify)
 

@@ -4,35 +4,52 @@ import argparse
 import shlex
 
 from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import FAILED, Verbs, add_machine
+from dsgd_bench.cli.verb_parts import FAILED, Verbs, add_command, add_machine
 from dsgd_bench.io import printing
+
+DESCRIPTION = """\
+Run the contract tests on built-in or plug-in algorithms, first in the
+simulator and then on MPI. The contracts test the properties that an algorithm
+declares, such as preserving the mean model."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
-        "check", help="try whether algorithms, yours too, keep what they promise"
+    verb = add_command(
+        verbs,
+        "check",
+        DESCRIPTION,
+        "dsgd-bench check mine.py:my_sgd",
+        "dsgd-bench check mine.py:my_sgd --contract mean-preserving --no-mpi",
     )
-    verb.add_argument("names", nargs="+", metavar="ALGORITHM")
+    verb.add_argument(
+        "names",
+        nargs="+",
+        metavar="ALGORITHM",
+        help="name of a built-in algorithm, or a plug-in as FILE.py:NAME",
+    )
     verb.add_argument(
         "--contract",
         action="append",
         metavar="NAME",
-        help="try only this contract (repeatable)",
+        help="test only this contract; repeatable (default: all that apply)",
     )
     verb.add_argument(
         "--ranks",
         type=flags.ranks,
         metavar="N",
-        help="try N ranks only (default: 1 to 8 in virtual time, 4 on MPI)",
+        help="number of ranks (default: 1 to 8 in the simulator, 4 on MPI)",
     )
     verb.add_argument(
         "--seed",
         type=flags.seed,
-        help="try only this schedule, in virtual time",
+        help="test only the simulated schedule with this seed, and skip MPI "
+        "(default: several seeds)",
     )
     verb.add_argument(
-        "--no-mpi", action="store_true", help="try in virtual time only, in seconds"
+        "--no-mpi",
+        action="store_true",
+        help="test in the simulator only, which takes seconds",
     )
     add_machine(verb)
     verb.set_defaults(verb=check)

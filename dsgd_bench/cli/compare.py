@@ -5,7 +5,7 @@ import re
 from typing import TYPE_CHECKING
 
 from dsgd_bench.bench.flags import SHOWN
-from dsgd_bench.cli.verb_parts import FAILED, INVALID, SLOWER, Verbs
+from dsgd_bench.cli.verb_parts import FAILED, INVALID, SLOWER, Verbs, add_command
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
 
@@ -13,6 +13,10 @@ if TYPE_CHECKING:
     from dsgd_bench.report.runs import Runs
 
 PERCENT = re.compile(r"(\d{1,6}(?:\.\d{1,6})?)\s*%")
+
+DESCRIPTION = """\
+Compare two sets of results and show which configurations have become
+significantly faster or slower."""
 
 
 def _share(text: str) -> float:
@@ -27,21 +31,28 @@ def _share(text: str) -> float:
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
-        "compare", help="what has become faster or slower since an earlier run"
+    verb = add_command(
+        verbs,
+        "compare",
+        DESCRIPTION,
+        "dsgd-bench compare before/smoke after/smoke",
+        "dsgd-bench compare archive.db@2026-12-01 results/smoke --fail-above 5%",
     )
     verb.add_argument(
         "before",
-        help="results, such as before/smoke, or runs of an archive, such as "
-        "archive.db@2026-12-01",
+        help="baseline: a results folder, such as before/smoke, or runs in an "
+        "archive, such as archive.db@2026-12-01",
     )
-    verb.add_argument("after", help="the same of a later time, or of another machine")
+    verb.add_argument(
+        "after", help="results to compare with the baseline, in either form"
+    )
     verb.add_argument(
         "--fail-above",
         type=_share,
         metavar="SHARE",
-        help="end with another status than 0 if a point is surely slower by more than "
-        "this share, such as 5%%, or if a run failed",
+        help="exit non-zero if a run failed, or if any configuration is "
+        "significantly slower by more than this percentage, such as 5%% "
+        "(default: no limit)",
     )
     verb.set_defaults(verb=compare)
 

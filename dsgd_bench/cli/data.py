@@ -3,25 +3,49 @@
 import argparse
 from pathlib import Path
 
-from dsgd_bench.cli.verb_parts import Verbs
+from dsgd_bench.cli.verb_parts import Verbs, add_command
 from dsgd_bench.io import printing
+
+DESCRIPTION = """\
+Download public data sets, or list them and verify the local copies."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser("data", help="fetch published data sets, or list them")
-    actions = verb.add_subparsers(required=True, metavar="ACTION")
-    fetch = actions.add_parser("fetch", help="download what is missing of a data set")
-    fetch.add_argument("name", help="such as mnist; data list shows all")
+    verb = add_command(
+        verbs,
+        "data",
+        DESCRIPTION,
+        "dsgd-bench data list",
+        "dsgd-bench data fetch mnist",
+    )
+    actions = verb.add_subparsers(
+        required=True, metavar="ACTION", help="action to perform"
+    )
+    fetch = add_command(
+        actions,
+        "fetch",
+        "Download the missing files of a public data set.",
+        "dsgd-bench data fetch mnist",
+        help="download a data set",
+    )
+    fetch.add_argument("name", help="data set, such as mnist; see dsgd-bench data list")
     fetch.set_defaults(verb=fetch_set)
-    shown = actions.add_parser("list", help="data sets, and whether they are intact")
+    shown = add_command(
+        actions,
+        "list",
+        "List the public data sets and verify the downloaded files.",
+        "dsgd-bench data list --folder data",
+        help="list and verify the data sets",
+    )
     shown.set_defaults(verb=show)
     for action in (fetch, shown):
         action.add_argument(
             "--folder",
             type=Path,
             default=Path("data"),
-            help="where data sets lie, the problem setting folder (default: data)",
+            help="folder of the data sets; a study names it in problem.folder "
+            "(default: data)",
         )
 
 

@@ -3,15 +3,29 @@
 import argparse
 
 from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import FAILED, Verbs, add_machine
+from dsgd_bench.cli.verb_parts import FAILED, Verbs, add_command, add_machine
 from dsgd_bench.spec.machine import Machine
+
+DESCRIPTION = """\
+Diagnose the installation: the MPI library, launcher, cores and HDF5. A short
+MPI job also tests asynchronous RMA progress."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser("doctor", help="look at MPI, launcher, cores and HDF5")
+    verb = add_command(
+        verbs,
+        "doctor",
+        DESCRIPTION,
+        "dsgd-bench doctor",
+        "dsgd-bench doctor -n 4 --machine laptop",
+    )
     verb.add_argument(
-        "-n", "--ranks", type=flags.ranks, default=2, help="ranks (default: 2)"
+        "-n",
+        "--ranks",
+        type=flags.ranks,
+        default=2,
+        help="number of ranks in the test job (default: 2)",
     )
     add_machine(verb)
     verb.set_defaults(verb=doctor)

@@ -3,14 +3,19 @@
 import argparse
 
 from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import Verbs
+from dsgd_bench.cli.verb_parts import Verbs, add_command
+
+DESCRIPTION = """\
+Internal: run one rank of the diagnostic job. The doctor command launches it."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser("doctor-rank", help="be one rank for doctor")
-    verb.add_argument("ranks", type=flags.ranks)
-    verb.add_argument("mode")
+    verb = add_command(
+        verbs, "doctor-rank", DESCRIPTION, "mpiexec -n 2 dsgd-bench doctor-rank 2 auto"
+    )
+    verb.add_argument("ranks", type=flags.ranks, help="expected number of ranks")
+    verb.add_argument("mode", help="progress setting of the machine file")
     verb.set_defaults(verb=doctor_rank)
 
 

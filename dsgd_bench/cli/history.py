@@ -3,31 +3,40 @@
 import argparse
 from pathlib import Path
 
-from dsgd_bench.cli.verb_parts import Verbs, check_target
+from dsgd_bench.cli.verb_parts import Verbs, add_command, check_target
 from dsgd_bench.io import printing
+
+DESCRIPTION = """\
+Show the archived timings of each configuration, commit by commit."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
-        "history", help="what a point took at every commit that was archived"
+    verb = add_command(
+        verbs,
+        "history",
+        DESCRIPTION,
+        "dsgd-bench history adpsgd ranks=4 --figure adpsgd.png",
     )
     verb.add_argument(
         "point",
         nargs="*",
-        help="parts of its name in FOM lines, such as adpsgd ranks=4 (default: all)",
+        help="select configurations by parts of their figure-of-merit (FOM) name, "
+        "such as adpsgd ranks=4 (default: all)",
     )
     verb.add_argument(
         "--of",
         metavar="FILE",
         default="archive.db",
-        help="the archive, or some of its runs: archive.db@node1 (default: archive.db)",
+        help="archive to read, or a selection of its runs, such as "
+        "archive.db@node1 (default: archive.db)",
     )
     verb.add_argument(
         "--figure",
         type=Path,
         metavar="FILE",
-        help="also draw it: .png, .svg, .pdf or .pgf",
+        help="also write a figure to FILE: .png, .svg, .pdf or .pgf (default: no "
+        "figure)",
     )
     verb.set_defaults(verb=history)
 

@@ -8,34 +8,70 @@ from pathlib import Path
 
 from dsgd_bench import config
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.cli.verb_parts import Verbs, check_target
+from dsgd_bench.cli.verb_parts import Verbs, add_command, check_target
 from dsgd_bench.config import shipped
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, printing, user_text
 from dsgd_bench.spec.strict import nearest
 
+DESCRIPTION = """\
+Write a template for an algorithm, a problem, a study or a machine file.
+Existing files are never overwritten."""
+
+TEMPLATE_HELP = {
+    "algorithm": (
+        "Write a commented algorithm template, or a copy of a built-in algorithm.",
+        "dsgd-bench new algorithm mine.py",
+    ),
+    "problem": (
+        "Write a commented template for a training problem: data and a model.",
+        "dsgd-bench new problem my_problem.py",
+    ),
+    "study": (
+        "Copy a study file, along with the plug-in files that it uses.",
+        "dsgd-bench new study mine.toml --from straggler",
+    ),
+    "machine": (
+        "Copy a machine file, which describes how to launch ranks and submit jobs.",
+        "dsgd-bench new machine cluster.toml --from slurm-cpu",
+    ),
+}
+"""Description and example of each subcommand."""
+
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
-        "new", help="write an algorithm, a problem, a study or a machine to begin with"
+    verb = add_command(
+        verbs,
+        "new",
+        DESCRIPTION,
+        "dsgd-bench new study mine.toml",
+        "dsgd-bench new algorithm mine.py",
     )
-    things = verb.add_subparsers(required=True, metavar="THING")
-    thing = _add_thing(things, "algorithm", "a method of your own", write_algorithm)
+    things = verb.add_subparsers(
+        required=True, metavar="THING", help="kind of template"
+    )
+    thing = _add_thing(
+        things, "algorithm", "write a plug-in algorithm", write_algorithm
+    )
     _add_source(thing, "my_sgd", ALGORITHMS)
-    _add_thing(things, "problem", "data and a model of your own", write_problem)
-    thing = _add_thing(things, "study", "what to run", write_study)
+    _add_thing(things, "problem", "write a plug-in problem", write_problem)
+    thing = _add_thing(things, "study", "write a study file", write_study)
     _add_source(thing, "smoke", [*shipped.studies(), "a file"])
-    thing = _add_thing(things, "machine", "where to run", write_machine)
+    thing = _add_thing(things, "machine", "write a machine file", write_machine)
     _add_source(thing, "slurm-cpu", [*shipped.machines(), "a file"])
 
 
 def _add_thing(
     things: Verbs, name: str, what: str, write: Callable[[argparse.Namespace], int]
 ) -> argparse.ArgumentParser:
-    thing = things.add_parser(name, help=what)
+    thing = add_command(things, name, *TEMPLATE_HELP[name], help=what)
     thing.add_argument(
-        "file", type=Path, nargs="?", help="to write (default: here, as it is called)"
+        "file",
+        type=Path,
+        nargs="?",
+        help="file or folder to write to (default: the template's name, in the "
+        "current folder)",
     )
     thing.set_defaults(verb=write)
     return thing
@@ -49,7 +85,7 @@ def _add_source(
         dest="source",
         default=first,
         metavar="NAME",
-        help=f"what to copy: {', '.join(names)} (default: {first})",
+        help=f"template to copy: {', '.join(names)} (default: {first})",
     )
 
 

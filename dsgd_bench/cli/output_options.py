@@ -46,11 +46,11 @@ def add_output_options(command: argparse.ArgumentParser) -> None:
         "-v",
         "--verbose",
         action="store_true",
-        help="print all tables, checks and FOM lines (default unless the output is a "
-        "terminal)",
+        help="print all tables, checks and figure-of-merit (FOM) lines "
+        "(default: on, unless the output is a terminal)",
     )
     command.add_argument(
         "--fom",
         action="store_true",
-        help="print the FOM lines and the result line on a terminal, too",
+        help="print the FOM lines and the result line even on a terminal",
     )

@@ -2,14 +2,25 @@
 
 import argparse
 
-from dsgd_bench.cli.verb_parts import Verbs, add_machine, add_study, foresee_bugs, read
+from dsgd_bench.cli.verb_parts import (
+    Verbs,
+    add_command,
+    add_machine,
+    add_study,
+    foresee_bugs,
+    read,
+)
 from dsgd_bench.io import printing
+
+DESCRIPTION = """\
+Validate a study and list its trials with their estimated memory use, traffic
+and duration. Nothing is run."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
-        "plan", help="trials, memory, traffic and duration of a study; runs nothing"
+    verb = add_command(
+        verbs, "plan", DESCRIPTION, "dsgd-bench plan smoke --set study.ranks=8"
     )
     add_study(verb)
     add_machine(verb)

@@ -6,26 +6,32 @@ import sys
 from pathlib import Path
 
 from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import Verbs, check_target
+from dsgd_bench.cli.verb_parts import Verbs, add_command, check_target
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
+
+DESCRIPTION = """\
+Measure the communication and computation costs of this machine, and write a
+machine profile for the --profile option of simulate, recommend and replay.
+Launch this command with mpiexec or srun."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
+    verb = add_command(
+        verbs,
         "probe",
-        help="measure what this machine takes, under mpiexec or srun: a profile for "
-        "simulate",
+        DESCRIPTION,
+        "mpiexec -n 4 dsgd-bench probe -m 8:4M -o cluster.json",
     )
     flags.add_samples(verb, iterations=100, warm_up=10)
-    flags.add_sizes(verb, flags.sizes("8:64M"), "of the vectors")
+    flags.add_sizes(verb, flags.sizes("8:64M"), "vector size")
     verb.add_argument(
         "-o",
         "--output",
         type=Path,
         default=Path("profile.json"),
-        help="where the machine profile goes (default: profile.json)",
+        help="output file for the machine profile (default: profile.json)",
     )
     verb.set_defaults(verb=probe)
 

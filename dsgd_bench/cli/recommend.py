@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from dsgd_bench.bench import flags, quantities
 from dsgd_bench.cli.rerun import add_rerun_legacy, set_aside_legacy
-from dsgd_bench.cli.verb_parts import FAILED, Verbs, add_results
+from dsgd_bench.cli.verb_parts import FAILED, Verbs, add_command, add_results
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing, user_text
 from dsgd_bench.spec.network import DEFAULT
@@ -25,6 +25,11 @@ if TYPE_CHECKING:
 
 Axes: TypeAlias = dict[str, tuple[float, ...]]
 """Axes of a winner map: each condition's name and values (empty for the defaults)."""
+
+DESCRIPTION = """\
+Predict which algorithm reaches the target loss first on a given machine and
+workload, and explain why. The candidate algorithms are simulated on a proxy
+problem, or on the problem of --study."""
 
 
 def _factor(text: str) -> float:
@@ -119,44 +124,131 @@ def _axes(text: str) -> Axes:
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
-        "recommend", help="which algorithm reaches the target first, on which machine"
+    verb = add_command(
+        verbs,
+        "recommend",
+        DESCRIPTION,
+        "dsgd-bench recommend --ranks 64 --profile ethernet-25 --slow 1:4",
+        "dsgd-bench recommend --ranks 16 --map latency,rate",
     )
     add = verb.add_argument
-    add("--ranks", type=flags.ranks, required=True, metavar="N", help="how many")
-    profile = "network: a preset's name, or a machine profile that probe has written"
-    add("--profile", default=DEFAULT, metavar="P", help=f"{profile} ({DEFAULT})")
-    latency = "seconds between nodes, instead of the profile's"
-    add("--latency", type=flags.seconds, metavar="S", help=latency)
-    rate = "bit/s between nodes, with K, M or G, instead of the profile's"
-    add("--rate", type=_rate, metavar="R", help=rate)
-    links = "so many ranks have slow links, and of how many bit/s: 1:100M (none)"
-    add("--links", type=_links, default=(1, None), metavar="N:R", help=links)
-    slow = "so many workers are slow, and how many times: 1:10; or a file of speeds"
-    none = 1, 1.0, ""
-    add("--slow", type=_slow, default=none, metavar="N:K", help=f"{slow} (none)")
+    _add_cluster(verb)
+    _add_slowdowns(verb)
     _add_job(verb)
-    repeats = "simulations of each algorithm (3; of a map's cell 1)"
-    add("--repeats", type=flags.count, metavar="N", help=repeats)
+    add(
+        "--repeats",
+        type=flags.count,
+        metavar="N",
+        help="number of simulations per algorithm (default: 3, or 1 per cell with "
+        "--map)",
+    )
     cores = len(os.sched_getaffinity(0))
-    add("-j", type=flags.count, default=cores, metavar="N", help="at once (all cores)")
-    axes = "draw who is first where two of these vary: latency,rate or slow,ranks=8:64"
-    add("--map", type=_axes, metavar="AXIS,AXIS", help=f"{axes} ({', '.join(AXES)})")
+    add(
+        "-j",
+        type=flags.count,
+        default=cores,
+        metavar="N",
+        help="number of parallel simulations (default: number of available cores)",
+    )
+    add(
+        "--map",
+        type=_axes,
+        metavar="AXIS,AXIS",
+        help="vary two conditions and plot the fastest algorithm for each pair of "
+        "values, such as latency,rate or slow,ranks=8:64; the axes are "
+        f"{', '.join(AXES)} (default: no map)",
+    )
     add_results(verb)
     add_rerun_legacy(verb)
     verb.set_defaults(verb=recommend)
 
 
+def _add_cluster(verb: argparse.ArgumentParser) -> None:
+    """Add the options that describe the ranks and the network."""
+    add = verb.add_argument
+    add(
+        "--ranks",
+        type=flags.ranks,
+        required=True,
+        metavar="N",
+        help="number of ranks (required)",
+    )
+    add(
+        "--profile",
+        default=DEFAULT,
+        metavar="P",
+        help="network: a preset name, or a machine profile written by probe "
+        f"(default: {DEFAULT})",
+    )
+    add(
+        "--latency",
+        type=flags.seconds,
+        metavar="S",
+        help="inter-node latency in seconds, or with a unit, such as 50us "
+        "(default: from the profile)",
+    )
+    add(
+        "--rate",
+        type=_rate,
+        metavar="R",
+        help="inter-node bandwidth in bit/s; K, M and G are powers of 1000 "
+        "(default: from the profile)",
+    )
+
+
+def _add_slowdowns(verb: argparse.ArgumentParser) -> None:
+    """Add the options that describe slow links and stragglers."""
+    add = verb.add_argument
+    add(
+        "--links",
+        type=_links,
+        default=(1, None),
+        metavar="N:R",
+        help="slow links: N ranks have a bandwidth of R bit/s, such as 1:100M "
+        "(default: none)",
+    )
+    add(
+        "--slow",
+        type=_slow,
+        default=(1, 1.0, ""),
+        metavar="N:K",
+        help="stragglers: N workers are K times slower, such as 1:10; or a file "
+        "of recorded speeds (default: none)",
+    )
+
+
 def _add_job(verb: argparse.ArgumentParser) -> None:
     """Add the options that describe the training workload."""
     add = verb.add_argument
-    model = "bytes of the model, with K, M or G (ResNet-50's 100 MB; or of --study)"
-    add("--model-bytes", type=flags.model_size, metavar="B", help=model)
-    gradient = "seconds that a gradient takes (0.3)"
-    add("--gradient", type=flags.seconds, default=0.3, metavar="S", help=gradient)
-    study = "take problem, algorithms and target from this study (a stand-in)"
-    add("--study", default="", metavar="STUDY", help=study)
-    add("--target", type=float, metavar="LOSS", help="to be reached (the study's)")
+    add(
+        "--model-bytes",
+        type=flags.model_size,
+        metavar="B",
+        help="model size in bytes; K, M and G are powers of 1024 (default: 100 "
+        "MB, as for ResNet-50, or the model size of --study)",
+    )
+    add(
+        "--gradient",
+        type=flags.seconds,
+        default=0.3,
+        metavar="S",
+        help="time per gradient in seconds, or with a unit, such as 300ms "
+        "(default: 0.3)",
+    )
+    add(
+        "--study",
+        default="",
+        metavar="STUDY",
+        help="study that provides the problem, optimizer, algorithms, budget and "
+        "target (default: a proxy problem)",
+    )
+    add(
+        "--target",
+        type=float,
+        metavar="LOSS",
+        help="target loss (default: from --study; otherwise 0.4, or 0.6 above 128 "
+        "ranks)",
+    )
 
 
 def recommend(arguments: argparse.Namespace) -> int:

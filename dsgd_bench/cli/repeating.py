@@ -27,8 +27,9 @@ def add_until_told(verb: argparse.ArgumentParser) -> None:
         "--until-told",
         type=flags.count,
         metavar="N",
-        help="add repeats, up to N of each point, until they tell whether an algorithm "
-        "is faster than AllReduce-SGD",
+        help="add repeats, up to N per configuration, until the differences from "
+        "AllReduce-SGD are statistically significant (default: only the "
+        "study's repeats)",
     )
 
 

@@ -4,10 +4,14 @@ import argparse
 from pathlib import Path
 
 from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import Verbs, check_target
+from dsgd_bench.cli.verb_parts import Verbs, add_command, check_target
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import TRACE
+
+DESCRIPTION = """\
+Replay a recorded run in the simulator. Attribute its time to stragglers and
+the network, and estimate what-if scenarios."""
 
 
 def _worker_ranks(text: str) -> tuple[int, ...]:
@@ -17,42 +21,54 @@ def _worker_ranks(text: str) -> tuple[int, ...]:
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
+    verb = add_command(
+        verbs,
         "replay",
-        help="who cost what in a run, and what if a rank were not slow or the network "
-        "faster",
+        DESCRIPTION,
+        f"dsgd-bench replay results/smoke/ID/{TRACE} --without-slow 0",
     )
-    verb.add_argument("trace", type=Path, help=f"{TRACE} of a run")
+    verb.add_argument("trace", type=Path, help=f"the {TRACE} file of a run")
+    _add_scenario(verb)
     verb.add_argument(
-        "--without-slow",
-        type=_worker_ranks,
-        default=(),
-        metavar="RANK,...",
-        help="what if these ranks were as fast as the others",
-    )
-    verb.add_argument(
-        "--faster-network",
-        type=float,
-        metavar="K",
-        help="what if the network were K times faster",
-    )
-    verb.add_argument(
-        "--profile",
-        metavar="P",
-        help="replay over this preset or machine profile (default: a network that is "
-        "fitted to the trace)",
-    )
-    verb.add_argument(
-        "--json", type=Path, metavar="FILE", help="also write all numbers"
+        "--json",
+        type=Path,
+        metavar="FILE",
+        help="also write the results to FILE as JSON (default: no file)",
     )
     verb.add_argument(
         "--figure",
         type=Path,
         metavar="FILE",
-        help="also draw them: .png, .svg, .pdf or .pgf",
+        help="also write a figure to FILE: .png, .svg, .pdf or .pgf (default: no "
+        "figure)",
     )
     _add_run_plugins(verb)
     verb.set_defaults(verb=replay)
+
+
+def _add_scenario(verb: argparse.ArgumentParser) -> None:
+    """Add the options that describe the what-if scenario."""
+    verb.add_argument(
+        "--without-slow",
+        type=_worker_ranks,
+        default=(),
+        metavar="RANK,...",
+        help="estimate the time if these ranks were as fast as the others "
+        "(default: none)",
+    )
+    verb.add_argument(
+        "--faster-network",
+        type=float,
+        metavar="K",
+        help="estimate the time if the network were K times faster (default: no "
+        "such estimate)",
+    )
+    verb.add_argument(
+        "--profile",
+        metavar="P",
+        help="network for the replay: a preset name or a machine profile "
+        "(default: a network fitted to the trace)",
+    )
 
 
 def _add_run_plugins(verb: argparse.ArgumentParser) -> None:

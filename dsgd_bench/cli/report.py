@@ -4,33 +4,51 @@ import argparse
 from pathlib import Path
 
 from dsgd_bench.cli.output_options import Output, add_output_options
-from dsgd_bench.cli.verb_parts import FAILED, Verbs, add_mllog, print_for_machines
+from dsgd_bench.cli.verb_parts import (
+    FAILED,
+    Verbs,
+    add_command,
+    add_mllog,
+    print_for_machines,
+)
 from dsgd_bench.io import printing
 
 FOR_PAPERS = ("pdf", "pgf", "svg")
 """Vector formats for figures."""
 
+DESCRIPTION = """\
+Print the report for existing results, and write its tables, figures and HTML
+page. No trial is run."""
+
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser("report", help="tables, figures and a page from results")
-    verb.add_argument(
-        "results", type=Path, nargs="+", help="folders, such as results/smoke"
+    verb = add_command(
+        verbs,
+        "report",
+        DESCRIPTION,
+        "dsgd-bench report results/smoke",
+        "dsgd-bench report results/smoke --figure-format pdf",
     )
     verb.add_argument(
-        "--out", type=Path, help="where to write (default: the first of them)"
+        "results", type=Path, nargs="+", help="results folders, such as results/smoke"
+    )
+    verb.add_argument(
+        "--out", type=Path, help="output folder (default: the first results folder)"
     )
     verb.add_argument(
         "--figure-format",
         action="append",
         default=[],
         choices=FOR_PAPERS,
-        help="also write every figure in this format, for papers (repeatable)",
+        help="also write every figure in this format, for publication; repeatable "
+        "(default: no additional format)",
     )
     verb.add_argument(
         "--all-figures",
         action="store_true",
-        help="also draw when each worker was blocked, which takes a second per case",
+        help="also plot when each worker was blocked; adds about one second per "
+        "condition",
     )
     add_output_options(verb)
     add_mllog(verb)

@@ -11,6 +11,7 @@ from dsgd_bench.cli.repeating import add_until_told, repeated
 from dsgd_bench.cli.rerun import add_rerun_legacy, set_aside_legacy
 from dsgd_bench.cli.verb_parts import (
     Verbs,
+    add_command,
     add_machine,
     add_mllog,
     add_results,
@@ -25,11 +26,19 @@ if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.study.runner import StudyOutcome
 
+DESCRIPTION = """\
+Run the trials of a study on MPI ranks and print the report. Finished trials
+are skipped, so the same command resumes an interrupted study."""
+
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
-        "run", help="run a study, skipping what is finished, and report"
+    verb = add_command(
+        verbs,
+        "run",
+        DESCRIPTION,
+        "dsgd-bench run smoke",
+        "dsgd-bench run straggler --machine laptop --set study.repeats=5",
     )
     add_study(verb)
     add_machine(verb)
@@ -39,13 +48,14 @@ def add(verbs: Verbs) -> None:
         type=flags.ranks,
         action="append",
         metavar="N",
-        help="run only the trials on N ranks (repeatable)",
+        help="run only the trials that have N ranks; repeatable (default: all trials)",
     )
     verb.add_argument(
         "--trials",
         type=Path,
         metavar="FILE",
-        help="run only the trials whose ids begin the lines of FILE",
+        help="run only the trials listed in FILE, with one trial id at the start "
+        "of each line (default: all trials)",
     )
     add_until_told(verb)
     add_rerun_legacy(verb)

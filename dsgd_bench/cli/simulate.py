@@ -10,6 +10,7 @@ from dsgd_bench.cli.repeating import add_until_told, repeated
 from dsgd_bench.cli.rerun import add_rerun_legacy, set_aside_legacy
 from dsgd_bench.cli.verb_parts import (
     Verbs,
+    add_command,
     add_mllog,
     add_results,
     add_study,
@@ -24,6 +25,11 @@ if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.study.runner import StudyOutcome
 
+DESCRIPTION = """\
+Run a study in the discrete-event simulator and print the report. Gradients
+are real, while time and the network are simulated, so one process can hold
+thousands of ranks. Finished trials are skipped."""
+
 
 def _ranks(text: str) -> list[int]:
     """Parse a comma-separated list of rank counts, such as "128,1024,10000"."""
@@ -32,46 +38,65 @@ def _ranks(text: str) -> list[int]:
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
+    verb = add_command(
+        verbs,
         "simulate",
-        help="run a study in virtual time, thousands of ranks in this process",
+        DESCRIPTION,
+        "dsgd-bench simulate smoke --ranks 8,32",
+        "dsgd-bench simulate smoke --profile infiniband-100 -j 4",
     )
     add_study(verb)
     add_results(verb)
-    verb.add_argument(
-        "--profile",
-        metavar="P",
-        help="network of a study without [network]: a preset's name or a machine "
-        f"profile that probe has written (default: {DEFAULT})",
-    )
-    verb.add_argument(
-        "--ranks",
-        type=_ranks,
-        metavar="N,N,...",
-        help="simulate these numbers of ranks instead of the study's",
-    )
-    verb.add_argument(
-        "--compute-from",
-        metavar="TRACE",
-        help=f"draw gradient times from those in this {TRACE} of a real run",
-    )
-    verb.add_argument(
-        "--seed",
-        metavar="S",
-        help="seed of the schedule: another one is another interleaving",
-    )
-    on_cpu = "transfers take time from gradients, as the profile has measured"
-    verb.add_argument("--on-cpu", action="store_true", help=on_cpu)
-    at_once = "simulate so many trials at once (default: 1)"
-    verb.add_argument("-j", type=flags.count, default=1, metavar="N", help=at_once)
-    verb.add_argument(
-        "--dry-run", action="store_true", help="print the plan; simulate nothing"
-    )
+    _add_simulation_options(verb)
     add_until_told(verb)
     add_rerun_legacy(verb)
     add_output_options(verb)
     add_mllog(verb)
     verb.set_defaults(verb=simulate)
+
+
+def _add_simulation_options(verb: argparse.ArgumentParser) -> None:
+    """Add the options that ``run`` does not share."""
+    verb.add_argument(
+        "--profile",
+        metavar="P",
+        help="network for a study without a [network] table: a preset name, or a "
+        f"machine profile written by probe (default: {DEFAULT})",
+    )
+    verb.add_argument(
+        "--ranks",
+        type=_ranks,
+        metavar="N,N,...",
+        help="numbers of ranks to simulate (default: from the study)",
+    )
+    verb.add_argument(
+        "--compute-from",
+        metavar="TRACE",
+        help=f"resample gradient times from the {TRACE} of a measured run "
+        "(default: the study's [compute] table)",
+    )
+    verb.add_argument(
+        "--seed",
+        metavar="S",
+        help="scheduler seed, which orders simultaneous events (default: the "
+        "study's network.seed, or 0)",
+    )
+    verb.add_argument(
+        "--on-cpu",
+        action="store_true",
+        help="model transfers as taking CPU time away from gradient computation, "
+        "as measured in the machine profile",
+    )
+    verb.add_argument(
+        "-j",
+        type=flags.count,
+        default=1,
+        metavar="N",
+        help="number of trials to simulate in parallel (default: 1)",
+    )
+    verb.add_argument(
+        "--dry-run", action="store_true", help="print the plan without simulating"
+    )
 
 
 def simulate(arguments: argparse.Namespace) -> int:

@@ -2,13 +2,16 @@
 
 import argparse
 
-from dsgd_bench.cli.verb_parts import Verbs, add_results, add_study
+from dsgd_bench.cli.verb_parts import Verbs, add_command, add_results, add_study
+
+DESCRIPTION = """\
+Show the progress of a study's trials and the state of its batch jobs."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser("status", help="how far a study is, and its jobs")
-    add_study(verb, "its folder, such as results/smoke, or its file")
+    verb = add_command(verbs, "status", DESCRIPTION, "dsgd-bench status results/smoke")
+    add_study(verb, "results folder of a study, such as results/smoke, or a study file")
     add_results(verb)
     verb.set_defaults(verb=status)
 

@@ -7,31 +7,42 @@ from dsgd_bench.cli.rerun import add_rerun_legacy
 from dsgd_bench.cli.verb_parts import (
     MACHINE_HELP,
     Verbs,
+    add_command,
     add_results,
     add_study,
     foresee_bugs,
     read_measured,
 )
 
+DESCRIPTION = """\
+Submit the unfinished trials of a study to Slurm or to a local queue, as
+configured in the machine file. Use status to follow their progress."""
+
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
-        "submit", help="send what is missing of a study to a batch system"
+    verb = add_command(
+        verbs,
+        "submit",
+        DESCRIPTION,
+        "dsgd-bench submit smoke --machine slurm-cpu --dry-run",
+        "dsgd-bench submit smoke --machine workstation",
     )
     add_study(verb)
     verb.add_argument(
         "--machine",
         type=Path,
         required=True,
-        help=f"{MACHINE_HELP}, with [slurm] or [local]",
+        help=f"{MACHINE_HELP}; it must have a [slurm] or [local] table (required)",
     )
     add_results(verb)
     verb.add_argument(
-        "--dry-run", action="store_true", help="print the scripts; send nothing"
+        "--dry-run",
+        action="store_true",
+        help="print the job scripts without submitting them",
     )
     verb.add_argument(
-        "--failed", action="store_true", help="send only the trials that failed"
+        "--failed", action="store_true", help="submit only the trials that failed"
     )
     add_rerun_legacy(verb)
     verb.set_defaults(verb=submit)

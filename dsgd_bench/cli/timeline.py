@@ -4,34 +4,40 @@ import argparse
 from pathlib import Path
 
 from dsgd_bench.bench import flags
-from dsgd_bench.cli.verb_parts import Verbs, check_target
+from dsgd_bench.cli.verb_parts import Verbs, add_command, check_target
 from dsgd_bench.io import files, printing
 from dsgd_bench.io.trial_folder import TRACE
 
 STEPS = 1000
 """Default number of steps per rank. Viewers become slow at about a million slices."""
 
+DESCRIPTION = """\
+Export the steps of a run as a JSON timeline that Perfetto or Chrome's trace
+viewer can open."""
+
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser(
+    verb = add_command(
+        verbs,
         "timeline",
-        help="a run step by step, to be opened in Perfetto or Chrome",
+        DESCRIPTION,
+        f"dsgd-bench timeline results/smoke/ID/{TRACE} --steps 50",
     )
-    verb.add_argument("trace", type=Path, help=f"{TRACE} of a run")
+    verb.add_argument("trace", type=Path, help=f"the {TRACE} file of a run")
     verb.add_argument(
         "--steps",
         type=flags.count,
         default=STEPS,
         metavar="N",
-        help=f"the first N steps of every rank (default: {STEPS})",
+        help=f"export the first N steps of each rank (default: {STEPS})",
     )
     verb.add_argument(
         "--out",
         type=Path,
         default=Path("timeline.json"),
         metavar="FILE",
-        help="where it is written (default: timeline.json)",
+        help="output file (default: timeline.json)",
     )
     verb.set_defaults(verb=timeline)
 

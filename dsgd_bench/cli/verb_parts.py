@@ -2,8 +2,9 @@
 
 import argparse
 import sys
+from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from dsgd_bench.cli.output_options import Output
 from dsgd_bench.errors import ConfigError, LaunchError
@@ -26,23 +27,50 @@ result rather than a failure. After `STOPPED`, the same command resumes the stud
 
 FULL_OUTPUT = Output()
 
-MACHINE_HELP = "machine file, or the name of one that comes with dsgd-bench"
+MACHINE_HELP = "machine file, or the name of a shipped one"
+
+
+def add_command(
+    verbs: Verbs, name: str, description: str, *examples: str, **options: Any
+) -> argparse.ArgumentParser:
+    """Add a command whose help shows `description` and `examples`, without rewrapping.
+
+    `options` are passed to ``add_parser``. Top-level commands omit ``help``, because
+    `dsgd_bench.cli.GROUPS` lists them instead of argparse.
+    """
+    heading = "examples:" if len(examples) > 1 else "example:"
+    return verbs.add_parser(
+        name,
+        description=description,
+        epilog="\n  ".join([heading, *examples]),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        **options,
+    )
+
+
+def format_section(title: str, summaries: Mapping[str, str]) -> str:
+    """Format a help section that lists commands with their one-line summaries."""
+    lines = (f"  {name:<12}{summary}" for name, summary in summaries.items())
+    return "\n".join([f"{title}:", *lines])
 
 
 def add_study(
     verb: argparse.ArgumentParser,
-    what: str = "study file, or the name of one that comes with dsgd-bench, as smoke",
+    what: str = "study file, or the name of a shipped study, such as smoke",
 ) -> None:
     """Add the study argument and the ``--set`` option."""
     verb.add_argument(
-        "study", type=Path, help=f"{what}; or the {TRACE} of a trial, to repeat it"
+        "study",
+        type=Path,
+        help=f"{what}; or the {TRACE} of a trial, to repeat that trial",
     )
     verb.add_argument(
         "--set",
         action="append",
         default=[],
         metavar="KEY=VALUE",
-        help="change one key of the study, such as study.ranks=8 (repeatable)",
+        help="override one key of the study, such as study.ranks=8; repeatable "
+        "(default: no overrides)",
     )
 
 
@@ -52,7 +80,7 @@ def add_results(verb: argparse.ArgumentParser) -> None:
         "--results",
         type=Path,
         default=Path("results"),
-        help="where results go (default: results)",
+        help="root folder for results, with one subfolder per study (default: results)",
     )
 
 
@@ -61,13 +89,17 @@ def add_mllog(verb: argparse.ArgumentParser) -> None:
     verb.add_argument(
         "--mllog",
         action="store_true",
-        help="also print every trial as lines of MLPerf's loggers",
+        help="also print each trial in the MLPerf logging format",
     )
 
 
 def add_machine(verb: argparse.ArgumentParser) -> None:
     """Add the ``--machine`` option."""
-    verb.add_argument("--machine", type=Path, help=MACHINE_HELP)
+    verb.add_argument(
+        "--machine",
+        type=Path,
+        help=f"{MACHINE_HELP} (default: this host, with default settings)",
+    )
 
 
 def read(arguments: argparse.Namespace) -> tuple["Study", Machine]:

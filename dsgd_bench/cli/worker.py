@@ -4,13 +4,16 @@ import argparse
 import gc
 from pathlib import Path
 
-from dsgd_bench.cli.verb_parts import Verbs
+from dsgd_bench.cli.verb_parts import Verbs, add_command
+
+DESCRIPTION = """\
+Internal: run one rank of a trial. The run command launches it."""
 
 
 def add(verbs: Verbs) -> None:
     """Add the subcommand to the parser."""
-    verb = verbs.add_parser("worker", help="be one rank of a trial (used by run)")
-    verb.add_argument("job", type=Path)
+    verb = add_command(verbs, "worker", DESCRIPTION, "dsgd-bench worker JOB_FILE")
+    verb.add_argument("job", type=Path, help="job file in the trial's folder")
     verb.set_defaults(verb=worker)
 
 
