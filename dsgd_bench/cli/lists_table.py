@@ -1,34 +1,54 @@
-"""Tables printed by ``list``: algorithms, problems, graphs and slowdowns."""
+"""Tables printed by ``list``: algorithms and the other components of a study."""
+
+import re
+from itertools import takewhile
+from pathlib import Path
 
 from rich import box
 from rich.table import Table
 from rich.text import Text
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.cli.console import console
+from dsgd_bench.config import shipped
+from dsgd_bench.config.checks import EFFECTIVE
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.graphs import EXAMPLES, GRAPHS, make, usage
 from dsgd_bench.problems import PROBLEMS, settings
 from dsgd_bench.slowdowns import KINDS
+from dsgd_bench.spec.network import DEFAULT, PRESETS
 from dsgd_bench.spec.strict import keys_of
-from dsgd_bench.spec.trial import SlowdownSpec
+from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
 
 LISTED_RANKS = (4, 8, 16)
 """Rank counts at which graph properties are listed."""
 
+OPTIMIZERS = {
+    "sgd": "SGD with optional momentum.",
+    "adam": "Adam; weight decay is an L2 penalty.",
+    "adamw": "Adam with decoupled weight decay.",
+}
+"""Description of each ``optimizer.kind``."""
+
 
 def print_lists() -> None:
-    """Print algorithms, problems, graphs and slowdowns, with settings and papers."""
+    """Print one table per kind of component, and then the installed plug-ins."""
     out = console()
     out.print(_algorithms())
+    out.print(_optimizers())
+    out.print(_codecs())
     out.print(_problems())
     out.print(_graphs())
     drawn = " and ".join(name for name in EXAMPLES if ":" in name)
     out.print(
-        f"A message is a model. Numbers of random graphs are those of {drawn}; "
-        "- where a graph cannot have so many ranks."
+        f"Each message is one model. Random graphs are shown for {drawn}. "
+        "A dash marks an unsupported rank count."
     )
     out.print(_slowdowns())
+    out.print(_network_presets())
+    out.print(_studies())
     for what, table in (
         ("algorithm", ALGORITHMS),
         ("problem", PROBLEMS),
@@ -39,17 +59,87 @@ def print_lists() -> None:
             out.print(Text(f"{what} {name}: installed, {place}"))
 
 
+def family(algorithm: Algorithm) -> str:
+    """Return an algorithm's family, derived from its declared traits and traffic."""
+    traits, all_reduces = algorithm.traits, algorithm.traffic == "all-reduce"
+    rules = {
+        "Control": algorithm.control,
+        "Parameter server": "center" in traits,
+        "Push-sum": "push-sum" in traits,
+        "All-reduce": all_reduces and "identical" in traits,
+        "Local SGD": all_reduces,
+        "Synchronous gossip": algorithm.synchronous,
+        "Asynchronous gossip": "asynchronous" in traits,
+    }
+    return next((name for name, applies in rules.items() if applies), "Other")
+
+
 def _algorithms() -> Table:
-    table = Table("algorithm", "what", "settings", "traits", box=box.SIMPLE_HEAD)
+    """Return a table of the algorithms, with one section per family."""
+    families: dict[str, dict[str, Algorithm]] = {}
     for name, entry in ALGORITHMS.items():
-        shown = ", ".join(f"{k}={v[1]}" for k, v in entry.settings.items())
-        cited = Text(f"{entry.summary}\n{entry.paper}")
-        table.add_row(name, cited, shown, ", ".join(sorted(entry.traits)))
+        families.setdefault(family(entry), {})[name] = entry
+    table = Table("algorithm", "description", "settings", "traits", box=box.SIMPLE_HEAD)
+    for heading, members in families.items():
+        table.add_row(f"{heading}:", style="bold")
+        for name, entry in members.items():
+            shown = ", ".join(f"{k}={v[1]}" for k, v in entry.settings.items())
+            cited = Text(f"{entry.summary}\n{entry.paper}")
+            table.add_row(name, cited, shown, ", ".join(sorted(entry.traits)))
+        table.add_section()
     return table
 
 
+def _optimizers() -> Table:
+    table = Table("optimizer", "description", "settings", box=box.SIMPLE_HEAD)
+    defaults = keys_of(OptimizerSpec)
+    _, keys_by_kind = EFFECTIVE["optimizer"]
+    for name, keys in keys_by_kind.items():
+        # The schedule is a table of its own and does not fit in a cell.
+        shown = (f"{key}={defaults[key][1]}" for key in keys if key != "schedule")
+        table.add_row(name, OPTIMIZERS[name], ", ".join(shown))
+    return table
+
+
+def _codecs() -> Table:
+    table = Table("codec", "description", box=box.SIMPLE_HEAD)
+    for name, codec in CODECS.items():
+        table.add_row(name, (codec.__doc__ or "").partition("\n")[0])
+    return table
+
+
+def _network_presets() -> Table:
+    """Return a table of the simulator's presets and their inter-node links."""
+    headings = ("network preset", "bandwidth", "latency", "overhead per message")
+    table = Table(*headings, box=box.SIMPLE_HEAD)
+    for name, network in PRESETS.items():
+        link = network.far
+        table.add_row(
+            f"{name} (default)" if name == DEFAULT else name,
+            f"{link.rate / 1e9:g} Gbit/s",
+            f"{link.latency * 1e6:g} us",
+            f"{link.overhead * 1e6:g} us",
+        )
+    return table
+
+
+def _studies() -> Table:
+    table = Table("shipped study", "description", box=box.SIMPLE_HEAD)
+    for name, path in shipped.studies().items():
+        table.add_row(name, _study_summary(path))
+    return table
+
+
+def _study_summary(path: Path) -> str:
+    """Return the first sentence of the comment at the top of a study file."""
+    lines = path.read_text(encoding="utf-8").splitlines()
+    comment = takewhile(lambda line: line.startswith("# "), lines)
+    paragraph = " ".join(line.removeprefix("# ") for line in comment)
+    return re.split(r"(?<=\.) (?=[A-Z0-9])", paragraph, maxsplit=1)[0]
+
+
 def _problems() -> Table:
-    table = Table("problem", "what", "settings", box=box.SIMPLE_HEAD)
+    table = Table("problem", "description", "settings", box=box.SIMPLE_HEAD)
     for name, kind in PROBLEMS.items():
         shown = ", ".join(f"{k}={v[1]}" for k, v in settings(name).items())
         table.add_row(name, (kind.__doc__ or "").partition(";")[0], shown)
@@ -60,7 +150,7 @@ def _graphs() -> Table:
     at = ", ".join(map(str, LISTED_RANKS))
     headings = (
         "graph",
-        "what",
+        "description",
         f"spectral gap\nat {at}",
         f"messages per step\nat {at}",
     )
@@ -75,7 +165,7 @@ def _graphs() -> Table:
 
 def _slowdowns() -> Table:
     """Return a table of the ``[slowdown]`` kinds and their settings."""
-    table = Table("slowdown", "what", "settings", box=box.SIMPLE_HEAD)
+    table = Table("slowdown", "description", "settings", box=box.SIMPLE_HEAD)
     defaults = keys_of(SlowdownSpec)
     for name, kind in KINDS.items():
         shown = ", ".join(f"{key}={defaults[key][1]}" for key in kind.settings)
