@@ -1,0 +1,112 @@
+"""Completeness of the command-line help and of ``dsgd-bench list``."""
+
+import argparse
+import re
+import shlex
+from collections.abc import Iterator
+from typing import get_args, get_type_hints
+
+import pytest
+
+from dsgd_bench import cli
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.bench import flags
+from dsgd_bench.bench.table import BENCHMARKS
+from dsgd_bench.cli import bench, lists_table
+from dsgd_bench.config import shipped
+from dsgd_bench.exchanges.codecs import CODECS
+from dsgd_bench.spec.network import PRESETS
+from dsgd_bench.spec.trial import OptimizerSpec
+
+INTERNAL = {"worker", "check-rank", "doctor-rank", "bench-rank"}
+
+
+def walk(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
+    """Yield a parser and the parsers of all its subcommands."""
+    yield parser
+    for action in parser._actions:
+        if isinstance(action, argparse._SubParsersAction):
+            for subparser in action.choices.values():
+                yield from walk(subparser)
+
+
+def benchmark_parser(name: str) -> argparse.ArgumentParser:
+    """Return the parser that a benchmark builds inside ``from_argv``."""
+    parsers = []
+
+    def capture(parser: argparse.ArgumentParser, _: object) -> argparse.Namespace:
+        parsers.append(parser)
+        return argparse.Namespace()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(flags.Parser, "parse_args", capture)
+        BENCHMARKS[name].options.from_argv([])
+    return parsers[0]
+
+
+@pytest.fixture(scope="module")
+def parsers() -> list[argparse.ArgumentParser]:
+    return [*walk(cli.parser()), *map(benchmark_parser, BENCHMARKS)]
+
+
+def test_every_command_has_a_description_and_an_example_that_parses(parsers):
+    for parser in parsers:
+        assert parser.description, parser.prog
+        examples = re.findall(r"(?m)^  .*?(dsgd-bench .*)$", parser.epilog or "")
+        assert examples, parser.prog
+        for example in examples:
+            assert f"{example} ".startswith(f"{parser.prog} ")
+            assert example in parser.format_help()
+            arguments = cli.parser().parse_args(shlex.split(example)[1:])
+            if arguments.verb is bench.bench:
+                BENCHMARKS[arguments.name].options.from_argv(arguments.words)
+
+
+def test_every_option_has_help_that_states_its_default(parsers):
+    for parser in parsers:
+        for action in parser._actions:
+            assert action.help, (parser.prog, action.dest)
+            if action.option_strings and action.nargs != 0:
+                expected = "(required)" if action.required else "(default: "
+                assert expected in action.help, (parser.prog, action.dest)
+
+
+def test_help_lists_each_public_command_once_and_no_internal_command():
+    text = cli.parser().format_help()
+    listed = re.findall(r"(?m)^  ([a-z][a-z-]*)  +\S", text)
+    assert sorted(listed) == sorted(cli.VERBS.keys() - INTERNAL)
+    assert [name for name in INTERNAL if name in text] == []
+
+
+def test_bench_help_lists_every_benchmark():
+    assert set(bench.SUMMARIES) == set(BENCHMARKS)
+
+
+def test_list_shows_optimizers_codecs_presets_and_studies(capsys):
+    assert cli.main(["list"]) == 0
+    text = capsys.readouterr().out
+    optimizers = get_args(get_type_hints(OptimizerSpec)["kind"])
+    for name in (*optimizers, *CODECS, *PRESETS, *shipped.studies()):
+        assert re.search(rf"(?m)^  {name} +\S", text), name
+
+
+def test_list_shows_each_algorithm_under_its_family(capsys):
+    assert cli.main(["list"]) == 0
+    families, heading = {}, ""
+    for cell in re.findall(r"(?m)^  (\S+(?: \S+)*)", capsys.readouterr().out):
+        if cell.endswith(":"):
+            heading = cell.removesuffix(":")
+        elif cell in ALGORITHMS:
+            families[cell] = heading
+    assert families == {name: lists_table.family(a) for name, a in ALGORITHMS.items()}
+    assert "Other" not in families.values()
+    expected = {
+        "powersgd": "All-reduce",
+        "diloco": "Local SGD",
+        "dpsgd": "Synchronous gossip",
+        "ssgd": "Parameter server",
+        "osgp": "Push-sum",
+        "adpsgd": "Asynchronous gossip",
+        "independent": "Control",
+    }
+    assert {name: families[name] for name in expected} == expected
