@@ -253,13 +253,12 @@ def _excess(trace: "Trace") -> tuple[float | None, float | None]:
         return float(np.trapezoid(losses - lowest, done) / (done[-1] - done[0]))
 
     own = trace["local_loss"]
-    own = own[np.isfinite(own[:, 0])]
     average = above(trace["loss_of_mean"], done)
-    if not len(own):
+    # Local models are not evaluated at every point, nor of every simulated worker.
+    known = ~np.isnan(own).all(axis=0)
+    if not known.any() or average is None:
         return average, None
-    # The target search evaluates some points without the workers' local models.
-    known = ~np.isnan(own).all(axis=0) | ~np.isfinite(trace["loss_of_mean"])
-    return average, above(own[:, known].mean(axis=0), done[known])
+    return average, above(np.nanmean(own[:, known], axis=0), done[known])
 
 
 def _finite(values: np.ndarray) -> np.ndarray:

@@ -235,6 +235,8 @@ def _replicas(s: _Subject) -> Iterator[Check]:
     if "identical" in s.algorithm.traits:
         # The limit exceeds n roundoffs because the squared differences are rounded too.
         far = apart / np.maximum(norm, np.finfo(float).tiny)
+        if s.trace.time_to_target is not None and not s.works.all():
+            far = far[-1:]  # during the run the servers' model is ahead of the workers'
         yield at_most(
             "identical replicas",
             far.max(),

@@ -20,8 +20,9 @@ from dsgd_bench.fabric.columns import COLUMNS
 from dsgd_bench.io.trial_folder import TrialFolder, shard_of, shards_in
 from dsgd_bench.trace import disk, reading
 
-SCHEMA = 2
-"""Version of the format. Version 1 does not record its rank and trial."""
+SCHEMA = 3
+"""Version of the format. Version 1 does not record its rank and trial; snapshots of
+versions 1 and 2 have no priorities."""
 
 READABLE = range(1, SCHEMA + 1)
 

@@ -106,26 +106,25 @@ def read(arrays: Mapping[str, Floats], trial: Trial) -> TimeToTarget:
 
 def _holder(arrays: Mapping[str, Floats], trial: Trial, first: int) -> Rule:
     """Return the rule for the evaluated model, based on all points up to `first`."""
+    if arrays["serves"].any():
+        return "server"
     points = slice(first + 1)
     rounding = (trial.ranks + 1) * float(np.finfo(trial.problem.dtype).eps)
     apart, norm = arrays["consensus_distance"][points], arrays["norm_of_mean"][points]
-    steps = arrays["copy_steps"][arrays["serves"] == 0.0][:, points]
+    steps = arrays["copy_steps"][:, points]
     if (apart <= rounding * norm).all() and (steps == steps[0]).all():
         return "all-workers"
-    return "server" if arrays["serves"].any() else "all-reduce"
+    return "all-reduce"
 
 
 def _median_worker(
     arrays: Mapping[str, Floats], trial: Trial
 ) -> tuple[NDArray[np.intp], Floats]:
     """Return the points with evaluated local models, and the median margins there."""
-    known = ~np.isnan(arrays["local_loss"])
-    ranks, points = np.flatnonzero(known.any(axis=1)), np.flatnonzero(known.any(axis=0))
-    if not ranks.size:
-        return points, np.zeros(0)
-    cells = np.ix_(ranks, points)
-    loss, accuracy = arrays["local_loss"][cells], arrays["local_accuracy"][cells]
-    return points, median_margin(trial.measure.margin(loss, accuracy))
+    known = ~np.isnan(arrays["local_loss"])  # the simulator samples the workers
+    margins = trial.measure.margin(arrays["local_loss"], arrays["local_accuracy"])
+    points = np.flatnonzero(known.any(axis=0))
+    return points, np.array([median_margin(margins[known[:, k], k]) for k in points])
 
 
 def _crossing(

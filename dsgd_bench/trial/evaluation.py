@@ -73,10 +73,12 @@ class Scope(Struct, frozen=True):
     def of(cls, trial: Trial, all_reduce_seconds: float) -> "Scope":
         """Return the scope of a trial; `all_reduce_seconds` is NaN if not needed."""
         algorithm = ALGORITHMS[trial.algorithm.kind]
+        servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
+        identical = "identical" in algorithm.traits or trial.ranks == 1
         return cls(
             trial.measure,
-            servers=algorithm.servers(trial.algorithm.settings, trial.ranks),
-            identical="identical" in algorithm.traits or trial.ranks == 1,
+            servers=servers,
+            identical=identical and not servers,  # servers have each model first
             all_reduce_seconds=float(np.nan_to_num(all_reduce_seconds)),
         )
 
@@ -134,6 +136,11 @@ def evaluate(
     return evaluator.results()
 
 
+def local_losses(results: Sequence[Evaluation]) -> list[float]:
+    """Return losses with infinity for a diverged model; NaN means "not evaluated"."""
+    return [math.inf if math.isnan(each.loss) else each.loss for each in results]
+
+
 def _candidates(
     histories: list[list[tuple[float, int]]], scope: Scope
 ) -> list[_Candidate]:
@@ -146,7 +153,7 @@ def _candidates(
     times = sorted(time for time in taken if time < end or not time)
     if not scope.identical:
         return [*map(_Candidate, times), _Candidate(end)]
-    workers = [history[:-1] for history in histories[: len(histories) - scope.servers]]
+    workers = [history[:-1] for history in histories]
     by_steps: dict[int, _Candidate] = {}
     for time in times:
         steps = [own[bisect.bisect(own, (time, math.inf)) - 1][1] for own in workers]
@@ -236,7 +243,7 @@ class _SnapshotEvaluator:
             table.loss_error[number] = result.error
             table.accuracy_of_mean[number] = result.accuracy
             table.norm_of_mean[number] = norm
-            if self._scope.identical and not self._serves:
+            if self._scope.identical:
                 table.local_loss[number] = result.loss
                 table.local_accuracy[number] = result.accuracy
             margin = self._scope.measure.margin(result.loss, result.accuracy)
@@ -247,7 +254,7 @@ class _SnapshotEvaluator:
         candidate, model = self._candidates[number], self._models[number]
         mean, table, size = self._mean, self._table, self._fabric.size
         if candidate.holders:
-            counts = not self._serves and model.steps == candidate.steps
+            counts = model.steps == candidate.steps
             divisor = candidate.holders
         else:
             counts = self._serves or not self._scope.servers
@@ -270,7 +277,7 @@ class _SnapshotEvaluator:
         table, scope = self._table, self._scope
         if not self._serves:
             results = self._evaluated([self._models[number].x for number in numbers])
-            table.local_loss[numbers] = [result.loss for result in results]
+            table.local_loss[numbers] = local_losses(results)
             table.local_accuracy[numbers] = [result.accuracy for result in results]
         own = scope.measure.margin(
             table.local_loss[numbers], table.local_accuracy[numbers]

@@ -21,7 +21,7 @@ from dsgd_bench.trace import grid
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.time_to_target import median_margin
 from dsgd_bench.trial.budget import rounds
-from dsgd_bench.trial.evaluation import TOGETHER, Model, Scope
+from dsgd_bench.trial.evaluation import TOGETHER, Model, Scope, local_losses
 from dsgd_bench.trial.extent import extent
 from dsgd_bench.trial.target_search import BLOCK_RATIO, Point, TargetSearch
 
@@ -224,15 +224,20 @@ class LiveEvaluation:
 
     @np.errstate(all="ignore")
     def _evaluate_workers(self, point: Point) -> float:
-        """Evaluate evenly spaced workers' local models; return the median margin."""
+        """Evaluate a sample of the workers' models; return their median margin.
+
+        The sample is evenly spaced in the order of steps taken, so that it represents
+        stragglers in proportion, whichever ranks they are.
+        """
+        frame, row = self._frames[point], self._results[point]
         every = max(1, self._workers // self._extent.workers)
-        ranks = slice(0, self._workers, every)
-        models, row = list(self._frames[point].models[ranks]), self._results[point]
+        ranks = np.argsort(frame.steps[: self._workers], kind="stable")[::every]
+        models = list(frame.models[ranks])
         results: list[Evaluation] = []
         for start in range(0, len(models), TOGETHER):
             some = models[start : start + TOGETHER]
             results += self._problem.evaluate(some, self._extent.sample)
-        row.local_loss[ranks] = [result.loss for result in results]
+        row.local_loss[ranks] = local_losses(results)
         row.local_accuracy[ranks] = [result.accuracy for result in results]
         margins = self._scope.measure.margin(
             row.local_loss[ranks], row.local_accuracy[ranks]

@@ -178,6 +178,7 @@ class Snapshots:
             "models": self._memory[[snapshot.slot for snapshot in taken]],
             "moments": np.array([(each.steps, each.time) for each in taken]),
             "priorities": np.array([each.priority for each in taken]),
+            "loss": np.array([self._loss]),
         }
 
     def unpack(
@@ -194,6 +195,7 @@ class Snapshots:
             Time in seconds of the midpoint of each step so far.
         """
         times = packed["moments"][:, 1]
+        self._loss = float(packed["loss"][0]) if "loss" in packed else 0.0
         self._heap.clear()
         for slot, row in enumerate(np.argsort(times, kind="stable").tolist()):
             time = float(times[row])

@@ -101,6 +101,10 @@ def record_release():
     record_results("run", "measured", ALGORITHMS)
     record_results("simulate", "simulated", ALGORITHMS)
     released_names.write_tables(run)
+    record_checkpoints()
+
+
+def record_checkpoints():
     for kind in ("allreduce", "sgp", "asgd"):
         record_checkpoint(kind)
 
@@ -145,6 +149,7 @@ def main():
         record_other_formats()
     else:
         record_results("run", "measured", ["allreduce", "adpsgd"])
+        record_checkpoints()
     pack(arguments.name)
 
 

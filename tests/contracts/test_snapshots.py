@@ -93,12 +93,16 @@ def test_a_known_duration_saves_copies_and_loses_no_snapshot():
 
 
 def test_a_checkpoint_restores_the_snapshots():
-    whole, _ = recorded(10, 300, spent=math.inf)
-    first, _ = recorded(10, 120, spent=math.inf)
-    resumed = Snapshots(np.zeros(2), 10)
+    def loss(step):
+        return 100 / (100 + step)
+
+    settings = {"spent": math.inf, "loss": loss, "target_loss": loss(130)}
+    whole, _ = recorded(10, 300, **settings)
+    first, _ = recorded(10, 120, **settings)
+    resumed = Snapshots(np.zeros(2), 10, target_loss=loss(130))
     resumed.unpack(first.pack(), (np.arange(120) + 0.5) * STEP)
     for k in range(121, 301):
-        resumed.record(np.full(2, k), k, k * STEP, math.nan, math.inf)
+        resumed.record(np.full(2, k), k, k * STEP, loss(k), math.inf)
     assert [resumed.model(s)[0] for s in resumed.taken] == steps_of(whole).tolist()
 
 

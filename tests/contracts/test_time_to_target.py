@@ -152,7 +152,7 @@ NEVER_AVERAGING = {"kind": "localsgd", "every": 10**6}
     ("kind", "rate", "rule"),
     [
         ("allreduce", 1e9, "all-workers"),
-        ("ssgd", 1e9, "all-workers"),
+        ("ssgd", 1e9, "server"),
         ("asgd", 1e9, "server"),
         (NEVER_AVERAGING, 1e9, "all-reduce"),
         (NEVER_AVERAGING, 1e4, "median-worker"),
@@ -169,6 +169,23 @@ def test_the_rule_names_who_holds_the_model(kind, rate, rule, live, tmp_path):
         assert read.free_average < read.seconds < read.free_average + read.all_reduce
     else:
         assert (read.seconds, read.all_reduce) == (read.free_average, None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("slow", [[0, 2, 4, 6], list(range(1, 16, 2))], ids=str)
+def test_the_sample_of_workers_represents_the_stragglers(slow, tmp_path):
+    trial = trial_of(
+        "independent",
+        ranks=16,
+        rate=1e4,
+        steps=100,
+        slowdown={"kind": "constant", "ranks": slow, "factor": 3},
+        measure={"target": {"loss": 1.0}, "sample": 1024},
+    )
+    sampled = simulate(trial, tmp_path)[0].time_to_target
+    everyone = simulate(trial, tmp_path, live=False)[0].time_to_target
+    assert sampled.rule == everyone.rule == "median-worker"
+    assert sampled.seconds == pytest.approx(everyone.seconds, rel=0.1)
 
 
 def test_the_final_all_reduce_costs_as_much_as_one_of_allreduce_sgd(tmp_path):
