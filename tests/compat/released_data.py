@@ -22,9 +22,9 @@ TRACE_FORMATS = {
     "7b79480": 6,
     "6e5ccbf": 7,
     "fbbef06": 8,
-    "83f1b2a": 9,
+    "51861d0": 9,
 }
-CHECKPOINT_FORMATS = {"cf87a62": 1, "fbbef06": 2}
+CHECKPOINT_FORMATS = {"cf87a62": 1, "fbbef06": 2, "51861d0": 3}
 
 RAISED_RULES = {"malenia": 1, "osgp": 1, "rennala": 1, "swift": 1}
 """Algorithms whose method has changed since the releases -> the released rule."""

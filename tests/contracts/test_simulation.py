@@ -154,8 +154,9 @@ def test_slowdowns_come_on_top_of_drawn_times(tmp_path: Path) -> None:
 
 def test_of_many_ranks_a_sample_is_evaluated_itself(tmp_path: Path) -> None:
     (trace,) = simulate(tmp_path, trial(ranks=200, budget=BudgetSpec(steps=3)))
-    evaluated = np.isfinite(trace["local_loss"]).all(axis=1)
-    assert np.flatnonzero(evaluated).tolist() == list(range(0, 200, 3))
+    evaluated = np.isfinite(trace["local_loss"])
+    assert np.flatnonzero(evaluated[:, 0]).tolist() == list(range(0, 200, 3))
+    assert (evaluated.sum(axis=0) == 67).all()
     assert np.isfinite(trace["consensus_distance"]).all()
     assert np.isfinite(trace["loss_of_mean"]).all()
 
