@@ -50,9 +50,6 @@ LARGE_SET_TARGET = 0.6
 STEP_SAMPLES = 8
 """Smallest global batch size at which the proxy workload trains stably."""
 
-CONTROL = "independent"
-"""The no-communication algorithm, added to a user's study that has no control."""
-
 VALUES: dict[str, tuple[float, ...]] = {
     "latency": (1e-5, 1e-4, 1e-3, 1e-2),
     "rate": (1e8, 1e9, 1e10, 1e11),
@@ -270,9 +267,10 @@ def _with_control(study: Study) -> Study:
 
 def _as_control(trial: Trial) -> Trial:
     """Return the trial with the control in place of its algorithm."""
+    control = next(name for name in ALGORITHMS if ALGORITHMS[name].control)
     return structs.replace(
         trial,
-        algorithm=AlgorithmSpec(CONTROL),
+        algorithm=AlgorithmSpec(control),
         plugin_facts=None,  # the slowdowns of `Conditions` are built in
         inputs=tuple(each for each in trial.inputs if each.section != "algorithm"),
     )

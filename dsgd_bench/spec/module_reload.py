@@ -51,7 +51,7 @@ def _is_edited(name: str, path: Path, current_hash: str) -> bool:
 def _process_start_time() -> float:
     """Return when this process started, in Unix time; 0 if unknown."""
     try:
-        fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
+        fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
         since_boot = int(fields[19]) / os.sysconf("SC_CLK_TCK")
         return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + since_boot
     except (OSError, ValueError, IndexError, AttributeError):

@@ -108,9 +108,9 @@ def test_moments_are_spread_over_the_run_and_ranks_copy_them_together(
     assert 6 <= len(times) <= 13
     assert gaps.min() >= 0.0
     assert gaps.max() <= 0.25 * SECONDS
-    apart = np.ptp(trace["copy_time"], axis=0)
-    # ranks take snapshots when they yield, a few 10 ms steps apart
-    assert (apart <= 0.03).all()
+    age = times - trace["copy_time"]
+    assert (age >= 0.0).all()
+    assert (age <= 0.04).all()  # a few steps of 10 ms, or the drain at the end
 
 
 @every

@@ -136,8 +136,10 @@ def test_parts_on_several_servers_make_the_same_model(kind: str, servers: int) -
         "steps": 5,
         "slowdown": SlowdownSpec("heavy-tailed", factor=2.0),
     }
-    one, _ = run(4, kind, **more)
-    many, _ = run(3 + servers, kind, settings={"servers": servers}, **more)
+    # Each server's notification restarts a gradient, which changes the arrival order.
+    settings = {"restart": False} if "restart" in ALGORITHMS[kind].settings else {}
+    one, _ = run(4, kind, settings=settings, **more)
+    many, _ = run(3 + servers, kind, settings=settings | {"servers": servers}, **more)
     for ours, theirs in zip(many, one, strict=True):
         np.testing.assert_array_equal(ours.models, theirs.models)
 

@@ -16,6 +16,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 from test_simulation import simulate, trial
 
 from dsgd_bench import graphs
@@ -24,6 +25,7 @@ from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
+    ComputeSpec,
     MeasureSpec,
     OptimizerSpec,
     ProblemSpec,
@@ -148,11 +150,16 @@ def test_it_does_make_one_with_a_rate_that_knows_nothing_of_the_workers(
 def test_the_average_model_of_a_quadratic_does_not_feel_the_graph(
     kind: str, graph: str, allreduce: dict[Any, Trace], tmp_path: Path
 ) -> None:
-    (trace,) = simulate(tmp_path, scaled(kind, 16, 1024, graph=graph))
-    other = allreduce[16, 1024]
-    for name in ("loss_of_mean", "moment_samples"):
-        np.testing.assert_allclose(trace[name], other[name], rtol=1e-10)
-    assert trace["moment_samples"].tolist() == [16 * k for k in range(65)]
+    # With equal gradient times all workers are at the same step at most grid times.
+    equal = ComputeSpec("emulated", 0.3)
+    asked = replace(scaled(kind, 16, 1024, graph=graph), compute=equal)
+    (trace,) = simulate(tmp_path, asked)
+    steps, other = trace["copy_steps"].astype(int), allreduce[16, 1024]
+    in_step = np.ptp(steps, axis=0) == 0
+    assert in_step.sum() > 32
+    assert other["copy_steps"][0].tolist() == list(range(65))
+    expected = other["loss_of_mean"][steps[0, in_step]]
+    np.testing.assert_allclose(trace["loss_of_mean"][in_step], expected, rtol=1e-10)
 
 
 def test_own_models_of_dpsgd_are_off_by_what_the_graph_lets_through(

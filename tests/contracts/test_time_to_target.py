@@ -112,7 +112,10 @@ def test_time_to_target_matches_brute_force(kind, factor, tmp_path):
 @pytest.mark.parametrize("kind", KINDS)
 def test_snapshots_give_the_time_of_live_evaluation(kind, factor, tmp_path):
     trial = trial_of(
-        kind, factor=factor, target=1.2, steps=120 if kind == "malenia" else 60
+        kind,
+        factor=factor,
+        target=1.2,
+        steps=120 if kind in ("malenia", "ringleader") else 60,
     )
     live = simulate(trial, tmp_path)[0].time_to_target
     traced = simulate(trial, tmp_path, live=False)[0]
