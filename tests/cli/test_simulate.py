@@ -59,7 +59,7 @@ def test_measured_and_simulated_trials_of_one_study_have_tables_of_their_own(
     assert dsgd_bench("simulate", study, "--ranks", "2,3").returncode == 0
     shown = dsgd_bench("report", dsgd_bench.folder / "results")
     heads = [line for line in shown.stdout.splitlines() if line.startswith("tiny")]
-    assert len(heads) == 2
+    assert heads[2:] == ["tiny:", "tiny, simulated:"]  # above the verdicts
     assert "virtual" not in heads[0]
     assert heads[1].startswith("tiny, simulated: ")
     assert heads[1].endswith("in virtual time")
