@@ -40,7 +40,7 @@ def test_the_trace_format_tells_the_former_names():
     text = (ROOT / "docs" / "trace-format.md").read_text()
     listed = ", ".join(f"`{name}`" for name in FORMER)
     named = ", ".join(f"`{name}`" for name in FORMER.values())
-    assert f"| 3 | {listed} are {named} now; " in text
+    assert f"| 3 | {listed} are the old names of {named}; " in text
 
 
 def test_the_page_on_graphs_says_what_the_graphs_are():
