@@ -39,9 +39,9 @@ class Buckets:
     def _ready(self, part: slice) -> None:
         if part.stop != self._ready_from:
             raise FabricError(
-                f"elements {part.start} to {part.stop} of a gradient are said to be "
-                f"ready, and those before {self._ready_from} must come next: a problem "
-                "reports its parts from the end to the start, each of them once"
+                f"elements {part.start} to {part.stop} of a gradient were reported as "
+                f"ready, but the next slice must end at {self._ready_from}: a problem "
+                "must report each slice exactly once, from the last to the first"
             )
         self._ready_from = part.start
         if (self._begun_from - self._ready_from) * self._x.itemsize >= self._nbytes:

@@ -357,8 +357,8 @@ class _Holding:
             return True
         if held != mine:
             raise FabricError(
-                f"rank {r._rank} released the replica of rank {rank} but rank "
-                f"{abs(held) - 1} held it: two algorithms share one window"
+                f"rank {r._rank} released the lock on the replica of rank {rank}, but "
+                f"rank {abs(held) - 1} held it: two algorithms share one window"
             )
         return False
 

@@ -39,13 +39,13 @@ def matching(edges: Edges) -> Edges:
             if rank not in edges[target][0]:
                 raise FabricError(
                     f"rank {rank} sends to rank {target}, which does not expect it: "
-                    "hand in the same graph on every rank"
+                    "pass the same graph on every rank"
                 )
         for source in sources:
             if rank not in edges[source][1]:
                 raise FabricError(
-                    f"rank {rank} expects rank {source}, which does not send to it: "
-                    "hand in the same graph on every rank"
+                    f"rank {rank} expects messages from rank {source}, which does not "
+                    "send to it: pass the same graph on every rank"
                 )
     return edges
 

@@ -360,6 +360,6 @@ def check_vector(x: NDArray[Any]) -> None:
     """
     if x.ndim != 1 or not x.flags.c_contiguous or x.dtype not in (np.float32, float):
         raise TypeError(
-            f"a model is one contiguous vector of float32 or float64, not an array of "
-            f"shape {x.shape}, type {x.dtype}"
+            "a model must be one contiguous vector of float32 or float64, but this "
+            f"array has shape {x.shape} and dtype {x.dtype}"
         )

@@ -60,18 +60,18 @@ def to_last(ranks: int) -> Floats:
 
 
 FORMS = {
-    "message": Form("rank 0 sends to rank 1, the others idle", one_message),
-    "pairs": Form("two ranks send to each other", pairs),
-    "ring": Form("each sends to the next", lambda n: to_others(n, 1)),
+    "message": Form("rank 0 sends to rank 1; the others are idle", one_message),
+    "pairs": Form("pairs of ranks send to each other", pairs),
+    "ring": Form("each rank sends to the next", lambda n: to_others(n, 1)),
     "neighbors": Form(
-        "each sends to the next and to the one before", lambda n: to_others(n, 1, -1)
+        "each rank sends to both ring neighbors", lambda n: to_others(n, 1, -1)
     ),
-    "put": Form("each puts into the next one's window", lambda n: to_others(n, 1)),
-    "get": Form("each gets from the next one's window", lambda n: to_others(n, -1)),
+    "put": Form("RMA put to the next rank", lambda n: to_others(n, 1)),
+    "get": Form("RMA get from the next rank", lambda n: to_others(n, -1)),
     "all-reduce": Form(
-        "all sum, as a ring: 2(n-1)/n models",
+        "ring all-reduce: 2(n-1)/n models per rank",
         lambda n: to_others(n, 1) * 2 * (n - 1) / n,
     ),
-    "server": Form("all send to the last one", to_last),
+    "server": Form("all ranks send to the last rank", to_last),
 }
 """The communication patterns by name."""

@@ -138,7 +138,7 @@ def test_parts_out_of_order_are_refused() -> None:
             ready(slice(5, 10))
             ready(slice(3, 10))
 
-    with pytest.raises(FabricError, match=r"3 to 10.*before 5 must come next"):
+    with pytest.raises(FabricError, match=r"3 to 10.*next slice must end at 5"):
         World(1, Network()).run(work)
 
 

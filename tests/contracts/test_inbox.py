@@ -188,7 +188,7 @@ def test_ranks_that_expect_what_nobody_sends_are_told_so() -> None:
         with Inbox(fabric, np.zeros(2), sources, []):
             pass
 
-    with pytest.raises(FabricError, match="rank 0 expects rank 1, which does not"):
+    with pytest.raises(FabricError, match="rank 0 expects messages from rank 1"):
         World(2).run(work)
 
 

@@ -99,7 +99,7 @@ def test_a_send_that_nobody_receives_is_a_deadlock_by_name() -> None:
         messages.send(np.zeros(3), 1 - fabric.rank)
         messages.wait()
 
-    refused(work, "rank 0 waits for its message to be taken")
+    refused(work, "rank 0 waits for its message to be received")
 
 
 def test_a_receive_of_what_nobody_sends_is_a_deadlock_by_name() -> None:
@@ -108,7 +108,7 @@ def test_a_receive_of_what_nobody_sends_is_a_deadlock_by_name() -> None:
         messages.receive(np.zeros(3), 1 - fabric.rank)
         messages.wait()
 
-    refused(work, "rank 1 waits for a message of rank 0")
+    refused(work, "rank 1 waits for a message from rank 0")
 
 
 @pytest.mark.parametrize("which", ["send", "receive"])
@@ -121,7 +121,7 @@ def test_a_buffer_touched_while_it_is_lent_is_caught(which: str) -> None:
         (values if which == "send" else out)[1] = 5.0
         messages.wait()
 
-    refused(work, f"touched the buffer of a {which}")
+    refused(work, f"modified the buffer of a {which}")
 
 
 def test_a_buffer_of_the_wrong_size_is_caught() -> None:
@@ -132,7 +132,7 @@ def test_a_buffer_of_the_wrong_size_is_caught() -> None:
         messages.send(np.zeros(3), 1 - fabric.rank)
         messages.wait()
 
-    refused(work, "rank 1 expects 4 elements of rank 0, which sent 3")
+    refused(work, "rank 1 expects 4 elements from rank 0, which sent 3")
 
 
 def test_messages_that_nobody_took_are_caught_on_closing() -> None:
@@ -143,4 +143,4 @@ def test_messages_that_nobody_took_are_caught_on_closing() -> None:
             messages._sends.clear()  # as an eager library would
         messages.close()
 
-    refused(work, r"messages of ranks \[0\] never taken")
+    refused(work, r"unreceived messages from ranks \[0\]")

@@ -60,7 +60,7 @@ def test_a_rank_that_leaves_while_others_wait_is_named() -> None:
             fabric.barrier()
 
     refused(
-        work, "deadlock: rank 0 waits in barrier, rank 1 has ended, rank 2 waits", 3
+        work, "deadlock: rank 0 waits in barrier, rank 1 has finished, rank 2 waits", 3
     )
 
 
@@ -70,7 +70,7 @@ def test_an_array_that_is_being_averaged_must_not_be_touched() -> None:
         with fabric.averaging(x):
             x[1] = 2.0
 
-    refused(work, "touched an array while it was being averaged")
+    refused(work, "modified an array during a non-blocking all-reduce")
 
 
 def test_an_array_that_is_being_averaged_cannot_be_read_by_mistake() -> None:
@@ -89,7 +89,7 @@ def test_a_window_that_only_some_ranks_free_is_a_deadlock() -> None:
         if fabric.rank == 0:
             window.free()
 
-    refused(work, "deadlock: rank 0 waits in free a window, rank 1 has ended")
+    refused(work, "deadlock: rank 0 waits in window free, rank 1 has finished")
 
 
 # --- windows
@@ -136,10 +136,10 @@ def never_flush(fabric: VirtualFabric, window: Any) -> None:
 @pytest.mark.parametrize(
     ("use", "words"),
     [
-        (touch_sent, "rank 1 touched the buffer of a put to rank 0"),
-        (touch_added, "rank 1 touched the buffer of a accumulate to rank 0"),
-        (touch_received, "rank 1 touched the buffer of a get to rank 0"),
-        (never_flush, r"rank 1 closes a window with transfers to ranks \[0\]"),
+        (touch_sent, "rank 1 modified the buffer of an RMA put on rank 0"),
+        (touch_added, "rank 1 modified the buffer of an RMA accumulate on rank 0"),
+        (touch_received, "rank 1 modified the buffer of an RMA get on rank 0"),
+        (never_flush, r"rank 1 freed a window with transfers to ranks \[0\]"),
     ],
 )
 def test_buffers_belong_to_the_fabric_until_they_are_flushed(
@@ -179,7 +179,7 @@ def test_a_window_is_refused_after_it_was_freed(use: Callable[[Any], None]) -> N
         assert window.memory.size == 0
         use(window)
 
-    refused(work, "uses a window .* after closing it")
+    refused(work, "used a window .* after freeing it")
 
 
 @pytest.mark.parametrize(
@@ -196,7 +196,7 @@ def test_words_are_refused_after_they_were_freed(use: Callable[[Any], None]) -> 
         words.free()
         use(words)
 
-    refused(work, "uses a window .* after closing it")
+    refused(work, "used a window .* after freeing it")
 
 
 def test_transfers_in_pieces_are_torn_where_nothing_protects_them() -> None:
@@ -240,7 +240,7 @@ def test_a_lock_that_is_never_released_is_a_spin_forever() -> None:
             if fabric.rank == 1:
                 replicas.average_with(0)
 
-    refused(work, "spin forever: rank 0 waits in barrier, rank 1 takes locks")
+    refused(work, "livelock: rank 0 waits in barrier, rank 1 is polling a lock")
 
 
 def test_waiting_long_for_a_slow_network_is_no_spin() -> None:

@@ -94,19 +94,20 @@ def choose(fabric: "MpiFabric", gpu: Gpu, asked: Asked) -> Transport:
         If the requested transport does not work on this system.
     """
     if asked == "staged":
-        return Transport("staged", "staged", "asked for")
-    no_ipc = _no_ipc(fabric) if asked != "gpu-aware" else "not asked for"
-    unaware = _unaware(fabric, gpu) if asked != "ipc" else "not asked for"
+        return Transport("staged", "staged", "requested")
+    no_ipc = _no_ipc(fabric) if asked != "gpu-aware" else "not requested"
+    unaware = _unaware(fabric, gpu) if asked != "ipc" else "not requested"
     missing = {"ipc": no_ipc, "gpu-aware": unaware}.get(asked, "")
     if missing:
         raise ConfigError(
-            f"gpu.transport is {asked!r}, but {missing}: use 'staged', or 'auto', "
-            "which takes what works"
+            f"gpu.transport is {asked!r}, but {missing}: use 'staged', or 'auto' "
+            "to select a transport that works"
         )
     return Transport(
         windows="staged" if no_ipc else "ipc",
         messages="staged" if unaware else "gpu-aware",
-        why=f"windows: {no_ipc or 'IPC works'}; messages: {unaware or 'proven'}",
+        why=f"windows: {no_ipc or 'IPC works'}; "
+        f"messages: {unaware or 'GPU-aware MPI works'}",
     )
 
 
@@ -121,7 +122,7 @@ def _no_ipc(fabric: Fabric) -> str:
     try:
         own = memory.Shared(PROBE, np.float32)
     except RuntimeError as error:
-        failed = f"the driver refuses to share memory ({error})"
+        failed = f"the CUDA driver cannot export memory for IPC ({error})"
     handles = fabric.gather(own and own.handle)
     if own and all(handles):
         failed = _add_concurrently(fabric, own, handles)
@@ -129,7 +130,7 @@ def _no_ipc(fabric: Fabric) -> str:
     if own and not any(failures):
         total = ROUNDS * ADDITIONS * fabric.size
         right = bool((arrays.host(own.vector) == total).all())
-        failed = "" if right else "sums into a neighbor's memory are not atomic"
+        failed = "" if right else "additions to a peer's GPU memory are not atomic"
     failures += fabric.gather(failed)
     if own:
         own.close()
@@ -156,7 +157,7 @@ def _add_concurrently(fabric: Fabric, own: memory.Shared, handles: list[bytes]) 
             ]
             one.vector[...] = 1.0
         except RuntimeError as error:
-            failed = f"the driver refuses to open a neighbor's memory ({error})"
+            failed = f"the CUDA driver cannot map a peer's memory ({error})"
         else:
             failed = _add(0.0, one, peers, 1)  # the first launch compiles the kernel
         for _ in range(ROUNDS):
@@ -179,7 +180,7 @@ def _add(
                 accumulate(factor, source.vector, target.vector, scratch)
         cuda.finish()
     except RuntimeError as error:
-        return f"the driver refuses to add to a neighbor's memory ({error})"
+        return f"the CUDA driver cannot add to a peer's memory ({error})"
     return ""
 
 
@@ -190,7 +191,7 @@ def _unaware(fabric: "MpiFabric", gpu: Gpu) -> str:
     is queried before it is tested.
     """
     if not all(fabric.gather(fabric.claims_gpu())):
-        return "the MPI library takes no vectors on a GPU"
+        return "the MPI library is not GPU-aware"
     x = gpu.put(np.full(PROBE, fabric.rank + 1.0, np.float32))
     gpu.finish()
     fabric.average(x)
@@ -200,7 +201,7 @@ def _unaware(fabric: "MpiFabric", gpu: Gpu) -> str:
     gpu.finish()
     fabric.all_gather(ranks)
     right = right and arrays.host(ranks).tolist() == [*range(fabric.size)]
-    wrong = "a sum of vectors on GPUs, or what all ranks sent of one, came out wrong"
+    wrong = "an all-reduce or all-gather of GPU buffers returned a wrong result"
     return "" if all(fabric.gather(right)) else wrong
 
 

@@ -96,8 +96,8 @@ class MpiFabric(Communicator):
     def __init__(self, comm: MPI.Intracomm) -> None:
         if MPI.Query_thread() < MPI.THREAD_MULTIPLE:
             raise FabricError(
-                "this MPI library grants no MPI_THREAD_MULTIPLE, which the "
-                "communication and progress threads need: choose another build of it"
+                "this MPI library does not provide MPI_THREAD_MULTIPLE, which the "
+                "communication and progress threads need: use a build that supports it"
             )
         super().__init__(comm)
         self.broken = False
@@ -105,7 +105,7 @@ class MpiFabric(Communicator):
         self.ledger = Ledger(self.now, network_counters.read, self._meter.read)
         self.offsets = [0.0] * self.size
         self.reach = frozenset({self.rank})
-        self.transport = Transport("mpi", "as the library does it")
+        self.transport = Transport("mpi", "default of the MPI library")
         self._progress: _ProgressThread | None = None
         self._select_device: Callable[[], None] = HOST.use
         sys.setswitchinterval(SWITCH_SECONDS)

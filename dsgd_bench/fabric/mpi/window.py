@@ -91,7 +91,7 @@ class MpiWindow:
         self._win = making(fabric, length * dtype.itemsize, dtype.itemsize)
         if self._win.model != MPI.WIN_UNIFIED:
             raise FabricError(
-                "this MPI library separates private from public window memory "
+                "this MPI library uses the separate RMA memory model "
                 "(MPI_WIN_SEPARATE): one-sided averaging needs MPI_WIN_UNIFIED"
             )
         self.memory: NDArray[Any] = np.asarray(self._win.tomemory()).view(dtype)
@@ -115,7 +115,7 @@ class MpiWindow:
         ranks, left = self._fabric.node_ranks, shared_memory.left()
         if ranks > 1 and left is not None and left < ranks * nbytes:
             raise FabricError(
-                f"windows of {ranks} ranks on one node "
+                f"the RMA windows of {ranks} ranks on one node "
                 f"{shared_memory.short_of(ranks * nbytes, left)}"
             )
 

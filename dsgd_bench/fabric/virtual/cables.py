@@ -103,18 +103,18 @@ class Cabling:
                 self._attach(other, one, rate)
             case _:
                 raise ConfigError(
-                    f"{KEY} connects node {one[0]} with node {other[0]}: put a switch "
-                    "between them, whose name begins with a letter"
+                    f"{KEY} connects node {one[0]} directly to node {other[0]}: put a "
+                    "switch between them (switch names begin with a letter)"
                 )
 
     def _join(self, one: str, other: str, rate: float) -> None:
         """Connect two switches."""
         if one == other:
-            raise ConfigError(f"{KEY} connects {one} with itself: leave it out")
+            raise ConfigError(f"{KEY} connects {one} to itself: remove this link")
         if other in self._cables[one]:
             raise ConfigError(
-                f"{KEY} connects {one} and {other} twice: give one cable the rate of "
-                "both"
+                f"{KEY} connects {one} and {other} twice: use one link with their "
+                "combined bandwidth"
             )
         self._cables[one][other] = self._cables[other][one] = rate
 
@@ -124,22 +124,22 @@ class Cabling:
             self._nodes[node].append((switch, rate))
             if len(self._nodes[node]) > self._rails:
                 raise ConfigError(
-                    f"{KEY} gives node {node} more cables than network.rails, which is "
-                    f"{self._rails}: leave one out, or raise network.rails"
+                    f"{KEY} gives node {node} more links than network.rails "
+                    f"({self._rails}): remove a link, or increase network.rails"
                 )
 
     def _ports(self, node: int, ranks: int, per_node: int) -> list[tuple[str, float]]:
         found = self._nodes.get(node, [])
         if not found:
             raise ConfigError(
-                f"{KEY} has no cable of node {node}, and {ranks} ranks, {per_node} on "
-                f"each node, need nodes 0 to {(ranks - 1) // per_node}: add it, or "
-                "take fewer ranks"
+                f"{KEY} has no link for node {node}, but {ranks} ranks at {per_node} "
+                f"per node need nodes 0 to {(ranks - 1) // per_node}: add a link, or "
+                "use fewer ranks"
             )
         if len(found) < self._rails:
             raise ConfigError(
-                f"{KEY} has {len(found)} of the {self._rails} cables that node {node} "
-                "needs, one for each of network.rails: add the others"
+                f"{KEY} has {len(found)} of the {self._rails} links that node {node} "
+                "needs, one per NIC (network.rails): add the missing links"
             )
         return found
 
@@ -150,15 +150,15 @@ class Cabling:
         for port, (switch, _) in enumerate(self.ports):
             if switch not in reached:
                 raise ConfigError(
-                    f"{KEY} has no way from node 0 at {first} to node "
-                    f"{port // self._rails} at {switch}: connect these switches"
+                    f"{KEY} has no path from node 0 on switch {first} to node "
+                    f"{port // self._rails} on switch {switch}: connect these switches"
                 )
         used = {switch for cables in self._nodes.values() for switch, _ in cables}
         for switch, cables in self._cables.items():
             if len(cables) == 1 and switch not in used:
                 raise ConfigError(
-                    f"{KEY} has a switch {switch} with one cable and no node, which "
-                    "nothing ever crosses: is its name right? Else leave it out"
+                    f"{KEY} has a switch {switch} with one link and no node, so it "
+                    "carries no traffic: check its name for a typo, or remove it"
                 )
 
     def _steps_to(self, there: str) -> dict[str, int]:
@@ -187,8 +187,9 @@ def _read(line: str) -> tuple[End, End, float]:
         one, other, rate = [*cells, ""] if len(cells) == 2 else cells
         return _end(one), _end(other), CABLE_RATE.number(rate or "0")
     raise ConfigError(
-        f'{KEY} has "{line[:80]}": write two ends, the number of a node or the name of '
-        f"a switch, and bit/s from {SLOWEST:g} to {FASTEST:g}, such as "
+        f'{KEY} has the invalid entry "{line[:80]}": expected two endpoints (node '
+        "numbers or switch names) and a bandwidth from "
+        f"{SLOWEST:g} to {FASTEST:g} bit/s, such as "
         '"0-15,leaf0,10e9" or "leaf0,spine,40e9"'
     )
 

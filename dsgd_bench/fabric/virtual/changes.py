@@ -128,7 +128,7 @@ def _read(line: str) -> tuple[float, int, float]:
         seconds, node, rate = line.split(",")
         return SECONDS.number(seconds), int(NODE.number(node)), RATE.number(rate)
     raise ConfigError(
-        f'network.rates has "{line[:40]}": write seconds since the start, a node '
-        f'and bit/s from {SLOWEST:g} to {FASTEST:g}, such as "60,3,1e9": after a '
-        "minute the ports of node 3 let 1 Gbit/s through"
+        f'network.rates has the invalid entry "{line[:40]}": expected seconds since '
+        f"the start, a node and a bandwidth from {SLOWEST:g} to {FASTEST:g} bit/s, "
+        'such as "60,3,1e9" (node 3 is limited to 1 Gbit/s after 60 s)'
     )

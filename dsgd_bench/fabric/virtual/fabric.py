@@ -339,8 +339,8 @@ class _Averaging:
         fabric, x = self._fabric, self._x
         if fabric.world.strict and not np.isnan(x).all():
             raise FabricError(
-                f"rank {fabric.rank} touched an array while it was being averaged: "
-                "it is lent to the fabric until the block ends"
+                f"rank {fabric.rank} modified an array during a non-blocking "
+                "all-reduce: do not access it until the averaging block ends"
             )
         values, meeting = self._collective.end(), self._collective.meeting
         if meeting.result is None:

@@ -100,12 +100,12 @@ class VirtualMessages:
             letter = self._letter(request)
             if self._lent(out) != lent:
                 raise FabricError(
-                    f"rank {self._fabric.rank} touched the buffer of a receive from "
-                    f"rank {letter.source} before it was waited for"
+                    f"rank {self._fabric.rank} modified the buffer of a receive from "
+                    f"rank {letter.source} before the receive completed"
                 )
             if letter.values.size != out.size:
                 raise FabricError(
-                    f"rank {self._fabric.rank} expects {out.size} elements of rank "
+                    f"rank {self._fabric.rank} expects {out.size} elements from rank "
                     f"{letter.source}, which sent {letter.values.size}"
                 )
             np.copyto(out, letter.values)
@@ -117,21 +117,21 @@ class VirtualMessages:
         for letter, values, lent in self._sends:
             with world.in_call(self._fabric.rank):
                 while not letter.may_leave:
-                    world.park("waits for its message to be taken", letter.waiting)
+                    world.park("waits for its message to be received", letter.waiting)
                 world.sleep_until(moment(letter.left))
             if self._lent(values) != lent:
                 raise FabricError(
-                    f"rank {self._fabric.rank} touched the buffer of a send before it "
-                    "was waited for"
+                    f"rank {self._fabric.rank} modified the buffer of a send before "
+                    "the send completed"
                 )
         self._sends.clear()
 
     def _letter(self, request: Request) -> Letter:
         """Wait until the receive is matched and its message has arrived."""
-        whose = "anybody" if request.source == ANYBODY else f"rank {request.source}"
+        whose = "any rank" if request.source == ANYBODY else f"rank {request.source}"
         with self._world.in_call(self._fabric.rank):
             while request.letter is None:
-                self._world.park(f"waits for a message of {whose}", request.waiting)
+                self._world.park(f"waits for a message from {whose}", request.waiting)
             self._world.sleep_until(moment(request.letter.arrives))
         return request.letter
 
@@ -139,8 +139,8 @@ class VirtualMessages:
         letter = self._letter(self._post(out, ANYBODY))
         if letter.values.size > out.size:
             raise FabricError(
-                f"rank {self._fabric.rank} has room for {out.size} elements, but rank "
-                f"{letter.source} sent {letter.values.size}"
+                f"rank {self._fabric.rank} has a receive buffer of {out.size} "
+                f"elements, but rank {letter.source} sent {letter.values.size}"
             )
         out[: letter.values.size] = letter.values
         return letter.source, letter.values.size
@@ -150,6 +150,6 @@ class VirtualMessages:
         self._fabric.barrier()
         if left := self._mine.sources():
             raise FabricError(
-                f"rank {self._fabric.rank} closes a channel with messages of ranks "
-                f"{left} never taken"
+                f"rank {self._fabric.rank} closed a channel with unreceived messages "
+                f"from ranks {left}"
             )

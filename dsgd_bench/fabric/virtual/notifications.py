@@ -16,7 +16,7 @@ class VirtualNotifications:
         self._fabric, self._world = fabric, fabric.world
         self._queue: list[tuple[float, int, int]] = []  # arrival time, source, value
         self._waiting: list[Task] = []
-        self._peers = fabric.finish(fabric.meet("open notifications", self))
+        self._peers = fabric.finish(fabric.meet("notification setup", self))
 
     def send(self, value: int, rank: int) -> None:
         world, source = self._world, self._fabric.rank

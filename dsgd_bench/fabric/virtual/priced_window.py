@@ -145,7 +145,7 @@ class PricedWindow:
         """Do nothing, since all simulated ranks share one address space."""
 
     def free(self) -> None:
-        self._fabric.finish(self._fabric.meet("free a window", None))
+        self._fabric.finish(self._fabric.meet("window free", None))
         self.memory = np.zeros(0, self.memory.dtype)
 
 
@@ -229,7 +229,7 @@ class PricedWordWindow(PricedWindow):
             nonlocal done
             if not world.in_calls[rank]:  # the target may have just entered a call
                 waiting = world.stalled.setdefault(rank, [])
-                world.park(f"waits for rank {rank} to answer", waiting)
+                world.park(f"waits for RMA progress on rank {rank}", waiting)
             done = moment(self._charge("word", rank, WORD, world.time))
 
         if done == UNPRICED:  # the target is busy; wait without blocking this rank

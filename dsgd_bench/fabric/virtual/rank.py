@@ -23,7 +23,8 @@ class VirtualRank:
         if meeting.what != what:
             raise FabricError(
                 f"collective {number} is {meeting.what} on rank {meeting.first} but "
-                f"{what} on rank {self.rank}: every rank must call the same ones"
+                f"{what} on rank {self.rank}: all ranks must call the same "
+                "collectives in the same order"
             )
         meeting.values[self.rank] = value
         if len(meeting.values) == self.size:

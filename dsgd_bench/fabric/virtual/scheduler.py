@@ -198,15 +198,15 @@ class Schedule:
     def _check_spinning(self) -> None:
         """Report a livelock if no progress was made for far longer than any sleep."""
         if self.time - self._alive_at > PATIENCE_SLEEPS * self._longest_sleep:
-            raise FabricError(f"the ranks spin forever: {self._what_they_do()}")
+            raise FabricError(f"livelock: {self._what_they_do()}")
 
     def _what_they_do(self) -> str:
         parts = []
         for rank, glet in enumerate(self._ranks):
             if rank in self._left:
-                parts.append(f"rank {rank} has ended")
+                parts.append(f"rank {rank} has finished")
             else:
-                doing = self._parked.get(glet, "takes locks or sleeps")
+                doing = self._parked.get(glet, "is polling a lock or sleeping")
                 parts.append(f"rank {rank} {doing}")
         more = len(parts) - NAMED
         return ", ".join([*parts[:NAMED], *([f"and {more} more"] if more > 0 else [])])
@@ -308,7 +308,7 @@ class Schedule:
         if not self.in_calls[target]:
             with self.in_call(rank):
                 waiting = self.stalled.setdefault(target, [])
-                self.park(f"waits for rank {target} to answer", waiting)
+                self.park(f"waits for RMA progress on rank {target}", waiting)
 
     def spawn(self, work: Callable[[], None]) -> greenlet:
         """Create a greenlet and schedule it at the current time."""

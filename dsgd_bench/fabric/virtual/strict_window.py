@@ -90,8 +90,8 @@ class StrictWindow:
             self._pass_time(rank, local.nbytes, 1 / count)
             if local.tobytes() != lent:
                 raise FabricError(
-                    f"rank {self._fabric.rank} touched the buffer of a {transfer.kind} "
-                    f"to rank {rank} before it was flushed"
+                    f"rank {self._fabric.rank} modified the buffer of an RMA "
+                    f"{transfer.kind} on rank {rank} before it was flushed"
                 )
             if transfer.kind == "put":
                 remote[piece] = local[piece]
@@ -119,17 +119,17 @@ class StrictWindow:
         left = [rank for rank, transfers in self._pending.items() if transfers]
         if left:
             raise FabricError(
-                f"rank {self._fabric.rank} closes a window with transfers to ranks "
+                f"rank {self._fabric.rank} freed a window with transfers to ranks "
                 f"{left} that were never flushed"
             )
-        self._fabric.finish(self._fabric.meet("free a window", None))
+        self._fabric.finish(self._fabric.meet("window free", None))
         self._open = False
         self.memory = np.zeros(0, self.memory.dtype)
 
     def _check_open(self, what: str) -> None:
         if not self._open:
             raise FabricError(
-                f"rank {self._fabric.rank} uses a window ({what}) after closing it"
+                f"rank {self._fabric.rank} used a window ({what}) after freeing it"
             )
 
 
@@ -189,8 +189,8 @@ class StrictWordWindow(StrictWindow):
     def free(self) -> None:
         if self._unknown:
             raise FabricError(
-                f"rank {self._fabric.rank} closes a window with {self._unknown} sums "
-                "that were started and never taken"
+                f"rank {self._fabric.rank} freed a window with {self._unknown} "
+                "non-blocking additions whose results were never collected"
             )
         super().free()
 
