@@ -44,8 +44,7 @@ try:
     import cupyx
 except ImportError as error:
     raise ConfigError(
-        f"compute.device is 'cuda', which needs CuPy, and that cannot be loaded "
-        f"({error}): {INSTALL}"
+        f"compute.device is 'cuda', but CuPy cannot be imported ({error}): {INSTALL}"
     ) from None
 
 
@@ -98,14 +97,14 @@ class Gpu(Host):
     def _check_precision(self) -> None:
         if self.precision not in PRECISIONS:
             raise ConfigError(
-                f"the precision {self.precision!r} is not known; it can be "
+                f"unknown precision {self.precision!r}; use one of: "
                 f"{', '.join(PRECISIONS)}"
             )
         since = int(cupy.cuda.Device(self.number).compute_capability)
         if self.precision != "float32" and since < BFLOAT16_SINCE:
             raise ConfigError(
-                f"GPU {self.number}, of compute capability {since / 10}, has no "
-                f"{self.precision}, which needs {BFLOAT16_SINCE / 10}: take float32"
+                f"GPU {self.number} has compute capability {since / 10}, but "
+                f"{self.precision} needs {BFLOAT16_SINCE / 10}: use float32"
             )
 
     def use(self) -> None:
@@ -147,9 +146,9 @@ class Gpu(Host):
             free, total = cupy.cuda.runtime.memGetInfo()
             limit = cupy.get_default_memory_pool().get_limit()
             raise GpuError(
-                f"rank {rank} has too little memory on GPU {self.number}: {error}; "
-                f"{_gib(free)} of {_gib(total)} are free and its own limit is "
-                f"{_gib(limit)}: take a smaller batch or model, or fewer ranks per GPU"
+                f"rank {rank} ran out of memory on GPU {self.number}: {error}; "
+                f"{_gib(free)} of {_gib(total)} are free and the rank's limit is "
+                f"{_gib(limit)}: use a smaller batch or model, or fewer ranks per GPU"
             ) from None
 
 
@@ -174,13 +173,13 @@ def _count() -> int:
         if found and found < needed - needed % 1000:
             raise ConfigError(
                 f"compute.device is 'cuda', but the driver of {os.uname().nodename} "
-                f"serves CUDA up to {_version(found)} and the installed CuPy needs "
-                f"{_version(needed)}: install the CuPy of the driver's version "
+                f"supports CUDA up to {_version(found)} and the installed CuPy needs "
+                f"{_version(needed)}: install the CuPy build for the driver "
                 "([cuda12] or [cuda13]), or a newer driver"
             ) from None
         raise ConfigError(
             f"compute.device is 'cuda', but {os.uname().nodename} has no GPU that "
-            f"this process can use ({error}): run on a host with one, look at "
+            f"this process can use ({error}): run on a host with a GPU, check "
             "nvidia-smi and CUDA_VISIBLE_DEVICES, or set compute.device = 'cpu'"
         ) from None
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from dsgd_bench.errors import ConfigError
 
-INSTALL = "pip install 'dsgd-bench[cuda12]' or [cuda13], as the driver has it"
+INSTALL = "pip install 'dsgd-bench[cuda12]' or [cuda13], to match the driver"
 
 
 def _cache_folder() -> str | None:
@@ -49,6 +49,5 @@ def check_installed() -> None:
     if len(found) > 1:
         raise ConfigError(
             f"compute.device is 'cuda', but {' and '.join(found)} are installed side "
-            f"by side, which breaks both: pip uninstall {' '.join(found)}, then "
-            + INSTALL
+            f"by side and conflict: pip uninstall {' '.join(found)}, then " + INSTALL
         )

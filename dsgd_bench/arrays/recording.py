@@ -66,7 +66,10 @@ class Recorder:
                 self._recorded[key] = cuda.record(work)
             except cuda.RecordingError as error:
                 self._enabled = False
-                printing.complain(f"GPU work is not recorded, only slower: {error}")
+                printing.complain(
+                    "CUDA graph capture failed, so kernels are launched one by one, "
+                    f"which is slower: {error}"
+                )
                 work()
                 return
             if len(self._recorded) > KEPT:

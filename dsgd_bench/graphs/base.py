@@ -334,6 +334,6 @@ class Graph:
 
     def _cut(self, i: int, j: int) -> str:
         return (
-            f"graph '{self.name}' over {self.size} ranks never carries news from rank "
-            f"{i} to rank {j}: add edges until every rank can reach every other"
+            f"graph '{self.name}' over {self.size} ranks has no path from rank {i} to "
+            f"rank {j}: add edges until every rank can reach every other"
         )

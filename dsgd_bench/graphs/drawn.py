@@ -96,7 +96,7 @@ def one_peer_random(size: int, steps: str = "16", seed: str = "0") -> Graph:
     graph = Graph("", tuple(_pairs(size, rng) for _ in range(length)))
     if not length or not _connected(graph.neighbors):
         raise ConfigError(
-            f"does not connect {size} ranks: give it more steps than {length}"
+            f"does not connect {size} ranks: use more than {length} steps"
         )
     return graph
 
@@ -123,12 +123,12 @@ def epidemic(size: int, peers: str = "1", steps: str = "16", seed: str = "0") ->
     """
     length, p = whole(steps, "steps"), min(whole(peers, "peers"), max(1, size - 1))
     if not p:
-        raise ConfigError("has no peers: give it at least 1")
+        raise ConfigError("has no peers: use at least 1")
     count_edges(length * size * p, size)
     rng = generator(whole(seed, "seed"), f"graph epidemic:{p}", step=size)
     if size == 1:
         return Graph("", (((),),))
-    few = f"does not connect {size} ranks: give it more steps than {length}"
+    few = f"does not connect {size} ranks: use more than {length} steps"
     if not length:
         raise ConfigError(few)
     graph = Graph("", tuple(_targets(size, p, rng) for _ in range(length)))
@@ -171,7 +171,7 @@ def erdos_renyi(size: int, probability: str, seed: str = "0") -> Graph:
         p = 0.0
     if not 0 < p <= 1:
         raise ConfigError(
-            f"has probability '{probability}': give it a number above 0 and at most 1"
+            f"has probability '{probability}': use a number above 0 and at most 1"
         )
     rng = generator(whole(seed, "seed"), f"graph erdos-renyi:{p!r}", step=size)
     pairs = size * (size - 1) // 2
@@ -179,7 +179,7 @@ def erdos_renyi(size: int, probability: str, seed: str = "0") -> Graph:
     if pairs > MOST_DRAWN:
         raise ConfigError(
             f"needs {pairs:,} random numbers over {size} ranks, and the limit is "
-            f"{MOST_DRAWN:,}: take fewer ranks, or a graph such as random-regular:4"
+            f"{MOST_DRAWN:,}: use fewer ranks, or a graph such as random-regular:4"
         )
     if size == 1:
         return Graph("", (((),),))
@@ -192,7 +192,8 @@ def erdos_renyi(size: int, probability: str, seed: str = "0") -> Graph:
         if _connected(near):
             return Graph("", (near,))
     raise ConfigError(
-        f"was not connected in {draws} draws of {size} ranks: use a probability of "
+        f"was disconnected in all {draws} draws over {size} ranks: use a probability "
+        "of "
         f"{min(1.0, log(size) / size + 0.01):.2f} or more"
     )
 

@@ -51,7 +51,7 @@ def one_peer_exact(size: int, peers: str = "1") -> Graph:
     """
     p = min(whole(peers, "peers"), max(1, size - 1))
     if not p:
-        raise ConfigError("has no peers: give it at least 1")
+        raise ConfigError("has no peers: use at least 1")
     count_edges(2 * (1 + int(log(size, p + 1))) * size * p, size)
     if size == 1:
         return Graph("", (((),),))

@@ -27,7 +27,7 @@ SHOWN = 80
 UNDIRECTED = "undirected"
 """The line that makes every edge bidirectional."""
 
-_RANK = "a rank, counted from 0"
+_RANK = "a zero-based rank"
 EDGES = Layout(
     (
         Column(("from", "source", "v1"), "integer", -math.inf, expected=_RANK),
@@ -109,7 +109,7 @@ def _without_header(lines: Sequence[str], name: str) -> Iterator[Record]:
             cells.append(_weight(brace + attributes))
         numbers = all(is_number(cell) or cell[:1] == "#" for cell in cells if cell)
         if not (numbers and 2 <= len(cells) <= 3):
-            fix = "is no edge: write FROM TO or FROM TO SHARE, in numbers"
+            fix = "is not an edge: write FROM TO or FROM TO SHARE, as numbers"
             raise _wrong(name, Record(number, text, cells), fix)
         yield Record(number, text, [*cells, ""][:3])
 
@@ -194,15 +194,15 @@ def _implies_undirected(listed: _Listed, edges: Sequence[Record]) -> bool:
         return True
     source, sink, _ = edges[0].cells
     raise ConfigError(
-        f"never carries news from rank {sink} to rank {source}, as each edge is "
+        f"has no path from rank {sink} to rank {source}, because each edge is "
         f"listed in one direction only: add the line '{UNDIRECTED}' to the file, or "
-        "list the edges that lead back"
+        "list the reverse edges"
     )
 
 
 def _wrong(name: str, edge: Record, problem: str) -> ConfigError:
     text = " ".join(edge.text.split())[:SHOWN]
-    return ConfigError(f"is wrong at {name}:{edge.line}: '{text}' {problem}")
+    return ConfigError(f"is invalid at {name}:{edge.line}: '{text}' {problem}")
 
 
 def _add_record(listed: _Listed, edge: Record, name: str) -> None:
@@ -219,13 +219,15 @@ def _add(listed: _Listed, sender: int, target: int, cell: str) -> None:
     last = len(listed.rows) - 1
     for rank in (sender, target):
         if not 0 <= rank <= last:
-            raise ConfigError(f"names rank {rank:g}: name ranks from 0 to {last}")
+            raise ConfigError(f"names rank {rank:g}: use ranks from 0 to {last}")
     if sender == target:
-        raise ConfigError("leads back to its sender: leave it out, it keeps the rest")
+        raise ConfigError(
+            "is a self-loop: remove it, since a rank keeps the share it does not send"
+        )
     if target in listed.rows[sender]:
-        raise ConfigError("is there twice: leave one out")
+        raise ConfigError("is a duplicate edge: remove it")
     if share is not None and not 0 < share < 1:
-        raise ConfigError("has an impossible share: give it one above 0 and below 1")
+        raise ConfigError("has an invalid share: use a value above 0 and below 1")
     if listed.shared not in (None, share is not None):
         raise ConfigError(
             "differs from the lines above: give a share to every edge or to none"
@@ -235,5 +237,5 @@ def _add(listed: _Listed, sender: int, target: int, cell: str) -> None:
     listed.given[sender] += share or 0.0
     if listed.given[sender] >= 1:
         raise ConfigError(
-            f"leaves nothing to rank {sender}: let its shares add up to less than 1"
+            f"leaves no share for rank {sender}: its shares must sum to less than 1"
         )

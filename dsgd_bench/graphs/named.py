@@ -45,8 +45,8 @@ def whole(word: str, what: str) -> int:
     """
     if not (word.isascii() and word.isdigit() and len(word) <= DIGITS):
         raise ConfigError(
-            f"has {what} '{word[:40]}': give it a whole number of at most {DIGITS} "
-            "digits"
+            f"has {what} '{word[:40]}': use a non-negative integer of at most "
+            f"{DIGITS} digits"
         )
     return int(word)
 
@@ -62,7 +62,7 @@ def count_edges(edges: int, size: int, most: int = MOST_EDGES) -> None:
     if edges > most:
         raise ConfigError(
             f"has about {edges:,} edges over {size} ranks, and the limit is {most:,}: "
-            "take fewer ranks, or a graph with fewer neighbors"
+            "use fewer ranks, or a graph with fewer neighbors"
         )
 
 
@@ -91,8 +91,8 @@ def torus(size: int, shape: str = "") -> Graph:
         asked = whole(words[0], "rows"), whole(words[1], "columns")
         if asked[0] * asked[1] != size:
             raise ConfigError(
-                f"has {asked[0] * asked[1]} ranks, not {size}: use a shape of {size}, "
-                f"such as {rows}x{columns}, or leave it out"
+                f"has {asked[0] * asked[1]} ranks, not {size}: use a shape with "
+                f"{size} ranks, such as {rows}x{columns}, or omit the shape"
             )
         rows, columns = asked
     near = []
@@ -115,8 +115,8 @@ def hypercube(size: int) -> Graph:
     if size & (size - 1):
         below = 1 << (size.bit_length() - 1)
         raise ConfigError(
-            f"needs a power of two of ranks, not {size}: use {below} or {2 * below}, "
-            "or graph 'torus'"
+            f"needs a power-of-two number of ranks, not {size}: use {below} or "
+            f"{2 * below}, or graph 'torus'"
         )
     bits = [1 << k for k in range(size.bit_length() - 1)]
     near = tuple(tuple(sorted(rank ^ bit for bit in bits)) for rank in range(size))
@@ -153,7 +153,7 @@ def one_peer_exponential(size: int, peers: str = "1") -> Graph:
     """
     p = whole(peers, "peers")
     if not p:
-        raise ConfigError("has no peers: give it at least 1")
+        raise ConfigError("has no peers: use at least 1")
     p = min(p, max(1, size - 1))  # additional peers would be duplicates
     strides = [1]
     while strides[-1] * (p + 1) < size:

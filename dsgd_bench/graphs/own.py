@@ -28,8 +28,9 @@ def adopted(name: str, build: Any) -> Callable[..., Graph]:
     """
     if not callable(build):
         raise ConfigError(
-            f"{own_code.place_of(name)} has a {type(build).__name__} called "
-            f"{name.partition('@')[0]}: a graph is a function of the number of ranks"
+            f"{own_code.place_of(name)}: {name.partition('@')[0]} is a "
+            f"{type(build).__name__}, not a graph: write a function of the number of "
+            "ranks"
         )
 
     def graph(size: int, *words: str) -> Graph:
@@ -40,7 +41,9 @@ def adopted(name: str, build: Any) -> Callable[..., Graph]:
         except ConfigError:
             raise
         except Exception as error:  # plug-in code can raise anything
-            raise ConfigError(f"fails with {own_code.said(error)}: mend it") from error
+            raise ConfigError(
+                f"fails with {own_code.said(error)}: fix the plug-in"
+            ) from error
 
     return graph
 
@@ -53,12 +56,13 @@ def _of(targets: Any, size: int) -> Graph:
         rows = []
     if len(rows) != size:
         raise ConfigError(
-            f"does not say for each of {size} ranks whom it sends to: return a list of "
+            f"does not return out-neighbors for each of {size} ranks: return a list of "
             "lists, such as [[1], [2], [0]]"
         )
     for rank, row in enumerate(rows):
         if rank in row or not set(row) <= set(range(size)):
             raise ConfigError(
-                f"lets rank {rank} send to {row}: name others from 0 to {size - 1}"
+                f"gives rank {rank} the out-neighbors {row}: use other ranks from 0 "
+                f"to {size - 1}"
             )
     return Graph("", (tuple(map(tuple, rows)),))

@@ -178,7 +178,7 @@ def fits(nbytes: int, **settings: int) -> None:
     if nbytes > LARGEST:
         said = ", ".join(f"{name} = {value}" for name, value in settings.items())
         raise ConfigError(
-            f"problem settings {said} ask for data of {nbytes / 2**30:.3g} GiB on "
+            f"problem settings {said} need {nbytes / 2**30:.3g} GiB of data on "
             f"every rank, and the limit is {LARGEST / 2**30:.3g} GiB: lower one of them"
         )
 

@@ -181,7 +181,7 @@ def _contents(data_set: DataSet, place: Path) -> dict[str, bytes]:
             continue
         path = _lies(place, file)
         if path is None:
-            raise FormatError(f"{place} has no {file.name}, packed or unpacked")
+            raise FormatError(f"{place} has no {file.name}, compressed or extracted")
         found[file.name] = _content(path, file.nbytes + SPARE)
         _check(found[file.name], file, str(path))
     return found

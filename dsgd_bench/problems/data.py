@@ -123,18 +123,18 @@ def check_effect(name: str, size: Size, folder: str, file: str) -> None:
     """Reject settings that do not apply to the selected data source."""
     if file and name != "digits":
         raise ConfigError(
-            f"problem settings file and data = {name!r} name two sources of data; "
-            "leave one of them out"
+            f"problem settings file and data = {name!r} select two data sources; "
+            "remove one of them"
         )
     if size != Size() and (file or name != "generated"):
         raise ConfigError(
-            "problem settings samples, features and classes describe generated data; "
-            "leave them out, or set data = 'generated'"
+            "problem settings samples, features and classes apply only to generated "
+            "data; remove them, or set data = 'generated'"
         )
     if folder != catalog.FOLDER and (file or name not in catalog.DATA_SETS):
         raise ConfigError(
-            "problem setting folder is where published data lie; leave it out, or set "
-            f"data to one of: {', '.join(catalog.DATA_SETS)}"
+            "problem setting folder applies only to published data sets; remove it, "
+            f"or set data to one of: {', '.join(catalog.DATA_SETS)}"
         )
 
 
@@ -185,7 +185,7 @@ def _cached_libsvm(path: Path, dtype: np.dtype[Any], _version: tuple[int, ...]) 
         rows, labels, classes = formats.libsvm(path, dtype)
     except formats.FormatError as error:
         raise ConfigError(
-            f"{error}; give the problem setting file a data set in LIBSVM format"
+            f"{error}; problem setting file must name a data set in LIBSVM format"
         ) from error
     order = rng.generator(0, "held out").permutation(len(rows))
     held, n = order[: len(rows) // HELD or 1], order[len(rows) // HELD or 1 :]

@@ -57,8 +57,8 @@ def fetch(data_set: DataSet, folder: Path, watch: Watch) -> None:
         except (OSError, ValueError) as error:  # requests' errors are OSError
             raise ConfigError(
                 f"{data_set.url}{file.name} could not be downloaded "
-                f"({_cause(error)}); mend that and try again, or, where there is a "
-                f"network, {data_set.by_hand(folder)}"
+                f"({_cause(error)}); fix the cause and retry, or, on a machine with "
+                f"network access, {data_set.by_hand(folder)}"
             ) from error
     catalog.read(data_set, folder)
 

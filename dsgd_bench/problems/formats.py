@@ -148,7 +148,7 @@ def cifar(content: bytes, name: str) -> tuple[Bytes, Bytes]:
     if not content or len(content) % record:
         raise FormatError(
             f"{name} is {len(content)} bytes long, expected a multiple of {record}: "
-            "one label and one image of 32 x 32 x 3 bytes each time"
+            "each record is a label and an image of 32 x 32 x 3 bytes"
         )
     records = np.frombuffer(content, np.uint8).reshape(-1, record)
     _check_labels(records[:, 0], name)
@@ -190,8 +190,7 @@ def libsvm(path: Path, dtype: np.dtype[Any]) -> tuple[Array, NDArray[np.int64], 
     finite = np.isfinite(rows.data).all() and np.isfinite(labels).all()
     if not (finite and (labels == np.rint(labels)).all()):
         raise FormatError(
-            f"{path} has values that are not finite, or labels that are not whole "
-            "numbers"
+            f"{path} has values that are not finite, or labels that are not integers"
         )
     names, classes = np.unique(labels, return_inverse=True)
     if len(names) < 2:
@@ -205,8 +204,8 @@ def _sparse(path: Path, dtype: np.dtype[Any]) -> Any:
         from sklearn.datasets import load_svmlight_file
     except ImportError as error:
         raise ConfigError(
-            f"problem setting file is {path}, which scikit-learn reads, and that is "
-            "not installed: pip install 'dsgd-bench[data]'"
+            f"problem setting file is {path}, but reading it needs scikit-learn, which "
+            "is not installed: pip install 'dsgd-bench[data]'"
         ) from error
     from lzma import LZMAError  # scikit-learn has imported it
 
@@ -215,7 +214,7 @@ def _sparse(path: Path, dtype: np.dtype[Any]) -> Any:
     lines = None
     try:
         if not stat.S_ISREG(path.stat().st_mode):
-            raise FormatError(f"{path} is no regular file")
+            raise FormatError(f"{path} is not a regular file")
         with path.open("rb") as file:
             lines = Lines(file)
             return load_svmlight_file(lines, dtype=dtype.type)
@@ -245,7 +244,7 @@ def _overflow(lines: "Lines | None") -> str:
         if len(index) > DIGITS or (index.isdecimal() and int(index) > LARGEST_INDEX):
             return (
                 f"the index {index[:DIGITS]}{'...' * (len(index) > DIGITS)} at line "
-                f"{number}, and the largest is {LARGEST_INDEX}, as sparse rows have "
-                "indices of 32 bits: hash the features to fewer"
+                f"{number}, but the maximum is {LARGEST_INDEX}, because sparse rows "
+                "use 32-bit indices: hash the features into a smaller range"
             )
     return "a number that is too large"

@@ -63,9 +63,9 @@ class Lines(io.RawIOBase):
         data = text.partition("#")[0]
         cause = str(error)[: 3 * SHOWN]
         if ":" not in data and ("," in data or ";" in data):
-            cause = "this is CSV, and LIBSVM has LABEL INDEX:VALUE INDEX:VALUE ..."
+            cause = "this is CSV, but LIBSVM is LABEL INDEX:VALUE INDEX:VALUE ..."
         elif "," in data:
-            cause = "write decimal points, and spaces between the values"
+            cause = "use decimal points, and separate the values with spaces"
         return f'line {self.number} is "{text[:SHOWN]}": {cause}'
 
 

@@ -188,7 +188,7 @@ def _two_classes(data: Data, file: str) -> Data:
         return data
     if file:
         raise ConfigError(
-            f"{file} has {data.classes} classes and the problem logistic separates "
+            f"{file} has {data.classes} classes, but the problem logistic needs "
             "two; use softmax, which reads the same file"
         )
     return replace(

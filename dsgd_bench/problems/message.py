@@ -54,8 +54,8 @@ class Message:
         at_least(1, dimension=dimension, samples=samples, layers=layers)
         if layers > dimension:
             raise ConfigError(
-                f"layers is {layers}, but the model has {dimension} elements: take "
-                "fewer"
+                f"layers is {layers}, but the model has {dimension} elements: use "
+                "fewer layers"
             )
         ends = [dimension * k // layers for k in range(layers, -1, -1)]
         self._parts = [slice(*pair) for pair in zip(ends[1:], ends[:-1], strict=True)]

@@ -38,15 +38,18 @@ def adopted(name: str, build: Any) -> Callable[..., Problem]:
     """
     if not callable(build):
         raise ConfigError(
-            f"{own_code.place_of(name)}: {name.partition('@')[0]} is no problem: write "
-            "a class with samples, dimension and gradient(x, indices, out)"
+            f"{own_code.place_of(name)}: {name.partition('@')[0]} is not a problem "
+            "definition: write a class with samples, dimension and "
+            "gradient(x, indices, out)"
         )
     wanted = inspect.signature(build).parameters.keys() & {"seed", "dtype"}
 
     @wraps(build)
     def problem(*, seed: int, dtype: str, device: Host = HOST, **settings: Any) -> Own:
         if device.kind != "cpu":
-            raise ConfigError(f"problem {name} computes on the host: leave out device")
+            raise ConfigError(
+                f"problem {name} runs only on the CPU: remove compute.device"
+            )
         given = {"seed": seed, "dtype": dtype}
         with seeded(seed), user_errors(f"problem {name}"):
             made = build(**settings, **{key: given[key] for key in wanted})
@@ -93,7 +96,7 @@ class Own:
         for wanted in ("samples", "dimension", "gradient"):
             if not hasattr(made, wanted):
                 raise ConfigError(
-                    f"problem {name} has no {wanted}: give it samples, dimension and "
+                    f"problem {name} has no {wanted}: define samples, dimension and "
                     "gradient(x, indices, out)"
                 )
         self.name, self._made, self.dtype = name, made, dtype

@@ -182,7 +182,7 @@ def _check(
         lower = f"lower the batch to at most {most}, or " if most else ""
         raise ConfigError(
             f"{ranks} ranks with problem.batch = {batch} need {ranks * batch} samples "
-            f"a round and the problem has {problem.samples}; {lower}take fewer ranks "
+            f"per round, but the problem has {problem.samples}; {lower}use fewer ranks "
             "or more samples"
         )
     if shards_by == "even":
@@ -199,5 +199,5 @@ def _check(
     if ranks > problem.samples:
         raise ConfigError(
             f"{ranks} ranks cannot share the {problem.samples} samples of the problem; "
-            "take fewer ranks or more samples"
+            "use fewer ranks or more samples"
         )

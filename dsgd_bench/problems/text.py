@@ -48,9 +48,9 @@ def load(file: str, length: int) -> Data:
     count = (len(content) - 1) // length
     if count < 2:
         raise ConfigError(
-            f"problem setting length is {length} and {file or 'the text'} has "
-            f"{len(content)} bytes, which do not make two excerpts and a byte: lower "
-            "length, or name a longer text with file"
+            f"problem setting length is {length}, but {file or 'the text'} has only "
+            f"{len(content)} bytes, fewer than two sequences plus one byte: lower "
+            "length, or set file to a longer text"
         )
     found, symbols = np.unique(np.frombuffer(content, np.uint8), return_inverse=True)
     text: Any = symbols.astype(np.uint8)
@@ -78,7 +78,7 @@ def _documentation() -> str:
         from pydoc_data.topics import topics
     except ImportError:
         raise ConfigError(
-            "this Python has no documentation (pydoc_data) to learn from: name a text "
-            "with the problem setting file"
+            "this Python installation lacks pydoc_data, the default training text: "
+            "set the problem setting file to a text file"
         ) from None
     return "\n\n".join(topics[name] for name in sorted(topics))

@@ -81,7 +81,7 @@ def torch_module(  # noqa: PLR0913 (every setting is an argument)
         loaded = text.load(file, length)
     elif length != LENGTH:
         raise ConfigError(
-            "problem setting length is that of samples of text: leave it out, or set "
+            "problem setting length applies only to text data: remove it, or set "
             "data = 'text'"
         )
     else:

@@ -210,7 +210,7 @@ class Place:
                 yield
         except torch.cuda.OutOfMemoryError as error:
             said = ". ".join(str(error).split(". ")[:2])  # omit the memory statistics
-            raise GpuError(f"PyTorch says: {said}") from None
+            raise GpuError(f"PyTorch reports: {said}") from None
 
     def seed(self, value: int) -> None:
         """Seed PyTorch's random number generators, which dropout uses, for example."""

@@ -270,8 +270,8 @@ class TorchProblem:
             output = f"type {type(scores).__name__}"
         mode = "training" if self._module.training else "evaluation"
         raise ConfigError(
-            f"problem setting module = {self._setting!r} makes {output} of {samples} "
-            f"samples in {mode} mode; it must make scores of shape "
+            f"problem setting module = {self._setting!r} returns {output} for "
+            f"{samples} samples in {mode} mode; it must return logits of shape "
             f"{(*labels, self._classes)} in both modes, as one tensor without "
             "auxiliary outputs"
         )
@@ -338,9 +338,9 @@ class TorchProblem:
                 raise
             except Exception as error:  # it is the user's code
                 raise ConfigError(
-                    f"problem setting module = {self._setting!r} cannot take samples "
+                    f"problem setting module = {self._setting!r} fails on samples "
                     f"of shape {self._shape} ({own_code.said(error)}); set the problem "
-                    "setting shape to what it takes"
+                    "setting shape to the module's input shape"
                 ) from error
             self._module.train()
         return scores
@@ -427,7 +427,7 @@ def _checked_shape(shape: tuple[int, ...], features: int) -> tuple[int, ...]:
     if min(shape) < 1 or int(np.prod(shape)) != features:
         raise ConfigError(
             f"problem setting shape is {shape}, but a sample has {features} values; "
-            "give positive numbers whose product that is, or leave it out"
+            "give positive sizes with that product, or remove the setting"
         )
     return shape
 

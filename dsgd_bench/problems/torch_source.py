@@ -44,8 +44,8 @@ def made(name: str, shape: tuple[int, ...], classes: int, seed: int) -> torch.nn
     except Exception as error:  # it is the user's code
         raise ConfigError(
             f"problem setting module = {name!r} failed with {own_code.said(error)}; "
-            "make it work when called with nothing but shape and classes, as far as it "
-            "names them"
+            "it must be callable with no arguments other than shape and classes, "
+            "which are passed if it declares them"
         ) from error
     _check(module, name)
     return module
@@ -64,7 +64,7 @@ def found(name: str) -> Callable[..., Any]:
     if ":" not in name and not own_code.is_pinned(name):
         raise ConfigError(
             f"problem setting module is {name!r}; use one of: {', '.join(MODELS)}, or "
-            "name a function or class of yours as 'package.module:name' or "
+            "name your own function or class as 'package.module:name' or "
             "'file.py:name'"
         )
     build = own_code.load(name)
@@ -87,14 +87,15 @@ def _check(module: Any, name: str) -> None:
     trained = {key: p for key, p in module.named_parameters() if p.requires_grad}
     if not trained:
         raise ConfigError(
-            f"problem setting module = {name!r} has no parameters to train; let one "
-            "have requires_grad"
+            f"problem setting module = {name!r} has no parameters to train; set "
+            "requires_grad on at least one"
         )
     for key, p in trained.items():
         if isinstance(p, torch.nn.parameter.UninitializedParameter) or p.is_meta:
             raise ConfigError(
-                f"parameter {key} of problem setting module = {name!r} has no values "
-                "yet; give every layer its sizes, and make it on the CPU"
+                f"parameter {key} of problem setting module = {name!r} is "
+                "uninitialized; give lazy layers explicit sizes, and create the module "
+                "on the CPU"
             )
         if p.layout != torch.strided:
             raise ConfigError(
@@ -104,13 +105,13 @@ def _check(module: Any, name: str) -> None:
         if not p.is_floating_point():
             raise ConfigError(
                 f"parameter {key} of problem setting module = {name!r} is {p.dtype}; "
-                "only real parameters can be one flat model: hold real and imaginary "
-                "parts as two"
+                "the model vector is real-valued: store the real and imaginary parts "
+                "as two parameters"
             )
     for what in ("dtype", "device"):
         several = sorted({str(getattr(p, what)) for p in trained.values()})
         if len(several) > 1:
             raise ConfigError(
                 f"problem setting module = {name!r} has parameters of more than one "
-                f"{what}: {', '.join(several)}; make them all alike"
+                f"{what}: {', '.join(several)}; use the same {what} for all"
             )

@@ -78,12 +78,13 @@ class Transformer(Classifier):
     ) -> None:
         if device.kind != "cpu":
             raise ConfigError(
-                "problem transformer computes on the host: leave out compute.device, "
+                "problem transformer runs only on the CPU: remove compute.device, "
                 "or use the problem torch"
             )
         if width % heads:
             raise ConfigError(
-                f"problem setting width is {width}, which heads = {heads} do not divide"
+                f"problem setting width is {width}; it must be a multiple of "
+                f"heads = {heads}"
             )
         self._length, self._width = length, width
         self._heads, self._layers = heads, layers

@@ -195,8 +195,9 @@ def _adopted(name: str, found: Any) -> type[Kind]:
         return found
     if isinstance(found, type) or not callable(found):
         raise ConfigError(
-            f"{own_code.place_of(name)}: {name.partition('@')[0]} is no slowdown: "
-            "write a function of a uniform random number and the factor, or a Kind"
+            f"{own_code.place_of(name)}: {name.partition('@')[0]} is not a slowdown: "
+            "write a function of a uniform random number and the factor, or a "
+            "subclass of Kind"
         )
 
     class Own(Kind):

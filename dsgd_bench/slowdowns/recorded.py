@@ -110,5 +110,5 @@ def _read(line: str) -> tuple[float, int, float]:
         return moment, int(RANK.number(rank)), FACTOR.number(factor)
     raise ConfigError(
         f'slowdown.speeds has "{line[:40]}": write seconds, a rank and a factor '
-        f'from 1 to {MOST:g}, such as "60,3,4": after a minute rank 3 is 4 times slower'
+        f'from 1 to {MOST:g}, such as "60,3,4" (rank 3 is 4 times slower after 60 s)'
     )

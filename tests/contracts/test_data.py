@@ -294,7 +294,7 @@ def test_one_missing_file_of_several_is_named(tmp_path: Path, publish: Publish) 
     publish("mnist", contents, archives)
     del archives[f"{IDX_NAMES[3]}.gz"]
     write(tmp_path / "mnist", archives)
-    with pytest.raises(ConfigError, match=f"has no {IDX_NAMES[3]}, packed or"):
+    with pytest.raises(ConfigError, match=f"has no {IDX_NAMES[3]}, compressed or"):
         Softmax(data="mnist", folder=str(tmp_path))
     write(tmp_path / "mnist", {IDX_NAMES[3]: contents[IDX_NAMES[3]]})
     assert Softmax(data="mnist", folder=str(tmp_path)).samples == 30
@@ -457,7 +457,7 @@ def test_softmax_reads_a_libsvm_file_of_many_classes_and_logistic_says_so(
         (b"+1 1:0.5 2:x\n-1 1:1\n", "cannot be read as LIBSVM"),
         (b"\x00\x01\xff", "cannot be read as LIBSVM"),
         (b"+1 1:1\n+1 1:2\n", "has 1 class, expected two or more"),
-        (b"0.25 1:1\n0.5 1:2\n", "labels that are not whole numbers"),
+        (b"0.25 1:1\n0.5 1:2\n", "labels that are not integers"),
         (b"+1 1:nan\n-1 1:2\n", "values that are not finite"),
     ],
 )
@@ -484,12 +484,12 @@ def test_a_libsvm_index_that_is_too_large_is_named_with_file_and_line(
         Logistic(file=str(path))
     said = str(caught.value)
     assert f"{path} has the index {digits[:20]}" in said
-    assert "at line 2, and the largest is 2147483647" in said
+    assert "at line 2, but the maximum is 2147483647" in said
     assert len(said) < 400
 
 
 def test_a_libsvm_file_that_is_no_file_is_not_read() -> None:
-    with pytest.raises(ConfigError, match="/dev/zero is no regular file"):
+    with pytest.raises(ConfigError, match="/dev/zero is not a regular file"):
         Logistic(file="/dev/zero")
 
 
@@ -502,7 +502,7 @@ def test_a_truncated_packed_libsvm_file_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_missing_libsvm_file_is_named(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="nothing does not exist; give the problem"):
+    with pytest.raises(ConfigError, match="nothing does not exist; problem setting"):
         Logistic(file=str(tmp_path / "nothing"))
 
 
@@ -520,10 +520,10 @@ def test_sparse_data_too_large_for_dense_rows_are_refused_with_the_figure(
     ("build", "said"),
     [
         (partial(Logistic, data="mnist"), "digits, generated.*softmax"),
-        (partial(Logistic, file="f", data="generated"), "two sources"),
-        (partial(Softmax, file="f", samples=9), "describe generated data"),
-        (partial(Softmax, folder="elsewhere"), "folder .*leave it out"),
-        (partial(Softmax, data="mnist", classes=3), "describe generated data"),
+        (partial(Logistic, file="f", data="generated"), "two data sources"),
+        (partial(Softmax, file="f", samples=9), "only to generated data"),
+        (partial(Softmax, folder="elsewhere"), "folder .*remove it"),
+        (partial(Softmax, data="mnist", classes=3), "only to generated data"),
         (partial(MLP, data="minst"), "digits, generated, mnist, fashion-mnist, cifar"),
     ],
 )

@@ -534,7 +534,7 @@ REJECTED = {
     Unfrozen: r"parameter middle\.weight .* becomes trainable",
     TiedByMemory: r"middle\.weight .* shares memory with parameter first\.weight",
     StoredView: r"parameter first\.weight .* through a view",
-    Lazy: r"parameter middle\.weight .* has no values yet",
+    Lazy: r"parameter middle\.weight .* is uninitialized",
     SparseParameter: r"parameter middle\.weight .* is sparse",
     AuxiliaryHead: "type tuple of 2 samples in training mode",
     TupleInEvaluation: "type tuple of 2 samples in evaluation mode",

@@ -105,10 +105,10 @@ def test_the_example_sees_nothing_of_what_it_predicts(problem: Any) -> None:
 @pytest.mark.parametrize(
     ("name", "more", "said"),
     [
-        ("OneGuess", {}, r"must make scores of shape \(2, 6, 15\)"),
-        ("Pairs", {"samples": 60}, "describe generated data"),
-        ("Pairs", {"data": "digits", "file": ""}, "length is that of samples of text"),
-        ("Pairs", {"length": 10_000}, "do not make two excerpts"),
+        ("OneGuess", {}, r"must return logits of shape \(2, 6, 15\)"),
+        ("Pairs", {"samples": 60}, "only to generated data"),
+        ("Pairs", {"data": "digits", "file": ""}, "length applies only to text"),
+        ("Pairs", {"length": 10_000}, "fewer than two sequences"),
     ],
 )
 def test_what_cannot_be_is_refused(

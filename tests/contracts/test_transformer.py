@@ -170,11 +170,11 @@ def test_uneven_shards_are_chapters_of_the_text() -> None:
 @pytest.mark.parametrize(
     ("settings", "said"),
     [
-        ({"width": 10, "heads": 4}, "width is 10, which heads = 4"),
-        ({"length": 10**6}, "length is 1000000 and the text has .* lower length"),
+        ({"width": 10, "heads": 4}, "multiple of heads = 4"),
+        ({"length": 10**6}, "length is 1000000, but the text has .* lower length"),
         ({"file": "no.txt"}, "file is no.txt, which cannot be read: No such file"),
         ({"file": "."}, "file is ., which cannot be read"),
-        ({"device": SimpleNamespace(kind="cuda")}, "computes on the host"),
+        ({"device": SimpleNamespace(kind="cuda")}, "runs only on the CPU"),
     ],
 )
 def test_what_cannot_be_is_refused_by_name(settings: Any, said: str) -> None:
@@ -186,5 +186,5 @@ def test_a_python_without_documentation_asks_for_a_file(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(__import__("sys").modules, "pydoc_data.topics", None)
-    with pytest.raises(ConfigError, match="name a text with the problem setting file"):
+    with pytest.raises(ConfigError, match="set the problem setting file"):
         Transformer()

@@ -106,7 +106,7 @@ def test_libsvm_is_read_whatever_its_name_and_line_ends(tmp_path, content):
     [
         (LIBSVM + b"#N/A 1:2\n", "line 3 .* #N/A is a spreadsheet error"),
         (LIBSVM + b"1 1:2 #REF!\n", "line 3 .* #REF! is a spreadsheet error"),
-        (LIBSVM + b"1 1:0,5\n", 'line 3 is "1 1:0,5": write decimal points'),
+        (LIBSVM + b"1 1:0,5\n", 'line 3 is "1 1:0,5": use decimal points'),
         (b"label,x\n1,0.5\n", "line 1 .* this is CSV"),
         (b"\0\1\xff", "line 1 has binary data"),
         (LIBSVM.decode().encode("utf-16"), "is UTF-16: save it as UTF-8"),

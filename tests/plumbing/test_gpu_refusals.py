@@ -65,7 +65,7 @@ def said(folder: Path, code: str = "arrays.device('cuda')") -> str:
 def test_a_missing_cupy_is_named_with_the_extra_that_brings_it(tmp_path):
     (tmp_path / "cupy.py").write_text("raise ImportError('No module named cupy')")
     text = said(tmp_path)
-    assert "which needs CuPy" in text
+    assert "CuPy cannot be imported" in text
     assert "dsgd-bench[cuda12]" in text
 
 
@@ -79,7 +79,7 @@ def test_a_host_without_a_gpu_is_told_from_an_old_driver(tmp_path):
 def test_a_driver_that_is_too_old_is_told_which_cuda_it_serves(tmp_path):
     stub(tmp_path, driver=12020)
     text = said(tmp_path)
-    assert "serves CUDA up to 12.2 and the installed CuPy needs 13.2" in text
+    assert "supports CUDA up to 12.2 and the installed CuPy needs 13.2" in text
 
 
 def test_two_cupy_packages_are_refused_by_name(tmp_path):
@@ -96,7 +96,7 @@ def test_two_cupy_packages_are_refused_by_name(tmp_path):
 def test_a_precision_that_a_gpu_lacks_is_refused(tmp_path):
     stub(tmp_path, count="lambda: 1")
     text = said(tmp_path, "arrays.device('cuda', 0, 'tf32')")
-    assert "compute capability 7.0, has no tf32" in text
+    assert "compute capability 7.0, but tf32 needs" in text
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def test_exhausted_memory_names_rank_and_free_memory(tmp_path, error):
         f"import cupy\n    with arrays.device('cuda').guard(3):\n        raise {error}"
     )
     text = said(tmp_path, code)
-    assert text.startswith("rank 3 has too little memory on GPU 0: ")
+    assert text.startswith("rank 3 ran out of memory on GPU 0: ")
     assert "0.25 GiB of 8 GiB are free" in text
     assert "smaller batch" in text
 

@@ -166,7 +166,7 @@ def test_own_graphs_are_checked_as_ours_are(tmp_path):
     assert not line.directed
     with pytest.raises(ConfigError, match="graph 'apart@"):
         make(own_code.pin(f"{place}:apart"), 3)
-    with pytest.raises(ConfigError, match="lets rank 0 send to"):
+    with pytest.raises(ConfigError, match="gives rank 0 the out-neighbors"):
         make(own_code.pin(f"{place}:beyond"), 3)
 
 

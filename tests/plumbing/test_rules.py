@@ -167,7 +167,7 @@ def test_a_file_of_edges_is_read_with_the_study(study, refusal, tmp_path):
 def test_a_graph_joins_the_workers_only(study, refusal):
     """Three of the four ranks are workers, and three is not a power of two."""
     sentence = refusal("served", "graph = 'hypercube'")
-    assert "needs a power of two of ranks, not 3" in sentence
+    assert "needs a power-of-two number of ranks, not 3" in sentence
     assert study("served", "graph = 'hypercube'", "servers = 2")
 
 
