@@ -23,8 +23,8 @@ optimizer has momentum, x_i and y_i take the same step, from a single momentum b
 
 Traffic      two models in each direction per gradient. The initiator transfers both,
              including the partner's y, which a two-sided exchange would not need
-Memory       six vectors (replica, y, model copy, gradient, replica before the update,
-             final y)
+Memory       seven vectors (replica, y, model copy, gradient, replica before the update,
+             partner's y, final y)
 Fixed point  same as `adpsgd`
 """
 
@@ -70,8 +70,8 @@ def constants(graph: Graph) -> tuple[float, float]:
 
 IN_THE_PAPER = OtherTraffic(
     1.0,
-    "one-sided: the rank that starts an exchange moves its partner's momentum copy too,"
-    " which a two-sided exchange need not",
+    "with one-sided RMA, the initiator of an exchange also transfers its partner's"
+    " momentum variable, which a two-sided exchange does not need",
 )
 
 

@@ -219,13 +219,14 @@ class Algorithm(Facts):
     def _accept(self, graph: Graph) -> Graph:
         if "undirected" not in self.traits:
             return graph
-        fixed = "" if self.changing_graphs else " that does not change"
-        if graph.directed or (fixed and graph.changing):
-            kind = "directed" if graph.directed else "changing"
+        static_only = not self.changing_graphs
+        if graph.directed or (static_only and graph.changing):
+            kind = "directed" if graph.directed else "time-varying"
+            wanted = "a static undirected" if static_only else "an undirected"
             raise ConfigError(
                 f"{self.name} cannot run on graph '{graph.name}', which is {kind} over "
-                f"{graph.size} workers: use an undirected one{fixed}, such as 'ring' "
-                "or 'complete'"
+                f"{graph.size} workers: use {wanted} graph, such as 'ring' or "
+                "'complete'"
             )
         return graph
 
@@ -288,7 +289,7 @@ def adopted(name: str, found: Any) -> Algorithm:
         return replace(found, name=name)
     if not inspect.isgeneratorfunction(found):
         raise ConfigError(
-            f"{own_code.place_of(name)}: {name.partition('@')[0]} is no algorithm: "
-            "write a generator function of the model and the worker"
+            f"{own_code.place_of(name)}: {name.partition('@')[0]} is not an "
+            "algorithm: write a generator function that takes the model and the worker"
         )
     return algorithm(name, Facts())(found)

@@ -16,9 +16,9 @@ import numpy as np
 from dsgd_bench.algorithms.facts import Bound, Case, Floats
 
 SYMBOLS = (
-    "t: emulated compute; M: bytes of a model; B: the link's rate each way, where links"
-    " differ that of the slowest a step waits for; n workers, k servers; deg: messages"
-    " of a rank per step; H: steps from one exchange to the next"
+    "t: emulated gradient time; M: model size in bytes; B: link bandwidth in each"
+    " direction (if links differ, of the slowest link that a step waits for); n:"
+    " workers; k: servers; deg: messages per rank and step; H: steps between exchanges"
 )
 """Legend of the symbols in the formulas, for reports."""
 

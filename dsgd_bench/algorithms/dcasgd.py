@@ -22,10 +22,15 @@ import numpy as np
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.compensation import Compensation
-from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.algorithms.facts import Facts, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.parameter_server import Center
 from dsgd_bench.spec.ranges import NotNegative, Servers, ShareBelowOne
+
+
+def server_vectors(setup: Setup) -> int:
+    """Return a server's vectors: four, a backup per worker, and M if adaptive."""
+    return 4 + setup.workers + int(setup.settings["variant"] == "adaptive")
 
 
 @algorithm(
@@ -33,7 +38,8 @@ from dsgd_bench.spec.ranges import NotNegative, Servers, ShareBelowOne
     Facts(
         paper="arXiv:1609.08326, Algorithms 1 and 2",
         traits={"asynchronous", "center", "per-gradient-lr"},
-        vectors=4,
+        vectors=3,
+        server_vectors=server_vectors,
         waits_for="servers",
         models_sent=1,
         traffic="server",

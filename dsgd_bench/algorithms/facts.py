@@ -21,41 +21,41 @@ from dsgd_bench.graphs import Graph
 Floats = NDArray[np.float64]
 
 TRAITS = {
-    "synchronous": "all workers take equally many steps; same result on every fabric",
-    "asynchronous": "no worker waits for all others; steps per worker are a result",
+    "synchronous": "all workers take equally many steps; same result on any fabric",
+    "asynchronous": "no worker waits for all others; step counts may differ",
     "mean-preserving": "the mean model or center moves by -lr times the mean gradient",
-    "consensus": "without gradients the replicas meet at their mean",
+    "consensus": "with zero gradients, the replicas converge to their mean",
     "identical": "all replicas are equal after every step",
-    "eventually-identical": "all replicas are equal once nothing is in flight",
+    "eventually-identical": "all replicas are equal once no message is in flight",
     "push-sum": "numerators and weights are conserved; the model is their ratio",
-    "center": "the model to be evaluated lies in parts on server ranks",
-    "per-gradient-lr": "each gradient is applied alone: lr is divided by the workers",
+    "center": "the evaluated model is sharded over parameter servers",
+    "per-gradient-lr": "gradients are applied individually, at lr / workers",
     "undirected": "needs an undirected graph",
     "plain": "needs plain SGD: no momentum, clipping, weight decay or schedule",
-    "sgd": "moves models by gradients itself, too: no Adam, no clipping",
-    "drops": "a gradient that comes late may change nothing",
+    "sgd": "also applies raw gradients, so it supports neither Adam nor clipping",
+    "drops": "a late gradient may be dropped or deferred",
     "restarts": "workers may abandon a gradient and fetch each new model instead",
-    "own-momentum": "has a momentum of its own: the optimizer's must be off",
+    "own-momentum": "has its own momentum, so the optimizer's must be disabled",
     "lossy": "compresses or alters gradients, so a single worker is not plain SGD",
 }
 """Traits. Each has a contract test that every algorithm declaring it must pass."""
 
 STALENESS = {
-    "none": "every gradient is applied to the model that it was taken at",
-    "gradients": "gradients of all workers applied between read and update (tau_t)",
-    "versions": "versions of the model at the server between read and update",
-    "steps": "own step minus the step stamp of the oldest message averaged in",
-    "sets": "gradients that exist but that the model read lacked (S_t)",
+    "none": "every gradient is applied to the model at which it was computed",
+    "gradients": "gradients that other workers applied between read and update (tau_t)",
+    "versions": "updates of the server's model between read and update",
+    "steps": "age in steps of the oldest message included in the average",
+    "sets": "earlier gradients missing from the model that was read (S_t)",
 }
 """Definitions of gradient staleness, by algorithm family."""
 
 WAITS_FOR = {
-    "all": "every other worker, in every step or in every so many",
-    "most": "all but the slowest few, in every step",
-    "neighbors": "those that send to it in this step",
-    "neighbors, late": "those that sent to it some steps ago",
-    "servers": "the answer of its servers, and no other worker",
-    "none": "no rank: on a slow network less is exchanged, or it waits for a link",
+    "all": "all other workers, in every step or periodically",
+    "most": "all but the slowest few workers, in every step",
+    "neighbors": "its in-neighbors, for their messages of the current step",
+    "neighbors, late": "its in-neighbors, for their messages of an earlier step",
+    "servers": "the reply of its servers, but no other worker",
+    "none": "no rank; on a slow network it exchanges less, or waits for a link",
 }
 """Allowed values of `Facts.waits_for`: the ranks that a worker blocks on."""
 
@@ -64,7 +64,7 @@ KEEP_STEP |= {"servers": False, "none": False}
 """Whether a permanent straggler slows all workers. "most" tolerates a few of them."""
 
 CLAIMS = {
-    "absorbs-delays": "random delays cost it no more than waiting for all does",
+    "absorbs-delays": "random delays slow it down no more than they slow all-reduce",
     "slow-network": "a paper compares it with all-reduce on a slow network",
 }
 """Claims from the papers that a study can test."""
@@ -344,7 +344,7 @@ class Facts:
         ]
         if unknown:
             raise ValueError(
-                f"no such facts: {unknown}; see TRAITS, CLAIMS, STALENESS, "
+                f"unknown values in Facts: {unknown}; see TRAITS, CLAIMS, STALENESS, "
                 "WAITS_FOR and FORMS in dsgd_bench.algorithms.facts"
             )
 

@@ -110,7 +110,7 @@ def equal_steps(
     """
     for step, (one, other) in enumerate(zip(came, expected, strict=False)):
         equal(what, one, other, within, rank=rank, step=step)
-    equal(f"the number of {what}s", len(came), len(expected), rank=rank)
+    equal(f"the number of records of {what}", len(came), len(expected), rank=rank)
 
 
 def raised(error: Exception, source: str, rank: int, step: int) -> ContractError:

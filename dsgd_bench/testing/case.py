@@ -38,7 +38,7 @@ def known(name: str) -> str:
     if kind not in ALGORITHMS:
         raise ConfigError(
             f"there is no algorithm {name[:80]!r}{nearest(name, ALGORITHMS)}: "
-            "dsgd-bench list names all, and one of your own is 'file.py:name'"
+            "see dsgd-bench list, or give a plug-in as 'file.py:name'"
         )
     ALGORITHMS[kind]  # the lookup imports and validates the algorithm
     return kind

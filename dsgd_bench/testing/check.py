@@ -63,7 +63,7 @@ def contracts(names: Sequence[str] | None) -> tuple[Contract, ...]:
     for name in names or ():
         if name not in CONTRACTS:
             raise ConfigError(
-                f"there is no contract {name[:80]!r}{nearest(name, CONTRACTS)}: name "
+                f"there is no contract {name[:80]!r}{nearest(name, CONTRACTS)}: use "
                 f"one of {', '.join(CONTRACTS)}"
             )
     return tuple(CONTRACTS[name] for name in names or CONTRACTS)

@@ -64,7 +64,7 @@ def _claimed(*names: str) -> frozenset[str]:
 
 
 LOSSY_HINT = (
-    "if the method compresses or alters gradients on purpose, name settings at which "
+    "if the method compresses or alters gradients on purpose, give settings at which "
     "it is exact, as in Facts(checked_with={'share': 1.0}), or add the trait 'lossy'"
 )
 

@@ -39,12 +39,12 @@ from dsgd_bench.trial.worker import Worker
 OPTIMIZERS = {
     "plain SGD": OptimizerSpec(lr=0.3),
     "momentum": OptimizerSpec(lr=0.2, momentum=0.9),
-    "Nesterov's momentum": OptimizerSpec(lr=0.2, momentum=0.9, nesterov=True),
+    "Nesterov momentum": OptimizerSpec(lr=0.2, momentum=0.9, nesterov=True),
     "weight decay": OptimizerSpec(lr=0.3, weight_decay=0.05),
     "Adam": OptimizerSpec("adam", lr=0.05, weight_decay=0.05),
     "AdamW": OptimizerSpec("adamw", lr=0.05, weight_decay=0.05),
     "clipping": OptimizerSpec(lr=0.3, clip=0.5),
-    "all of these and a schedule": OptimizerSpec(
+    "momentum, weight decay, clipping and a schedule": OptimizerSpec(
         lr=0.2,
         momentum=0.8,
         nesterov=True,
@@ -71,9 +71,9 @@ def first_model(case: Case) -> None:
     """Yield the initial model before the first step."""
     walks = case.walk(apart=True, steps=1)
     for rank, w in enumerate(workers(walks)):
-        equal("the first model", w.models[0], case.start(rank), rank=rank, step=0)
+        equal("the initial model", w.models[0], case.start(rank), rank=rank, step=0)
     start = mean([case.start(rank) for rank in range(case.size)])
-    equal("the mean of the first models", models_after(walks, 0), start, 1e-14, step=0)
+    equal("the mean initial model", models_after(walks, 0), start, 1e-14, step=0)
 
 
 def final_model(case: Case) -> None:
@@ -82,7 +82,7 @@ def final_model(case: Case) -> None:
     walks = case.walk(slope=lambda *_: 1.0, steps=steps)
     ends = mean([w.final for w in workers(walks)])
     moved = start_of(0) - (ends if case.algorithm.elastic else settled(walks))
-    what = "how far the final model went down a slope"
+    what = "the descent of the final model along a constant gradient"
     exact = {"mean-preserving", "center", "eventually-identical"}
     if case.algorithm.traits & exact and "drops" not in case.algorithm.traits:
         equal(what, moved, 0.1 * steps + 0 * moved, 1e-12, step=steps)
@@ -102,7 +102,7 @@ def _check_lossy_final_model(case: Case, walks: list[Walk], moved: Array) -> Non
     """Require only descent, because a lossy method may skip elements or scale steps."""
     steps = case.steps(5)
     if not moved.sum() > 0:
-        what = "how far the final model went down a slope, summed over its elements,"
+        what = "the total descent of the final model along a constant gradient"
         raise ContractError(what, "above 0", f"{moved.sum():.6g}", step=steps)
     if case.size == 1 and not case.algorithm.free_running:  # nothing is in flight
         equal("the final model", walks[0].final, walks[0].models[-1], 1e-12, step=steps)
@@ -184,7 +184,7 @@ def reproducible(case: Case) -> None:
     for rank, (one, other) in enumerate(zip(first, again, strict=True)):
         equal_steps("the model of a second run", other.models, one.models, rank=rank)
         rows, same = (list(np.nan_to_num(np.array(w.rows))) for w in (one, other))
-        equal_steps("the account of a second run", same, rows, rank=rank)
+        equal_steps("the step record of a second run", same, rows, rank=rank)
 
 
 def resumes(case: Case) -> None:
@@ -200,7 +200,7 @@ def resumes(case: Case) -> None:
     for settings in variants:
         error = resume_probe.resume_error(case.kind, settings, case.size, case.together)
         if error:
-            what = "the change of the final model by a stop and a resume"
+            what = "the change in the final model caused by stopping and resuming"
             raise ContractError(what, "0", f"{error:.3g}")
 
 
@@ -229,7 +229,7 @@ def traffic(case: Case) -> None:
             # only an upper bound: bytes sent after the last step belong to no step
             booked = w.column(f"bytes_{direction}").sum() / nbytes
             if booked > most + 1e-9:
-                what = f"the number of models that went {direction} in {steps} steps"
+                what = f"the traffic (bytes_{direction}) of {steps} steps, in models,"
                 raise ContractError(what, f"{most:g}", f"{booked:g}", rank=rank)
         what = f"the number of models sent in {steps} steps"
         equal(what, w.handed_over / nbytes, sent, 1e-9, rank=rank)
@@ -240,14 +240,19 @@ def accounts(case: Case) -> None:
     for rank, w in enumerate(case.walk(steps=case.steps(6))):
         parts = sum(w.column(name) for name in SPANS)
         duration = w.column("duration")
-        equal("the time booked twice", np.maximum(parts - duration, 0), 0 * parts, 1e-9)
+        equal(
+            "the time attributed twice",
+            np.maximum(parts - duration, 0),
+            0 * parts,
+            1e-9,
+        )
         if case.virtual and not case.seed:  # otherwise polling control words takes time
             exchanged = w.column("transfer") + w.column("waiting") > 0
             missing = np.where(exchanged, 0.0, 0.9 * duration - parts)
-            equal("the time not booked", np.maximum(missing, 0), 0 * parts, rank=rank)
+            equal("the unattributed time", np.maximum(missing, 0), 0 * parts, rank=rank)
         starts = w.column("start")
         ends = starts[:-1] + duration[:-1]
-        equal("the start of a step", starts[1:], ends, 1e-9, rank=rank)
+        equal("the start time of a step", starts[1:], ends, 1e-9, rank=rank)
 
 
 def memory(case: Case) -> None:
@@ -274,7 +279,7 @@ def memory(case: Case) -> None:
 
     for rank, models in enumerate(case.together(work)):
         if models > 0.25:
-            what = "the memory that a step allocates, in models,"
+            what = "the memory allocated during a step, in models,"
             raise ContractError(what, "0", f"{models:.3g}", rank=rank)
 
 

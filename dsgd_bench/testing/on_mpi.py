@@ -145,7 +145,7 @@ def try_out(
     words = ["check-rank", own_code.reference_to(kind), str(size), *names]
     status = rank_process.start(machine, size, words, listen)
     if status and begun and begun[-1] not in found:
-        why = last_words.sentence() or f"its ranks ended with status {status}"
+        why = last_words.sentence() or f"the MPI job exited with status {status}"
         found[begun[-1]] = Broken(case, ContractError(why))
     return found
 
@@ -177,8 +177,10 @@ class LastWords:
         """Return the reason for the abort, or an empty string if it is unknown."""
         if not self._lines:
             return self._said
-        where = [f"{rank} is in line {at}" for rank, at in sorted(self._lines.items())]
-        return f"no step ends for {WATCHDOG:g} s: {', '.join(where)} of {self._name}"
+        where = [f"{rank} is at line {at}" for rank, at in sorted(self._lines.items())]
+        return (
+            f"no step completed in {WATCHDOG:g} s: {', '.join(where)} of {self._name}"
+        )
 
 
 def on_rank(algorithm: str, size: int, names: Sequence[str]) -> None:

@@ -101,7 +101,9 @@ def _limited(seconds: float) -> Iterator[None]:
         return
 
     def end(_number: int, _frame: FrameType | None) -> None:
-        raise EndlessError(f"computes or waits for {seconds:g} s without an end")
+        raise EndlessError(
+            f"timed out after {seconds:g} s, in an infinite loop or wait"
+        )
 
     before = signal.signal(signal.SIGALRM, end)
     signal.setitimer(signal.ITIMER_REAL, seconds)

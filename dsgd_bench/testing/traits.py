@@ -61,7 +61,7 @@ def mean_preserving(case: Case) -> None:
         equal(what, moved, -0.1 * gradient, 1e-14, step=step + 1)
     moved = settled(walks) - mean([case.start(rank) for rank in range(case.size)])
     gradients = mean([w.spent for w in workers(walks)])
-    what = f"how far the mean model went in {steps} steps"
+    what = f"the displacement of the mean model after {steps} steps"
     equal(what, moved, -0.1 * gradients, 1e-12, step=steps)
 
 
@@ -77,7 +77,7 @@ def per_gradient_lr(case: Case) -> None:
         if "drops" in case.algorithm.traits:  # not every gradient moves the model
             updates = sum(bool((x != y).any()) for x, y in pairwise(walks[-1].models))
         way = start_of(0) - settled(walks)
-        what = f"how far the model went at the {'raw' if raw else 'divided'} rate"
+        what = f"the displacement of the model with raw_lr = {str(raw).lower()}"
         expected = 0.1 * updates / n * times
         equal(what, way, expected + 0 * way, 1e-13 * times, step=steps)
 
@@ -142,7 +142,7 @@ def synchronous(case: Case) -> None:
     for rank, w in enumerate(others, 1):
         equal("the number of steps", len(w.models) - 1, steps, rank=rank)
     if steps < 2:
-        raise ContractError("the number of steps", "some", str(steps), rank=0)
+        raise ContractError("the number of steps", "at least 2", str(steps), rank=0)
 
 
 def one_batch(case: Case) -> None:
@@ -174,7 +174,7 @@ def push_sum(case: Case) -> None:
     walks = case.walk(apart=True, slope=flat, steps=steps)
     for rank, w in enumerate(walks):
         if "mass" not in w.state.arrays:
-            what = "keeps no 'mass', the numerator and after it the weight"
+            what = "worker.state has no array 'mass' (the numerator, then the weight)"
             raise ContractError(what, rank=rank)
     mass = np.sum([w.state.arrays["mass"] for w in walks], axis=0)
     starts = np.sum([case.start(rank) for rank in range(case.size)], axis=0)

@@ -94,8 +94,8 @@ class Trace:
             schema = file.attrs.get("dsgd_schema_version", "none")
             if schema not in earlier.READABLE:
                 raise TraceError(
-                    f"{path} has schema {plain(str(schema))}, this version of "
-                    f"dsgd-bench reads 1 to {SCHEMA}: run again"
+                    f"{path} has schema {plain(str(schema))}, but this version of "
+                    f"dsgd-bench reads 1 to {SCHEMA}: rerun the trial"
                 )
             self._read_facts(dict(file.attrs))
             self.time_to_target = None
@@ -124,7 +124,7 @@ class Trace:
             facts.get("dsgd_interruptions", "[]"), list[dict[str, Any]]
         )
         if (self.fabric, self.status) not in product(FABRICS, STATUSES):
-            raise ValueError("its dsgd_fabric or dsgd_status is none of ours")
+            raise ValueError("its dsgd_fabric or dsgd_status has an unknown value")
         kind = self.trial.algorithm.kind
         family = "none" if is_pinned(kind) else earlier.family(kind)
         self.staleness = str(facts.get("dsgd_staleness", family))
@@ -138,7 +138,7 @@ class Trace:
         if any(bound and not bound.seconds > 0 for bound in self.bounds):
             raise ValueError("its dsgd_bounds are not positive")
         if self.epoch_samples < 1 or self.model_bytes < 0:
-            raise ValueError("its epoch has no samples, or its model no bytes")
+            raise ValueError("its dsgd_epoch_samples or dsgd_model_bytes is too small")
 
     def __getitem__(self, name: str) -> NDArray[Any]:
         name = FORMER.get(name, name)
@@ -147,7 +147,7 @@ class Trace:
         if name not in VARIABLES:
             near = nearest(name, VARIABLES)
             raise TraceError(f"there is no variable {name!r} in traces{near}")
-        raise TraceError(f"{self.path} lacks the variable {name}: run again")
+        raise TraceError(f"{self.path} lacks the variable {name}: rerun the trial")
 
     def __repr__(self) -> str:
         from dsgd_bench.config import naming
@@ -188,7 +188,7 @@ def open_trace(path: str | os.PathLike[str]) -> Trace:
         disagree on the number of ranks, steps or evaluation points.
     """
     if not isinstance(path, str | os.PathLike):
-        raise TraceError(f"{path!r:.80} is no file: name a trace by its path")
+        raise TraceError(f"{path!r:.80} is not a path: give the path of a trace")
     return Trace(Path(path))
 
 

@@ -142,8 +142,8 @@ def publish(folder: Path) -> None:
         part.rename(place)
     except OSError as error:
         raise TraceError(
-            f"the checkpoint {part} cannot take the place of {place} "
-            f"({error}): remove what dsgd-bench has not written there"
+            f"the checkpoint {part} cannot replace {place} ({error}): "
+            "remove the files there that dsgd-bench did not write"
         ) from None
     remove(old)
 
@@ -169,17 +169,19 @@ def read(place: Path, rank: int, *, trial: str) -> Checkpoint:
         rank or trial.
     """
     path = shard_of(place, rank)
-    again = f"remove {place} to run the trial from its start"
+    again = f"remove {place} to restart the trial from step 0"
     with reading.opened(path, again) as file:
         facts = json.loads(file.attrs["facts"])
         schema = facts.pop("schema")
         if schema not in READABLE:
-            raise TraceError(f"{path} is of another version of dsgd-bench: {again}")
+            raise TraceError(
+                f"{path} was written by another version of dsgd-bench: {again}"
+            )
         if schema > 1:
             owner = str(file.attrs["trial"]), int(file.attrs["rank"])
             # An earlier version may have named the folder after another trial id.
             if owner not in {(trial, rank), (place.parent.name, rank)}:
-                raise ValueError(f"it is of rank {owner[1]} of trial {owner[0]}")
+                raise ValueError(f"it belongs to rank {owner[1]} of trial {owner[0]}")
         rows = _with_all_columns(reading.array(file["rows"]))
         arrays, copies = (
             {name: reading.array(file[group][name]) for name in file.get(group, ())}

@@ -1,4 +1,4 @@
-"""Trial reads of possibly damaged HDF5 files in a subprocess, to isolate crashes.
+"""Test reads of possibly damaged HDF5 files in a subprocess, to isolate crashes.
 
 One inspector process is started and then receives one path at a time. It reads each
 file in a forked child with memory and CPU time limits. If the child succeeds, the
@@ -28,7 +28,7 @@ PACKING = 1100
 CHUNK = 2**26
 """Largest accepted HDF5 chunk, in bytes."""
 
-ENDED = "reading it makes the HDF5 library crash"
+ENDED = "reading it crashes the HDF5 library"
 
 
 def check(item: Any) -> None:
@@ -46,26 +46,26 @@ def check(item: Any) -> None:
     """
     kind = getattr(item, "dtype", None)
     if kind is None or kind.kind not in "fiub" or kind.itemsize > 8:
-        raise ValueError(f"{_name(item)} does not hold numbers")
+        raise ValueError(f"{_name(item)} is not numeric")
     if item.shape is None or len(item.shape) > 3:
-        raise ValueError(f"{_name(item)} has a shape that nothing of ours has")
+        raise ValueError(f"{_name(item)} has no shape or more than 3 dimensions")
     claimed, stored = item.nbytes, item.id.get_storage_size()
     if item.chunks is not None:
         part = kind.itemsize
         for edge in item.chunks:
             part *= edge
         if part > CHUNK:
-            raise ValueError(f"{_name(item)} pretends to have parts of {part} bytes")
+            raise ValueError(f"{_name(item)} declares oversized chunks of {part} bytes")
         # Up to schema 7, `exchanges` is a square matrix with its empty rows unstored.
         square = item.chunks[0] == 1 and len(set(item.shape)) == 1
         ranks = item.shape[0] if square else 0
         stored = stored * PACKING + kind.itemsize * ranks**2
     if claimed > stored:
-        raise ValueError(f"{_name(item)} pretends to have {claimed} bytes")
+        raise ValueError(f"{_name(item)} declares {claimed} bytes, more than it stores")
 
 
 def _name(item: Any) -> str:
-    return str(getattr(item, "name", None) or "what is there").lstrip("/")
+    return str(getattr(item, "name", None) or "an unnamed object").lstrip("/")
 
 
 def problem_with(path: Path) -> str:
@@ -103,7 +103,7 @@ class _Inspector:
             asked.flush()
             return str(json.loads(answers.readline()))
         except (OSError, ValueError):
-            return "the process that should have read it has ended"
+            return "the subprocess that checks HDF5 files has exited"
 
     def close(self) -> None:
         if self.owner != os.getpid():
@@ -134,19 +134,23 @@ def serve() -> None:
 
 
 def _in_a_child(path: Path) -> str:
+    """Read a file in a forked child; return the reason for a failure, or ""."""
+    seconds: float = SECONDS
+    with suppress(OSError, ValueError):  # the child reports a missing file
+        seconds += path.stat().st_size / 20e6
     into, out = os.pipe()
     child = os.fork()
     if not child:
         os.close(into)
         status = 1
         try:
-            seconds = SECONDS + path.stat().st_size / 20e6
-            signal.setitimer(signal.ITIMER_PROF, seconds)  # CPU time, so load-neutral
+            # CPU time, so that the limit does not depend on the machine's load
+            signal.setitimer(signal.ITIMER_PROF, seconds)
             _read_all(path)
             status = 0
         except BaseException as error:  # noqa: BLE001 - any error means a bad file
             said = " ".join(str(error).split())[:500] or type(error).__name__
-            said = "it asks for too much memory" if _greedy(error) else said
+            said = "reading it needs too much memory" if _greedy(error) else said
             os.write(out, said.encode("utf-8", "replace"))
         finally:
             os._exit(status)
@@ -156,7 +160,7 @@ def _in_a_child(path: Path) -> str:
     _, status = os.waitpid(child, 0)
     if os.WIFSIGNALED(status):
         late = os.WTERMSIG(status) == signal.SIGPROF
-        return f"reading it takes more than {SECONDS} s" if late else ENDED
+        return f"reading it takes more than {seconds:.0f} s" if late else ENDED
     return said or ("" if status == 0 else ENDED)
 
 
@@ -181,7 +185,7 @@ def _read_all(path: Path) -> None:
 
 def _visit(group: Any, *, depth: int) -> None:
     if depth > 3 or len(group) > 10_000:
-        raise ValueError("it has more groups than anything of ours")
+        raise ValueError("it has too many or too deeply nested groups")
     dict(group.attrs)
     for name in group:
         item = group[name]

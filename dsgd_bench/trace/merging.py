@@ -25,7 +25,7 @@ from dsgd_bench.trace.shard import Shard
 from dsgd_bench.trace.staleness import staleness
 from dsgd_bench.trace.variables import RANK, SCHEMA, VARIABLES
 
-AGAIN = "run the trial again"
+AGAIN = "rerun the trial"
 
 LARGE, RANKS_PER_SHARD = 2**24, 8
 """Limits against a corrupt rank count: a trace of more than `LARGE` values is rejected
@@ -152,12 +152,14 @@ def _read_shards(folder: Path) -> tuple[dict[int, Shard], list[int]]:
             with suppress(TraceError):  # counted as missing below
                 shards[rank] = Shard.read(path)
     if not shards:
-        raise TraceError(f"there is no readable shard {SHARDS} in {folder}: run again")
+        raise TraceError(f"there is no readable shard {SHARDS} in {folder}: {AGAIN}")
     facts = next(iter(shards.values())).facts
     ranks = int(facts["trial"]["ranks"])
     strange = any(_trial(shard.facts) != _trial(facts) for shard in shards.values())
     if strange or max(shards) >= ranks:
-        raise TraceError(f"shards {SHARDS} in {folder} are not of one trial: {AGAIN}")
+        raise TraceError(
+            f"shards {SHARDS} in {folder} belong to different trials: {AGAIN}"
+        )
     _check_size(shards, ranks)
     return shards, [rank for rank in range(ranks) if rank not in shards]
 
@@ -172,7 +174,7 @@ def _check_size(shards: dict[int, Shard], ranks: int) -> None:
     steps = max(shard.steps for shard in shards.values())
     numbers = ranks * max(steps, 1) * len(COLUMNS)
     if numbers > LARGE and ranks > RANKS_PER_SHARD * len(shards):
-        raise ValueError(f"the trial has {ranks} ranks, and {len(shards)} left a shard")
+        raise ValueError(f"the trial has {ranks} ranks but only {len(shards)} shards")
 
 
 def _sum_counts(shards: dict[int, Shard]) -> dict[str, int]:

@@ -36,14 +36,14 @@ DIGEST = 32
 TRAILER = len(MARK) + DIGEST
 """Length of a seal in bytes: the marker followed by the digest."""
 
-AGAIN = "run again"
+AGAIN = "rerun the trial"
 
 
 def remedy(path: Path) -> str:
     """Return advice for the user if the trace at `path` cannot be read."""
     is_file = user_text.is_there(path) and path.is_file()
     is_trace = is_file and path.suffix == Path(TRACE).suffix
-    return AGAIN if is_trace else f"name a {TRACE} that dsgd-bench has written"
+    return AGAIN if is_trace else f"give a {TRACE} written by dsgd-bench"
 
 
 @contextmanager
@@ -69,7 +69,7 @@ def reading(path: Path, advice: str = AGAIN) -> Iterator[None]:
     except Exception as error:  # noqa: BLE001 - h5py, JSON and NumPy raise many types
         reason = plain(" ".join(str(error).split())) or type(error).__name__
         if isinstance(error, MemoryError):
-            reason = "it asks for too much memory"
+            reason = "reading it needs too much memory"
         elif isinstance(error, KeyError):
             reason = f"{reason} is missing"
         elif isinstance(error, OSError) and error.strerror and error.errno:
@@ -164,7 +164,7 @@ def _problem_with(path: Path) -> str:
         trailer = file.read(TRAILER)
     if trailer.startswith(MARK):
         right = digest.digest() == trailer[len(MARK) :]
-        return "" if right else "it is not as it was written"
+        return "" if right else "its checksum does not match"
     digest.update(trailer)
     content = digest.digest()  # cache key: a report reads each file several times
     if content not in _asked:

@@ -35,14 +35,14 @@ def check(
         shape = shapes[name]
         if len(shape) != len(dimensions):
             raise ValueError(
-                f"the variable {name} has {len(shape)} dimensions, not the "
-                f"{len(dimensions)} of {' and '.join(dimensions)}"
+                f"the variable {name} has {len(shape)} dimensions, expected "
+                f"{len(dimensions)} ({', '.join(dimensions)})"
             )
         for dimension, length in zip(dimensions, shape, strict=True):
             expected = sizes.setdefault(dimension, length)
             whose = first.setdefault(dimension, name)
             if length != expected:
                 raise ValueError(
-                    f"the variable {name} has {length} along {dimension}, and {whose} "
-                    f"has {expected}"
+                    f"the variable {name} has length {length} along {dimension}, but "
+                    f"{whose} has {expected}"
                 )

@@ -313,7 +313,7 @@ class Shard(Struct, frozen=True):
             attributes = dict(file.attrs)
             owner = int(attributes["rank"])
             if shard_of(path.parent, owner) != path:
-                raise ValueError(f"it is of rank {owner}")
+                raise ValueError(f"it belongs to rank {owner}")
             data = {name: reading.Stored(file, name).values() for name in file}
             return cls._of(attributes, data)
 

@@ -206,7 +206,7 @@ def _refuse_foreign(folder: TrialFolder, ours: list[Path]) -> None:
                 ) from None
     if folder.path.is_symlink() and ours and not folder.job.exists():
         raise TraceError(
-            f"{folder} is a link to {folder.path.resolve()}, where {ours[0].name} lies "
-            f"but no {JOB}, so it is not a trial's: remove the link, or rename that "
-            "file"
+            f"{folder} is a link to {folder.path.resolve()}, which contains "
+            f"{ours[0].name} but no {JOB} and so is not a trial folder: remove the "
+            "link, or rename that file"
         )

@@ -140,15 +140,15 @@ def _measured(path: str) -> tuple[Times, ...]:
 def _cached_times(path: str, _version: tuple[int, ...]) -> tuple[Times, ...]:
     if user_text.is_there(Path(path)) and not Path(path).is_file():
         raise TraceError(
-            f"{path} is a folder, a FIFO or a device, from which no gradient times are "
-            "drawn: name a trace that dsgd-bench run has written"
+            f"{path} is a folder, a FIFO or a device, so gradient times cannot be "
+            "sampled from it: give a trace written by dsgd-bench run"
         )
     trace = open_trace(path)
     compute, serves = trace["compute"], trace["serves"]
     workers = [row[np.isfinite(row) & (row > 0)] for row in compute[serves == 0]]
     if not workers or min(map(len, workers)) == 0:
         raise TraceError(
-            f"{path} has a worker without a gradient that took any time: name the "
-            "trace of a run in which all took steps"
+            f"{path} has no gradient times for one of its workers: give the trace "
+            "of a run in which every worker took steps"
         )
     return tuple(workers)

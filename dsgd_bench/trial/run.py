@@ -237,8 +237,8 @@ class Run(Struct, frozen=True):
         loses_state = fabric.rank == 0 and resume_probe.loses_state(self.trial)
         if loses_state:
             printing.complain(
-                f"warning: algorithm {kind} loses state at a stop, so the trial "
-                f"restarts from step 0: {resume_probe.REMEDY}"
+                f"warning: algorithm {kind} loses state when stopped, so the "
+                f"trial restarts from step 0: {resume_probe.REMEDY}"
             )
         return not fabric.agree(loses_state, any)
 
@@ -248,9 +248,9 @@ class Run(Struct, frozen=True):
 
         if fabric.agree(fabric.ledger.steps - discarded.step, sum) <= 0:
             raise AlgorithmError(
-                f"algorithm {self.trial.algorithm.kind} loses state at a stop, and the "
-                "restarted trial was stopped again without getting further: give the "
-                f"job enough time for the whole trial, or {resume_probe.REMEDY}"
+                f"algorithm {self.trial.algorithm.kind} loses state when stopped, and "
+                "the restarted trial was stopped again without getting further: give "
+                f"the job enough time for the whole trial, or {resume_probe.REMEDY}"
             )
 
     def _shard(

@@ -435,8 +435,8 @@ def drive(
         timeless = timeless + 1 if elapsed == last else 0
         if timeless > TIMELESS:
             raise AlgorithmError(
-                f"{timeless} steps were taken in which no time passed, so no budget "
-                "would end them: let every step call worker.gradient"
+                f"{timeless} consecutive steps took no time, so the run would never "
+                "end: call worker.gradient in every step"
             )
         started = fabric.now()
         if record and record(x, ledger.steps, elapsed, worker.loss, spans.snapshot):
@@ -453,7 +453,7 @@ def _next(steps: Steps, worker: Worker) -> Array:
     if x is None:
         raise AlgorithmError(
             f"the algorithm yielded no model on rank {worker.rank} after "
-            f"{worker.fabric.ledger.steps} steps: yield x at the start and once in "
-            "every step, without end"
+            f"{worker.fabric.ledger.steps} steps: yield x at the start and once per "
+            "step, in an infinite loop"
         )
     return x

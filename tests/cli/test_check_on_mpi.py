@@ -23,14 +23,14 @@ HANGS = "while worker.fabric.kind == 'mpi' and step == 3 and worker.rank: pass"
 @pytest.mark.parametrize(
     ("line", "contract", "sentence"),
     [
-        ("g[:] = 1.0 * g", "memory", "a step allocates, in models, is 1, expected 0"),
+        ("g[:] = 1.0 * g", "memory", "during a step, in models, is 1, expected 0"),
         (
             "if worker.fabric.kind == 'mpi' and step == 3 and worker.rank: 1 / 0",
             "runs",
             "rank 1, step 3: raises ZeroDivisionError: division by zero (mine.py, li",
         ),
         pytest.param(
-            HANGS, "runs", "rank 1 is in line 11 of mine.py", marks=pytest.mark.slow
+            HANGS, "runs", "rank 1 is at line 11 of mine.py", marks=pytest.mark.slow
         ),
     ],
 )

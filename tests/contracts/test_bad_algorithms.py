@@ -42,7 +42,7 @@ def parts(x: Any, worker: Any) -> Iterator[Any]:
     [
         (ends, AlgorithmError, "no model on rank . after 1 steps: yield x"),
         (forgets, AlgorithmError, "no model on rank . after 0 steps: yield x"),
-        (idles, AlgorithmError, "no time passed"),
+        (idles, AlgorithmError, "took no time"),
         (parts, FabricError, "rank 1 waits in all-reduce of 7 x float64"),
     ],
 )

@@ -179,7 +179,7 @@ def test_a_trial_is_not_restarted_without_end(run):
     [("lost_momentum", 1), ("lost_asynchronously", 1), ("lost_counter", 2)],
 )
 def test_check_finds_state_that_is_lost_at_a_stop(place, name, ranks):
-    with pytest.raises(ContractError, match="by a stop and a resume"):
+    with pytest.raises(ContractError, match="by stopping and resuming"):
         CONTRACTS["resumes"].holds(Case(f"{place}:{name}", ranks))
 
 

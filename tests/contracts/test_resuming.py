@@ -374,12 +374,12 @@ def test_parts_of_a_checkpoint_that_were_exchanged_are_refused(tmp_path: Path) -
     ours, others = first.read_bytes(), second.read_bytes()
     first.write_bytes(others)
     second.write_bytes(ours)
-    with pytest.raises(TraceError, match=r"it is of rank [01] of trial"):
+    with pytest.raises(TraceError, match=r"belongs to rank [01] of trial"):
         run(trials[0], tmp_path / trial_id(trials[0]))
     first.write_bytes((theirs / "rank-0000.h5").read_bytes())
     second.write_bytes(others)
     with pytest.raises(
-        TraceError, match=f"it is of rank 0 of trial {trial_id(trials[1])}"
+        TraceError, match=f"belongs to rank 0 of trial {trial_id(trials[1])}"
     ):
         run(trials[0], tmp_path / trial_id(trials[0]))
 

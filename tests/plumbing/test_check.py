@@ -76,7 +76,7 @@ def test_what_holds_is_listed_and_what_is_not_promised_named(check):
         ),
         ("g *= worker.size", "mean-preserving", 2, "step 1: the step of the mean mod"),
         ("g *= 1 + worker.rank / 9", "identical", 2, "rank 1, step 1: the model in"),
-        ("worker.fabric.average(x)", "traffic", 2, "rank 0: the number of models"),
+        ("worker.fabric.average(x)", "traffic", 2, "rank 0: the traffic (bytes_"),
     ],
 )
 def test_what_is_broken_is_shown_in_its_smallest_case(
@@ -99,7 +99,7 @@ def test_an_endless_loop_is_ended_and_its_line_named(check, monkeypatch):
     monkeypatch.setattr(search, "LIMIT_SECONDS", 0.5)
     status, said = check(line="while step == 3: pass")
     assert status == 1
-    assert "without an end (mine.py, line " in said
+    assert "loop or wait (mine.py, line " in said
     assert said.count("is broken on") == 1
 
 
@@ -113,7 +113,7 @@ def test_what_is_no_model_is_refused_with_the_remedy(check):
     ("words", "sentence"),
     [
         (["mine.py:other"], "has nothing called other"),
-        (["mine.py"], "one of your own is 'file.py:name'"),
+        (["mine.py"], "give a plug-in as 'file.py:name'"),
         (["dpsdg"], "did you mean 'dpsgd'?"),
         (["dpsgd", "--contract", "trafic"], "did you mean 'traffic'?"),
         (["ssgd", "--ranks", "0"], "--ranks: '0' is not a whole number from 1"),

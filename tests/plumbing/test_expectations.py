@@ -113,7 +113,7 @@ def test_what_our_acid_sends_more_than_the_papers_is_marked_and_explained():
     assert answer.verdict == FAILS
     for finding in answer.findings:
         assert finding.measured == pytest.approx(2.0)
-        assert "momentum copy" in finding.why
+        assert "momentum variable" in finding.why
 
 
 # --- each expectation fails when violated
@@ -371,7 +371,7 @@ def test_the_written_reports_have_a_section_on_it(written, name):
     assert "What the papers expect" in text
     assert "a slow one costs an epoch no more than" in text
     assert "arXiv:1710.06952, slow-worker table" in text
-    assert "momentum copy" in text
+    assert "momentum variable" in text
 
 
 def test_the_json_has_every_finding_with_its_range(written):

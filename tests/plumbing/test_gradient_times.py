@@ -92,7 +92,7 @@ def test_a_trace_without_the_column_is_refused(measured):
 def test_a_trace_in_which_a_worker_took_no_time_is_refused(measured):
     with h5py.File(measured, "r+") as file:
         file["compute"][2] = 0.0
-    with pytest.raises(TraceError, match="a worker without a gradient"):
+    with pytest.raises(TraceError, match="no gradient times for one of its"):
         gradient_time.of(ComputeSpec("resampled", trace=str(measured)), seed=0, rank=0)
 
 

@@ -105,7 +105,7 @@ def test_code_in_a_result_is_run_only_if_it_lies_here_as_it_was(tmp_path):
         ("mine.py:my_sgd", "\n1/0", "line 2, fails with ZeroDivisionError"),
         ("mine.py:my_sgd", "raise SystemExit(3)", "fails with SystemExit: 3"),
         ("mine.py:my_sgd", "def my_sgd(:", "line 1, fails with SyntaxError"),
-        ("mine.py:my_sgd", "def my_sgd(x, worker): return x", "is no algorithm"),
+        ("mine.py:my_sgd", "def my_sgd(x, worker): return x", "not an algorithm"),
         ("no.such.package:my_sgd", "", "there is no module no.such.package"),
         ("json.nothing:my_sgd", "", "there is no module json.nothing"),
         ("mysgd", "", "or your own as 'file.py:name'"),

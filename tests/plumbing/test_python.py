@@ -189,9 +189,9 @@ def test_folders_without_results_are_refused_in_a_sentence(tmp_path, results):
 def test_another_file_than_a_trace_is_answered_by_what_to_name():
     Path("notes.txt").write_text("no trace")
     for name in ("notes.txt", ".", "nowhere", 300 * "a"):
-        with pytest.raises(db.TraceError, match=r": name a trace\.h5 that dsgd-bench"):
+        with pytest.raises(db.TraceError, match=r": give a trace\.h5 written by"):
             db.open_trace(name)
-    with pytest.raises(db.TraceError, match=r": name a trace\.h5 that dsgd-bench"):
+    with pytest.raises(db.TraceError, match=r": give a trace\.h5 written by"):
         db.read_study(300 * "a" + ".h5")
 
 

@@ -56,7 +56,7 @@ def test_what_is_complete_has_a_seal_and_no_flipped_bit_gets_past_it(
     path = tmp_path / name
     for number in range(TRIES):
         path.write_bytes(flipped(content, number))
-        with pytest.raises(TraceError, match="not as it was written"):
+        with pytest.raises(TraceError, match="checksum does not match"):
             READERS[name](path)
 
 
@@ -88,7 +88,7 @@ def test_a_dataset_that_pretends_to_be_huge_is_refused(made, tmp_path):
     with h5py.File(path, "r+") as file:
         del file["loss"]
         file.create_dataset("loss", (10**6, 10**6), np.float64, chunks=(100, 100))
-    with pytest.raises(TraceError, match="loss pretends"):
+    with pytest.raises(TraceError, match="loss declares"):
         trace.open_trace(path)
 
 
@@ -117,7 +117,7 @@ def test_a_process_that_crashes_while_it_reads_is_not_ours(monkeypatch, tmp_path
     program.write_text(changed, encoding="utf-8")
     monkeypatch.setattr(inspector, "__file__", str(program))
     monkeypatch.setattr(inspector, "_known", [])
-    with pytest.raises(TraceError, match="makes the HDF5 library crash"):
+    with pytest.raises(TraceError, match="crashes the HDF5 library"):
         trace.open_trace(path)
     inspector._known[0].close()
 
@@ -128,5 +128,5 @@ def test_shards_of_two_trials_are_not_merged(made, tmp_path):
     for rank, source in enumerate((made, other)):
         name = f"rank-{rank:04d}.h5"
         (tmp_path / name).write_bytes((source / name).read_bytes())
-    with pytest.raises(TraceError, match="not of one trial"):
+    with pytest.raises(TraceError, match="belong to different trials"):
         trace.merge(tmp_path)

@@ -119,7 +119,7 @@ def test_a_changing_graph_is_refused_too(refusal, monkeypatch):
     monkeypatch.setitem(graphs.GRAPHS, "ring", lambda size: changing)
     # bypass the cache, which may hold a ring built earlier
     monkeypatch.setattr(graphs, "_built", graphs._built.__wrapped__)
-    assert "which is changing over 4 workers" in refusal("both-ways", "graph = 'ring'")
+    assert "is time-varying over 4 workers" in refusal("both-ways", "graph = 'ring'")
 
 
 def test_a_second_graph_is_checked_too_unless_it_is_empty(study, refusal):

@@ -144,7 +144,7 @@ def test_what_is_no_file_is_named_and_not_waited_for(tmp_path, kind):
     with pytest.raises(ConfigError, match=f"it is a {kind}, not a file"):
         make(f"file:{path}", 4)
     spec = ComputeSpec(mode="resampled", trace=str(path))
-    with pytest.raises(TraceError, match="from which no gradient times are drawn"):
+    with pytest.raises(TraceError, match="gradient times cannot be sampled"):
         gradient_time.mean(spec)
 
 

@@ -132,7 +132,7 @@ def test_shards_that_were_exchanged_count_for_no_rank(folder):
     mine, theirs = first.read_bytes(), second.read_bytes()
     first.write_bytes(theirs)
     second.write_bytes(mine)
-    with pytest.raises(TraceError, match="it is of rank 1"):
+    with pytest.raises(TraceError, match="it belongs to rank 1"):
         trace.Shard.read(first)
     with pytest.raises(TraceError, match="no readable shard"):
         trace.merge(folder)

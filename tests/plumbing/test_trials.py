@@ -161,7 +161,7 @@ def test_a_linked_folder_with_names_like_ours_that_no_run_made_is_refused(
     made(tmp_path / "tiny")
     (tmp_path / "tiny" / trial_id(trial())).symlink_to(far)
     ((_, reason),) = simulate(tmp_path).failed
-    assert f"is a link to {far}, where log.txt lies but no job.json" in reason
+    assert f"is a link to {far}, which contains log.txt but no job.json" in reason
     assert (far / LOG).read_text() == NOTES
 
 
