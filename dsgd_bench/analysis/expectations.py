@@ -18,70 +18,70 @@ from dsgd_bench.analysis.findings import (
     percent,
 )
 
-RULE = "the algorithm's rule"
+RULE = "the algorithm's update rule"
 ADPSGD = "arXiv:1710.06952, slow-worker table"
 DASGD = "arXiv:2309.03754, set-staleness"
 
 EXPECTATIONS = (
     Expectation(
         "all-wait",
-        "Where all wait for all, or for neighbors, a slow worker costs every"
-        f" worker s t_c to s t_c + t_m per step (± {percent(TOLERANCE)}).",
+        "If workers wait for all others or for their neighbors, a straggler makes every"
+        f" worker's step take s t_c to s t_c + t_m (± {percent(TOLERANCE)}).",
         ADPSGD,
-        f"{TIMES} own epoch",
+        f"{TIMES} slowdown",
         expected_times.all_wait,
     ),
     Expectation(
         "rates-add-up",
-        "Where no worker waits for another, a slow one costs an epoch no more than"
-        f" 1 / ((n - m)/n + m/(n s)) (± {percent(TOLERANCE)}).",
+        "If no worker waits for another, stragglers slow an epoch by a factor of at"
+        f" most 1 / ((n - m)/n + m/(n s)) (± {percent(TOLERANCE)}).",
         ADPSGD,
-        f"{TIMES} own epoch",
+        f"{TIMES} slowdown",
         expected_times.rates_add_up,
     ),
     Expectation(
         "share-of-work",
-        "Where no worker waits for another, the others take about s times as many"
-        f" steps as a slow one (± {percent(TOLERANCE)}).",
+        "If no worker waits for another, the other workers take about s times as many"
+        f" steps as a straggler (± {percent(TOLERANCE)}).",
         RULE,
         f"{TIMES} steps",
         expected_times.share_of_work,
     ),
     Expectation(
         "first-to-target",
-        "Where no worker waits for another, the target is reached before"
-        f" AllReduce-SGD once a worker is {CLEAR:g} times slower or more.",
+        "An algorithm in which no worker waits for another reaches the target before"
+        f" AllReduce-SGD if a straggler is at least {CLEAR:g} times slower.",
         "arXiv:1710.06952, claims",
         f"{TIMES} time to target",
         expected_times.first_to_target,
     ),
     Expectation(
         "overlap",
-        "Exchanging during the gradient, or more rarely, takes no longer than after"
-        f" each (+ {percent(OVERLAP)}).",
+        "Communicating during the gradient computation, or less often, is no slower"
+        f" than communicating after each gradient (+ {percent(OVERLAP)}).",
         "arXiv:1705.09056, 1811.10792, 2005.06728",
         f"{TIMES} time per epoch",
         expected_times.overlaps,
     ),
     Expectation(
         "traffic",
-        "A worker sends as many models per gradient as its algorithm's cost says (± one"
-        " message, and what was under way at the end).",
+        "A worker sends as many models per gradient as its algorithm declares (± one"
+        " message, and the data in flight at the end).",
         RULE,
         "models per gradient",
         expected_traffic.per_gradient,
     ),
     Expectation(
         "servers",
-        "All servers together receive and send what the workers do: n b each way per"
-        " round.",
+        "The total traffic of the servers equals the workers' traffic: n b in each"
+        " direction per round.",
         RULE,
         "models per gradient",
         expected_traffic.servers,
     ),
     Expectation(
         "nobody-waits",
-        "Without server and without steps in common, workers wait less than"
+        "With no server and no synchronized steps, workers wait less than"
         f" {percent(IDLE)} of the time.",
         RULE,
         "% of the time",
@@ -89,16 +89,16 @@ EXPECTATIONS = (
     ),
     Expectation(
         "only-the-server",
-        "With an asynchronous server, a slow worker makes no other wait longer"
-        f" (+ {percent(IDLE)} of the time), and no worker is waited for.",
+        "With an asynchronous server, a straggler does not make other workers wait"
+        f" longer (+ {percent(IDLE)} of the time), and they wait only for the server.",
         RULE,
         "% of the time",
         expected_times.only_the_server,
     ),
     Expectation(
         "for-the-slow-one",
-        "Where all keep step, all others wait for the slow worker, and it waits less"
-        " than any other.",
+        "If the workers stay in lockstep, they wait for the straggler, which waits less"
+        " than any other worker.",
         RULE,
         "% of the time",
         expected_times.for_the_slow_one,
@@ -113,15 +113,16 @@ EXPECTATIONS = (
     ),
     Expectation(
         "typical-staleness",
-        "Gradients applied one by one are n - 1 stale on average, with a slow worker or"
-        f" without (± {percent(TOLERANCE)}; more where DASGD sends sums of K > 1).",
-        f"lock step; {DASGD}",
+        "Gradients that are applied one at a time have a mean staleness of n - 1, with"
+        f" or without a straggler (± {percent(TOLERANCE)}; more if DASGD sends sums of"
+        " K > 1 gradients).",
+        f"equal worker speeds; {DASGD}",
         "staleness",
         expected_staleness.typical,
     ),
     Expectation(
         "slow-is-stale",
-        "A slow worker's own gradients are about s (n - 1) stale"
+        "A straggler's gradients have a staleness of about s (n - 1)"
         f" (± {percent(TOLERANCE)}).",
         f"{RULE}; {DASGD}",
         "staleness",
@@ -129,7 +130,7 @@ EXPECTATIONS = (
     ),
     Expectation(
         "others-are-not",
-        "With a slow worker the others' gradients are still no more than n - 1 stale"
+        "With a straggler, the staleness of the other workers is still at most n - 1"
         f" (+ {percent(TOLERANCE)}).",
         f"{RULE}; {DASGD}",
         "staleness",
@@ -137,38 +138,39 @@ EXPECTATIONS = (
     ),
     Expectation(
         "older-models",
-        "With a slow worker, the newest models at hand that are averaged are older.",
+        "If workers average the latest models they have received, a straggler makes"
+        " those models more stale.",
         "arXiv:2210.14026",
         "staleness",
         expected_staleness.older_models,
     ),
     Expectation(
         "same-model",
-        "All replicas are equal to rounding: always where all apply the same gradients,"
-        " and for DASGD once all have arrived.",
+        "All replicas are equal up to rounding: always if all workers apply the same"
+        " gradients, and for DASGD once all gradients have arrived.",
         "arXiv:2309.03754",
-        "distance",
+        "consensus distance",
         expected_staleness.same_model,
     ),
     Expectation(
         "weights",
-        "Push-sum weights stay positive, and add up to n where all step together.",
+        "Push-sum weights stay positive, and sum to n in synchronous algorithms.",
         "arXiv:1811.10792",
-        "least weight",
+        "minimum weight",
         expected_staleness.positive_weights,
     ),
     Expectation(
         "jitter",
-        "Waiting for neighbors only, rarely, or late absorbs random delays at least as"
-        f" well as waiting for all (+ {percent(OVERLAP)}).",
+        "Algorithms that wait only for neighbors, less often, or later tolerate random"
+        f" delays at least as well as AllReduce-SGD (+ {percent(OVERLAP)}).",
         "arXiv:1705.09056, 1811.10792",
-        f"{TIMES} AllReduce-SGD's",
+        f"{TIMES} AllReduce-SGD's slowdown",
         expected_times.jitter,
     ),
     Expectation(
         "slow-network",
-        "On a slow network D-PSGD, SGP, OSGP and OD-SGD gain over AllReduce-SGD, and"
-        " DASGD with K = 1 is last.",
+        "On a slow network, D-PSGD, SGP, OSGP and OD-SGD are faster than AllReduce-SGD,"
+        " and DASGD with K = 1 is the slowest.",
         "arXiv:1705.09056, 1811.10792, 2005.06728",
         "",
         expected_times.slow_network,

@@ -25,7 +25,7 @@ from dsgd_bench.analysis.rows import Row
 ROUNDING = 1e-4
 """Consensus distance that counts as zero. For replicas that are only eventually
 identical, it is relative to the largest distance during the run."""
-IN_STEP = "simulated workers that are equally fast keep step: set compute.variation"
+IN_STEP = "equally fast simulated workers stay in lockstep: set compute.variation"
 WEIGHTS = 1e-5
 """Tolerated deviation of the sum of 32-bit push-sum weights from n, relative to n."""
 
@@ -145,7 +145,7 @@ def positive_weights(lines: Sequence[Line]) -> Iterator[Finding]:
         found = judged(line, least, low=1e-12, why="a weight is not positive")
         missing = line.group.maximum(lambda row: row.weights.departure) or 0.0
         if missing > WEIGHTS:
-            found = failed(found, f"the weights lack {missing:.2g} n of their sum n")
+            found = failed(found, f"the sum of the weights is off by {missing:.2g} n")
         yield found
 
 

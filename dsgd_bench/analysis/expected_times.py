@@ -10,6 +10,7 @@ from dsgd_bench.analysis import straggler
 from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.findings import (
     HOLDS,
+    NOT_MEASURED,
     TOLERANCE,
     Finding,
     circumstances,
@@ -32,7 +33,7 @@ OVERLAP = 0.1
 CLEAR = 4.0
 """Slowdown factor from which better convergence should not make up for waiting."""
 
-LOCKS = "with one thread an averaging waits for those that hold a replica of the two"
+LOCKS = "without a helper thread, averaging waits for the locks on both replicas"
 """Explanation of waiting in asynchronous algorithms that have no helper thread."""
 
 
@@ -111,11 +112,11 @@ def first_to_target(lines: Sequence[Line]) -> Iterator[Finding]:
             yield unknown(line, "the study has no AllReduce-SGD to compare with")
         elif not line.reference_failed and not line.group.reached:
             found = unknown(line, "")
-            yield failed(found, "AllReduce-SGD reached the target, this did not")
+            yield failed(found, "missed the target, which AllReduce-SGD reached")
         elif line.group.reached and line.reference_failed:
-            yield Finding(name(line), None, None, 1.0, HOLDS, "AllReduce-SGD never did")
+            yield Finding(name(line), None, None, 1.0, HOLDS, "AllReduce-SGD missed it")
         else:
-            yield unknown(line, "neither reached the target: raise study.budget")
+            yield unknown(line, "both algorithms missed the target: raise study.budget")
 
 
 def jitter(lines: Sequence[Line]) -> Iterator[Finding]:
@@ -135,20 +136,20 @@ def jitter(lines: Sequence[Line]) -> Iterator[Finding]:
             None,
         )
         if line.against_baseline is None or reference is None:
-            yield unknown(line, "no AllReduce-SGD or no run without slowdown beside it")
+            yield unknown(line, "needs AllReduce-SGD and runs without slowdown")
             continue
         ratio = line.against_baseline.value / reference.value
         yield judged(line, ratio, high=1 + OVERLAP)
     if shown and not random:
-        yield unknown(None, "no slowdown of the study is random")
+        yield unknown(None, "the study has no random slowdown")
 
 
 def slow_network(lines: Sequence[Line]) -> Iterator[Finding]:
     """Report that the papers' claims about slow networks are not checked."""
     if any(_claims(line, "slow-network") for line in lines):
         slow = any("links" in line.group.first.trial.slowdown for line in lines)
-        never = "the study slows workers, never links"
-        yield unknown(None, "no paper has these slow links" if slow else never)
+        never = "the study has no slow links"
+        yield unknown(None, "no paper covers these slow links" if slow else never)
 
 
 def nobody_waits(lines: Sequence[Line]) -> Iterator[Finding]:
@@ -174,7 +175,9 @@ def only_the_server(lines: Sequence[Line]) -> Iterator[Finding]:
             found = judged(line, _waiting(line.group), high=before + 100 * IDLE)
             rank = line.group.median(lambda row: row.times.waited_for)
             if rank is not None and rank < row.trial.workers:
-                found = failed(found, f"rank {rank:.0f}, a worker, was waited for most")
+                found = failed(
+                    found, f"rank {rank:.0f}, a worker, caused the most waits"
+                )
             yield found
 
 
@@ -186,13 +189,13 @@ def for_the_slow_one(lines: Sequence[Line]) -> Iterator[Finding]:
             continue
         slow, others = split(line, lambda row: row.times.waiting_per_rank)
         if not slow:
-            yield unknown(line, "no run has it")
+            yield unknown(line, NOT_MEASURED)
             continue
         found = judged(line, 100 * max(slow), high=100 * min(others))
         rank = line.group.median(lambda row: row.times.waited_for)
         meet = algorithm.waits_for == "all"
         if meet and rank is not None and rank not in row.trial.slow:
-            found = failed(found, f"rank {rank:.0f} was waited for most")
+            found = failed(found, f"rank {rank:.0f} caused the most waits")
         yield found
 
 

@@ -6,17 +6,17 @@ from math import ceil, inf
 
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.findings import Finding, entry, judged, unknown
+from dsgd_bench.analysis.findings import NOT_MEASURED, Finding, entry, judged, unknown
 from dsgd_bench.analysis.rows import Measure, Row
 
 EXACT = 0.01
 """Relative tolerance of the traffic, which includes push-sum weights and headers."""
 
-NO_SIZE = "the trace does not say how large a model is: run again"
+NO_SIZE = "the trace does not record the model size: run the trial again"
 
 LARGE_WEIGHT = (
-    "the weight of push-sum is one element more, which network.wire_bytes enlarges "
-    "like the others: simulate a model of 1000 elements or more"
+    "the push-sum weight is an extra element, which network.wire_bytes scales up like "
+    "the model's elements: simulate a model of at least 1000 elements"
 )
 
 
@@ -48,11 +48,11 @@ def per_gradient(lines: Sequence[Line]) -> Iterator[Finding]:
             continue
         sent = line.group.median(lambda row: row.traffic.bytes_out)
         if not row.traffic.model_bytes or sent is None:
-            yield unknown(line, NO_SIZE if sent is not None else "no run has it")
+            yield unknown(line, NO_SIZE if sent is not None else NOT_MEASURED)
             continue
         exchanges = line.group.median(lambda row: row.traffic.exchanges)
         low, high = models(algorithm, row, exchanges)
-        why = "the run ended early, or the account of bytes is wrong"
+        why = "the run ended early, or its byte counts are wrong"
         more = row.fabric == "virtual" and sent > high * row.traffic.model_bytes
         if more and "push-sum" in algorithm.traits:
             why = LARGE_WEIGHT
@@ -92,7 +92,7 @@ def servers(lines: Sequence[Line]) -> Iterator[Finding]:
                 continue  # a model per update and worker, not per gradient
             carried = line.group.median(of)
             if not row.traffic.model_bytes or carried is None:
-                yield unknown(line, NO_SIZE if carried is not None else "no run has it")
+                yield unknown(line, NO_SIZE if carried is not None else NOT_MEASURED)
                 continue
             slack = _slack(high, row)
             found = judged(
@@ -100,7 +100,7 @@ def servers(lines: Sequence[Line]) -> Iterator[Finding]:
                 carried / row.traffic.model_bytes,
                 low=low * (1 - EXACT) - slack,
                 high=high * (1 + EXACT) + slack,
-                why="what servers and workers carried differs",
+                why="the traffic of servers and workers differs",
             )
             yield replace(found, subject=f"{found.subject}, {way}")
 

@@ -9,9 +9,11 @@ from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.statistics import Estimate, median
 from dsgd_bench.analysis.summary import Group
 
-HOLDS, FAILS, OPEN = "holds", "does not hold", "cannot be decided here"
-FEW = "cannot be told with so few runs"
-"""The verdicts."""
+HOLDS, FAILS = "holds", "does not hold"
+FEW = "inconclusive (too few runs)"
+OPEN = "not checked"
+"""The four verdicts of a finding, as they are displayed."""
+NOT_MEASURED = "no run recorded this metric"
 TIMES = "\N{MULTIPLICATION SIGN}"
 TOLERANCE = 0.25
 """Relative tolerance of times and staleness, which allows for shared cores, short runs
@@ -101,7 +103,7 @@ def judged(
     `why` explains a value outside the range and defaults to `circumstances(line)`.
     """
     if measured is None:
-        return unknown(line, "no run has it")
+        return unknown(line, NOT_MEASURED)
     value = measured.value if isinstance(measured, Estimate) else measured
     if _inside(value, value, low, high):
         return Finding(name(line), value, low, high, HOLDS)

@@ -74,11 +74,20 @@ class Time(NamedTuple):
 
 
 class Told(Enum):
-    """Result of a significance test between two algorithms."""
+    """Result of a significance test between two algorithms.
+
+    The values are written to the ``told`` column of CSV and JSON files, which scripts
+    parse. Text for people uses `label`.
+    """
 
     FASTER = "faster"
     SLOWER = "slower"
     OPEN = "cannot be told yet"
+
+    @property
+    def label(self) -> str:
+        """The result for display: "faster", "slower" or "inconclusive"."""
+        return "inconclusive" if self is Told.OPEN else self.value
 
 
 @dataclass(frozen=True)

@@ -53,6 +53,8 @@ def _recordings(factors: Mapping[str, Any]) -> list[Recording]:
     ranks = Recorded(SlowdownSpec("recorded", speeds=factors.get(speeds) or ()))
     ports = Rates(factors.get(rates) or ())
     return [
-        Recording(speeds, ranks.last, "every rank keeps its last factor", ranks.first),
-        Recording(rates, ports.last, "every port keeps its last rate", ports.first),
+        Recording(
+            speeds, ranks.last, "every rank keeps its last slowdown factor", ranks.first
+        ),
+        Recording(rates, ports.last, "every NIC keeps its last bandwidth", ports.first),
     ]

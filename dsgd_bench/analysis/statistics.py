@@ -71,7 +71,7 @@ def quantile(values: Sequence[float], fraction: float) -> float:
         If `values` is empty.
     """
     if not len(values):
-        raise ValueError("a quantile needs at least one value; none was given")
+        raise ValueError("cannot compute a quantile of an empty sequence")
     with np.errstate(invalid="ignore"):  # interpolating two infinities gives NaN
         return float(np.quantile(np.asarray(values, dtype=np.float64), fraction))
 

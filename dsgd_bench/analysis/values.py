@@ -55,13 +55,13 @@ class Rule:
     rising: bool = False
 
     def __str__(self) -> str:
-        what = "whole numbers" if self.whole else "numbers"
-        words = [what] if self.needed else [f"{what} or none"]
+        what = "integers" if self.whole else "numbers"
+        words = [what] if self.needed else [f"NaN or {what}"]
         if self.low > -inf:
             words.append(f"from {0.0 if self.low == -RESOLUTION else self.low:g}")
         if self.high < inf:
             words.append(f"up to {self.high:g}")
-        return " ".join(words) + (", none below the one before" if self.rising else "")
+        return " ".join(words) + (", non-decreasing" if self.rising else "")
 
     def breaks(self, values: Array) -> NDArray[np.bool_]:
         """Return a mask of the values that violate the rule, ignoring missing ones."""
@@ -152,14 +152,14 @@ def impossible(trace: "Trace") -> Iterator[tuple[str, str, str]]:
         done = trace["steps_done"]
         steps = np.arange(trace["duration"].shape[1])
     except TraceError as error:
-        yield "steps_done and duration", str(error), "in every trace"
+        yield "steps_done and duration", str(error), "present in every trace"
         return
     taken = steps < done[:, None]
     for name, (dimensions, _, _) in VARIABLES.items():
         try:
             values = trace[name]
         except TraceError:
-            yield name, "missing", "in every trace"
+            yield name, "missing", "present in every trace"
             continue
         wrong = _broken(values, RULES[name], taken if dimensions == STEP else None)
         if wrong:
@@ -177,8 +177,8 @@ def _broken(values: Array, rule: Rule, taken: NDArray[np.bool_] | None) -> str:
     if not wrong.any():
         return ""
     *rank, at = np.unravel_index(int(wrong.argmax()), wrong.shape)
-    value = "no number" if missing[*rank, at] else f"{values[*rank, at]:.6g}"
-    return f"{value} at {at}" + "".join(f" of rank {row}" for row in rank)
+    value = "NaN" if missing[*rank, at] else f"{values[*rank, at]:.6g}"
+    return f"{value} at index {at}" + "".join(f" of rank {row}" for row in rank)
 
 
 Unfit = tuple[str, NDArray[np.bool_], str]
@@ -197,7 +197,7 @@ def _unfit(trace: "Trace", taken: NDArray[np.bool_]) -> Iterator[tuple[str, str,
                 at = np.unravel_index(int(wrong.argmax()), wrong.shape)
                 value = trace[name][at] if trace[name].shape == wrong.shape else "it"
                 where = ", ".join(map(str, map(int, at)))
-                yield name, f"{value:.6g} at {where}", expected
+                yield name, f"{value:.6g} at index {where}", expected
 
 
 def _of_steps(trace: "Trace", taken: NDArray[np.bool_]) -> Iterator[Unfit]:
@@ -205,17 +205,17 @@ def _of_steps(trace: "Trace", taken: NDArray[np.bool_]) -> Iterator[Unfit]:
     gradients = taken & (trace["samples"] > 0)
     known = np.isfinite(trace["staleness"])
     if trace.staleness == "none":
-        yield "staleness", known, "none, as the algorithm has none"
-    yield "staleness", known & ~gradients, "only where there is a gradient"
+        yield "staleness", known, "NaN, since the algorithm has no staleness"
+    yield "staleness", known & ~gradients, "NaN in steps without a gradient"
     yield "waited_for", trace["waited_for"] >= ranks, f"a rank below {ranks}"
     done = trace["elapsed"]
     spent = np.nansum(trace["duration"], axis=1)
     off = (done < spent - RESOLUTION * (1 + trace["steps_done"])) & taken.any(axis=1)
-    yield "elapsed", off, "not less than the steps of the rank took together"
+    yield "elapsed", off, "at least the total duration of the rank's steps"
     yield (
         "elapsed",
         np.isnan(done) & taken.any(axis=1),
-        "known of every rank that took a step",
+        "a value for every rank that took a step",
     )
 
 
@@ -224,12 +224,12 @@ def _of_ranks(trace: "Trace", taken: NDArray[np.bool_]) -> Iterator[Unfit]:
     yield (
         "steps_done",
         trace["steps_done"] > width,
-        f"at most {width}, the steps recorded",
+        f"at most {width}, the number of recorded steps",
     )
     serves = trace["serves"]
     order = np.append(False, np.diff(serves) < 0)
-    yield "serves", order, "0 of the first ranks, 1 of the last"
-    yield "serves", np.full(ranks, bool((serves == 1).all())), "0 of one rank at least"
+    yield "serves", order, "workers (0) before servers (1)"
+    yield "serves", np.full(ranks, bool((serves == 1).all())), "at least one worker (0)"
     for name in ("node", "pair_rank", "pair_partner"):
         yield name, trace[name] >= ranks, f"below {ranks}"
     crowded = (trace["node_rank"] >= trace["node_ranks"]) | (
@@ -238,4 +238,4 @@ def _of_ranks(trace: "Trace", taken: NDArray[np.bool_]) -> Iterator[Unfit]:
     yield "node_ranks", crowded, f"above node_rank, and at most {ranks}"
     most = trace["samples_done"].sum()
     over = trace["moment_samples"] > most
-    yield "moment_samples", over, f"at most {most:g}, the samples of all ranks"
+    yield "moment_samples", over, f"at most {most:g}, the total samples of all ranks"

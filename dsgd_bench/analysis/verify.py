@@ -92,13 +92,13 @@ class _Subject:
 
 
 def _variables(s: _Subject) -> Iterator[Check]:
-    why = "nothing that a run can record is like this: the file is damaged"
+    why = "no run can record such a value: the file is damaged"
     found = tuple(values.impossible(s.trace))
     for name, is_now, can_be in {each[0]: each for each in found}.values():
         yield Check(f"variable {name}", False, is_now, can_be, why)
     if not found:
-        told = "every number possible"
-        yield Check("variables", True, told, told, "a run recorded them")
+        told = "all values valid"
+        yield Check("variables", True, told, told, "a run records only valid values")
 
 
 def _spans(s: _Subject) -> Iterator[Check]:
@@ -107,27 +107,27 @@ def _spans(s: _Subject) -> Iterator[Check]:
     known = np.isfinite(lasted)
     error = np.abs(sum(trace[span] for span in SPANS) - lasted)[known]
     yield at_most(
-        "spans add up",
+        "time categories add up",
         error.max(initial=0.0),
         RESOLUTION,
         "s",
-        "every second of a step is booked on exactly one span",
+        "each second of a step belongs to exactly one time category",
     )
     yield at_least(
-        "no second twice",
+        "no time counted twice",
         other[known].min(initial=0.0),
         -RESOLUTION,
         "s of 'other'",
-        "a second booked on two spans is missing in the rest",
+        "time that is counted in two categories makes 'other' negative",
     )
     ends = (trace["start"] + lasted)[:, :-1]
     gaps = (trace["start"][:, 1:] - ends)[np.isfinite(trace["start"][:, 1:])]
     yield at_least(
-        "steps follow each other",
+        "steps do not overlap",
         gaps.min(initial=0.0),
         -RESOLUTION,
-        "s from one to the next",
-        "one thread takes the steps of a rank",
+        "s between steps",
+        "a single thread runs all steps of a rank",
     )
 
 
@@ -136,7 +136,7 @@ def _gradients(s: _Subject) -> Iterator[Check]:
     rows = np.isfinite(s.trace["duration"]).sum(axis=1)
     missing = np.abs(rows - s.trace["steps_done"]).max()
     yield at_most(
-        "every step recorded", missing, 0.0, "steps", "each step leaves one row"
+        "every step recorded", missing, 0.0, "steps", "each step writes one row"
     )
     wrong = np.abs(counted - np.where(s.works, s.trace["steps_done"] * batch, 0.0))
     yield at_most(
@@ -144,7 +144,7 @@ def _gradients(s: _Subject) -> Iterator[Check]:
         wrong.max(),
         0.0,
         "samples",
-        f"a worker's step is one gradient of {batch} samples, a server's none",
+        f"a worker processes {batch} samples per step, and a server processes none",
     )
 
 
@@ -155,7 +155,7 @@ def _lock_step(s: _Subject) -> Iterator[Check]:
             s.steps.max() - s.steps.min(),
             0.0,
             "steps apart",
-            "a synchronous algorithm: all workers end after the same step",
+            "in a synchronous algorithm, all workers end after the same step",
         )
 
 
@@ -178,26 +178,26 @@ def _budget(s: _Subject) -> Iterator[Check]:
             done,
             limit + over,
             "gradients",
-            f"the budget is {limit} gradients, plus those begun before that was known",
+            f"the budget is {limit} gradients, plus those in progress when it ran out",
         )
     if limits and not budget.seconds:
-        why = "nothing else ends the run"
+        why = "only the budget ends a run"
         yield at_least("budget used up", done, min(limits), "gradients", why)
     if not budget.seconds:
         return
     last_begun, lasted = _clock_readings(s)
     if not limits:
         who = lasted[:1] if s.algorithm.end_together else lasted
-        why = "nothing else ends the run"
+        why = "only the budget ends a run"
         least = budget.seconds - RESOLUTION
         yield at_least("budget used up", who.min(), least, "s", why)
     if not s.algorithm.end_together:
         yield at_most(
-            "no step too late",
+            "no step after the time limit",
             last_begun.max(),
             budget.seconds + RESOLUTION,
-            "s before the last step",
-            "a worker looks at its clock before it begins a step",
+            "s at the start of the last step",
+            "a worker checks its clock before it starts a step",
         )
 
 
@@ -241,18 +241,18 @@ def _replicas(s: _Subject) -> Iterator[Check]:
             "identical replicas",
             far.max(),
             2.0 * (s.trial.ranks + 1) * s.unit,
-            "of the model's length apart",
-            "all apply the same gradients to the same model; the mean has n roundings",
+            "consensus distance / model norm",
+            "all workers apply the same gradients; averaging adds n rounding errors",
         )
     if "eventually-identical" in s.algorithm.traits:
         roundings = float(s.steps.sum()) + s.trial.ranks
         largest = float((norm + apart).max()) or 1.0
         yield at_most(
-            "equal when drained",
+            "equal final replicas",
             float(apart[-1]) / largest,
             2.0 * LUCK * sqrt(roundings) * s.unit,
-            "of the model's length apart",
-            "in the end all have added the same gradients, in another order",
+            "consensus distance / model norm",
+            "all workers eventually apply the same gradients, in different orders",
         )
 
 
@@ -265,7 +265,7 @@ def _weights(s: _Subject) -> Iterator[Check]:
         passed=bool(np.nanmin(weights) > 0.0),
         found=f"{np.nanmin(weights):.4g}",
         expected="above 0",
-        why="a rank keeps a part of its weight in every step, and receives only more",
+        why="a rank keeps part of its weight in every step, and receiving only adds",
     )
     if s.algorithm.synchronous:
         steps = np.flatnonzero(np.isfinite(weights).all(axis=0))
@@ -278,7 +278,7 @@ def _weights(s: _Subject) -> Iterator[Check]:
             off[worst],
             allowed[worst],
             f"of n in step {steps[worst]}",
-            "what one rank gives, another gets; every step rounds each part once",
+            "exchanges conserve the total weight; each step rounds each part once",
         )
 
 
@@ -299,14 +299,14 @@ def _bytes(s: _Subject) -> Iterator[Check]:
                 s.carried("in", works=True),
             ),
         ):
-            why = "each side books what it hands over and what it receives"
+            why = "both sides count every byte that they send and receive"
             yield equal(f"bytes {way}", got, sent, "bytes received", why)
     elif s.algorithm.loses_messages:
-        why = "a message is booked by the rank that reads it, and some are never read"
+        why = "a message is counted when it is read, and some are never read"
         most = out * (1 + ROUNDING)
-        yield at_most("nothing from nowhere", into, most, "bytes received", why)
+        yield at_most("received at most sent", into, most, "bytes received", why)
     elif builtin:
-        why = "both ends book every transfer, those that end after the run, too"
+        why = "both ends count every transfer, even if it completes after the run"
         yield equal("bytes in and out", into, out, "bytes received", why)
 
 
@@ -323,11 +323,11 @@ def _clocks(s: _Subject) -> Iterator[Check]:
     if isinstance(clocks, list) and len(clocks) == s.trial.ranks:
         same = np.array([clock == clocks[0] for clock in clocks])
     yield at_most(
-        "one host, one clock",
+        "same clock on one host",
         (offsets - error)[:, same].max(),
         0.0,
-        "s beyond the error",
-        "ranks on the running kernel of rank 0 share its clock",
+        "s beyond the clock error",
+        "ranks that run under the same kernel as rank 0 share its clock",
     )
 
 
@@ -338,7 +338,7 @@ def _moments(s: _Subject) -> Iterator[Check]:
             "evaluation points in order",
             np.diff(times, axis=1).min(initial=0.0),
             0.0,
-            "s from one to the next",
+            "s between snapshots",
             "snapshots are evaluated in the order in which they were taken",
         )
     met = bool(readings.at_target(s.trace).any())
@@ -350,7 +350,7 @@ def _moments(s: _Subject) -> Iterator[Check]:
             passed=met == stated,
             found=s.trace.status,
             expected="reached" if met else "not reached",
-            why="the evaluated losses and accuracies show it",
+            why="the status follows from the evaluated losses and accuracies",
         )
 
 
@@ -391,7 +391,7 @@ def _causality(s: _Subject) -> Iterator[Check]:
         passed=stored == expected,
         found=f"{stored.seconds} s by rule {stored.rule}",
         expected=f"{expected.seconds} s by rule {expected.rule}",
-        why="it follows from the evaluated losses and the times of the steps",
+        why="the time follows from the evaluated losses and the step times",
     )
 
 
@@ -403,14 +403,14 @@ def _staleness(s: _Subject) -> Iterator[Check]:
     setup = s.algorithm.setup(s.trial.algorithm.settings, s.trial.ranks)
     high = s.algorithm.stale(setup)[1]
     if s.trace.interruptions and not s.algorithm.synchronous:
-        high = inf  # nobody waits for a rank that has stopped: others are ahead then
+        high = inf  # no rank waits for a stopped one, so others can get ahead
     yield Check(
         "staleness",
         passed=bool(stale.min() >= 0.0 and stale.max() <= high),
         found=f"{stale.min():g} to {stale.max():g}",
         expected="at least 0" if high == inf else f"0 to {high:g}",
-        why="no gradient is applied before it is taken"
-        + ("" if high == inf else ", and the rule waits for what would be older"),
+        why="no gradient is applied before it is computed"
+        + ("" if high == inf else ", and the algorithm enforces an upper bound"),
     )
 
 

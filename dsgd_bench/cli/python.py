@@ -97,8 +97,8 @@ def run(
     environment.check_working_folder()
     if environment.started_ranks() is not None:
         raise LaunchError(
-            "this process is a rank of an MPI job, and db.run starts ranks of its own: "
-            "start the program without mpiexec, or run the study by dsgd-bench run"
+            "this process is a rank of an MPI job, but db.run launches its own ranks: "
+            "start the program without mpiexec, or use dsgd-bench run"
         )
     chosen = _study(study, ranks)
     place = Machine() if machine is None else config.read_machine(machine)
@@ -228,7 +228,7 @@ def recommend(
     environment.check_working_folder()
     if not isinstance(asked, Conditions):
         raise ConfigError(
-            f"{show(asked)} is no machine and job: write db.Conditions(ranks=64)"
+            f"{show(asked)} is not a Conditions object: pass db.Conditions(ranks=64)"
         )
     repeats, jobs = _count(repeats, "repeats"), _count(jobs, "jobs")
 
@@ -263,10 +263,10 @@ def load(*folders: str | PathLike[str]) -> Results:
     dsgd_bench.errors.TraceError: results/nothing does not exist: name a folder that ...
     """
     if not folders:
-        raise ConfigError("there is no folder to load: name one such as results/smoke")
+        raise ConfigError("no folder to load: pass a path such as results/smoke")
     for folder in folders:
         if not isinstance(folder, str | PathLike):
-            raise ConfigError(f"{folder!r:.80} is no folder: name one by its path")
+            raise ConfigError(f"{folder!r:.80} is not a path: pass a str or a Path")
     return Results(*map(Path, folders))
 
 

@@ -161,8 +161,8 @@ def check_target(found: Results) -> None:
         rows = (row for line in study.lines for row in line.group.rows)
         if early := [row for row in rows if run_seconds(row) == 0]:
             raise ConfigError(
-                f"the initial model has reached the target "
-                f"({early[0].trial.target}) already: name a harder one"
+                f"the initial model already meets the target "
+                f"({early[0].trial.target}): choose a harder target"
             )
 
 
@@ -189,18 +189,18 @@ def question(asked: Conditions) -> str:
         machine.append(f"{asked.slow_links} with a link of {rate}")
     job = (
         asked.study,
-        f"models of {asked.bytes / 1e6:g} MB" if asked.bytes else "",
-        f"gradients of {asked.gradient:g} s",
-        "" if asked.target is None else f"to a loss of {asked.target:g}",
+        f"model size {asked.bytes / 1e6:g} MB" if asked.bytes else "",
+        f"gradient time {asked.gradient:g} s",
+        "" if asked.target is None else f"target loss {asked.target:g}",
     )
     return f"{', '.join(machine)}: {', '.join(filter(None, job))}"
 
 
 def _uneven(asked: Conditions) -> str:
     if asked.speeds:
-        return f"slow as {asked.speeds} says"
+        return f"speeds recorded in {asked.speeds}"
     uneven = f"{asked.slow_ranks} of them {asked.slow:g} times slower"
-    return uneven if asked.slow > 1 else "all as fast"
+    return uneven if asked.slow > 1 else "all equally fast"
 
 
 def _lines(found: Results) -> tuple[Line, ...]:
@@ -252,7 +252,5 @@ def _together(
 def _difference(asked: Conditions, other: Conditions) -> str:
     """Describe how the variation `other` differs from the requested conditions."""
     if other.gradient != asked.gradient:
-        return f"gradients of {scaled(other.gradient, 's')}"
-    return (
-        f"one worker {other.slow:g} times slower" if other.slows else "no slow worker"
-    )
+        return f"a gradient time of {scaled(other.gradient, 's')}"
+    return f"one worker {other.slow:g} times slower" if other.slows else "no straggler"

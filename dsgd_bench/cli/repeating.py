@@ -98,7 +98,7 @@ def _addition(study: Study, outcome: StudyOutcome, most: int) -> Study | None:
     if not trials:
         return None
     open_ = ", ".join(dict.fromkeys(line.algorithm for line in lines if line.more))
-    printing.complain(f"cannot be told yet: {open_}; {len(trials)} trials are added")
+    printing.complain(f"inconclusive so far: {open_}; adding {len(trials)} trials")
     return structs.replace(study, trials=trials)
 
 

@@ -38,26 +38,26 @@ APPLICATION = int.from_bytes(b"DSGD")
 
 COLUMNS = {
     "id": ("TEXT", "id of the trial"),
-    "began": ("TEXT", "when the run began, UTC"),
+    "began": ("TEXT", "start time of the run, UTC"),
     "host": ("TEXT", "host of rank 0"),
     "revision": ("TEXT", "commit of dsgd_bench, empty outside a checkout"),
     "study": ("TEXT", "name of the study"),
-    "algorithm": ("TEXT", "kind and settings"),
-    "ranks": ("INTEGER", "how many"),
-    "slowdown": ("TEXT", "in words"),
-    "fabric": ("TEXT", "`mpi`, or `virtual` where it was simulated"),
-    "links": ("TEXT", "rates of the links, where the machine file has them"),
+    "algorithm": ("TEXT", "algorithm kind and settings"),
+    "ranks": ("INTEGER", "number of ranks"),
+    "slowdown": ("TEXT", "label of the slowdown"),
+    "fabric": ("TEXT", "`mpi`, or `virtual` for a simulation"),
+    "links": ("TEXT", "link bandwidths, if the machine file specifies them"),
     "status": ("TEXT", "how the run ended"),
-    "time_to_target": ("REAL", "seconds, NULL where the target was not reached"),
+    "time_to_target": ("REAL", "seconds, NULL if the target was not reached"),
     "time_per_epoch": ("REAL", "seconds"),
     "ended": ("REAL", "seconds until the last evaluation point"),
-    "loss": ("REAL", "of the average model, in the end"),
-    "accuracy": ("REAL", "likewise"),
-    "trial": ("TEXT", "all that was asked for, JSON"),
+    "loss": ("REAL", "final loss of the average model"),
+    "accuracy": ("REAL", "final accuracy of the average model"),
+    "trial": ("TEXT", "all settings of the trial, JSON"),
     "provenance": ("TEXT", "host, software and commit, JSON"),
     "machine": ("TEXT", "the published part of the machine file, JSON"),
     "target_definition": ("TEXT", "`causal` or `legacy`; empty without a target"),
-    "target_rule": ("TEXT", "who held the model that met the target"),
+    "target_rule": ("TEXT", "rule that selected the model that met the target"),
     "target_gap": ("REAL", "resolution of the time to target, seconds"),
     "free_average_time": ("REAL", "time to target if averaging were free, seconds"),
     "final_all_reduce": ("REAL", "seconds to form the average model"),
@@ -162,7 +162,7 @@ def read(path: Path, words: Sequence[str] = ()) -> Runs:
     try:
         return Runs(name, tuple(map(_row, found)))
     except ConfigError as error:
-        raise TraceError(f"{path} has runs of a later version: {error}") from None
+        raise TraceError(f"{path} has runs from a newer version: {error}") from None
     except (ValueError, RecursionError):
         raise TraceError(f"{path} {DAMAGED}") from None
 
@@ -318,18 +318,18 @@ def _row(found: sqlite3.Row) -> Row:
 
 # ---------------------------------------------------------------- the database
 
-NO_ARCHIVE = "is no archive: name a file that dsgd-bench archive has written"
-DAMAGED = "is damaged or cut off: take a copy of it, or archive the results again"
+NO_ARCHIVE = "is not an archive: give a file that dsgd-bench archive wrote"
+DAMAGED = "is damaged or truncated: restore a backup, or archive the results again"
 
 WRONG = {
-    sqlite3.SQLITE_BUSY: "is being written by another process, which was waited for "
+    sqlite3.SQLITE_BUSY: "is still locked by another process after "
     f"{WAIT:g} s: try again later",
-    sqlite3.SQLITE_CANTOPEN: "cannot be opened: dsgd-bench archive makes one, in a "
-    "folder that is there",
+    sqlite3.SQLITE_CANTOPEN: "cannot be opened: create it with dsgd-bench archive, in "
+    "an existing folder",
     sqlite3.SQLITE_CORRUPT: DAMAGED,
     sqlite3.SQLITE_NOTADB: NO_ARCHIVE,
-    sqlite3.SQLITE_READONLY: "is write-protected, or its folder is: use a copy",
-    sqlite3.SQLITE_FULL: "cannot be written: free some space there",
+    sqlite3.SQLITE_READONLY: "or its folder is write-protected: use a writable copy",
+    sqlite3.SQLITE_FULL: "cannot be written: free some disk space",
 }
 """Error messages by SQLite error code."""
 
@@ -403,6 +403,6 @@ def _nothing(path: Path, words: Sequence[str], newest: sqlite3.Row | None) -> st
         return f"{path} has no runs: add some with dsgd-bench archive"
     some = filter(None, (newest["began"][:10], newest["revision"][:12], newest["host"]))
     return (
-        f"{path} has no run of {' and '.join(words)}: name a day, a commit or a host, "
-        f"such as {' or '.join(some)}"
+        f"{path} has no run that matches {' and '.join(words)}: give a date, a commit "
+        f"or a host, such as {' or '.join(some)}"
     )

@@ -146,7 +146,7 @@ def check(bundle: Path, max_bytes: int | None = None) -> Checked:
                 comparison = _compare(report, root)
         except TraceError:
             raise TraceError(
-                f"{bundle} contains no finished or failed trial: make it again with "
+                f"{bundle} contains no finished or failed trial: create it again with "
                 "dsgd-bench bundle"
             ) from None
     differences, skipped = tuple(comparison.differences), tuple(comparison.skipped)

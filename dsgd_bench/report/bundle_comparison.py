@@ -113,7 +113,7 @@ class Comparison:
             return
         self.values += 1
         if not same:
-            self.differ(f"{place}: {_short(stored)} there, {_short(value)} here")
+            self.differ(f"{place}: stored {_short(stored)}, recomputed {_short(value)}")
 
     def _compare_csv(self, name: str, stored: str, recomputed: str) -> None:
         old_header, *old_rows = [*csv.reader(io.StringIO(stored))] or [[]]
@@ -128,11 +128,13 @@ class Comparison:
             )
             return
         if len(old_rows) != len(rows):
-            self.differ(f"{name} has {len(old_rows)} rows, its traces give {len(rows)}")
+            self.differ(f"{name} has {len(old_rows)} rows instead of {len(rows)}")
             return
         self._unknown(name, "columns", [c for c in old_header if c not in header])
         for number, (old_row, row) in enumerate(zip(old_rows, rows, strict=True), 1):
-            place = f"point {number}" if name == CSV else f"{name}, row {number}"
+            place = (
+                f"configuration {number}" if name == CSV else f"{name}, row {number}"
+            )
             if len(old_row) != len(old_header):
                 self.differ(f"{place} has {len(old_row)} of {len(old_header)} cells")
                 continue
@@ -148,9 +150,7 @@ class Comparison:
         if entries and self.same_code:
             self.differ(f"{name} has unknown {kind}: {_short(', '.join(entries))}")
         elif entries:
-            self._skip(
-                f"{kind} of {name} that are unknown: {_short(', '.join(entries))}"
-            )
+            self._skip(f"unknown {kind} of {name}: {_short(', '.join(entries))}")
 
     def _compare_json(self, name: str, stored: Any, recomputed: Any) -> None:
         if self.same_code:
@@ -165,7 +165,7 @@ class Comparison:
         except (LookupError, TypeError):
             complete = False
         if not complete:
-            raise ValueError("it has no studies with points and their times")
+            raise ValueError("it lacks studies, points or time_per_epoch_s")
         self._compare_tree(f"{name}, points", old_points, points)
 
     def _compare_tree(
@@ -174,7 +174,7 @@ class Comparison:
         if isinstance(old, dict) and isinstance(new, dict):
             point = point or new.get("settings")
             if self.same_code and (keys := sorted(old.keys() ^ new.keys())):
-                self.differ(f"{place} has other keys: {_short(', '.join(keys))}")
+                self.differ(f"{place} has different keys: {_short(', '.join(keys))}")
             for key in old:
                 if key in new:
                     self._compare_tree(
@@ -197,7 +197,7 @@ class Comparison:
             place = f"{name}, results of {study.name}"
             has_numbers = _similarity(results, results) > 0
             if has_numbers and not self._compare_table(place, candidates, results):
-                self.differ(f"{name} lacks the table of results of {study.name}")
+                self.differ(f"{name} lacks the results table of {study.name}")
         for study in self.studies:
             (work,) = parse(render(study.work)) or [[]]
             self._compare_table(f"{name}, work of {study.name}", candidates, work)
@@ -217,7 +217,7 @@ class Comparison:
         candidates.remove(stored)
         old_rows, rows = len(stored[0].cells), len(table[0].cells)
         if old_rows != rows:
-            self.differ(f"{place}: {old_rows} rows there, {rows} here")
+            self.differ(f"{place}: stored {old_rows} rows, recomputed {rows}")
             return True
         for old in stored:
             namesakes = [column for column in table if column.header == old.header]
@@ -257,7 +257,7 @@ def _first_changed_line(stored: str, recomputed: str) -> str:
         if old != new:
             pairs = enumerate(zip_longest(old, new))
             start = max(0, next(i for i, (a, b) in pairs if a != b) - 20)
-            return f"'{_short(old[start:])}' there, '{_short(new[start:])}' here"
+            return f"stored '{_short(old[start:])}', recomputed '{_short(new[start:])}'"
     return ""
 
 

@@ -81,7 +81,7 @@ def unpack(bundle: Path, folder: Path, max_bytes: int | None = None) -> int:
             ) from None
         raise TraceError(
             f"{bundle} is not a complete bundle ({plain(str(error))[:200]}): copy it "
-            "again, or make one with dsgd-bench bundle"
+            "again, or create one with dsgd-bench bundle"
         ) from None
     return count
 
@@ -133,7 +133,7 @@ def _members(bundle: Path, limit: int) -> Generator[tuple[str, IO[bytes]], None,
                 top, name = _split_name(member)
                 tops.add(top)
                 if len(tops) > 1:
-                    raise ValueError("it has more than one top folder")
+                    raise ValueError("it has more than one top-level folder")
                 stream.require(member.offset_data + member.size)
                 yield name, cast(IO[bytes], archive.extractfile(member))
         while stream.read(io.DEFAULT_BUFFER_SIZE):  # the compressor's checksum is last
@@ -166,13 +166,13 @@ def _check_sums(bundle: Path, limit: int) -> int:
                 digest = hashlib.file_digest(cast(Any, content), "sha256")
                 digests[name] = digest.hexdigest()
     if listed is None:
-        raise TraceError(f"{bundle} has no {SUMS}: it is not a bundle of dsgd-bench")
+        raise TraceError(f"{bundle} has no {SUMS}: it is not a dsgd-bench bundle")
     wrong = sorted(
         name for name in listed | digests if listed.get(name) != digests.get(name)
     )
     if wrong:
         raise TraceError(
-            f"{bundle} was changed after it was made: "
+            f"{bundle} was modified after it was created: "
             f"{plain(', '.join(wrong[:NAMES_SHOWN]))[:500]} "
             f"{'does' if len(wrong) == 1 else 'do'} not match {SUMS}; copy it again"
         )

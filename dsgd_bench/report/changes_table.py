@@ -45,7 +45,7 @@ def table(changed: Sequence[Changed]) -> Table:
         Column("after", unit, lambda each: _time(each.change, each.change.after)),
         Column("after / before", "1", _ratio),
         Column("verdict", "", told),
-        Column("more repeats", "to tell", lambda each: str(each.change.more or NONE)),
+        Column("more repeats", "needed", lambda each: str(each.change.more or NONE)),
     ]
     needless = {
         "case": not any(each.line.case for each in changed),
@@ -70,7 +70,7 @@ def told(each: Changed) -> str:
         and not each.change.more
     ):
         return "below resolution"
-    return each.change.told.value
+    return each.change.told.label
 
 
 def _unit(each: Changed) -> str:

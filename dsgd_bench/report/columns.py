@@ -59,9 +59,9 @@ class Columns(Mapping[str, NDArray[Any]]):
             if name.startswith("_"):  # copy and pickle probe uninitialized instances
                 raise AttributeError(name)
             raise AttributeError(
-                f"a column is taken in brackets: {self._row}s[{name!r}]"
+                f"use brackets to access a column: {self._row}s[{name!r}]"
                 if name in self._arrays
-                else f"{self._row}s have no {name}: take a column, such as "
+                else f"{self._row}s have no attribute {name}: use a column, such as "
                 f"{self._row}s['algorithm'], or table(), to_pandas() or to_xarray()"
             )
 

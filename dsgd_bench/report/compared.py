@@ -77,9 +77,10 @@ class Compared:
         needed = fewest(max(len(judged), 1))
         if most >= needed:
             return ""
+        configurations = counted(len(self.changes), "configuration")
         return (
-            f"{counted(most, 'repeat')} of {counted(len(self.changes), 'point')} can "
-            f"tell no difference, however large: it takes {needed} (study.repeats)"
+            f"with {counted(most, 'repeat')} of {configurations}, no difference can be "
+            f"statistically significant: set study.repeats to at least {needed}"
         )
 
     def lines(self) -> Iterator[str]:
@@ -123,8 +124,9 @@ class Compared:
         yield from self._left_out(self.before, earlier, later)
         yield from self._left_out(self.after, later, earlier)
         if self.allowed is not None and not self.blind:
-            which = self._few([change.after for change in self.beyond]) or "no point"
-            yield f"Surely slower by more than {100 * self.allowed:g} %: {which}."
+            which = self._few([change.after for change in self.beyond]) or "none"
+            percent = 100 * self.allowed
+            yield f"Significantly slower by more than {percent:g} %: {which}."
 
     def _legacy_warnings(self) -> Iterator[str]:
         """Yield a warning if any compared run uses the legacy time to target."""
@@ -150,8 +152,8 @@ class Compared:
         again = len(runs.rows) - sum(len(group.rows) for group in own.values())
         if again:
             yield (
-                f"In {runs.name} {counted(again, 'trial')} run again later: the last "
-                "run counts."
+                f"Excluded from {runs.name}: {counted(again, 'earlier run')} of "
+                "trials that were run again."
             )
         yield from runs.left_out()
 
@@ -202,9 +204,9 @@ def _apart(before: Runs, after: Runs) -> str:
     """Return the error message for two sets of runs that cannot be compared."""
     for runs in (before, after):
         if not runs.rows:
-            return f"{runs.name} has no finished run that is valid: nothing to compare"
+            return f"{runs.name} has no valid finished run: there is nothing to compare"
     groups = [list(points(runs.rows).values()) for runs in (before, after)]
     return (
-        f"{before.name} and {after.name} have no point in common: in those nearest to "
-        f"each other {differences.apart(*groups)}"
+        f"{before.name} and {after.name} have no configuration in common: in the most "
+        f"similar pair, {differences.apart(*groups)}"
     )

@@ -49,12 +49,12 @@ def table(names: tuple[str, str], before: Sequence[Row], after: Sequence[Row]) -
     """
     cells: list[tuple[str, ...]] = [
         ("results", *names),
-        ("run", _when(before), _when(after)),
+        ("started", _when(before), _when(after)),
     ]
     found = between(before, after)
     cells += [(name, *_shown(sides)) for name, sides in found.items()]
     columns = (
-        Column("what differs", "", str, left=True),
+        Column("environment", "", str, left=True),
         Column("before", "", str, left=True),
         Column("after", "", str, left=True),
     )
@@ -77,14 +77,14 @@ def apart(before: Sequence[Group], after: Sequence[Group]) -> str:
         key=lambda pair: len(_settings_of(pair[0]) ^ _settings_of(pair[1])),
     )
     if one.first.fabric != other.first.fabric:
-        return "one of them was measured, and the other simulated"
+        return "one was measured and the other simulated"
     old, new = one.first.trial.factors, other.first.trial.factors
     names = [name for name in {*old, *new} if old.get(name) != new.get(name)]
     words = [
-        f"{name} is {_setting(old.get(name))} and {_setting(new.get(name))}"
+        f"{name} is {_setting(old.get(name))} vs. {_setting(new.get(name))}"
         for name in sorted(names, key=lambda name: (not name.endswith("kind"), name))
     ]
-    more = [f"{len(words) - FEW} more differ"] if len(words) > FEW else []
+    more = [f"and {len(words) - FEW} more differ"] if len(words) > FEW else []
     return ", ".join([*words[:FEW], *more])
 
 

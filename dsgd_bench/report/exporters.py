@@ -8,7 +8,7 @@ from typing import Any
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.findings import Answer
+from dsgd_bench.analysis.findings import FEW, OPEN, Answer
 from dsgd_bench.analysis.rows import Row
 from dsgd_bench.analysis.statistics import Estimate
 from dsgd_bench.config import former_settings
@@ -27,6 +27,8 @@ from dsgd_bench.report.study import Study
 from dsgd_bench.trace.variables import FORMER
 
 SCHEMA = 1
+JSON_VERDICTS = {FEW: "cannot be told with so few runs", OPEN: "cannot be decided here"}
+"""Verdicts whose stable JSON values, which scripts parse, differ from their labels."""
 
 
 def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> str:
@@ -48,7 +50,7 @@ def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> 
         parts += ["\n".join(f"- {safe(note)}" for note in study.notes)]
         cautions = [c for c in study.cautions if c.kind != verdict.NO_COMMUNICATION]
         if cautions:
-            parts += ["### Read this first"]
+            parts += ["### Warnings"]
             parts += ["\n".join(f"- {safe(caution.text)}" for caution in cautions)]
         parts += [verification.markdown(study.verified)]
         parts += [verdicts.markdown(study.answers)]
@@ -124,9 +126,16 @@ def _answer(answer: Answer) -> dict[str, Any]:
         "sentence": told.sentence,
         "source": told.source,
         "unit": told.unit,
-        "verdict": answer.verdict,
-        "findings": [asdict(finding) for finding in answer.findings],
+        "verdict": _json_verdict(answer.verdict),
+        "findings": [
+            asdict(finding) | {"verdict": _json_verdict(finding.verdict)}
+            for finding in answer.findings
+        ],
     }
+
+
+def _json_verdict(label: str) -> str:
+    return JSON_VERDICTS.get(label, label)
 
 
 def _point(line: Line) -> dict[str, Any]:

@@ -91,8 +91,8 @@ def histories(runs: Runs, words: Sequence[str] = ()) -> list[History]:
     chosen = [name for name in sorted(named) if asked <= _parts(name, named[name][-1])]
     if not chosen:
         raise ConfigError(
-            f"{runs.name} has no point with {' and '.join(sorted(asked))}: name parts "
-            f"of one, such as {min(named)}"
+            f"{runs.name} has no configuration that matches "
+            f"{' and '.join(sorted(asked))}: give parts of a name such as {min(named)}"
         )
     return [_history(name, named[name]) for name in chosen]
 
@@ -164,14 +164,17 @@ def table(history: History) -> Table:
     """Return a table with one row per measurement of the configuration."""
     columns = (
         Column(
-            "began", "UTC", lambda entry: entry.began[: differences.MINUTES], left=True
+            "started",
+            "UTC",
+            lambda entry: entry.began[: differences.MINUTES],
+            left=True,
         ),
         Column("commit", "", _commit, left=True),
         Column("runs", "", lambda entry: str(len(entry.group.rows))),
         Column("time", history.unit, lambda entry: _time(entry, history.unit)),
-        Column("against the one before", "1", _ratio),
+        Column("ratio to previous", "1", _ratio),
         Column("verdict", "", _verdict),
-        Column("what else differs", "", _besides),
+        Column("other changes", "", _besides),
     )
     cells = tuple(
         tuple(column.cell(entry) for column in columns) for entry in history.entries
@@ -194,7 +197,7 @@ def _ratio(entry: Entry) -> str:
 
 
 def _verdict(entry: Entry) -> str:
-    return entry.change.told.value if entry.change else NONE
+    return entry.change.told.label if entry.change else NONE
 
 
 def _besides(entry: Entry) -> str:

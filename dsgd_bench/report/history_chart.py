@@ -36,7 +36,7 @@ def draw(histories: Sequence[History]) -> "Figure":
     panels[-1].xaxis.set_major_locator(days)
     shown = ConciseDateFormatter(days)  # type: ignore[no-untyped-call]
     panels[-1].xaxis.set_major_formatter(shown)
-    panels[-1].set_xlabel("run began (UTC)")
+    panels[-1].set_xlabel("start time (UTC)")
     return figure
 
 

@@ -11,7 +11,7 @@ from dsgd_bench.report.tables import Column, Table
 
 SENTENCES = {
     "compute": "computes {} % of the time",
-    "injected": "waits {} % of the time for what makes workers slow",
+    "injected": "spends {} % of the time in injected delays",
     "waiting": "waits for others {} % of the time",
     "transfer": "sends and receives {} % of the time",
     "update": "updates models {} % of the time",
@@ -41,7 +41,7 @@ def table(lines: Sequence[Line]) -> Table:
     columns = (
         Column("", "", lambda line: places.get(id(line), ""), left=True),
         Column("algorithm", "", _name, left=True),
-        Column("where its time goes", "", why, left=True, wide=True),
+        Column("main cost", "", why, left=True, wide=True),
         Column("time to target", "s", tables.time_to_target),
         Column(tables.AGAINST, f"{TIMES} to target", tables.against),
         Column("epoch", "s", lambda line: _median(line, "time_per_epoch")),
@@ -87,9 +87,9 @@ def missed(lines: Sequence[Line]) -> str:
     if not late:
         return ""
     steps = late[0].group.first.trial.factors.get("budget.steps")
-    ended = f"after {steps} steps per worker" if steps else "within the budget"
+    ended = f"within {steps} steps per worker" if steps else "within the budget"
     names = ", ".join(line.algorithm for line in late)
-    return f"Not always at the target {ended}: {names}."
+    return f"Missed the target {ended} in at least one repeat: {names}."
 
 
 def leaders(lines: Sequence[Line]) -> list[str]:
@@ -115,11 +115,11 @@ def verdict(lines: Sequence[Line]) -> str:
     if close := found[1:]:
         return f"{said}, but its lead over {', '.join(close)} is within noise."
     if not others:
-        return f"{said}: there is no other."
+        return f"{said}: it is the only candidate."
     if seconds(others[0]) == inf:
-        return f"{said}: no other reaches it in most repeats."
+        return f"{said}: no other algorithm reaches it in most repeats."
     runs, ahead = len(first.group.rows), seconds(others[0]) / seconds(first)
-    gain = f"{number(ahead)} {TIMES} sooner than {others[0].algorithm}"
+    gain = f"{number(ahead)} {TIMES} faster than {others[0].algorithm}"
     return f"{said}, in {runs} of {runs} repeats, {gain}."
 
 
@@ -141,11 +141,12 @@ def changes(lines: Sequence[Line], beside: Mapping[str, Sequence[Line]]) -> str:
     firsts = {w: _another(here, beside[w]) for w in beside if w not in unknown}
     said = []
     if others := [f"{name} with {words}" for words, name in firsts.items() if name]:
-        said.append(f"It would be {', and '.join(others)}.")
+        said.append(f"The winner would be {', and '.join(others)}.")
     elif firsts:
-        said.append(f"It would be no other with {', or with '.join(firsts)}.")
+        said.append(f"The winner is unchanged with {', and with '.join(firsts)}.")
     if unknown:
-        said.append(f"None reaches the target with {', or with '.join(unknown)}.")
+        conditions = ", or with ".join(unknown)
+        said.append(f"No algorithm reaches the target with {conditions}.")
     return " ".join(said)
 
 

@@ -142,8 +142,9 @@ class Results:
 
         def __getattr__(self, name: str) -> object:
             raise AttributeError(
-                f"results have no {name}: take points, trials, traces, figures, "
-                "verdicts, warnings or report, such as results.trials.to_pandas()"
+                f"results have no attribute {name}: use points, trials, traces, "
+                "figures, verdicts, warnings or report, such as "
+                "results.trials.to_pandas()"
             )
 
     def __repr__(self) -> str:

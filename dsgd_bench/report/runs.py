@@ -43,7 +43,8 @@ class Runs:
             (self.unfinished, "did not finish"),
         ):
             if count:
-                yield f"In {self.name} {counted(count, 'trial')} {why}: left out."
+                trials = counted(count, "trial")
+                yield f"Excluded from {self.name}: {trials} that {why}."
 
 
 def counted(count: int, what: str) -> str:

@@ -26,7 +26,7 @@ def test_algorithms_are_ranked_by_what_they_take_there(dsgd_bench):
     assert "independent (control)" in found.stdout
     assert order.index("adpsgd") < order.index("allreduce")
     assert lines[-2].startswith(f"{order[0]} reaches the target first")
-    assert lines[-1].startswith("It would be ")
+    assert lines[-1].startswith("The winner ")
     again = dsgd_bench(*asked)
     assert again.stdout == found.stdout
     assert "finished" in found.stderr

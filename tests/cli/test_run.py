@@ -147,5 +147,5 @@ def test_ranks_of_a_job_agree_on_the_repeats_that_are_added(dsgd_bench):
     )
     done = dsgd_bench.in_job(2, "run", study, "--until-told", 3)
     assert done.returncode == 0, done.stderr
-    assert "4 trials are added" in done.stderr
+    assert "adding 4 trials" in done.stderr
     assert len(trial_folders(dsgd_bench.folder / "results" / "tiny")) == 6

@@ -241,7 +241,8 @@ def test_a_resumed_trial_with_a_budget_in_seconds_is_valid(kind, seconds, tmp_pa
 
 
 @pytest.mark.parametrize(
-    ("seconds", "check"), [(0.3, "no step too late"), (0.7, "budget used up")]
+    ("seconds", "check"),
+    [(0.3, "no step after the time limit"), (0.7, "budget used up")],
 )
 def test_a_resumed_trial_that_misses_its_budget_is_invalid(seconds, check, tmp_path):
     slow = SlowdownSpec("constant", ranks=(1,), factor=13.0)

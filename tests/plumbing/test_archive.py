@@ -79,14 +79,14 @@ def test_files_that_are_no_archive_of_this_version_are_refused(kept, tmp_path):
     found = runs.read(tmp_path / "a")
     other = tmp_path / "other.db"
     other.write_text("no database, but a text " * 10)
-    assert "is no archive" in said(other, found)
+    assert "is not an archive" in said(other, found)
     other.unlink()
     with sqlite3.connect(other) as base:
         base.execute("CREATE TABLE theirs (x)")
     base.close()
-    assert "is no archive" in said(other, found)
+    assert "is not an archive" in said(other, found)
     other.write_bytes(kept.read_bytes()[:9000])
-    assert "is damaged or cut off" in said(other, found)
+    assert "is damaged or truncated" in said(other, found)
     assert "it is a folder, not a file" in said(tmp_path, found)
     with sqlite3.connect(kept) as base:
         base.execute("PRAGMA user_version = 3")
@@ -103,7 +103,7 @@ def test_another_process_that_writes_is_waited_for_and_then_named(
     monkeypatch.setattr(archive, "WAIT", 0.05)
     other = sqlite3.connect(kept)
     other.execute("BEGIN IMMEDIATE")
-    with pytest.raises(TraceError, match="is being written by another process"):
+    with pytest.raises(TraceError, match="is still locked by another process"):
         archive.add(kept, runs.read(tmp_path / "a"))
     assert archive.read(kept).rows, "reading goes on until the other one is done"
     other.close()
@@ -125,7 +125,7 @@ def test_commands_keep_results_and_compare_with_them(tmp_path, monkeypatch, caps
     # the whole archive has two commits, and the latest run of each trial is used
     assert cli.main(["compare", "archive.db", "archive.db@node1"]) == 0
     said = capsys.readouterr().out
-    assert "In archive.db 6 trials run again later: the last run counts." in said
+    assert "Excluded from archive.db: 6 earlier runs of trials" in said
     assert cli.main(["compare", "a@2026-12-01", "b"]) == 2
 
 

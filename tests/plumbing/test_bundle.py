@@ -85,7 +85,9 @@ def test_a_table_that_its_traces_do_not_give_is_named(whole, tmp_path):
     after = hashlib.sha256(files[table]).hexdigest()
     files[sums] = files[sums].replace(before.encode(), after.encode())
     (found,) = bundle.check(packed(files, tmp_path / "papers.tar.gz")).differences
-    assert found == "point 1, algorithm: allreduced there, allreduce here"
+    assert (
+        found == "configuration 1, algorithm: stored allreduced, recomputed allreduce"
+    )
 
 
 @pytest.mark.parametrize("kind", ["empty", "text", "packed text"])

@@ -59,7 +59,7 @@ def test_a_released_bundle_with_a_plugin_passes_without_running_it(tmp_path):
     members = read_members(path)
     table = members["report/summary.csv"]
     members["report/summary.csv"] = table.replace(b",allreduce,", b",other,")
-    assert "other there, allreduce here" in differences(members, tmp_path)[0]
+    assert "stored other, recomputed allreduce" in differences(members, tmp_path)[0]
 
 
 def test_a_released_bundle_passes_after_columns_are_added_and_reworded(monkeypatch):
@@ -126,9 +126,9 @@ def test_a_changed_number_or_swapped_label_in_a_page_differs(members, tmp_path, 
     (epoch,) = [each.cells[0] for each in table if each.header == "epoch [s]"]
     page = members[name]
     members[name] = page.replace(epoch.encode(), b"0.00001")
-    assert f"0.00001 there, {epoch} here" in differences(members, tmp_path)[0]
+    assert f"stored 0.00001, recomputed {epoch}" in differences(members, tmp_path)[0]
     members[name] = re.sub(rb"(\| |>)allreduce( \||</a>)", rb"\1asgd\2", page)
-    assert "asgd there, allreduce here" in differences(members, tmp_path)[0]
+    assert "stored asgd, recomputed allreduce" in differences(members, tmp_path)[0]
 
 
 def test_a_changed_number_in_the_json_summary_differs(members, tmp_path):
@@ -178,7 +178,7 @@ def header(name, kind=tarfile.REGTYPE, size=0, **pax):
         (header("top/unlisted", size=10), "unlisted does not match SHA256SUMS"),
         (header("top/README.md"), "contains README.md twice"),
         (header("top/SHA256SUMS"), "contains SHA256SUMS twice"),
-        (header("other/file"), "more than one top folder"),
+        (header("other/file"), "more than one top-level folder"),
         (header("top/link", tarfile.SYMTYPE), "not a regular file"),
         (header("top/link", tarfile.LNKTYPE), "not a regular file"),
         (header("top/pipe", tarfile.FIFOTYPE), "not a regular file"),

@@ -130,10 +130,10 @@ def test_without_a_target_that_any_run_reached_epochs_are_compared():
 
 def test_sets_without_a_common_point_are_refused_by_what_differs():
     before, after = Runs("a", tuple(point())), Runs("b", tuple(point(factor=3.0)))
-    with pytest.raises(ConfigError, match=r"slowdown\.factor is 1 and 3$") as caught:
+    with pytest.raises(ConfigError, match=r"slowdown\.factor is 1 vs\. 3$") as caught:
         Compared.of(before, after)
-    assert str(caught.value).startswith("a and b have no point in common")
-    with pytest.raises(ConfigError, match="b has no finished run that is valid"):
+    assert str(caught.value).startswith("a and b have no configuration in common")
+    with pytest.raises(ConfigError, match="b has no valid finished run"):
         Compared.of(before, Runs("b", ()))
 
 
@@ -205,17 +205,17 @@ def test_the_gate_closes_for_what_is_surely_slower_by_more_than_is_allowed(
     code, said, _ = compare(before, after, "--fail-above", "10%")
     assert code == 5
     assert said.splitlines()[-1].startswith(
-        "Surely slower by more than 10 %: allreduce,"
+        "Significantly slower by more than 10 %: allreduce,"
     )
     code, said, _ = compare(before, after, "--fail-above", "80%")
     assert code == 0
-    assert said.endswith("Surely slower by more than 80 %: no point.\n")
+    assert said.endswith("Significantly slower by more than 80 %: none.\n")
     failed = after / next(iter(after.iterdir())).name
     (failed / "READY").unlink()
     (failed / "ERROR").write_text("rank 1 was killed")
     code, said, _ = compare(before, after, "--fail-above", "80%")
     assert code == 1
-    assert f"In {after} 1 trial failed: left out." in said
+    assert f"Excluded from {after}: 1 trial that failed." in said
 
 
 @pytest.mark.slow
@@ -223,7 +223,7 @@ def test_a_gate_that_could_never_close_is_refused(tmp_path, compare):
     few = saved(tmp_path / "old", kinds=["allreduce"], repeats=5)
     code, _, said = compare(few, few, "--fail-above", "5%")
     assert code == 2
-    assert "--fail-above could never fail: 5 repeats of 1 point can tell no" in said
+    assert "--fail-above could never fail: with 5 repeats of 1 configuration" in said
     assert said.endswith("it takes 6 (study.repeats)\n")
     with pytest.raises(SystemExit, match="2"):
         compare(few, few, "--fail-above", "0.05")

@@ -281,11 +281,11 @@ def test_a_study_of_ones_own_gives_the_job_and_not_the_machine(tmp_path):
     ("batch", "words", "status", "said"),
     [
         ("16", "--target 2.2 --links 1:100K", 0, "localsgd reaches the target first"),
-        ("16", "--target 0", 0, "Not always at the target within the budget"),
+        ("16", "--target 0", 0, "Missed the target within the budget"),
         ("16", "", 2, "mine.toml has no target"),
         ("[8, 16]", "--target 1", 2, "mine.toml varies its problem"),
-        ("16", "--target 99", 2, "the initial model has reached the target"),
-        ("16", "--target 99 --map slow=1:2,rate=1G:2G", 2, "the initial model has"),
+        ("16", "--target 99", 2, "the initial model already meets the target"),
+        ("16", "--target 99 --map slow=1:2,rate=1G:2G", 2, "the initial model"),
         ("16", "--target nan", 2, "target is NaN"),
         ("16", "--target 1 --links 100M", 2, "write 1:100M"),
         ("16", "--target 1 --links 5:100M", 2, "5 slow links are asked for among 2"),
@@ -320,7 +320,7 @@ def test_a_target_that_one_repeat_of_three_starts_at_is_refused(tmp_path, capsys
     target = sum(sorted(set(losses))[:2]) / 2
     words = f"recommend --ranks 2 -j 1 --target {target}".split()
     assert cli.main([*words, f"--study={study}", f"--results={tmp_path}"]) == 2
-    assert "the initial model has reached the target" in capsys.readouterr().err
+    assert "the initial model already meets the target" in capsys.readouterr().err
 
 
 LATER = """
@@ -358,7 +358,7 @@ def test_what_would_change_the_verdict_is_what_asking_there_gives(tmp_path):
         for gradient in (0.3, 1.2)
     )
     assert (here.order[0], there.order[0]) == ("sgp", "asgd")
-    assert "It would be asgd with gradients of 1.2 s" in here.changes
+    assert "The winner would be asgd with a gradient time of 1.2 s" in here.changes
 
 
 @pytest.mark.slow

@@ -330,7 +330,7 @@ def test_without_the_size_of_a_model_traffic_cannot_be_judged():
         toy.model_bytes = 0
     (answer,) = [a for a in answers(traces).values() if a.expectation.name == "traffic"]
     assert answer.verdict == OPEN
-    assert "run again" in answer.findings[0].why
+    assert "run the trial again" in answer.findings[0].why
 
 
 def test_where_nobody_reached_the_target_nobody_was_first():
@@ -361,7 +361,7 @@ def test_the_terminal_shows_what_does_not_hold_and_why(written):
     after = text.split("What the papers expect")[1]
     assert "adpsgd, 10x on rank 0: 1." in after
     assert "8 ranks share 2 cores" in " ".join(after.split())
-    assert "? cannot be decided here: slow-network" not in after  # it applies to no run
+    assert "? not checked: slow-network" not in after  # it applies to no run
     assert max(map(len, after.splitlines())) <= 100
 
 
@@ -369,7 +369,7 @@ def test_the_terminal_shows_what_does_not_hold_and_why(written):
 def test_the_written_reports_have_a_section_on_it(written, name):
     text = (written[0] / name).read_text()
     assert "What the papers expect" in text
-    assert "a slow one costs an epoch no more than" in text
+    assert "stragglers slow an epoch by a factor of" in text
     assert "arXiv:1710.06952, slow-worker table" in text
     assert "momentum variable" in text
 
@@ -377,8 +377,9 @@ def test_the_written_reports_have_a_section_on_it(written, name):
 def test_the_json_has_every_finding_with_its_range(written):
     content = json.loads((written[0] / "summary.json").read_text())
     told = {each["name"]: each for each in content["studies"][0]["expectations"]}
-    assert told[FREE]["verdict"] == FEW
+    inconclusive = "cannot be told with so few runs"  # stable value that scripts parse
+    assert told[FREE]["verdict"] == inconclusive
     by_verdict = {each["verdict"]: each for each in told[FREE]["findings"]}
-    breach = by_verdict[FEW]
+    breach = by_verdict[inconclusive]
     assert breach["measured"] > breach["high"]
     assert by_verdict[HOLDS]["low"] <= by_verdict[HOLDS]["measured"]

@@ -64,7 +64,7 @@ def test_points_are_chosen_by_parts_of_their_names():
     name = history.histories(runs, ["adpsgd", "ranks=4"])[0].name
     assert [each.name for each in history.histories(runs, [name])] == [name]
     assert len(history.histories(runs, ["problem.batch=32,seed=3"])) == 2
-    with pytest.raises(ConfigError, match=r"has no point with sgp: .* as adpsgd,"):
+    with pytest.raises(ConfigError, match=r"that matches sgp: .* as adpsgd,"):
         history.histories(runs, ["sgp"])
 
 

@@ -77,7 +77,7 @@ def test_a_study_is_repeated_until_it_is_told_or_has_enough(spread, tmp_path, ca
     outcome, whole = repeated(study, run, most=13)
     kept = 6 if spread == 0.0 else 13
     assert outcome.finished == sum(rounds) == len(whole.trials) == 2 * kept
-    assert "cannot be told yet: adpsgd" in capsys.readouterr().err
+    assert "inconclusive so far: adpsgd" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("spread", [0.0, 0.9])

@@ -94,5 +94,5 @@ def test_a_ratio_without_runs_on_one_side_is_unknown():
 
 def test_a_quantile_of_nothing_is_refused():
     assert statistics.quantile([1.0, 2.0, 3.0, 4.0, 5.0], 0.75) == 4.0
-    with pytest.raises(ValueError, match="at least one value"):
+    with pytest.raises(ValueError, match="empty sequence"):
         statistics.median([])

@@ -197,9 +197,9 @@ def begun_too_late(arrays):
 
 
 BREAKS = [
-    ("allreduce", negative_rest, "no second twice"),
-    ("allreduce", lost_time, "spans add up"),
-    ("adpsgd", overlapping_steps, "steps follow each other"),
+    ("allreduce", negative_rest, "no time counted twice"),
+    ("allreduce", lost_time, "time categories add up"),
+    ("adpsgd", overlapping_steps, "steps do not overlap"),
     ("adpsgd", lost_row, "every step recorded"),
     ("asgd", lost_samples, "every gradient counted"),
     ("dpsgd", one_step_less, "equal steps"),
@@ -208,18 +208,18 @@ BREAKS = [
     ("adpsgd", many_more, "within the budget"),
     ("allreduce", replicas_apart, "identical replicas"),
     ("ssgd", replicas_apart, "identical replicas"),
-    ("dasgd", replicas_apart, "equal when drained"),
+    ("dasgd", replicas_apart, "equal final replicas"),
     ("sgp", no_weight, "positive weights"),
     ("osgp", no_weight, "positive weights"),
     ("sgp", lost_weight, "weights add up to n"),
     ("adpsgd", lost_message, "bytes in and out"),
     ("dpsgd", lost_message, "bytes in and out"),
     ("osgp", lost_message, "bytes in and out"),
-    ("dasgd", bytes_from_nowhere, "nothing from nowhere"),
-    ("swift", bytes_from_nowhere, "nothing from nowhere"),
+    ("dasgd", bytes_from_nowhere, "received at most sent"),
+    ("swift", bytes_from_nowhere, "received at most sent"),
     ("asgd", lost_message, "bytes from servers"),
     ("odsgd", bytes_from_nowhere, "bytes from servers"),
-    ("allreduce", wrong_clock, "one host, one clock"),
+    ("allreduce", wrong_clock, "same clock on one host"),
     ("adpsgd", moments_in_disorder, "evaluation points in order"),
     ("osgp", too_stale, "staleness"),
     ("odsgd", too_stale, "staleness"),
@@ -248,7 +248,7 @@ def test_bytes_of_a_model_that_stands_for_another_may_be_rounded(recorded, kind)
 def test_a_step_begun_after_the_time_was_up_is_found(recorded):
     found, arrays = recorded("adpsgd", budget="seconds")
     begun_too_late(arrays)
-    assert failed(found) == {"no step too late", "causal gradients"}
+    assert failed(found) == {"no step after the time limit", "causal gradients"}
 
 
 def test_a_status_that_the_losses_deny_is_found(recorded):
@@ -295,7 +295,7 @@ def test_the_report_shows_a_table_of_the_checks_that_fail(tmp_path, columns):
     assert "! allreduce on 4 ranks" in text
     for name in ("report.md", "report.html"):
         text = (tmp_path / name).read_text()
-        for word in ("every gradient counted", "samples", "one gradient of 32"):
+        for word in ("every gradient counted", "samples", "32 samples per step"):
             assert word in text
     standing = found.standing()
     assert standing.invalid

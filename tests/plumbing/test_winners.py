@@ -60,9 +60,9 @@ def test_what_would_change_the_verdict_is_another_algorithm_clearly_ahead():
     uneven = lines("allreduce", "adpsgd", ranks=(4,), factors=(10.0,))
     assert ranking.leaders(uneven) == ["adpsgd"]
     said = ranking.changes(alone, {"a slow worker": uneven, "none": alone})
-    assert said == "It would be adpsgd with a slow worker."
+    assert said == "The winner would be adpsgd with a slow worker."
     said = ranking.changes(uneven, {"more of it": uneven})
-    assert said == "It would be no other with more of it."
+    assert said == "The winner is unchanged with more of it."
 
 
 def test_where_none_reaches_the_target_the_verdict_is_not_said_to_hold():
@@ -70,8 +70,8 @@ def test_where_none_reaches_the_target_the_verdict_is_not_said_to_hold():
     never = lines("allreduce", ranks=(4,), factors=(1.0,), target=1e-9)
     said = ranking.changes(here, {"this": here, "that": never, "failures": ()})
     assert said == (
-        "It would be no other with this. "
-        "None reaches the target with that, or with failures."
+        "The winner is unchanged with this. "
+        "No algorithm reaches the target with that, or with failures."
     )
 
 
