@@ -109,17 +109,17 @@ def _header(fabric: "MpiFabric", options: AverageOptions) -> list[str]:
     }
     facts = {
         "MPI library": fabric.describe()["mpi_library"],
-        "Busy targets": f"{', '.join(sorted(answers))}; progress thread: "
+        "RMA progress": f"{', '.join(sorted(answers))}; progress thread: "
         + ("yes" if verdict.thread else "no"),
         "Sizes": ", ".join(map(short, options.sizes)) + ", float32",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
-        "Framework": "Replicas.average_with; bare: compare-and-swap locks, Get, Flush, "
-        "average, Put in blocks",
-        "alone": "rank 0 averages, rank 1 idles; both: each averages at once, the "
-        "slower one counts",
-        "Aim": f"ratio <= {RATIO_AIM}",
+        "Framework": "Replicas.average_with; raw MPI: compare-and-swap locks, Get, "
+        "Flush, average, Put in blocks",
+        "alone": "rank 0 averages while rank 1 idles; both: both ranks average "
+        "concurrently, and the slower one is reported",
+        "Target": f"ratio <= {RATIO_AIM}",
     }
-    return header(fabric, "average: pairwise averaging against bare MPI", facts)
+    return header(fabric, "average: pairwise averaging vs. raw MPI", facts)
 
 
 def _compare(
@@ -254,9 +254,9 @@ def report(compared: Sequence[Comparison], options: AverageOptions) -> list[str]
 def _row(found: Comparison, options: AverageOptions) -> Row:
     row = {
         "Size": str(found.nbytes),
-        "Situation": found.situation,
+        "Scenario": found.situation,
         "Framework(ms)": f"{1e3 * median(found.framework):.4g}",
-        "Bare(ms)": f"{1e3 * median(found.bare):.4g}",
+        "Raw(ms)": f"{1e3 * median(found.bare):.4g}",
     }
     ratio = ratio_of_medians(found.framework, found.bare)
     if ratio is not None:
@@ -270,6 +270,6 @@ def _row(found: Comparison, options: AverageOptions) -> Row:
         "Memcpy(ms)": f"{1e3 * found.memcpy:.4g}",
         "Barrier(us)": f"{1e6 * found.barrier:.3g}",
     }
-    for name, times in (("Framework", found.framework), ("Bare", found.bare)):
+    for name, times in (("Framework", found.framework), ("Raw", found.bare)):
         row |= spread(name, times, options.percentiles, full=options.full)
     return row

@@ -108,18 +108,20 @@ def codecs(fabric: Fabric, options: CodecOptions) -> None:
         "CPU": provenance.host().cpu,
         "Sizes": ", ".join(map(short, options.sizes)) + ", float32",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
-        "Sent": f"{SHARE:.0%} of the elements, where a codec sends only some",
+        "Density": f"sparsifying codecs send {SHARE:.0%} of the elements",
     }
     if fabric.size > 1:
-        facts["Plain"] = "all-reduce of the MPI library, in turns with the coded mean"
-        lines = header(fabric, "codecs: means over all ranks", facts)
+        facts["Uncompressed"] = (
+            "MPI_Allreduce, interleaved with the compressed all-reduce"
+        )
+        lines = header(fabric, "codecs: compressed all-reduce", facts)
         lines += _means(cast("MpiFabric", fabric), options)
     else:
-        facts["GB/s"] = "of the vector as it is, however few bytes are written"
-        facts["Copy"] = "of the vector, in turns with the codecs"
-        facts["Sparse"] = f"a vector of which {ZEROS:.0%} are zeros"
-        facts["Time"] = "of the processor, without what other programs took of it"
-        lines = header(fabric, "codecs: writing and reading vectors", facts)
+        facts["GB/s"] = "throughput in bytes of the uncompressed vector"
+        facts["Copy"] = "memory copy of the vector, interleaved with the codecs"
+        facts["Sparse"] = f"a vector with {ZEROS:.0%} zeros"
+        facts["Time"] = "thread CPU time, which excludes other processes"
+        lines = header(fabric, "codecs: encoding and decoding throughput", facts)
         found = [one for nbytes in options.sizes for one in measure(nbytes, options)]
         lines += report(found, options)
     if fabric.rank == 0:
@@ -179,7 +181,7 @@ def report(found: Sequence[Found], options: CodecOptions) -> list[str]:
     for one in found:
         size, copy = short(one.nbytes), median(one.copy)
         row = {"Codec": one.codec, "Size": size}
-        row["Written(%)"] = f"{100 * one.coded / one.nbytes:.3g}"
+        row["Encoded(%)"] = f"{100 * one.coded / one.nbytes:.3g}"
         row["Copy(GB/s)"] = f"{1e-9 * one.nbytes / copy:.4g}"
         for way, seconds in (("Encode", one.encode), ("Decode", one.decode)):
             share = 100 * copy / median(seconds)

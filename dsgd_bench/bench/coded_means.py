@@ -81,12 +81,12 @@ def report(found: Sequence[Found], options: Options) -> list[str]:
         row = {
             "Codec": one.codec,
             "Size": short(one.nbytes),
-            "Plain(ms)": f"{1e3 * median(one.plain):.4g}",
-            "Coded(ms)": f"{1e3 * median(one.coded):.4g}",
-            "Times faster": f"{faster:.3f}",
-            "Range": f"{ratio.low:.2f}-{ratio.high:.2f}" if ratio else "-",
+            "Uncompressed(ms)": f"{1e3 * median(one.plain):.4g}",
+            "Compressed(ms)": f"{1e3 * median(one.coded):.4g}",
+            "Speedup": f"{faster:.3f}",
+            "CI": f"{ratio.low:.2f}-{ratio.high:.2f}" if ratio else "-",
         }
-        row |= spread("Coded", one.coded, options.percentiles, full=options.full)
+        row |= spread("Compressed", one.coded, options.percentiles, full=options.full)
         rows.append(row)
         name = f"mean_times_faster_{one.codec}_{short(one.nbytes)}"
         lines.append(fom(name, faster, "1"))

@@ -182,7 +182,7 @@ def whole(text: str, least: int, most: int) -> int:
         value = least - 1
     if not least <= value <= most:
         raise argparse.ArgumentTypeError(
-            f"{text[:SHOWN]!r} is not a whole number from {least} to {most}"
+            f"{text[:SHOWN]!r} is not an integer from {least} to {most}"
         )
     return value
 
@@ -242,7 +242,9 @@ def percentiles(text: str) -> tuple[float, ...]:
     """Parse "99,90" into (99.0, 90.0)."""
     found = tuple(float(word) for word in text.split(","))
     if not all(0 <= value <= 100 for value in found):
-        raise argparse.ArgumentTypeError(f"{text}: percentiles lie between 0 and 100")
+        raise argparse.ArgumentTypeError(
+            f"{text}: percentiles must be between 0 and 100"
+        )
     return found
 
 
@@ -250,7 +252,9 @@ def simulated_size(text: str) -> int:
     """Parse a size such as "4M", "256KiB" or "1000" that need not fit in memory."""
     found = quantities.parse_bytes(text)
     if found > LARGEST:
-        raise argparse.ArgumentTypeError(f"{text} is more than {short(LARGEST)}")
+        raise argparse.ArgumentTypeError(
+            f"{text} exceeds the limit of {short(LARGEST)}"
+        )
     return found
 
 
@@ -264,9 +268,7 @@ def size(text: str) -> int:
     """Parse a size in bytes that must fit in the available memory."""
     found, there = simulated_size(text), environment.available_memory()
     if there is not None and found > there:
-        raise argparse.ArgumentTypeError(
-            f"{text} is more than the memory that is left here"
-        )
+        raise argparse.ArgumentTypeError(f"{text} exceeds the available memory")
     return found
 
 
@@ -277,7 +279,7 @@ def sizes(text: str) -> tuple[int, ...]:
         raise argparse.ArgumentTypeError(f"{text!r} is not [MIN:]MAX")
     first, last = size(words[0]), size(words[-1])
     if first > last:
-        raise argparse.ArgumentTypeError(f"{text!r}: the first size is the larger one")
+        raise argparse.ArgumentTypeError(f"{text!r}: MIN is larger than MAX")
     found = []
     while first < last:
         found.append(first)

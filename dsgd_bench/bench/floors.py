@@ -133,13 +133,13 @@ def matmul_rate(
     """
     if precision not in PRECISIONS:
         raise ConfigError(
-            f"the precision of products is {precision!r}; use one of: "
+            f"unknown matmul precision {precision!r}; use one of: "
             f"{', '.join(PRECISIONS)}"
         )
     if precision != "float32" and (device.kind != "cuda" or dtype != "float32"):
         raise ConfigError(
-            f"products of {dtype} on the device {device.kind} have no precision "
-            f"{precision}; it is for float32 on a GPU"
+            f"precision {precision} is not supported for {dtype} on the device "
+            f"{device.kind}; it requires float32 on a GPU"
         )
     n = order or ORDER[device.kind] * (2 if precision == "bfloat16" else 1)
     stream = np.random.default_rng(0)

@@ -132,7 +132,7 @@ def networks(text: str) -> tuple[str, ...]:
     for name in names:
         if name not in CASES:
             raise argparse.ArgumentTypeError(
-                f"{name!r} is no network here; choose from {', '.join(CASES)}"
+                f"unknown network {name!r}; choose from {', '.join(CASES)}"
             )
     return names
 
@@ -141,5 +141,7 @@ def counts(text: str) -> tuple[int, ...]:
     """Parse a list of batch sizes, such as "32,128"."""
     found = tuple(count(word) for word in text.split(","))
     if max(found) > SAMPLES:
-        raise argparse.ArgumentTypeError(f"{text}: there are {SAMPLES} samples")
+        raise argparse.ArgumentTypeError(
+            f"{text}: a batch can have at most {SAMPLES} samples"
+        )
     return found

@@ -55,6 +55,9 @@ APART = {"float64": 1e-8, "float32": 1e-2, "tf32": 0.1, "bfloat16": 0.2}
 Float32 usually agrees within 1e-5, but a ReLU that rounding turns on or off causes
 about 1e-3. TF32 and bfloat16 round operands to 10 and 7 bits in every layer."""
 
+HEADER_LABELS = {"Floor": "Roofline", "apart": "Error"}
+"""Printed labels of the header entries whose JSON keys differ."""
+
 
 Form = Callable[[NDArray[np.intp]], float]
 """Function that computes the gradient for a batch of indices and returns the loss."""
@@ -106,7 +109,8 @@ def gradients(fabric: Fabric, options: ProblemOptions) -> None:
         for batch in options.batches or (CASES[name].batch,)
     ]
     facts = _facts(device, floor, options, missing)
-    lines = header(fabric, "problems: gradients against the floor and PyTorch", facts)
+    labeled = {HEADER_LABELS.get(key, key): text for key, text in facts.items()}
+    lines = header(fabric, "problems: gradient time vs. roofline and PyTorch", labeled)
     printing.lines([*lines, *report(found, options)])
     if options.json:
         rows = [asdict(timed) for timed in found]
@@ -170,7 +174,7 @@ def torch_forms(
     In the latter case, the reason is stored in ``missing["PyTorch"]``.
     """
     if not options.torch:
-        missing["PyTorch"] = "not asked for"
+        missing["PyTorch"] = "disabled by --no-torch"
         return None
     try:
         from dsgd_bench.bench import torch_forms as module
@@ -178,7 +182,7 @@ def torch_forms(
         missing["PyTorch"] = f"cannot be loaded ({error})"
         return None
     if device.kind == "cuda" and not module.has_cuda():
-        missing["PyTorch"] = "sees no GPU: it is built without CUDA, or for another"
+        missing["PyTorch"] = "finds no GPU: built without CUDA, or for another version"
         return None
     data = case.samples(np.dtype(options.dtype))
     return module.TorchForms(case, data, device, options.precision)
@@ -203,9 +207,9 @@ def _check(name: str, form: str, apart: float, options: ProblemOptions) -> None:
     kind = options.precision if options.precision != "float32" else options.dtype
     if not apart <= APART[kind]:
         raise DsgdError(
-            f"torch's gradient of {name} ({form}) is {apart:.2g} away from ours, "
-            f"relative to it, where {APART[kind]:g} is allowed: report this as an "
-            "error of dsgd-bench"
+            f"PyTorch's gradient of {name} ({form}) differs from the built-in gradient "
+            f"by a relative error of {apart:.2g} (tolerance {APART[kind]:g}): report "
+            "this as a bug in dsgd-bench"
         )
 
 
@@ -261,13 +265,13 @@ def _facts(
         "Device": f"{options.device}, {options.threads} threads, {kind}",
         "Processor": f"{device.describe().get('name', processor)}",
         "NumPy": np.__version__,
-        "Iterations": f"{options.iterations} stretches of at least {1e3 * SLICE:g} ms "
-        f"or one gradient, warm-up {options.warm_up}",
-        "Floor": f"copy {floor.bandwidth / 1e9:.4g} GB/s read and written, product "
-        f"{floor.rate / 1e9:.4g} Gflop/s; the larger of bytes and operations over "
-        "these",
+        "Iterations": f"{options.iterations} runs of about {1e3 * SLICE:g} ms "
+        f"(or one gradient, if that takes longer), warm-up {options.warm_up}",
+        "Floor": f"copy {floor.bandwidth / 1e9:.4g} GB/s read and written, matmul "
+        f"{floor.rate / 1e9:.4g} Gflop/s; the lower bound is the larger of memory "
+        "time and compute time",
         "Gradient": "gather the batch, forward, backward, read the loss",
-        "apart": "distance of torch's gradient from ours, relative to ours",
+        "apart": "relative error of PyTorch's gradient from the built-in gradient",
     }
     if "PyTorch" not in missing:
         from dsgd_bench.bench import torch_forms as module
@@ -298,20 +302,21 @@ def _row(timed: Timed, options: ProblemOptions) -> Row:
     row = {
         "Problem": timed.name,
         "Batch": str(timed.batch),
-        "Elements": str(timed.dimension),
-        "Ours(ms)": f"{1e3 * median(ours):.4g}",
-        "Floor(ms)": f"{1e3 * timed.floor:.3g}",
-        "Ours/floor": f"{median(ours) / timed.floor:.3g}",
+        "Parameters": str(timed.dimension),
+        "Built-in(ms)": f"{1e3 * median(ours):.4g}",
+        "Roofline(ms)": f"{1e3 * timed.floor:.3g}",
+        "Built-in/roofline": f"{median(ours) / timed.floor:.3g}",
     }
     for form in ("eager", "compiled"):
         theirs = timed.seconds.get(form, [])
         ratio = ratio_of_medians(theirs, ours)
         title = form.capitalize()
         row[f"{title}(ms)"] = f"{1e3 * median(theirs):.4g}" if theirs else DASH
-        row[f"{title}/ours"] = f"{ratio.value:.3f}" if ratio else DASH
+        row[f"{title}/built-in"] = f"{ratio.value:.3f}" if ratio else DASH
         row[f"{form} low"] = f"{ratio.low:.3f}" if ratio else DASH
         row[f"{form} high"] = f"{ratio.high:.3f}" if ratio else DASH
-        row[f"{form} apart"] = f"{timed.apart[form]:.1e}" if theirs else DASH
+        row[f"{form} error"] = f"{timed.apart[form]:.1e}" if theirs else DASH
     for form, times in timed.seconds.items():
-        row |= spread(form.capitalize(), times, options.percentiles, full=options.full)
+        title = "Built-in" if form == "ours" else form.capitalize()
+        row |= spread(title, times, options.percentiles, full=options.full)
     return row

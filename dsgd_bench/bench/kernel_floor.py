@@ -155,11 +155,11 @@ def kernels(fabric: Fabric, options: KernelOptions) -> None:
     """Time all operations on one device; rank 0 prints. Collective."""
     facts = {
         "Sizes": ", ".join(map(short, options.sizes)) + f", {options.dtype}",
-        "Iterations": f"{options.iterations}, warm-up {options.warm_up}, of "
-        f"{1e3 * SAMPLE_SECONDS:g} ms or one call",
-        "Floor": "bytes over the bandwidth of a copy of the model; operations over the "
-        "rate of the square product",
-        "Aim": f"update at {SHARE_AIM:.0%} of the copy's bandwidth on a GPU",
+        "Iterations": f"{options.iterations}, warm-up {options.warm_up}; each lasts "
+        f"about {1e3 * SAMPLE_SECONDS:g} ms, or one call if that takes longer",
+        "Roofline": "bytes / bandwidth of a model-sized copy; for matrix products, "
+        "flops / flop rate of the square product",
+        "Target": f"update at {SHARE_AIM:.0%} of the copy bandwidth on a GPU",
     }
     device = arrays.device(options.device, precision=options.precision)
     about = _about(device)
@@ -282,10 +282,10 @@ def _row(one: Found, options: KernelOptions) -> Row:
         }
     rate = 1e-9 * one.amount / median(one.fused)
     row["GFLOP/s" if product else "GB/s"] = f"{rate:.4g}"
-    row["Square(%)" if product else "Copy(%)"] = f"{100 * one.share:.1f}"
+    row["Roofline(%)"] = f"{100 * one.share:.1f}"
     row["Naive(us)"] = f"{1e6 * median(one.naive):.4g}"
     if faster is not None:
-        row["Faster"] = f"{faster.value:.2f} [{faster.low:.2f}, {faster.high:.2f}]"
+        row["Speedup"] = f"{faster.value:.2f} [{faster.low:.2f}, {faster.high:.2f}]"
     row |= {"Temp(KiB)": f"{one.memory / 1024:.0f}"}
     row |= {"Naive temp(KiB)": f"{one.naive_memory / 1024:.0f}"}
     return row | spread("Time", one.fused, options.percentiles, full=options.full)

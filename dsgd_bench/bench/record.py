@@ -184,12 +184,14 @@ def recording(fabric: Fabric, options: RecordingOptions) -> None:
     facts = {
         "Steps": f"{options.steps} per run and rank, emulated compute "
         f"{1e3 * options.seconds:g} ms each",
-        "Iterations": f"{options.iterations} runs of each, warm-up {options.warm_up}",
-        "Recording": f"a row per step, a flush every {FLUSH_PERIOD} s, to "
+        "Iterations": f"{options.iterations} runs each with and without tracing, "
+        f"warm-up {options.warm_up}",
+        "Recording": f"one row per step, flushed every {FLUSH_PERIOD} s, to "
         f"{options.folder or tempfile.gettempdir()}",
-        "Aim": f"share of a step <= {SHARE_AIM:.0%}, spans within {SHARE_AIM:.0%}",
+        "Target": f"overhead <= {SHARE_AIM:.0%} of a step, "
+        f"timer error <= {SHARE_AIM:.0%}",
     }
-    lines = header(fabric, "recording: what the trace costs", facts)
+    lines = header(fabric, "recording: tracing overhead", facts)
     if fabric.rank == 0:
         printing.lines([*lines, *report(everybody, closing, options)])
 
@@ -272,8 +274,8 @@ def _check(shard: trace.Shard, stamps: NDArray[np.float64], found: Found) -> Non
     """Compare the steps read back from a shard with the `Witness` timestamps."""
     if shard.steps != len(stamps) - 1:
         raise TraceError(
-            f"{len(stamps) - 1} steps were made but {shard.steps} were recorded: "
-            "report this as an error of dsgd-bench"
+            f"{len(stamps) - 1} steps were taken but {shard.steps} were recorded: "
+            "report this as a bug in dsgd-bench"
         )
     columns = shard.columns
     duration, flushing = columns["duration"], columns["flushing"]
@@ -341,17 +343,17 @@ def report(
     direct = closing / median(without) + flushing
     row: Row = {
         "Step(ms)": f"{1e3 * options.seconds:g}",
-        "Without(ms)": f"{1e3 * median(without):.5g}",
-        "Recorded(ms)": f"{1e3 * median(recorded):.5g}",
+        "Untraced(ms)": f"{1e3 * median(without):.5g}",
+        "Traced(ms)": f"{1e3 * median(recorded):.5g}",
     }
     ratio = ratio_of_medians(recorded, without)
     if ratio is not None:
         row |= {
-            "Share(%)": f"{100 * (ratio.value - 1):.3f}",
+            "Overhead(%)": f"{100 * (ratio.value - 1):.3f}",
             "Low": f"{100 * (ratio.low - 1):.3f}",
             "High": f"{100 * (ratio.high - 1):.3f}",
         }
-    for name, times in (("Without", without), ("Recorded", recorded)):
+    for name, times in (("Untraced", without), ("Traced", recorded)):
         row |= spread(name, times, options.percentiles, full=options.full)
     return [
         *table([row]),

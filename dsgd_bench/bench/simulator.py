@@ -21,7 +21,6 @@ from dsgd_bench.bench.flags import MIB, Options, Parser, count, rank_counts, ran
 from dsgd_bench.bench.output import Row, fom, header, spread, table
 from dsgd_bench.exchanges.termination import Board
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual import scheduler
 from dsgd_bench.fabric.virtual.fabric import Interconnect, World
 from dsgd_bench.io import printing
 from dsgd_bench.spec.network import preset
@@ -185,11 +184,10 @@ def simulator(fabric: Fabric, options: SimulatorOptions) -> None:
         "Simulated": f"{options.algorithm}, quadratic, {options.dimension} parameters, "
         f"batch 1, {options.steps} steps of {1e3 * SECONDS:g} ms, on {NETWORK}",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
-        "Bare loop": "pairwise gossip over a heap, an event per step, and nothing else",
+        "Baseline": "minimal event loop for pairwise gossip, one heap event per step",
         "Python": f"{platform.python_version()}, one thread",
-        "Compiled": "no" if scheduler.__file__.endswith(".py") else "yes",
     }
-    printing.lines(header(fabric, "simulator: speed of virtual time", facts))
+    printing.lines(header(fabric, "simulator: throughput and memory use", facts))
     found = {size: _measure(size, options) for size in options.workers}
     printing.lines(report(found, _measure_digits(options), options))
 
@@ -286,9 +284,9 @@ def report(
         row: Row = {
             "Workers": str(size),
             "Worker-steps/s": f"{1 / step:.0f}",
-            "Bare loop": f"{1 / bare:.0f}",
-            "Ours/bare": f"{bare / step:.3f}",
-            "Timing only/bare": f"{bare / timing:.3f}",
+            "Baseline": f"{1 / bare:.0f}",
+            "Simulator/baseline": f"{bare / step:.3f}",
+            "Timing-only/baseline": f"{bare / timing:.3f}",
             "Events/s": f"{1 / event:.0f}",
             "Sleeps/s": f"{1 / sleep:.0f}",
             "Peak memory (MiB)": f"{one.peak / MIB:.0f}",

@@ -113,11 +113,12 @@ def startup(_: None, options: StartupOptions) -> None:
     """
     facts = {
         "Trial": "one step of AllReduce-SGD, quadratic, 10 parameters; no report",
-        "Libraries": f"{LIBRARIES}, on as many ranks, in turn with the trials",
+        "Libraries": f"{LIBRARIES}, on the same number of ranks, alternating with "
+        "the trials",
         "Cores": f"{len(os.sched_getaffinity(0))}",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
     }
-    printing.lines(heading("startup: what starting and ending ranks costs", facts))
+    printing.lines(heading("startup: launch and shutdown time", facts))
     found = {size: _measure(size, options) for size in options.sizes}
     printing.lines(report(found, options))
 
@@ -161,7 +162,7 @@ class _Timer:
         )
         if done.returncode:
             raise LaunchError(
-                f"ranks that only import libraries ended with status {done.returncode}:"
+                f"the import-only baseline exited with status {done.returncode}:"
                 f" {plain(done.stderr.decode(errors='replace')[-200:])}"
             )
         self._began = time()
@@ -173,7 +174,7 @@ class _Timer:
     def ended(self, _trial: Trial, outcome: str) -> None:
         """Record the duration of each phase of the trial."""
         if outcome != "finished":
-            raise LaunchError(f"a trial of one step has failed: {outcome}")
+            raise LaunchError(f"a one-step trial failed: {outcome}")
         phases = milestones.read(self._file, self._began)
         phases["ending"] = time() - self._began - sum(phases.values())
         self._trials.append(phases)

@@ -105,12 +105,12 @@ def steps(fabric: "MpiFabric", options: StepOptions) -> None:
         "MPI library": fabric.library,
         "Problem": f"softmax regression on digits, {problem.initial().size} "
         f"parameters, batches of {BATCH}",
-        "Iterations": f"{options.iterations} stretches of {STRETCH} steps, warm-up "
+        "Iterations": f"{options.iterations} runs of {STRETCH} steps, warm-up "
         f"{options.warm_up}",
-        "Bare": "the same gradient; Allreduce, or compare-and-swap locks, Get, Put; "
-        "x - lr g",
+        "Raw MPI": "the same gradient, then Allreduce (or compare-and-swap locks, Get "
+        "and Put), then x - lr g",
     }
-    lines = header(fabric, "steps: the framework's own time", facts)
+    lines = header(fabric, "steps: framework overhead per step", facts)
     found = []
     for algorithm, make in ((allreduce, BareMean), (adpsgd, BarePair)):
         with (
@@ -207,14 +207,12 @@ def _row(found: StepTimes, options: StepOptions) -> Row:
     row = {
         "Algorithm": found.algorithm,
         "Framework(us)": f"{1e6 * median(found.framework):.4g}",
-        "Bare(us)": f"{1e6 * median(found.bare):.4g}",
-        "Beyond(us)": f"{1e6 * median(found.beyond):.3g}",
+        "Raw(us)": f"{1e6 * median(found.bare):.4g}",
+        "Overhead(us)": f"{1e6 * median(found.beyond):.3g}",
     }
     beyond = estimate(found.beyond)
-    row["Range(us)"] = (
-        f"{1e6 * beyond.low:.3g}-{1e6 * beyond.high:.3g}" if beyond else "-"
-    )
-    for name, times in (("Framework", found.framework), ("Bare", found.bare)):
+    row["CI(us)"] = f"{1e6 * beyond.low:.3g}-{1e6 * beyond.high:.3g}" if beyond else "-"
+    for name, times in (("Framework", found.framework), ("Raw", found.bare)):
         row |= spread(
             name, times, options.percentiles, full=options.full, per_second=1e6
         )

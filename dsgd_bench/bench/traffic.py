@@ -91,15 +91,15 @@ def links(fabric: "MpiFabric", options: LinkOptions) -> None:
     facts = {
         "MPI library": fabric.library,
         "Sizes": ", ".join(map(short, options.sizes)),
-        "Iterations": f"{options.iterations} of each form, in turns; warm-up "
-        f"{options.warm_up}; the slowest rank counts",
-        "Line": f"{Links(tuple(hosts), machine.links.rate, machine.links.hosts).label} "
-        "each way, says the machine file"
+        "Iterations": f"{options.iterations} per pattern, interleaved; warm-up "
+        f"{options.warm_up}; the slowest rank is reported",
+        "Links": f"{Links(tuple(hosts), machine.links.rate, machine.links.hosts).label}"
+        " per direction, from the machine file"
         if machine.links.rate
-        else "what one message got, each way for each rank",
+        else "bandwidth measured with one message, per direction and rank",
         **{name: form.summary for name, form in FORMS.items()},
     }
-    lines = header(fabric, "links: bare traffic against the line", facts)
+    lines = header(fabric, "links: raw-MPI traffic vs. serialization time", facts)
     found = {
         nbytes: measure(
             fabric,
@@ -143,11 +143,11 @@ def report(
             over = median(seconds) / least if least else None  # None on a single host
             rows.append(
                 {
-                    "Traffic": name,
+                    "Pattern": name,
                     "Size": str(nbytes),
                     "Median(ms)": f"{1e3 * median(seconds):.4g}",
-                    "Line(ms)": f"{1e3 * least:.4g}",
-                    "Over line": f"{over:.3f}" if over else "-",
+                    "Serialization(ms)": f"{1e3 * least:.4g}",
+                    "Ratio": f"{over:.3f}" if over else "-",
                     **spread("Time", seconds, options.percentiles, full=options.full),
                 }
             )
@@ -179,6 +179,6 @@ def _advice(found: Mapping[int, Times]) -> list[str]:
     if not in_turn:
         return []
     return [
-        f"# Messages of {', '.join(in_turn)} there and back go one after the other: "
+        f"# Messages of {', '.join(in_turn)} in opposite directions are serialized: "
         "with UCX over TCP, try UCX_RNDV_SCHEME=am in [env] of the machine file"
     ]

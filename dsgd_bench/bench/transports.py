@@ -108,9 +108,9 @@ def transports(fabric: "MpiFabric", options: TransportOptions) -> None:
         "MPI library": fabric.describe()["mpi_library"],
         "Sizes": ", ".join(map(short, options.sizes)) + ", float32",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
-        "average": "AD-PSGD's: both models become their mean, by rank 0, rank 1 idles",
-        "exchange": "a model each way, as SGP and D-PSGD send them; the slower rank",
-        "all-reduce": "of a gradient, in place; the slower rank",
+        "average": "pairwise averaging as in AD-PSGD, by rank 0 while rank 1 idles",
+        "exchange": "one model per direction, as in SGP and D-PSGD; slower rank",
+        "all-reduce": "in-place all-reduce of a gradient; slower rank",
     }
     if options.device == "cuda":
         fabrics |= _on_gpus(fabric, facts)
@@ -120,7 +120,7 @@ def transports(fabric: "MpiFabric", options: TransportOptions) -> None:
         for way, carrier in fabrics.items()
         for one in _measure(carrier, nbytes, way, options)
     ]
-    lines = header(fabric, "transports: from GPU to GPU", facts)
+    lines = header(fabric, "transports: GPU-to-GPU transfers", facts)
     if fabric.rank == 0:
         printing.lines([*lines, *report(found, options)])
         if options.json:
@@ -187,7 +187,7 @@ def report(found: Sequence[Found], options: TransportOptions) -> list[str]:
             {
                 "Operation": one.operation,
                 "Size": str(one.nbytes),
-                "Models": one.way,
+                "Transport": one.way,
                 "Median(ms)": f"{1e3 * seconds:.4g}",
                 "GB/s": f"{one.nbytes / seconds / 1e9:.3g}",
                 **spread("Time", one.seconds, options.percentiles, full=options.full),

@@ -150,7 +150,8 @@ def _refused_by_system(error: OSError) -> int:
     elif error.errno in UNPRINTED:
         printing.silence(sys.stdout)
         said = (
-            f"what it prints cannot be written ({said}): make room, or print elsewhere"
+            f"cannot write to standard output ({said}): free disk space, or redirect "
+            "the output"
         )
     printing.complain(f"dsgd-bench: {said}")
     return FAILED
@@ -161,6 +162,15 @@ class _Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         super().error(plain(message))
+
+    def _check_value(self, action: argparse.Action, value: str) -> None:
+        """Reject an unknown command without listing the internal commands."""
+        if action.metavar == "COMMAND" and value not in VERBS:
+            public = ", ".join(name for group in GROUPS.values() for name in group)
+            raise argparse.ArgumentError(
+                action, f"invalid choice: {value!r} (choose from {public})"
+            )
+        super()._check_value(action, value)
 
 
 def parser(asked: str = "") -> argparse.ArgumentParser:
@@ -174,7 +184,7 @@ def parser(asked: str = "") -> argparse.ArgumentParser:
     )
     top.add_argument("--version", action="version", version=__version__)
     verbs = top.add_subparsers(
-        required=True, metavar="VERB", help="one of the commands listed above"
+        required=True, metavar="COMMAND", help="one of the commands listed above"
     )
     for verb in [asked] if asked in VERBS else VERBS:
         VERBS[verb](verbs)

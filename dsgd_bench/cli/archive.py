@@ -49,7 +49,7 @@ def archive(arguments: argparse.Namespace) -> int:
         new = runs.counted(added, "run")
         known = len(found.rows) - added
         printing.line(
-            f"{new} of {folder} added to {arguments.to}, {known} known before"
+            f"{new} of {folder} added to {arguments.to}, {known} already archived"
         )
         printing.lines(found.left_out())
     if unfiltered := archive.count_unfiltered(arguments.to):

@@ -84,7 +84,7 @@ def bundle(arguments: argparse.Namespace) -> int:
     if policy.errors:
         printing.line("included: error messages; check them for secrets")
     else:
-        printing.line("left out: error messages (--include-errors adds them), logs")
+        printing.line("excluded: error messages (--include-errors adds them), logs")
     if written.plugins:
         plugins = ", ".join(written.plugins)
         printing.line(f"included: the source code of {plugins}; check it for secrets")
@@ -103,14 +103,16 @@ def verify(arguments: argparse.Namespace) -> int:
     checks = [check for trial in standing.verified for check in trial.checks]
     failed = sum(not check.passed for check in checks)
     printing.line(
-        f"{len(checks)} checks of {len(standing.verified)} runs, {failed} fail"
+        f"{len(checks)} checks of {len(standing.verified)} runs, {failed} failed"
     )
     printing.lines(f"not compared: {part}" for part in checked.skipped[: bundles.FEW])
     if len(checked.skipped) > bundles.FEW:
         printing.line(f"not compared: {len(checked.skipped) - bundles.FEW} more parts")
     printing.lines(f"differs: {each}" for each in checked.differences[: bundles.FEW])
     if not checked.differences:
-        printing.line(f"the report matches the traces in {checked.values} values")
+        printing.line(
+            f"all {checked.values} compared values of the report match the traces"
+        )
     return INVALID if checked.differences or standing.invalid else 0
 
 

@@ -6,7 +6,7 @@ from dsgd_bench.cli.console import console
 from dsgd_bench.testing.check import Finding
 from dsgd_bench.testing.contracts import CONTRACTS
 
-HELD, BROKEN = ("held", "green"), ("broken", "bold red")
+HELD, BROKEN = ("passed", "green"), ("failed", "bold red")
 WIDTH = max(map(len, CONTRACTS))
 
 
@@ -56,9 +56,9 @@ class CheckDisplay:
         """Print each violation's smallest failing case and how to reproduce it."""
         if self._unclaimed:
             names = ", ".join(self._unclaimed)
-            self._console.print(Text(f"not promised by its traits: {names}", "dim"))
+            self._console.print(Text(f"not applicable to its traits: {names}", "dim"))
         if self._on_mpi:
-            self._console.print(f"{self._on_mpi} held on MPI")
+            self._console.print(f"{self._on_mpi} passed on MPI")
         for finding in self.broken:
             name, found = finding.contract.name, finding.broken
             if found is None:
@@ -67,7 +67,7 @@ class CheckDisplay:
             ranks = f"{case.size} rank{'s' * (case.size > 1)}"
             on = f"schedule {case.seed}" if finding.on == "virtual" else "MPI"
             self._console.print()
-            self._console.print(f"{name} is broken on {ranks}, {on}:")
+            self._console.print(f"{name} failed on {ranks}, {on}:")
             self._console.print(Text(f"  {found.error}", "bold"))
             again = f"{self._command} --contract {name} --ranks {case.size}"
             if finding.on == "virtual":

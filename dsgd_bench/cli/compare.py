@@ -24,7 +24,7 @@ def _share(text: str) -> float:
     found = PERCENT.fullmatch(text.strip())
     if not found:
         raise argparse.ArgumentTypeError(
-            f"{text[:SHOWN]!r} is not a share in percent: write 5%"
+            f"{text[:SHOWN]!r} is not a percentage: write it as in 5%"
         )
     return float(found[1]) / 100.0
 
@@ -49,7 +49,7 @@ def add(verbs: Verbs) -> None:
     verb.add_argument(
         "--fail-above",
         type=_share,
-        metavar="SHARE",
+        metavar="PERCENT",
         help="exit non-zero if a run failed, or if any configuration is "
         "significantly slower by more than this percentage, such as 5%% "
         "(default: no limit)",
@@ -65,7 +65,9 @@ def _read(text: str) -> "Runs":
     if path.is_file():
         return archive.read(path, words)
     if words:
-        raise ConfigError(f"{path} is no archive, so nothing can be selected with @")
+        raise ConfigError(
+            f"{path} is not an archive, so runs cannot be selected with @"
+        )
     return runs.read(path)
 
 

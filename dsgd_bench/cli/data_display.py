@@ -69,11 +69,11 @@ def download_display() -> Iterator[Callable[[catalog.File], Download]]:
 
 def print_data_sets(folder: Path) -> None:
     """Print the downloadable data sets and their state in `folder`."""
-    table = Table("data", "download", box=box.SIMPLE_HEAD)
+    table = Table("data set", "download size", box=box.SIMPLE_HEAD)
     for heading in ("folder", "state"):
         table.add_column(heading, overflow="fold")
     for name, data_set in catalog.DATA_SETS.items():
-        state = "not there"
+        state = "not downloaded"
         if catalog.is_begun(data_set, folder):
             try:
                 catalog.read(data_set, folder)

@@ -154,7 +154,7 @@ def _display(count: int, *, silent: bool) -> Iterator[Bar | Lines | Silent]:
         BarColumn(),
         MofNCompleteColumn(),
         TimeElapsedColumn(),
-        TextColumn("left"),
+        TextColumn("remaining"),
         TimeRemainingColumn(),
         TextColumn("{task.description}", markup=False),
     )
@@ -190,5 +190,5 @@ def speed(progress: Simulated) -> str:
     of = f" of {budget:g}" if budget else ""
     return (
         f"{progress.time:.3g}{of} virtual s, {progress.steps:,} steps, "
-        f"{progress.steps_per_second:,.0f} a second"
+        f"{progress.steps_per_second:,.0f} steps/s"
     )

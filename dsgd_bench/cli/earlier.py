@@ -49,7 +49,7 @@ def sentences(outcome: StudyOutcome, rows: Sequence[Row], of: int) -> Iterator[s
     when = f"at {first}" if first == last else f"from {first} to {last}"
     where = f" on {_few(sorted(hosts))}" if hosts else ""
     count = f"{len(skipped)} of {_trials(of)}"
-    yield f"skipped {count}, as finished before: run {when}{where}"
+    yield f"skipped {count} (already finished, run {when}{where})"
     yield from _other_settings(skipped.values(), outcome.machine)
 
 
@@ -67,15 +67,15 @@ def _other_settings(skipped: Iterable[TrialFolder], machine: Machine) -> Iterato
     for words, count in found.items():
         if words:
             yield (
-                f"warning: the numbers of {_trials(count, 'skipped ')} come from other "
-                f"settings than those of the machine file now: {_few(words, '; ')}; to "
-                "run them with these, name another folder with --results, or remove "
-                "theirs"
+                f"warning: {_trials(count, 'skipped ')} ran with settings that differ "
+                f"from the current machine file: {_few(words, '; ')}; to rerun with "
+                "the current settings, choose another --results folder or delete the "
+                "trial folders"
             )
     if unknown:
         yield (
-            f"warning: of {_trials(unknown, 'skipped ')} it is not known with which "
-            f"machine file they were run, as their {JOB} cannot be read"
+            f"warning: the machine settings of {_trials(unknown, 'skipped ')} are "
+            f"unknown, because {JOB} cannot be read"
         )
 
 

@@ -12,7 +12,7 @@ KINDS = {"ok": "green", "note": "yellow", "bad": "red"}
 
 def print_findings(findings: list[Finding]) -> None:
     """Print the diagnostic results as a table."""
-    table = Table("", "what", "found", box=box.SIMPLE_HEAD)
+    table = Table("", "check", "result", box=box.SIMPLE_HEAD)
     for finding in findings:
         verdict = Text(finding.verdict, style=KINDS[finding.verdict])
         table.add_row(verdict, finding.what, finding.found)

@@ -48,9 +48,7 @@ def add(verbs: Verbs) -> None:
         "dsgd-bench new study mine.toml",
         "dsgd-bench new algorithm mine.py",
     )
-    things = verb.add_subparsers(
-        required=True, metavar="THING", help="kind of template"
-    )
+    things = verb.add_subparsers(required=True, metavar="KIND", help="kind of template")
     thing = _add_thing(
         things, "algorithm", "write a plug-in algorithm", write_algorithm
     )
@@ -97,8 +95,8 @@ def write_algorithm(arguments: argparse.Namespace) -> int:
         name, source = steps.__name__, Path(inspect.getfile(steps))
     elif name != source.stem:
         raise ConfigError(
-            f"there is no algorithm {name[:80]!r}{nearest(name, ALGORITHMS)}: "
-            "dsgd-bench list names all"
+            f"unknown algorithm {name[:80]!r}{nearest(name, ALGORITHMS)}: "
+            "see dsgd-bench list"
         )
     file = _copied(source, arguments.file)
     _conclude(file, "check", f"{file}:{name}")
@@ -109,7 +107,7 @@ def write_problem(arguments: argparse.Namespace) -> int:
     """Write the commented problem template."""
     file = _copied(shipped.OWN / "my_problem.py", arguments.file)
     printing.line(
-        f"{file} is written; after editing, in a study: problem.kind = "
+        f"wrote {file}; edit it, then use it in a study with problem.kind = "
         f'"{file}:MyProblem"'
     )
     return 0
@@ -134,7 +132,7 @@ def write_machine(arguments: argparse.Namespace) -> int:
 
 def _conclude(file: Path, *words: str) -> None:
     command = shlex.join(["dsgd-bench", *words])
-    printing.line(f"{file} is written; after editing: {command}")
+    printing.line(f"wrote {file}; edit it, then run: {command}")
 
 
 def _copied(source: Path, target: Path | None, named: Iterable[Path] = ()) -> Path:
@@ -158,11 +156,11 @@ def _copied(source: Path, target: Path | None, named: Iterable[Path] = ()) -> Pa
         target = target.with_suffix(source.suffix)
     elif source.suffix not in {"", target.suffix}:
         raise ConfigError(
-            f"{target} cannot be a copy of {source.name}: let its name end in "
+            f"cannot copy {source.name} to {target}: the file name must end in "
             f"{source.suffix}"
         )
     if user_text.is_there(target):
-        raise ConfigError(f"{target} is there already: name another file to write")
+        raise ConfigError(f"{target} already exists: choose another file name")
     check_target("the file", target)
     for path in named:
         if path.is_relative_to(home):

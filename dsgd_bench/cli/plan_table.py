@@ -17,7 +17,7 @@ WORDS = ("algorithm", "slowdown", "graph")
 NUMBERS = (
     "ranks",
     "repeats",
-    "model",
+    "model size",
     "spectral gap",
     "messages\nper step",
     "sent\nper step",
@@ -40,8 +40,8 @@ def print_plan(study: Study) -> None:
     largest = max((cost.memory or 0 for cost in costs), default=0)
     if largest:
         available = environment.available_memory()
-        left = "" if available is None else f" of {size(available)} that are left here"
-        out.print(f"simulated in one process: {size(largest)} at most{left}")
+        left = "" if available is None else f" of {size(available)} available"
+        out.print(f"memory per simulation process: at most {size(largest)}{left}")
         out.print(f"{_trials(costs)}; nothing was simulated")
         return
     known = [cost.seconds for cost in costs if cost.seconds is not None]
@@ -91,7 +91,7 @@ def _plan_table(study: Study, costs: Sequence[plan.Cost]) -> Table:
             size(model),
             "" if gap is None else f"{gap:.3f}",
             "" if messages is None else f"{messages:.3g}",
-            "a result" if sent is None else size(sent),
+            "varies" if sent is None else size(sent),
             size(first.memory_per_rank),
             "unknown" if seconds is None else f"{seconds:.1f}",
         )
@@ -106,15 +106,16 @@ def _evaluation(cost: plan.Cost) -> str:
     )
     curve += " and a search for the target" * measure.has_target
     if cost.held is None:
-        return f"{curve}, by a formula"
+        return f"{curve}, in closed form"
     if not extent.sample:
         return (
-            f"{curve}, on all {cost.samples:,} training samples and {cost.held:,} held"
-            " out"
+            f"{curve}, on all {cost.samples:,} training samples and {cost.held:,}"
+            " held-out samples"
         )
     return (
-        f"{curve}, on a sample of {extent.sample:,} of {cost.samples:,} training"
-        f" samples and on all {cost.held:,} held out; exact with measure.sample = 0"
+        f"{curve}, on a subset of {extent.sample:,} of {cost.samples:,} training"
+        f" samples and on all {cost.held:,} held-out samples; set measure.sample = 0"
+        " for exact losses"
     )
 
 
@@ -128,8 +129,8 @@ def _short_recordings(cost: plan.Cost) -> list[str]:
         for each in recordings.starting_after(seconds, factors)
     ]
     return late + [
-        f"{each.key}: its lines end at {each.last:g} s of about {seconds:.4g}; "
-        f"{each.afterwards}"
+        f"{each.key}: the recording ends at {each.last:g} s, but a trial takes about "
+        f"{seconds:.4g} s; {each.afterwards}"
         for each in recordings.ending_before(seconds, factors)
     ]
 

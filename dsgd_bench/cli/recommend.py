@@ -42,7 +42,7 @@ def _rate(text: str) -> float:
     rate = quantities.parse_bit_rate(text)
     if not SLOWEST <= rate <= FASTEST:
         raise argparse.ArgumentTypeError(
-            f"{text[: flags.SHOWN]!r} is not a number of bit/s from {SLOWEST:g} to "
+            f"{text[: flags.SHOWN]!r} is not a bit rate from {SLOWEST:g} to "
             f"{FASTEST:g}: write 10G for 10 Gbit/s"
         )
     return rate
@@ -80,9 +80,9 @@ def _slow(text: str) -> tuple[int, float, str]:
         return flags.count(count), _factor(factor), ""
     except argparse.ArgumentTypeError:
         raise argparse.ArgumentTypeError(
-            f"'{text[: flags.SHOWN]}' is no number of workers and no factor, and there "
-            "is no such file: write 1:10 for one worker that takes ten times as long, "
-            "or name a file of speeds"
+            f"'{text[: flags.SHOWN]}' is neither WORKERS:FACTOR nor an existing file: "
+            "write 1:10 for one worker that is ten times slower, or give a file of "
+            "recorded speeds"
         ) from None
 
 
@@ -93,7 +93,7 @@ def _links(text: str) -> tuple[int, float]:
         return flags.count(count), _rate(rate)
     except argparse.ArgumentTypeError:
         raise argparse.ArgumentTypeError(
-            f"'{text[: flags.SHOWN]}' is no number of ranks and no rate: write 1:100M "
+            f"'{text[: flags.SHOWN]}' is not RANKS:BANDWIDTH: write 1:100M "
             "for one rank with a link of 100 Mbit/s"
         ) from None
 
@@ -105,14 +105,14 @@ def _axes(text: str) -> Axes:
         name, own, values = word.partition("=")
         if name not in AXES:
             raise argparse.ArgumentTypeError(
-                f"'{name[: flags.SHOWN]}'{nearest(name, AXES)} is no number that a map "
-                f"can vary: choose two of {', '.join(AXES)}"
+                f"'{name[: flags.SHOWN]}'{nearest(name, AXES)} is not a map axis: "
+                f"choose two of {', '.join(AXES)}"
             )
         given = {*map(AXES[name], values.split(":"))} if own else set()
         if len(given) == 1:
             raise argparse.ArgumentTypeError(
-                f"{name} has one value, and a map needs several: write {name}={values}"
-                ":..., or only the name"
+                f"{name} has one value, but an axis needs several: write "
+                f"{name}={values}:..., or only the name for default values"
             )
         found[name] = tuple(sorted(given))
     if len(found) != 2:

@@ -143,7 +143,7 @@ def _read(arguments: argparse.Namespace) -> "Study":
         changes.append(_resampled(arguments.compute_from))
     study = asked.read_study(arguments.study, changes)
     if arguments.profile is None and not networks.has_network(study):
-        printing.line(f"no network is given: every trial is simulated over {DEFAULT}")
+        printing.line(f"no network specified: simulating all trials on {DEFAULT}")
     study = networks.simulated(study, arguments.profile, seed)
     return networks.on_cpu(study, arguments.profile) if arguments.on_cpu else study
 

@@ -19,7 +19,7 @@ def print_status(status: Status) -> None:
     out.print(table)
     if status.jobs:
         table = Table("job", "state", box=box.SIMPLE_HEAD)
-        for heading in ("ranks", "nodes", "trials", "of these\nfinished"):
+        for heading in ("ranks", "nodes", "trials", "finished\ntrials"):
             table.add_column(Text(heading), justify="right")
         table.add_column("submitted")
         for record, state in status.jobs:

@@ -45,7 +45,7 @@ def dry_run(order: Order, *, failed: bool, rerun_legacy: bool = False) -> None:
         printing.lines(text.split("\n"))
     _print_missing(order, missing)
     _say_what_is_dropped(order, missing)
-    printing.line("nothing was sent")
+    printing.line("nothing was submitted")
 
 
 def _legacy_ids(order: Order, *, dry_run: bool) -> set[str]:
@@ -69,17 +69,19 @@ def _say_what_is_dropped(order: Order, missing: sending.Missing) -> None:
     for text in _scripts(order, missing):
         dropped |= system.withheld(text)
     for name, why in dropped.items():
-        printing.complain(f"dsgd-bench: {name} is not passed on to sbatch: {why}")
+        printing.complain(f"dsgd-bench: {name} is not passed to sbatch: {why}")
 
 
 def _print_missing(order: Order, missing: sending.Missing) -> None:
     if missing.groups:
         print_groups(missing.groups, order.machine.stop_margin)
         printing.line(
-            f"not sent: {missing.rest}" if missing.rest else "all of the study"
+            f"not submitted: {missing.rest}"
+            if missing.rest
+            else "the jobs cover the whole study"
         )
     else:
-        printing.line(f"there is nothing to send: {missing.rest}")
+        printing.line(f"nothing to submit: {missing.rest}")
     printing.lines(missing.notes)
 
 
@@ -87,8 +89,8 @@ def print_groups(groups: Sequence[Group], stop_margin: float) -> None:
     """Print the jobs, their cost, and warnings about their time limits."""
     table = Table(box=box.SIMPLE_HEAD)
     headings = (
-        "ranks,nodes,trials,jobs,time limit\neach,estimated\ntogether,"
-        "core-hours\nestimated,core-hours\nat most"
+        "ranks,nodes,trials,jobs,time limit\nper job,estimated\ntotal time,"
+        "estimated\ncore-hours,maximum\ncore-hours"
     )
     for heading in headings.split(","):
         table.add_column(Text(heading), justify="right")

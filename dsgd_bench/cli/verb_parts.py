@@ -180,11 +180,13 @@ def _print_unfinished(outcome: "StudyOutcome") -> None:
         for line in runner.log_tail(outcome.places.of(trial)).splitlines():
             printing.complain(line)
     if outcome.elsewhere:
-        printing.line(f"{outcome.elsewhere} trials are being run by another dsgd-bench")
+        printing.line(
+            f"{outcome.elsewhere} trials are being run by another dsgd-bench process"
+        )
     if outcome.stopped:
         printing.line(
             f"{len(outcome.stopped)} trials were stopped, or not started, because the "
-            "job around ends: the same command goes on with them"
+            "enclosing batch job is ending: run the same command again to resume"
         )
 
 
@@ -241,8 +243,8 @@ def check_target(option: str, path: Path | None, *, folder: bool = False) -> Non
         files.check_writable(path)
     except OSError as error:
         raise ConfigError(
-            f"{option} {path} cannot be written ({error.strerror}): name a file in a "
-            "folder that exists and has room"
+            f"{option} {path} cannot be written ({error.strerror}): choose a file in "
+            "an existing folder with free space"
         ) from None
 
 

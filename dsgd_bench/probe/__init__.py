@@ -74,7 +74,7 @@ class Probe:
     def __init__(self, fabric: "MpiFabric", options: ProbeOptions) -> None:
         if fabric.size < 2:
             raise ConfigError(
-                "probe measures between ranks, and this is one rank by itself: start "
+                "probe needs at least 2 ranks: start "
                 "it as `mpiexec -n 4 dsgd-bench probe`, or with srun"
             )
         self._fabric, self._options = fabric, options
@@ -98,7 +98,7 @@ class Probe:
         if need > MEMORY_SHARE * (host.memory_limit or host.memory_bytes):
             return (
                 f"{self._per_node} ranks on a node need {need / GIB:.3g} GiB for "
-                f"vectors of {short(largest)}: ask for smaller ones, such as -m 8:4M"
+                f"vectors of {short(largest)}: use smaller sizes, such as -m 8:4M"
             )
         folder = output.absolute().parent
         writable = os.access(folder, os.W_OK) and not output.is_dir()
@@ -118,13 +118,15 @@ class Probe:
         missing = [name for name in (NEAR, FAR) if name not in self._pairs]
         facts = {
             "MPI library": profile.provenance["mpi_library"],
-            "Nodes": f"{profile.nodes}, at most {profile.ranks_per_node} ranks on one",
-            "Pairs": measured + "".join(f"; no {name} ones here" for name in missing),
-            "Iterations": f"{options.iterations}, or what {LIMIT:g} s allow but not "
-            f"below {FEWEST}; warm-up {options.warm_up}",
-            "Progress thread": "runs, as in runs here" if self._thread else "none",
+            "Nodes": f"{profile.nodes}, up to {profile.ranks_per_node} ranks per node",
+            "Pairs": measured + "".join(f"; no {name} pair" for name in missing),
+            "Iterations": f"{options.iterations}, reduced to fit {LIMIT:g} s per "
+            f"size but at least {FEWEST}; warm-up {options.warm_up}",
+            "Progress thread": "yes, as in trials on this machine"
+            if self._thread
+            else "no",
         }
-        lines = header(self._fabric, "probe: what this machine takes", facts)
+        lines = header(self._fabric, "probe: communication and compute costs", facts)
         if self._fabric.rank:
             return lines
         for who, found in series.items():
@@ -171,7 +173,7 @@ class Probe:
             codecs = computing.codecs(self._fabric, self._options)
         profile = structs.replace(self._profile(found, series, times), codecs=codecs)
         if FAR in self._pairs:
-            with stage("several messages at once"):
+            with stage("NIC contention"):
                 profile = structs.replace(profile, sharing=self._sharing())
         return profile, series
 
@@ -193,7 +195,7 @@ class Probe:
         """
         found = {}
         for name, ranks in self._pairs.items():
-            with stage(f"{name}: busy targets"):
+            with stage(f"{name}: RMA progress"):
                 alone, with_thread = self._busy(ranks), self._busy(ranks, thread=True)
             if self._fabric.rank in ranks:
                 found[name] = busy.answers(alone, with_thread)

@@ -36,8 +36,8 @@ LENGTH = 2 * preflight.LENGTH
 OFFERS = {
     "mpich": "set MPIR_CVAR_ASYNC_PROGRESS=1, which keeps a core busy per rank",
     "cray": "set MPICH_ASYNC_PROGRESS=1, which keeps a core busy per rank",
-    "intel": "enter MPI now and then, as I_MPI_ASYNC_PROGRESS does not serve windows",
-    "openmpi": "enter MPI now and then, as Open MPI has no progress thread of its own",
+    "intel": "call MPI periodically, because I_MPI_ASYNC_PROGRESS does not cover RMA",
+    "openmpi": "call MPI periodically, because Open MPI has no progress thread",
 }
 """Advice by MPI library family for programs that have no progress thread."""
 
@@ -111,21 +111,21 @@ def remedies(busy: Busy, family: str) -> tuple[str, ...]:
         ours, created = flavors[ALLOCATED], flavors[CREATED]
         if names := _judged(ours, NEEDS_PROGRESS):
             said.append(
-                f"{pair}: {_shown(names)} of this suite's windows need a progress "
-                'thread: runs start it by themselves (progress = "auto" in the machine '
-                f"file); elsewhere {OFFERS.get(family, UNKNOWN)}"
+                f"{pair}: {_shown(names)} need a progress thread: trials start "
+                'one automatically (progress = "auto" in the machine file); in other '
+                f"programs, {OFFERS.get(family, UNKNOWN)}"
             )
         if names := _judged(ours, NONE):
             said.append(
                 f"{pair}: {_shown(names)} wait for the target even with a progress "
                 "thread: use another MPI library or a network with RDMA, or algorithms "
-                "that do without"
+                "that do not use RMA"
             )
         waiting = _judged(created, NEEDS_PROGRESS, NONE)
         if names := [name for name in waiting if ours[name].verdict == PASSIVE]:
             said.append(
-                f"{pair}: {_shown(names)} wait in windows of MPI_Win_create only: make "
-                "windows with MPI_Win_allocate, as this suite does"
+                f"{pair}: {_shown(names)} wait only in MPI_Win_create windows: "
+                "allocate windows with MPI_Win_allocate, as this suite does"
             )
     return tuple(said)
 

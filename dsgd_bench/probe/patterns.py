@@ -172,7 +172,7 @@ def unsteady(pair: Measured, sharing: Sharing) -> list[str]:
     return [
         f"# Warning: one message took {1e3 * last:.3g} ms here, but {1e3 * first:.3g} "
         "ms as send_receive above.",
-        "# Simulated times may be off as much: probe again when the machine is quiet.",
+        "# Simulated times may be equally wrong: probe again when the machine is idle.",
     ]
 
 

@@ -64,8 +64,8 @@ class ProbeOptions:
     def __post_init__(self) -> None:
         if len(self.lengths) < 2:
             raise ConfigError(
-                f"-m asks for {len(self.lengths)} size of whole float32 numbers: ask "
-                "for two at least, as MIN:MAX, to tell latency from bandwidth"
+                f"-m gives only {len(self.lengths)} distinct float32 vector size, but "
+                "fitting latency and bandwidth needs at least 2: use MIN:MAX"
             )
 
     @property

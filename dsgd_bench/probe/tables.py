@@ -23,9 +23,9 @@ from dsgd_bench.spec.machine_profile import (
 US, MS = 1e6, 1e3
 WIDTH = 88
 
-CLASSES = {NEAR: "two ranks of one node", FAR: "two ranks of two nodes"}
+CLASSES = {NEAR: "intra-node pair", FAR: "inter-node pair"}
 
-QUESTION = "Is your asynchronous really asynchronous?"
+PROGRESS_TITLE = "Asynchronous RMA progress"
 
 
 def latencies(title: str, found: Mapping[str, Series]) -> list[str]:
@@ -88,7 +88,7 @@ def lines(profile: Profile) -> list[str]:
     for name, found in profile.updates.items():
         rows.append(_line(f"{profile.ranks} ranks", name, found))
     return [
-        "# Lines: an empty one, and bit/s beyond; off: medians from the line, relative",
+        "# Fit of time = latency + size / bandwidth; errors relative to the medians",
         *table(rows),
     ]
 
@@ -97,13 +97,13 @@ def _line(who: str, name: str, found: Measured) -> Row:
     rate = f"{found.rate / 1e9:.4g}" if found.rate else "-"
     one_size = len(found.sizes) == 1
     return {
-        "Who": who,
+        "Ranks": who,
         "Operation": name,
-        "Empty(us)": f"{US * found.seconds:.4g}",
+        "Latency(us)": f"{US * found.seconds:.4g}",
         "Overhead(us)": f"{US * found.overhead:.4g}",
-        "Rate(Gbit/s)": rate,
-        "Off, median": "-" if one_size else f"{found.residual_median:.0%}",
-        "Off, most": "-" if one_size else f"{found.residual_max:.0%}",
+        "Bandwidth(Gbit/s)": rate,
+        "Median error": "-" if one_size else f"{found.residual_median:.0%}",
+        "Max error": "-" if one_size else f"{found.residual_max:.0%}",
     }
 
 
@@ -114,16 +114,18 @@ def sharing(found: Sharing) -> list[str]:
             "Pattern": name,
             "Measured(ms)": f"{MS * time.measured:.4g}",
             "Fitted(ms)": f"{MS * time.fitted:.4g}",
-            "Off": f"{time.fitted / time.measured - 1:+z.0%}",
+            "Error": f"{time.fitted / time.measured - 1:+z.0%}",
         }
         for name, time in found.patterns.items()
     ]
-    cost = f"a rank's cores at {found.cpu_rate / 1e9:.3g} Gbit/s (simulate --on-cpu)"
+    cost = f"CPU time, at {found.cpu_rate / 1e9:.3g} Gbit/s (simulate --on-cpu)"
     return [
-        f"# Messages of {found.size} bytes at once, among {found.nodes} nodes",
+        f"# Contention: concurrent messages of {found.size} bytes among "
+        f"{found.nodes} nodes",
         *table(rows),
-        f"# Ports: duplex {found.duplex:.2f} of 2, crowded {found.crowded:.2f} of 1",
-        f"# Transfers take {cost if found.cpu_rate else 'no time from computing'}",
+        f"# NIC: duplex factor {found.duplex:.2f} (ideal 2), efficiency under "
+        f"contention {found.crowded:.2f} (ideal 1)",
+        f"# Transfers take {cost if found.cpu_rate else 'no CPU time'}",
     ]
 
 
@@ -131,10 +133,10 @@ def answers(profile: Profile) -> list[str]:
     """Format the results of the RMA progress test, with verdicts and advice."""
     rows = [
         {
-            "Who": pair,
+            "Pair": pair,
             "Window": f"MPI_Win_{flavor}",
             "Operation": name,
-            "Alone(ms)": f"{MS * answer.alone:.3g}",
+            "No thread(ms)": f"{MS * answer.alone:.3g}",
             "With thread(ms)": f"{MS * answer.with_thread:.3g}",
             "Verdict": answer.verdict,
         }
@@ -143,7 +145,7 @@ def answers(profile: Profile) -> list[str]:
         for name, answer in operations.items()
     ]
     return [
-        f"# {QUESTION} Operations on a target that computes "
+        f"# {PROGRESS_TITLE}: operations on a target that computes for "
         f"{MS * profile.busy_target:g} ms",
         *table(rows),
         *(f"# {pair}: {said}" for pair, said in _verdicts(profile)),
@@ -161,7 +163,7 @@ def _verdicts(profile: Profile) -> list[tuple[str, str]]:
     for pair, flavors in profile.busy.items():
         verdicts = {answer.verdict for answer in flavors[ALLOCATED].values()}
         if verdicts == {PASSIVE}:
-            said = "yes: targets answer while they compute"
+            said = "yes: operations complete while the target computes"
         elif NONE in verdicts:
             said = "no: some operations wait until the target calls MPI"
         else:
@@ -180,7 +182,7 @@ def codecs(profile: Profile) -> list[str]:
         }
         for name, found in profile.codecs.items()
     ]
-    title = f"# All {profile.ranks} ranks code at once; bits of the plain vector"
+    title = f"# Codecs on all {profile.ranks} ranks at once, in uncompressed bits"
     return [title, *table(rows)]
 
 
@@ -188,9 +190,9 @@ def computing(profile: Profile) -> list[str]:
     """Format the gradient times and the timer overhead."""
     rows = [
         {
-            "Gradient of": kind,
+            "Problem": kind,
             "Batch": str(found.batch),
-            "Elements": str(found.dimension),
+            "Parameters": str(found.dimension),
             "Median(ms)": f"{MS * found.seconds:.4g}",
             "P10(ms)": f"{MS * found.p10:.4g}",
             "P90(ms)": f"{MS * found.p90:.4g}",
@@ -198,7 +200,7 @@ def computing(profile: Profile) -> list[str]:
         for kind, found in profile.gradients.items()
     ]
     return [
-        f"# All {profile.ranks} ranks compute at once, problems as they are by default",
+        f"# Gradient times on all {profile.ranks} ranks at once, default settings",
         *table(rows),
-        f"# Looking at the clock takes {1e9 * profile.timer:.0f} ns",
+        f"# Reading the clock takes {1e9 * profile.timer:.0f} ns",
     ]

@@ -89,8 +89,8 @@ class Record:
         steps = [np.isfinite(row) for row in trace["compute"][: self.workers]]
         if not all(row.any() for row in steps):
             raise TraceError(
-                f"{path} has a worker without a step: name the trace of a run in which "
-                "all took steps"
+                f"{path} has a worker that took no step: use the trace of a run in "
+                "which all workers took steps"
             )
 
         def rows(name: str) -> list[Times]:
@@ -159,17 +159,16 @@ def _check(trace: Trace) -> None:
         missing.append("dsgd_model_bytes")
     if missing:
         raise TraceError(
-            f"{trace.path} lacks {', '.join(missing)}, which a replay needs: name the "
+            f"{trace.path} lacks {', '.join(missing)}, which a replay needs: use the "
             "trace of a finished run of this version of dsgd-bench"
         )
     if trace.status == "crashed":
         raise TraceError(
-            f"{trace.path} is that of a run that crashed: name the trace of a finished "
-            "run"
+            f"{trace.path} is from a crashed run: use the trace of a finished run"
         )
     for name, found, expected in values.impossible(trace):
         if name in (*NEEDED, *NEEDED_OF_RANKS):
             raise TraceError(
-                f"{trace.path} has {found} in {name}, where there must be {expected}: "
-                "it is damaged, so name another trace, or run the trial again"
+                f"{trace.path} has {found} in {name}, but must have {expected}: "
+                "the trace is corrupt; use another one, or run the trial again"
             )

@@ -167,6 +167,7 @@ def _ranks_per_node(record: Record) -> int:
     if (counts[: ranks - last] != most).any():
         raise ConfigError(
             f"{record.trace.path} has nodes with {counts.min()} to {most} ranks, which "
-            "no simulated network has: name a run with as many ranks on each node"
+            "the simulator does not support: use a run with the same number of ranks "
+            "on each node"
         )
     return most

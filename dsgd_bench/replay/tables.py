@@ -21,7 +21,7 @@ def epochs(answers: Answers) -> list[tuple[str, float]]:
     virtual = answers.record.trace.fabric == "virtual"
     return [
         ("as simulated" if virtual else "as measured", answers.record.epoch),
-        ("replayed, nothing changed", answers.replayed),
+        ("unchanged replay", answers.replayed),
         *answers.scenes.items(),
     ]
 
@@ -31,23 +31,23 @@ def lines(answers: Answers) -> list[str]:
     trace = answers.record.trace
     rows = [
         {
-            "What if": name,
+            "Scenario": name,
             "s per epoch": number(seconds),
-            "Of the replay": _share(seconds / answers.replayed),
+            "Relative to replay": _share(seconds / answers.replayed),
         }
         for name, seconds in epochs(answers)
     ]
     return [
         f"# {naming.description(trace.trial)}, {trace.path}",
-        f"# network: {answers.network.name or 'of the trial'}",
+        f"# network: {answers.network.name or 'from the trial'}",
         *table(rows),
         "",
         _error(answers),
         "",
         *table(_culprits(answers)),
         "",
-        "What each costs: the replay is that much shorter without it alone. Costs that",
-        "hide behind each other count nowhere, and the sum is not the epoch.",
+        "The cost of a cause is the time saved by removing only that cause. Delays",
+        "that mask each other are not counted, so the costs do not sum to the epoch.",
         "",
         *table(_waited(answers)),
     ]
@@ -59,17 +59,17 @@ def _error(answers: Answers) -> str:
     if abs(error) <= TRUSTED:
         return f"{words}."
     return (
-        f"{words}, more than {100 * TRUSTED:.0f} %: it does not explain this run, and "
-        "what follows is not to be trusted."
+        f"{words}, more than {100 * TRUSTED:.0f} %: it does not reproduce this run, so "
+        "the estimates are unreliable."
     )
 
 
 def _culprits(answers: Answers) -> list[dict[str, str]]:
     return [
         {
-            "Who cost what": culprit.name,
+            "Cause": culprit.name,
             "s per epoch": number(culprit.seconds),
-            "Of the replay": _share(culprit.seconds / answers.replayed),
+            "Share of replay": _share(culprit.seconds / answers.replayed),
         }
         for culprit in answers.culprits
     ]
@@ -79,8 +79,8 @@ def _waited(answers: Answers) -> list[dict[str, str]]:
     return [
         {
             "Rank": str(worker),
-            "Slower than the others": f"{slower:.3g}x",
-            "They waited for it, rank-s per epoch": number(waited),
+            "Slowdown": f"{slower:.3g}x",
+            "Waiting caused, rank-s per epoch": number(waited),
         }
         for worker, (slower, waited) in enumerate(
             zip(answers.record.slowness, answers.waited, strict=True)

@@ -107,8 +107,8 @@ def ask(
     for rank in without_slow:
         if rank >= record.workers:
             raise ConfigError(
-                f"--without-slow names rank {rank}, which is no worker of {path}: name "
-                f"some of 0 to {record.workers - 1}"
+                f"--without-slow names rank {rank}, which is not a worker in {path}: "
+                f"choose from 0 to {record.workers - 1}"
             )
     permit_plugins(record.trace, run_plugins=run_plugins)
     network = network or fitted(record)

@@ -42,6 +42,6 @@ def test_what_is_broken_on_mpi_only_is_found_there(
     words = ("--contract", contract, "--ranks", "2")
     done = dsgd_bench("check", "mine.py:mine", *words)
     assert done.returncode == 1, done.stderr
-    assert f"{contract} is broken on 2 ranks, MPI:" in done.stdout
+    assert f"{contract} failed on 2 ranks, MPI:" in done.stdout
     assert sentence in done.stdout
     assert "Traceback" not in done.stdout + done.stderr

@@ -78,6 +78,14 @@ def test_help_lists_each_public_command_once_and_no_internal_command():
     assert [name for name in INTERNAL if name in text] == []
 
 
+def test_invalid_command_error_lists_only_public_commands(capsys):
+    with pytest.raises(SystemExit):
+        cli.main(["nonsense"])
+    error = capsys.readouterr().err
+    assert "argument COMMAND: invalid choice: 'nonsense' (choose from plan, " in error
+    assert [name for name in INTERNAL if name in error] == []
+
+
 def test_bench_help_lists_every_benchmark():
     assert set(bench.SUMMARIES) == set(BENCHMARKS)
 

@@ -45,8 +45,8 @@ def test_a_profile_is_measured_and_simulated_with(dsgd_bench):
     assert found.ranks == 2
     assert {"mlp", "resnet20", "quadratic"} <= set(found.gradients)
     assert done.stdout.startswith("# dsgd-bench probe")
-    assert "Is your asynchronous really asynchronous?" in done.stdout
-    assert "# two ranks of one node: put" in done.stdout
+    assert "Asynchronous RMA progress" in done.stdout
+    assert "# intra-node pair: put" in done.stdout
     assert "Latency P90" in done.stdout
     assert done.stdout.rstrip().endswith("wrote profile.json")
     assert "near: get_accumulate: finished" in done.stderr
@@ -63,7 +63,7 @@ def test_a_profile_is_measured_and_simulated_with(dsgd_bench):
 def test_one_rank_is_refused(dsgd_bench):
     done = dsgd_bench("probe", *SHORT)
     assert done.returncode == 2
-    assert done.stderr.startswith("dsgd-bench: probe measures between ranks")
+    assert done.stderr.startswith("dsgd-bench: probe needs at least 2 ranks")
     assert done.stderr.count("\n") == 1
     assert nothing_written(dsgd_bench.folder)
 
@@ -71,7 +71,7 @@ def test_one_rank_is_refused(dsgd_bench):
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (("-m", "4K"), "ask for two at least"),
+        (("-m", "4K"), "use MIN:MAX"),
         ((*SHORT, "-o", "none/p.json"), "none/p.json cannot be written"),
     ],
 )

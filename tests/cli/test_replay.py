@@ -35,7 +35,7 @@ def test_a_measured_run_is_replayed_and_its_slow_rank_named(dsgd_bench):
     assert "as measured" in done.stdout
     assert "rank 2 not slow, network 2x faster" in done.stdout
     assert "The unchanged replay is off by" in done.stdout
-    _, costs = done.stdout.split("# Who cost what")
+    _, costs = done.stdout.split("# Cause")
     assert costs.splitlines()[1].startswith("rank 2, ")
     assert sorted(trace.parent.rglob("*")) == before
 
@@ -70,7 +70,7 @@ def test_what_cannot_be_replayed_is_refused_in_one_sentence(dsgd_bench):
     wrong = dsgd_bench.study(text=STUDY)
     out = dsgd_bench.folder / "replay.json"
     for words, said in (
-        ((trace, "--without-slow", "3"), "names rank 3, which is no worker"),
+        ((trace, "--without-slow", "3"), "names rank 3, which is not a worker"),
         ((trace, "--faster-network", "0"), "--faster-network is 0 but must be above"),
         ((trace, "--profile", "ethernet-11"), "neither a file nor a network"),
         ((dsgd_bench.folder / "none.h5",), "does not exist"),

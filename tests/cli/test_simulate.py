@@ -28,7 +28,7 @@ def test_a_study_is_simulated_skipped_next_time_and_reported(dsgd_bench):
     words = ("simulate", SMOKE, "--ranks", "3", *SHORT)
     first = dsgd_bench(*words)
     assert first.returncode in (0, 4), first.stderr
-    assert "every trial is simulated over ethernet-10" in first.stdout
+    assert "simulating all trials on ethernet-10" in first.stdout
     assert "smoke, simulated" in first.stdout
     assert "virtual s" in first.stderr
     results = dsgd_bench.folder / "results" / "smoke"
@@ -207,5 +207,5 @@ def test_a_dry_run_announces_the_memory_of_the_one_process(dsgd_bench):
     words = ("--ranks", "1000", "--set", "problem.batch=1", "--dry-run")
     done = dsgd_bench("simulate", dsgd_bench.study(), *words)
     assert done.returncode == 0, done.stderr
-    assert "simulated in one process: " in done.stdout
+    assert "memory per simulation process: " in done.stdout
     assert not (dsgd_bench.folder / "results").exists()

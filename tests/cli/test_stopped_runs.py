@@ -34,7 +34,7 @@ def test_a_stopped_trial_goes_on_where_it_was(dsgd_bench, kind):
     stop.touch()
     output, errors = running.communicate(timeout=SECONDS)
     assert running.returncode == 75, errors
-    assert "the same command goes on" in output
+    assert "run the same command again" in output
     (folder,) = results.iterdir()
     assert (folder / STOPPED).exists()
     assert not (folder / READY).exists()

@@ -192,6 +192,6 @@ def test_check_accepts_a_declared_lossy_method(place, name, ranks):
 def test_check_explains_how_to_declare_a_lossy_method(place, capsys):
     assert cli.main(["check", f"{place}:top_k", "--ranks", "1", "--seed", "0"]) == 1
     output = capsys.readouterr().out
-    assert output.count("is broken on") == 1
+    assert output.count(" failed on") == 1
     assert "checked_with" in output
     assert "'lossy'" in output

@@ -143,7 +143,7 @@ def test_a_network_that_cannot_be_is_refused(times: float, tmp_path: Path) -> No
 
 def test_a_server_is_no_worker(tmp_path: Path) -> None:
     path = simulated(tmp_path, trial("asgd"))
-    with pytest.raises(ConfigError, match=r"rank 5, which is no worker .* 0 to 4"):
+    with pytest.raises(ConfigError, match=r"rank 5, which is not a worker .* 0 to 4"):
         ask(path, without_slow=(5,))
 
 
@@ -166,7 +166,7 @@ def test_an_impossible_number_is_refused_by_its_name(
         path.write_bytes(undamaged)
         with h5py.File(path, "r+") as file:
             file[name][(0,) * file[name].ndim] = value
-        with pytest.raises(TraceError, match=f" in {name}, where there must be"):
+        with pytest.raises(TraceError, match=f" in {name}, but must have"):
             ask(path)
 
 
@@ -174,7 +174,7 @@ def test_the_trace_of_a_crash_is_refused(tmp_path: Path) -> None:
     path = simulated(tmp_path, trial("allreduce"))
     with h5py.File(path, "r+") as file:
         file.attrs["dsgd_status"] = "crashed"
-    with pytest.raises(TraceError, match="a run that crashed"):
+    with pytest.raises(TraceError, match="a crashed run"):
         ask(path)
 
 

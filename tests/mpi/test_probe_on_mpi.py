@@ -91,7 +91,7 @@ def test_a_probe_measures_everything_and_its_profile_is_a_network(
     assert found.provenance["mpi_library"]
 
     assert lines[0].startswith("# dsgd-bench probe")
-    assert any("no far ones here" in line for line in lines)
+    assert any("no far pair" in line for line in lines)
     assert any(line.startswith("262144 ") for line in lines)
 
     found.write(folder / "profile.json")

@@ -116,7 +116,8 @@ def test_commands_keep_results_and_compare_with_them(tmp_path, monkeypatch, caps
     saved(tmp_path, "b", noise=0.2)
     assert cli.main(["archive", "a", "b"]) == 0
     assert (
-        "6 runs of b added to archive.db, 0 known before\n" in capsys.readouterr().out
+        "6 runs of b added to archive.db, 0 already archived\n"
+        in capsys.readouterr().out
     )
     assert (
         cli.main(["compare", "archive.db@2026-12-01", "b", "--fail-above", "1%"]) == 5

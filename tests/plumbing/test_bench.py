@@ -125,7 +125,7 @@ def test_percentiles_and_extremes_are_columns_when_asked_for():
     plain, *_ = report([COMPARED], AverageOptions())
     options = AverageOptions(percentiles=(99.0,), full=True)
     heading, *_ = report([COMPARED], options)
-    for words in ("Framework P99", "Bare P99", "Framework Min", "Bare Samples"):
+    for words in ("Framework P99", "Raw P99", "Framework Min", "Raw Samples"):
         assert words in heading
         assert words not in plain
 
@@ -248,7 +248,7 @@ def test_a_codec_is_as_fast_as_the_vector_is_long_however_little_is_written():
     one = codecs.Found("sign", 4 * MIB, MIB // 8, [4e-3] * 3, [2e-3] * 3, [1e-3] * 3)
     heading, row, *lines = codecs.report([one], codecs.CodecOptions())
     cells = dict(zip(heading.removeprefix("# ").split(), row.split(), strict=True))
-    assert cells["Written(%)"] == "3.12"
+    assert cells["Encoded(%)"] == "3.12"
     assert [cells[f"{way}(GB/s)"] for way in ("Copy", "Encode", "Decode")] == [
         "4.194", "1.049", "2.097",
     ]  # fmt: skip
@@ -265,7 +265,7 @@ def test_the_simulator_is_timed_with_models_and_without(
     options = SimulatorOptions.from_argv(words)
     World(1).run(lambda fabric: simulator(fabric, options))
     lines = capsys.readouterr().out.splitlines()
-    assert lines[0] == "# dsgd-bench simulator: speed of virtual time"
+    assert lines[0] == "# dsgd-bench simulator: throughput and memory use"
     rows = [line.split() for line in lines if line[0].isdigit()]
     assert [row[0] for row in rows] == ["2", "5"]
     assert all(float(cell) > 0 for row in rows for cell in row)
@@ -275,7 +275,6 @@ def test_the_simulator_is_timed_with_models_and_without(
     )
     assert float(figures["worker_steps_over_bare_5"]) > 0
     assert float(figures["timing_only_over_bare_5"]) > 0
-    assert "# Compiled: no" in lines
     assert float(figures["worker_steps_digits_3"]) > 0
     assert float(figures["peak_memory_5"]) >= float(figures["peak_memory_2"]) > 0
     assert lines[-1] == "dsgd-bench bench simulator " + " ".join(words)

@@ -114,7 +114,7 @@ def test_the_table_says_how_much_longer_torch_takes_and_how_far_it_is_apart():
     times = {"ours": [0.001] * 9, "eager": [0.002] * 9, "compiled": [0.0005] * 9}
     heading, line, *figures = report([timed(**times)], ProblemOptions(words=("-f",)))
     assert heading.startswith("# Problem")
-    assert "Eager/ours" in heading
+    assert "Eager/built-in" in heading
     cells = line.split()
     assert cells[:6] == ["mlp", "32", "4810", "1", "0.1", "10"]
     assert cells[6:11] == ["2", "2.000", "2.000", "2.000", "2.0e-07"]

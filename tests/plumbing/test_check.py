@@ -52,10 +52,10 @@ def check(tmp_path, monkeypatch, capsys):
 def test_what_holds_is_listed_and_what_is_not_promised_named(check):
     status, said = check()
     assert status == 0
-    held = re.findall(r"^held +([\w-]+)", said, re.MULTILINE)
+    held = re.findall(r"^passed +([\w-]+)", said, re.MULTILINE)
     assert {"runs", "one-worker", "mean-preserving", "one-batch"} <= set(held)
-    assert "not promised by its traits: consensus" in said
-    assert "broken" not in said
+    assert "not applicable to its traits: consensus" in said
+    assert "failed" not in said
 
 
 @pytest.mark.parametrize(
@@ -86,7 +86,7 @@ def test_what_is_broken_is_shown_in_its_smallest_case(
     assert status == 1
     assert "Traceback" not in said
     on = f"{ranks} rank{'s' * (ranks > 1)}"
-    found = f"\n{contract} is broken on {on}, schedule 0:\n  {sentence}"
+    found = f"\n{contract} failed on {on}, schedule 0:\n  {sentence}"
     assert found in said
     again = said.partition(found)[2].splitlines()[1].strip()
     assert again.startswith("dsgd-bench check mine.py:mine --contract")
@@ -100,7 +100,7 @@ def test_an_endless_loop_is_ended_and_its_line_named(check, monkeypatch):
     status, said = check(line="while step == 3: pass")
     assert status == 1
     assert "loop or wait (mine.py, line " in said
-    assert said.count("is broken on") == 1
+    assert said.count(" failed on") == 1
 
 
 def test_what_is_no_model_is_refused_with_the_remedy(check):
@@ -116,7 +116,7 @@ def test_what_is_no_model_is_refused_with_the_remedy(check):
         (["mine.py"], "give a plug-in as 'file.py:name'"),
         (["dpsdg"], "did you mean 'dpsgd'?"),
         (["dpsgd", "--contract", "trafic"], "did you mean 'traffic'?"),
-        (["ssgd", "--ranks", "0"], "--ranks: '0' is not a whole number from 1"),
+        (["ssgd", "--ranks", "0"], "--ranks: '0' is not an integer from 1"),
     ],
 )
 def test_what_there_is_not_is_one_sentence(check, capsys, words, sentence):

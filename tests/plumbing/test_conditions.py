@@ -111,7 +111,7 @@ def test_who_is_first_changes_with_the_slow_worker(two_algorithms, tmp_path, cap
 @pytest.mark.parametrize(
     ("axes", "said"),
     [
-        ("latency,profile", "'profile' is no number that a map can vary"),
+        ("latency,profile", "'profile' is not a map axis"),
         ("latencies,rate", "did you mean 'latency'?"),
         ("latency", "does not name two axes"),
         ("latency,rate=fast:1G", "'fast' is not a number"),
@@ -151,7 +151,7 @@ def test_speeds_that_end_too_early_are_named(more, two_algorithms, tmp_path, cap
         ("seconds,rank,factor\n", "has nothing below its header"),
         ("seconds,rank,factor\n0,0,fast", 'has "fast" at line 2 in column factor'),
         ("seconds,rank,factor\n0,0,0.5", "factor from 1 to 10000"),
-        (None, "'speeds.csv' is no number of workers .* and there is no such file"),
+        (None, "'speeds.csv' is neither WORKERS:FACTOR nor an existing file"),
     ],
 )
 def test_a_file_of_speeds_that_cannot_be_is_one_sentence(
@@ -231,7 +231,7 @@ def test_latency_between_nodes_needs_several(monkeypatch):
 def test_a_model_need_not_fit_into_the_memory_here(monkeypatch):
     monkeypatch.setattr(flags.environment, "available_memory", lambda: 10**6)
     assert flags.simulated_size("280G") == 280 * flags.GIB
-    with pytest.raises(argparse.ArgumentTypeError, match="memory that is left"):
+    with pytest.raises(argparse.ArgumentTypeError, match="available memory"):
         flags.size("2M")
 
 

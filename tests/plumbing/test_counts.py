@@ -198,11 +198,11 @@ def test_skipped_trials_are_counted_with_when_and_where_they_were_run(tmp_path, 
     code, out = conclude(capsys, folder, outcome_of(folder, Machine()))
     assert code == 0
     said = (
-        "skipped 4 of 4 trials, as finished before: run from 2025-01-01T00:00:00Z to"
-        " 2025-01-04T00:00:00Z on node1"
+        "skipped 4 of 4 trials (already finished, run from 2025-01-01T00:00:00Z to"
+        " 2025-01-04T00:00:00Z on node1)"
     )
     assert out.splitlines()[0] == said
-    assert "warning: the numbers" not in out
+    assert "settings that differ" not in out
 
 
 def test_other_machine_file_is_named_with_the_settings_that_differ(tmp_path, capsys):
@@ -214,13 +214,13 @@ def test_other_machine_file_is_named_with_the_settings_that_differ(tmp_path, cap
     run_before(tmp_path / "toy", now, repeats=0)
     (folder / trial_id(trial_of(2)) / trial_folder.JOB).write_text("{")
     _, out = conclude(capsys, folder, outcome_of(folder, now, range(3)))
-    (line,) = [line for line in out.splitlines() if line.startswith("warning: the num")]
-    assert "the numbers of 2 skipped trials come from other settings" in line
+    (line,) = [line for line in out.splitlines() if line.startswith("warning: 2 skip")]
+    assert "2 skipped trials ran with settings that differ" in line
     for words in ('env.A "old", now unset', 'env.B unset, now "1"', "and 1 more"):
         assert words in line
     assert "hidden" not in out
     assert "gone" not in out
-    assert "warning: of 1 skipped trial it is not known with which machine file" in out
+    assert "warning: the machine settings of 1 skipped trial are unknown" in out
 
 
 def test_a_report_names_what_differs_between_machine_files(tmp_path):

@@ -109,7 +109,7 @@ def test_an_end_in_the_past_is_named_and_promises_nothing(ends, monkeypatch, cap
 def test_an_end_that_is_near_still_stops_the_study(monkeypatch, capsys):
     monkeypatch.setenv(VARIABLES.end, str(int(time.time()) + 30))
     assert cli.main(["run", "study.toml"]) == verb_parts.STOPPED
-    assert "the same command goes on" in capsys.readouterr().out
+    assert "run the same command again" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("ends", ["", "Unknown", "NONE", "N/A"])

@@ -174,7 +174,7 @@ def test_recordings_that_end_before_a_trial_are_named(
     study = read(tmp_path, table, "study.budget={seconds=4.0, steps=9999}")
     print_plan(study)
     plan = capsys.readouterr().out
-    assert (f"{key}: its lines end at {last} s" in plan) is short
+    assert (f"{key}: the recording ends at {last} s" in plan) is short
     assert (f"{key}: has no effect before {last} s" in plan) is (last == 60)
 
     asked, toy = study.trials[0], synthetic.trial(seconds=4.0)

@@ -273,6 +273,6 @@ def announced(capsys, *, sample=8192, copies=40, epochs=1.0, **settings) -> str:
 def test_what_will_be_evaluated_is_announced(capsys):
     assert "at most 41 points, on all 1,536 " in announced(capsys)
     large = {"data": "generated", "samples": 20_000, "features": 3}
-    assert "at most 11 points, on a sample of" in announced(capsys, **large)
-    assert "at most 41 points, on a sample" in announced(capsys, epochs=100.0, **large)
+    assert "at most 11 points, on a subset of" in announced(capsys, **large)
+    assert "at most 41 points, on a subset" in announced(capsys, epochs=100.0, **large)
     assert "on all 20,000 training samples" in announced(capsys, sample=0, **large)

@@ -153,9 +153,9 @@ def test_a_series_keeps_medians_percentiles_and_the_overhead_of_small_sizes():
 
 
 def test_one_size_gives_no_line():
-    with pytest.raises(ConfigError, match="two at least, as MIN:MAX"):
+    with pytest.raises(ConfigError, match="at least 2: use MIN:MAX"):
         options(sizes=(4096,))
-    with pytest.raises(ConfigError, match="two at least"):
+    with pytest.raises(ConfigError, match="at least 2"):
         options(sizes=(1, 2, 4))
 
 
@@ -216,7 +216,7 @@ def test_where_nobody_waits_nothing_needs_mending():
 def test_windows_of_memory_of_ones_own_are_warned_of():
     found = found_busy(allocate=(QUICK, QUICK), create=(WAITED, QUICK))
     (said,) = busy.remedies({"near": found}, "mpich")
-    assert said.startswith("near: get wait in windows of MPI_Win_create only")
+    assert said.startswith("near: get wait only in MPI_Win_create windows")
 
 
 @pytest.mark.parametrize(
@@ -226,7 +226,7 @@ def test_windows_of_memory_of_ones_own_are_warned_of():
 def test_what_needs_progress_is_told_the_setting_of_its_library(family, setting):
     found = found_busy(allocate=(WAITED, QUICK), create=(WAITED, QUICK))
     (said,) = busy.remedies({"far": found}, family)
-    assert said.startswith("far: get of this suite's windows need a progress thread")
+    assert said.startswith("far: get need a progress thread")
     assert f" {setting}," in said
 
 

@@ -51,7 +51,7 @@ def test_a_value_is_read_with_its_unit(flag, text, value):
         ("model-bytes", "nan", "is not a size"),
         ("rate", "10GB/s", "bytes per second"),
         ("rate", "10gb", "bytes per second"),
-        ("rate", "10", "is not a number of bit/s from 1000"),
+        ("rate", "10", "is not a bit rate from 1000"),
         ("latency", "5m", "is not a number of seconds"),
         ("gradient", "0,3", "is not a number of seconds"),
     ],

@@ -207,5 +207,5 @@ def test_a_log_shows_how_far_a_long_simulation_is_until_it_has_ended(monkeypatch
     lines.ended(TRIAL, "finished")
     watching.join(30)
     assert first.startswith("[1/2] allreduce")
-    assert first.endswith(": 25% done, 2 virtual s, 5,000 steps, 80 a second")
+    assert first.endswith(": 25% done, 2 virtual s, 5,000 steps, 80 steps/s")
     assert not watching.is_alive()

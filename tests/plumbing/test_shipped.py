@@ -78,7 +78,7 @@ def test_new_copies_and_never_over_what_is_there(capsys):
         (ROOT / "configs" / "straggler.toml").read_bytes()
     )
     assert cli.main(["new", "study", "straggler.toml"]) == 2
-    assert "is there already: name another file" in capsys.readouterr().err
+    assert "already exists: choose another file" in capsys.readouterr().err
     assert len(read_study("straggler.toml").trials) == 16
 
 
@@ -89,7 +89,7 @@ def test_new_copies_into_a_folder_and_prints_what_a_shell_reads(capsys):
     said = capsys.readouterr().out
     assert shlex.split(said)[-1] == "my code/my_sgd.py:my_sgd"
     assert cli.main(["new", "algorithm", "mine.toml"]) == 2
-    assert "let its name end in .py" in capsys.readouterr().err
+    assert "name must end in .py" in capsys.readouterr().err
     assert not Path("mine.toml").exists()
 
 

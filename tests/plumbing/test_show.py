@@ -323,7 +323,7 @@ def test_plain_output_takes_what_letters_it_can(plain_study, tmp_path, encoding)
         ("{} >&-", 0, ""),
         ("{} 2>&-", 0, ""),
         ("{} <&- >&- 2>&-", 0, ""),
-        ("{} > /dev/full", 1, "what it prints cannot be written (No space left"),
+        ("{} > /dev/full", 1, "cannot write to standard output (No space left"),
         ("{} 2> /dev/full", 0, ""),
         ("{} > /dev/full 2> /dev/full", 1, ""),
     ],

@@ -622,7 +622,7 @@ def test_nothing_is_sent_twice_while_a_job_waits_or_runs(files, slurm, capsys):
         (slurm / "queue").write_text(f"101|{state}\n102|{state}\n")
         send()
         out = capsys.readouterr().out
-        assert "there is nothing to send: 6 in the hands of jobs that wait" in out
+        assert "nothing to submit: 6 in the hands of jobs that wait" in out
     assert len(sent(slurm)) == 2
 
 
@@ -658,7 +658,7 @@ def test_failed_trials_can_be_sent_alone(files, slurm, capsys):
     assert sent(slurm) == [f"0001-{broken.ranks}-ranks"]
     listed = order.folder / "jobs" / sent(slurm)[0] / "trials.txt"
     assert listed.read_text() == f"{trial_id(broken)} {naming.description(broken)}\n"
-    assert "not sent: 1 finished, 4 not failed\n" in capsys.readouterr().out
+    assert "not submitted: 1 finished, 4 not failed\n" in capsys.readouterr().out
     send("--failed")  # now it belongs to a job
     assert len(sent(slurm)) == 1
     send()  # the rest
@@ -677,7 +677,7 @@ def test_legacy_trials_are_sent_again_only_on_request(files, slurm, capsys):
             file.attrs["dsgd_schema_version"] = 8 if trial is legacy else 9
     send()
     send("--rerun-legacy", "--dry-run")
-    assert "not sent: 5 finished" in capsys.readouterr().out
+    assert "not submitted: 5 finished" in capsys.readouterr().out
     assert (order.folder / trial_id(legacy) / "READY").exists()
     send("--rerun-legacy")
     send("--rerun-legacy")

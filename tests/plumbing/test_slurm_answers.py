@@ -87,7 +87,7 @@ def test_a_job_is_accepted_whatever_stands_around_its_number(fake, answer, capsy
     assert record.job == "101"
     assert record.cluster == ("north" if "north" in answer else "")
     assert fake.submit() == 0
-    assert "there is nothing to send: 3 in the hands" in capsys.readouterr().out
+    assert "nothing to submit: 3 in the hands" in capsys.readouterr().out
     assert fake.sent() == 1
 
 
@@ -124,7 +124,7 @@ def test_after_an_unclear_answer_the_folder_stays_and_nothing_is_sent_again(
     assert (folder / "job.sh").exists()
     assert fake.submit() == 0
     out = capsys.readouterr().out
-    assert "there is nothing to send: 3 in jobs that may be queued" in out
+    assert "nothing to submit: 3 in jobs that may be queued" in out
     assert f"sacct --name={record.name}" in out
     assert fake.sent() == 1
     assert cli.main(["status", "results/study"]) == 0

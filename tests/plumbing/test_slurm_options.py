@@ -120,7 +120,7 @@ def test_a_variable_that_changes_what_submit_means_is_named_and_not_passed_on(
 ):
     monkeypatch.setenv(name, "")  # for some, sbatch checks only that they are set
     assert fake.submit() == 0
-    assert f"{name} is not passed on to sbatch: " in capsys.readouterr().err
+    assert f"{name} is not passed to sbatch: " in capsys.readouterr().err
     assert name not in fake.saw("sbatch")
 
 
@@ -141,9 +141,7 @@ def test_what_a_script_says_is_not_undone_by_a_variable(fake, monkeypatch, capsy
     assert not set(said) & set(fake.saw("sbatch"))
     err = capsys.readouterr().err
     for name, option in zip(said, ("--account", "--mem", "--time"), strict=True):
-        assert (
-            f"{name} is not passed on to sbatch: the job's script has {option}" in err
-        )
+        assert f"{name} is not passed to sbatch: the job's script has {option}" in err
 
 
 def test_a_cluster_for_sbatch_alone_is_refused(fake, monkeypatch, capsys):

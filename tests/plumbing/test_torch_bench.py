@@ -48,7 +48,7 @@ def test_another_gradient_than_ours_is_refused(bench, monkeypatch):
 
     # keeps its initial model
     monkeypatch.setattr(TorchForms, "take", lambda self, x: None)
-    with pytest.raises(DsgdError, match="report this as an error of dsgd-bench"):
+    with pytest.raises(DsgdError, match="report this as a bug in dsgd-bench"):
         bench()
 
 

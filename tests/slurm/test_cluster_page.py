@@ -94,7 +94,7 @@ def test_the_ten_commands_lead_from_login_node_to_report(slurm):
     assert "trials" in newcomer.type("dsgd-bench plan")
     dry = newcomer.type("dsgd-bench submit")
     assert "#SBATCH --ntasks=4" in dry
-    assert "nothing was sent" in dry
+    assert "nothing was submitted" in dry
     first = job_in(newcomer.type("dsgd-bench submit"))
 
     # cancel the job as soon as one of the five trials has finished
