@@ -8,7 +8,7 @@ MPI ?= mpich
 PYTHON ?= python3
 
 ifeq ($(filter mpich openmpi impi system,$(MPI)),)
-$(error MPI=$(MPI) is not known; it can be mpich, openmpi, impi or system)
+$(error MPI=$(MPI) is not valid; use mpich, openmpi, impi or system)
 endif
 
 VENV := .venv$(if $(filter mpich,$(MPI)),,-$(MPI))
@@ -18,10 +18,10 @@ EXTRAS := test$(if $(filter system,$(MPI)),,$(comma)$(MPI))
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
 # Serialize installs, because all environments write to the same dsgd_bench.egg-info.
-ALONE := $(if $(shell command -v flock),flock setup.cfg)
+INSTALL_LOCK := $(if $(shell command -v flock),flock setup.cfg)
 
 # SAMPLE=1 runs only a short sample of a suite, as .ci/run does.
-PART := $(if $(SAMPLE),-sample)
+SUITE_SUFFIX := $(if $(SAMPLE),-sample)
 
 .PHONY: help install smoke test test-all test-slow test-ranks test-torch test-kernels
 .PHONY: test-gpu show-gpu test-slurm test-hosts test-simgrid test-page test-wheel
@@ -59,21 +59,21 @@ test-gpu: $(VENV)/$(if $(CUDA),cuda$(CUDA),installed) ## run the tests that need
 	$(BIN)/python tests/run.py gpu
 
 # Correctness tests first, then studies, then benchmarks.
-SHOWN := tests study-smoke study-straggler study-papers \
+GPU_STEPS := tests study-smoke study-straggler study-papers \
     bench-kernels bench-problems bench-transports
 show-gpu: ## run tests, studies and benchmarks on a GPU, into results/gpu; CUDA=12|13
 	@nvidia-smi -L 2>/dev/null | grep -q GPU || { \
-	    echo "show-gpu: there is no GPU here (nvidia-smi lists none); run" \
+	    echo "show-gpu: nvidia-smi lists no GPU; run" \
 	    "make show-gpu CUDA=12|13 on a machine with an NVIDIA GPU" >&2; exit 1; }
 	@case "$(CUDA)" in 12|13) ;; *) \
-	    echo "show-gpu: CUDA='$(CUDA)' is not known; say CUDA=12 or CUDA=13, which" \
-	    "of them nvidia-smi has above its table" >&2; exit 1;; esac
+	    echo "show-gpu: CUDA='$(CUDA)' is not valid; use CUDA=12 or CUDA=13," \
+	    "matching the CUDA version that nvidia-smi prints" >&2; exit 1;; esac
 	@$(MAKE) --no-print-directory $(VENV)/cuda$(CUDA) $(VENV)/torch
-	@failed=; for part in $(SHOWN); do \
+	@failed=; for part in $(GPU_STEPS); do \
 	    $(MAKE) --no-print-directory show-gpu-$$part || failed="$$failed $$part"; \
 	done; \
 	if test -n "$$failed"; then echo "show-gpu: failed:$$failed" >&2; exit 1; fi; \
-	echo "show-gpu: all of $(SHOWN) passed; figures are in results/gpu"
+	echo "show-gpu: all of $(GPU_STEPS) passed; results are in results/gpu"
 
 show-gpu-tests:
 	$(BIN)/python tests/run.py gpu
@@ -96,12 +96,12 @@ show-gpu-bench-%:
 test-slurm: install ## run the tests on a virtual Slurm cluster on this machine
 	@command -v slurmctld || test -x /usr/sbin/slurmctld || \
 	    test "$$(id -u)" -ne 0 || jobs/emulate/slurm.sh install
-	$(BIN)/python tests/run.py slurm$(or $(PART),$(if $(filter mpich,$(MPI)),,-library))
+	$(BIN)/python tests/run.py slurm$(or $(SUITE_SUFFIX),$(if $(filter mpich,$(MPI)),,-library))
 
 test-hosts: install ## run the tests on virtual hosts with slow links
 	@command -v ip || test "$$(id -u)" -ne 0 || { \
 	    apt-get update -qq && apt-get install -y -qq iproute2; }
-	$(BIN)/python tests/run.py hosts$(PART)
+	$(BIN)/python tests/run.py hosts$(SUITE_SUFFIX)
 
 test-simgrid: install ## compare simulated messages with those of SimGrid
 	@/usr/bin/python3 -c "import simgrid" 2>/dev/null || test "$$(id -u)" -ne 0 || { \
@@ -113,10 +113,10 @@ test-page: install ## test the HTML report in a browser
 	@command -v chromium >/dev/null || test "$$(id -u)" -ne 0 || { \
 	    apt-get update -qq && apt-get install -y -qq chromium >/dev/null; } || \
 	    echo "test-page: chromium cannot be installed; its tests are skipped"
-	$(BIN)/python tests/run.py page$(PART)
+	$(BIN)/python tests/run.py page$(SUITE_SUFFIX)
 
 test-wheel: install ## build the wheel and test it with the oldest supported dependencies
-	$(BIN)/python tests/run.py wheel$(PART)
+	$(BIN)/python tests/run.py wheel$(SUITE_SUFFIX)
 
 SEED ?= 1
 SCALE ?= 1
@@ -140,7 +140,7 @@ check: $(VENV)/checked ## check lint, formatting and types without changing file
 
 docs: $(VENV)/docs ## build the documentation site; fails on a broken link
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --quiet
-	@echo "docs: build/site/index.html; $(BIN)/mkdocs serve has the search, too"
+	@echo "docs: build/site/index.html; $(BIN)/mkdocs serve also enables search"
 
 release: $(VENV)/release ## dry run of a release: build and check the package, print the tag
 	.ci/release $(BIN)/python
@@ -163,12 +163,12 @@ clean: ## remove environments, builds and caches, but not results
 $(VENV)/installed: setup.cfg
 	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit(\
 	    "Python >= 3.11 is needed, this is " + sys.version.split()[0] \
-	    + "; name another with make PYTHON=...")'
+	    + "; select another with make PYTHON=...")'
 	@test "$(MPI)" != system || command -v mpiexec || { \
 	    echo "MPI=system, but there is no mpiexec on the PATH; load the site's MPI" \
-	    "module, or take MPI=mpich" >&2; exit 1; }
+	    "module, or use MPI=mpich" >&2; exit 1; }
 	$(PYTHON) -m venv --clear $(VENV)
-	$(ALONE) $(BIN)/pip install --quiet --editable ".[$(EXTRAS)]"
+	$(INSTALL_LOCK) $(BIN)/pip install --quiet --editable ".[$(EXTRAS)]"
 	@# With PYTHONDONTWRITEBYTECODE set, every rank would otherwise compile all modules.
 	$(BIN)/python -m compileall -q dsgd_bench
 	@touch $@
@@ -176,7 +176,7 @@ $(VENV)/installed: setup.cfg
 # Install an extra into the environment, for example .venv/kernels or .venv/cuda13.
 $(VENV)/kernels $(VENV)/cuda12 $(VENV)/cuda13 $(VENV)/torch $(VENV)/docs $(VENV)/release: \
     $(VENV)/installed
-	$(ALONE) $(BIN)/pip install --quiet --editable ".[$(@F)]"
+	$(INSTALL_LOCK) $(BIN)/pip install --quiet --editable ".[$(@F)]"
 	@touch $@
 
 # Keep an installed PyTorch; otherwise install the version that the tests pass with.
@@ -186,5 +186,5 @@ $(VENV)/torch-tests: $(VENV)/installed
 	@touch $@
 
 $(VENV)/checked: $(VENV)/installed
-	$(ALONE) $(BIN)/pip install --quiet --editable ".[dev]"
+	$(INSTALL_LOCK) $(BIN)/pip install --quiet --editable ".[dev]"
 	@touch $@

@@ -57,9 +57,9 @@ class Order:
         """
         if self.machine.batch is None:
             raise ConfigError(
-                f"{self.machine_file} has no table [slurm] and no table [local], so "
-                "there is nothing to submit to: take --machine slurm-cpu or "
-                "workstation, or start the study with `dsgd-bench run`"
+                f"{self.machine_file} has no [slurm] or [local] table, so there is no "
+                "batch system to submit to: use --machine slurm-cpu or workstation, "
+                "or start the study with `dsgd-bench run`"
             )
         return self.machine.batch
 
@@ -137,7 +137,7 @@ class Group:
             return ""
         return (
             f"the {len(self.trials)} trials on {self.ranks} ranks take about "
-            f"{self.seconds:.0f} s together, more than {starts} x {self.batch.seconds} "
-            f"s less {stop_margin:g} s each to stop in: raise {self.batch.more}, "
-            "or submit again for what is left"
+            f"{self.seconds:.0f} s in total, more than {starts} x "
+            f"({self.batch.seconds} s time limit - {stop_margin:g} s stop margin): "
+            f"increase {self.batch.more}, or submit again for the remaining trials"
         )

@@ -91,7 +91,7 @@ def of_job(folder: Path) -> Record:
         return msgspec.json.decode(files.read_bytes(path), type=Record)
     except (OSError, ValueError, RecursionError) as error:  # includes msgspec errors
         raise TraceError(
-            f"{path} is not what dsgd-bench wrote ({error}): if its job has ended, "
+            f"{path} is not a valid job record ({error}): if its job has ended, "
             "remove that file"
         ) from None
 

@@ -113,7 +113,7 @@ def quoted(value: Any) -> Markup:
     text = str(value)
     if any(unicodedata.category(letter) in UNPRINTED for letter in text):
         raise ConfigError(
-            f"{text!r} cannot stand in a job script: it must be one line of characters "
-            "that print; rename it"
+            f"{text!r} cannot be used in a job script: it must be a single line of "
+            "printable characters; rename it"
         )
     return Markup(shlex.quote(text) if text else "")

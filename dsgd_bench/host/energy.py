@@ -89,13 +89,13 @@ def why_not(powercap: Path = POWERCAP, library: str = NVML) -> str:
     """Return why some or all runs on this host report no energy; empty if all do."""
     zones = _zones(powercap)
     if not zones:
-        return f"this system shows no counters of its processors under {powercap}"
+        return f"no CPU energy counters (RAPL) under {powercap}"
     for zone in zones:
         for file in (zone / "energy_uj", zone / "max_energy_range_uj"):
             if math.isnan(number(file)):
                 return (
-                    f"{file} cannot be read: ask for chmod a+r, which many systems "
-                    "leave to root"
+                    f"{file} cannot be read: many systems restrict it to root; ask an "
+                    "administrator for chmod a+r"
                 )
     gpus = _gpus(library)
     if missing := [str(index) for index, read in gpus.items() if math.isnan(read())]:

@@ -103,9 +103,9 @@ NEVER_FIXED: Version = (99,)
 BUGS = (
     Bug(
         "open-mpi/ompi#7027",
-        "MPI_Compare_and_swap on 64-bit words crashes between ranks of one node before "
-        "4.0.5 and in 4.1.0 to 4.1.4 (fixed by #10513), and lock words are such words: "
-        "use Open MPI 4.1.5 or later",
+        "MPI_Compare_and_swap on 64-bit words, which RMA locks use, crashes between "
+        "ranks of one node before 4.0.5 and in 4.1.0 to 4.1.4 (fixed by #10513): use "
+        "Open MPI 4.1.5 or later",
         lambda f: (
             f.family == "openmpi"
             and ((3,) <= f.version < (4, 0, 5) or (4, 1) <= f.version < (4, 1, 5))
@@ -115,21 +115,21 @@ BUGS = (
     ),
     Bug(
         "open-mpi/ompi#2614",
-        "before Open MPI 5 there are no windows between nodes over TCP for programs "
-        "with several threads: use Open MPI 5, or a network with RDMA",
+        "before Open MPI 5, multithreaded programs cannot use inter-node RMA windows "
+        "over TCP: use Open MPI 5, or a network with RDMA",
         _open_mpi((2,), (5,), lambda f: f.nodes > 1 and not f.networks & RDMA),
     ),
     Bug(
         "open-mpi/ompi#6275",
-        "sums over windows are wrong, and clash with fetch-and-op (#4688), before Open "
-        "MPI 4.0.1: use a later one",
+        "MPI_Accumulate gives wrong sums, and conflicts with fetch-and-op (#4688), "
+        "before Open MPI 4.0.1: use a later version",
         _open_mpi((1,), (4, 0, 1), lambda _: True),
     ),
     Bug(
         "open-mpi/ompi#14203",
-        "osc/rdma over libfabric crashes with windows of MPI_Win_allocate and several "
-        "ranks on each of several nodes (open): run one rank per node, or use UCX or "
-        "another library",
+        "osc/rdma over libfabric crashes with windows from MPI_Win_allocate and "
+        "several ranks on each of several nodes (open): run one rank per node, or use "
+        "UCX or another library",
         _open_mpi(
             (5,),
             NEVER_FIXED,
@@ -143,8 +143,8 @@ BUGS = (
     ),
     Bug(
         "open-mpi/ompi#9146",
-        "osc/rdma may crash in MPI_Compare_and_swap with several ranks on each of "
-        "several nodes of Omni-Path (open): run one rank per node, or use another "
+        "osc/rdma may crash in MPI_Compare_and_swap on Omni-Path with several ranks "
+        "on each of several nodes (open): run one rank per node, or use another "
         "library",
         _open_mpi(
             (5,),
@@ -159,8 +159,9 @@ BUGS = (
     ),
     Bug(
         "open-mpi/ompi#10559",
-        "osc/ucx may hang in MPI_Win_flush between ranks of one node of InfiniBand "
-        "(open; not in 4.1): if a trial ends by the watchdog, set OMPI_MCA_osc=^ucx",
+        "osc/ucx may hang in MPI_Win_flush between ranks of one node on InfiniBand "
+        "systems (open; not in 4.1): if the watchdog aborts a trial, set "
+        "OMPI_MCA_osc=^ucx",
         _open_mpi(
             (5,),
             NEVER_FIXED,
@@ -173,7 +174,7 @@ BUGS = (
     ),
     Bug(
         "open-mpi/ompi#13064",
-        "osc_ucx_enable_nonblocking_accumulate freezes or crashes (open): unset "
+        "osc_ucx_enable_nonblocking_accumulate hangs or crashes (open): unset "
         "OMPI_MCA_osc_ucx_enable_nonblocking_accumulate",
         _open_mpi(
             (5,),
@@ -194,7 +195,7 @@ BUGS = (
         ),
     ),
     Bug(
-        "seen by us",
+        "observed with dsgd-bench",
         "osc/ucx of the Open MPI wheel never frees a window between nodes over TCP: "
         "set OMPI_MCA_osc=^ucx",
         _open_mpi(
@@ -210,8 +211,8 @@ BUGS = (
     ),
     Bug(
         "pmodels/mpich#7377",
-        "ranks of one node may keep those of other nodes waiting for lock words in "
-        "MPICH 4 (fixed for 5.0): use MPICH 5, or one rank per node",
+        "in MPICH 4, ranks of one node may starve ranks of other nodes that wait for "
+        "an RMA lock (fixed for 5.0): use MPICH 5, or one rank per node",
         lambda f: (
             f.family == "mpich"
             and (4,) <= f.version < (5,)
@@ -220,9 +221,9 @@ BUGS = (
         ),
     ),
     Bug(
-        "seen by us",
-        "with MPIR_CVAR_CH4_OFI_ENABLE_INJECT=0 a put between nodes may be flushed "
-        "before it has arrived, so models are read half old: unset it",
+        "observed with dsgd-bench",
+        "with MPIR_CVAR_CH4_OFI_ENABLE_INJECT=0, a flush may return before an "
+        "inter-node put has arrived, so partly stale models are read: unset it",
         lambda f: (
             f.family == "mpich"
             and f.nodes > 1
@@ -232,9 +233,9 @@ BUGS = (
     ),
     Bug(
         "intel/mpi-benchmarks#48",
-        "sums, fetch-and-op and compare-and-swap hang where Intel MPI runs over a "
-        "libfabric that is not its own (open): unset I_MPI_ROOT and FI_PROVIDER_PATH, "
-        "or use its own",
+        "accumulate, fetch-and-op and compare-and-swap hang if Intel MPI uses an "
+        "external libfabric (open): unset I_MPI_ROOT and FI_PROVIDER_PATH, or use the "
+        "bundled libfabric",
         lambda f: (
             f.family == "intel"
             and f.nodes > 1
@@ -244,9 +245,9 @@ BUGS = (
     ),
     Bug(
         "IPPL-framework/ippl#504",
-        "one-sided operations between nodes hung over Slingshot on Polaris until the "
-        "summer of 2026 (argonne-lcf/user-guides#1245): if a trial ends by the "
-        "watchdog, load a newer cray-mpich and libfabric",
+        "inter-node RMA operations hung over Slingshot on Polaris until the summer of "
+        "2026 (argonne-lcf/user-guides#1245): if the watchdog aborts a trial, load a "
+        "newer cray-mpich and libfabric",
         lambda f: f.family == "cray" and f.nodes > 1 and f.version < (9,),
     ),
 )

@@ -287,7 +287,7 @@ def lines(places: Sequence[Place]) -> dict[str, str]:
     for rank, place in enumerate(places):
         where = f"cpus {place.cpus}"
         if quota := cgroups.tightest(place.quotas):
-            where += f", {quota:g} cores by quota"
+            where += f", CPU quota of {quota:g} cores"
         if place.gpu:
             where += f", GPU {place.gpu}"
         nodes[place.host][where].append(rank)

@@ -110,9 +110,9 @@ def left(folder: Path = SHM) -> int | None:
 def short_of(need: int, there: int, folder: Path = SHM) -> str:
     """Return the error text for needing `need` bytes when only `there` are free."""
     return (
-        f"need about {need / MIB:.0f} MiB of shared memory, and {folder} has "
-        f"{there / MIB:.1f} MiB left: make it larger (docker run --shm-size, mount -o "
-        "remount,size=), or remove what killed jobs left there"
+        f"need about {need / MIB:.0f} MiB of shared memory, but {folder} has only "
+        f"{there / MIB:.1f} MiB free: enlarge it (docker run --shm-size, mount -o "
+        "remount,size=), or remove the files that killed jobs left there"
     )
 
 

@@ -36,8 +36,8 @@ SIGNATURES = {
     b"X\n\0\0\0": ("a binary R data file", _EXPORT),
     b"%PDF": ("a PDF document", _EXPORT),
     b"\xd0\xcf\x11\xe0": ("a binary Excel or Word file", _EXPORT),
-    b"\x89PNG": ("a PNG image", "name a text file"),
-    b"\xff\xd8\xff": ("a JPEG image", "name a text file"),
+    b"\x89PNG": ("a PNG image", "use a text file"),
+    b"\xff\xd8\xff": ("a JPEG image", "use a text file"),
     **{bytes([0x80, n]): ("a binary Python pickle", _EXPORT) for n in range(2, 6)},
 }
 """Signature -> the file type, and the fix for a user who should have given text."""

@@ -241,6 +241,6 @@ def _beside(place: Path) -> Path:
 def _refuse_other_kinds(path: Path, mode: int) -> None:
     if stat.S_ISREG(mode):
         return
-    kind = next((name for test, name in KINDS if test(mode)), "something else")
+    kind = next((name for test, name in KINDS if test(mode)), "a special file")
     number = errno.EISDIR if stat.S_ISDIR(mode) else errno.EINVAL
     raise OSError(number, f"it is {kind}, not a file", str(path))

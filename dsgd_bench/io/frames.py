@@ -48,6 +48,6 @@ def dataset(variables: Mapping[str, Variable], facts: Mapping[str, Any]) -> "Dat
 
 def _missing(library: str) -> ConfigError:
     return ConfigError(
-        f"{library} is not installed: pip install 'dsgd-bench[report]', or take the "
-        "arrays as they are"
+        f"{library} is not installed: pip install 'dsgd-bench[report]', or use the "
+        "NumPy arrays directly"
     )

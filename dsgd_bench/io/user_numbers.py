@@ -75,8 +75,8 @@ class Notation:
             raise ValueError(f"is ambiguous: write {text} or {fraction:.4f}")
         if is_number(cell):
             raise ValueError(
-                "has another decimal mark than other numbers in the file: write all "
-                "numbers with a decimal point"
+                "has a different decimal mark from other numbers in the file: write "
+                "all numbers with a decimal point"
             )
         if is_error_value(cell):
             raise ValueError("is a spreadsheet error: fix the cell or delete the row")

@@ -141,7 +141,7 @@ def _rows(text: str, layout: Layout) -> list[str]:
     found = records(lines, header, layout)
     if not found:
         raise ConfigError(
-            f'has nothing below its header: add lines such as "{layout.example}"'
+            f'has no rows below its header: add lines such as "{layout.example}"'
         )
     return [",".join(record.cells).rstrip(",") for record in normalize(found, layout)]
 
@@ -230,7 +230,7 @@ def _missing_header(lines: Sequence[str], layout: Layout) -> ConfigError:
     content = (line for line in lines if not (is_blank(line) or is_comment(line, ",")))
     first = next(content, "")
     fix = (
-        f'let its first line be "{layout.header}", and each other one such as '
+        f'make "{layout.header}" the first line, followed by rows such as '
         f'"{layout.example}"'
     )
     if not first:

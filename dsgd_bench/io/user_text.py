@@ -149,9 +149,11 @@ def decode(content: bytes) -> str:
     if nul and (binary := _binary_type(content)):
         raise ConfigError(binary)
     if nul and 4 * text.count("\0") > len(text):
-        raise ConfigError("has a NUL at every other place, as UTF-16: save it as UTF-8")
+        raise ConfigError(
+            "has a NUL in every other byte, like UTF-16: save it as UTF-8"
+        )
     if nul:
-        raise ConfigError(f"has a NUL character at {_place(before)}: leave it out")
+        raise ConfigError(f"has a NUL character at {_place(before)}: remove it")
     return text
 
 
@@ -179,8 +181,8 @@ def toml(text: str) -> dict[str, Any]:
         raise ConfigError(f"is not TOML: {error}{_toml_hint(text, error)}") from None
     except ValueError:  # Python's limit on the digits of an integer
         raise ConfigError(
-            f"has a number of thousands of digits{_found(LONG_NUMBER, text)}: give it "
-            "less than 20"
+            f"has a number with thousands of digits{_found(LONG_NUMBER, text)}: use "
+            "fewer than 20"
         ) from None
     except RecursionError:
         raise _deep(_found(DEEP, text)) from None
@@ -226,16 +228,15 @@ def flat(table: dict[str, Any]) -> dict[str, Any]:
             raise _deep(f" in {'.'.join(names[:3])}")
         if names and len(names[-1]) > LONGEST_KEY:
             raise ConfigError(
-                f"has a key of {len(names[-1])} characters, {names[-1][:20]}...: give "
-                f"it {LONGEST_KEY} at most"
+                f"has a key of {len(names[-1])} characters, {names[-1][:20]}...: use "
+                f"at most {LONGEST_KEY}"
             )
     return table
 
 
 def _deep(where: str) -> ConfigError:
     return ConfigError(
-        f"has values that lie more than {DEEPEST} deep within each other{where}: write "
-        "them flat"
+        f"has values nested more than {DEEPEST} levels deep{where}: reduce the nesting"
     )
 
 
@@ -293,4 +294,4 @@ def _drained(path: Path, limit: int) -> bytes:
                 return content
     finally:
         os.close(descriptor)
-    raise OSError(errno.ETIMEDOUT, f"nothing came for {SILENCE:g} s", str(path))
+    raise OSError(errno.ETIMEDOUT, f"no data received for {SILENCE:g} s", str(path))

@@ -72,8 +72,9 @@ def read_study(
     if changes:
         first = next(iter(changes))
         raise ConfigError(
-            f"{study.path} is a trial that has run, and {first} would make it another "
-            "one: change the study, or leave it out"
+            f"{study.path} is the trace of a trial that has already run, so the "
+            f"override {first} cannot be applied: apply it to the study file, or "
+            "remove it"
         )
     return study
 

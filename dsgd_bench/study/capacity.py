@@ -37,10 +37,10 @@ def crowding(ranks: int, machine: Machine) -> str:
     if not launch.shares_cores(ranks, machine):
         return ""
     cores = provenance.usable_cores()
-    quota = f" (a control group allows {cores:g})" if cores < provenance.cores() else ""
+    quota = f" (cgroup CPU quota: {cores:g})" if cores < provenance.cores() else ""
     return (
-        f"{ranks} ranks on {cores:g} cores{quota}: ranks wait for each other's cores; "
-        "use at most one rank per core where times matter"
+        f"{ranks} ranks on {cores:g} cores{quota}: the cores are oversubscribed; use "
+        "at most one rank per core for reliable timings"
     )
 
 

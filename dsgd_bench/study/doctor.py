@@ -92,9 +92,9 @@ def _here(machine: Machine, ranks: int) -> list[Finding]:
     cores, usable = provenance.cores(), provenance.usable_cores()
     cpus = len(provenance.host().cpus_allowed)
     threads = machine.threads_per_rank
-    said = f"{cores} cores, {cpus} hardware threads allowed here"
+    said = f"{cores} cores and {cpus} hardware threads available"
     if usable < cores:
-        said += f"; a control group allows {usable:g} of them"
+        said += f"; the cgroup CPU quota is {usable:g} cores"
     return [
         Finding("python", f"{sys.version.split()[0]} at {sys.executable}", GOOD),
         Finding("cores", said, NOTE if usable < cores else GOOD),
@@ -109,14 +109,18 @@ def _here(machine: Machine, ranks: int) -> list[Finding]:
 
 def _energy() -> Finding:
     why_not = energy.why_not()
-    return Finding("energy", why_not or "counted", NOTE if why_not else GOOD)
+    return Finding(
+        "energy",
+        why_not or ("energy counters are available"),
+        NOTE if why_not else GOOD,
+    )
 
 
 def _memory() -> Finding:
     left, limit = environment.available_memory(), cgroups.memory_limit()
-    said = "unknown" if left is None else f"{left / GIB:.1f} GiB left"
+    said = "unknown" if left is None else f"{left / GIB:.1f} GiB available"
     if limit is not None:
-        said += f"; a control group allows {limit / GIB:.1f} GiB in all"
+        said += f"; the cgroup memory limit is {limit / GIB:.1f} GiB"
     return Finding("memory", said, GOOD)
 
 
@@ -124,26 +128,30 @@ def _shared_memory(ranks: int) -> Finding:
     """Compare what ranks need in ``/dev/shm`` with what is there."""
     left, need = shared_memory.left(), capacity.shared_memory_needed(ranks)
     if left is None:
-        return Finding("shared memory", f"there is no {shared_memory.SHM} here", NOTE)
+        return Finding("shared memory", f"{shared_memory.SHM} does not exist", NOTE)
     if lack := capacity.too_little_shared_memory(ranks):
         return Finding("shared memory", lack, NOTE)  # the test job may still succeed
     said = (
-        f"{left / MIB:.0f} MiB left in {shared_memory.SHM}, {ranks} ranks need about "
+        f"{left / MIB:.0f} MiB free in {shared_memory.SHM}; {ranks} ranks need about "
     )
-    return Finding("shared memory", f"{said}{need / MIB:.0f} MiB and windows", GOOD)
+    return Finding("shared memory", f"{said}{need / MIB:.0f} MiB + RMA windows", GOOD)
 
 
 def _gpu() -> Finding:
     """Describe the GPU that `compute.device = "cuda"` would use on this machine."""
     if find_spec("cupy") is None:
-        return Finding("GPU", "CuPy is not installed: ranks compute on the host", GOOD)
+        return Finding("GPU", "CuPy is not installed: ranks compute on the CPU", GOOD)
     try:
         place = arrays.device("cuda")
         with place.guard(0):
             gpu = place.describe()
     except (ConfigError, GpuError) as error:
         return Finding("GPU", str(error), NOTE)
-    mps = "runs" if gpu["mps"] else "does not run, so ranks on one GPU take turns"
+    mps = (
+        ("is running")
+        if gpu["mps"]
+        else ("is not running, so ranks that share a GPU are time-sliced")
+    )
     return Finding(
         "GPU",
         f"{gpu['name']}, {gpu['memory'] / 2**30:.0f} GiB, CuPy {gpu['cupy']}; the "
@@ -156,7 +164,7 @@ def _hdf5() -> Finding:
     from dsgd_bench import trace
 
     version, parallel = trace.hdf5()
-    kind = "parallel" if parallel else "serial, as the shards need it"
+    kind = "parallel" if parallel else "serial (parallel HDF5 is not needed)"
     return Finding("HDF5", f"{version}, {kind}", GOOD)
 
 
@@ -182,18 +190,18 @@ def _in_job(machine: Machine, ranks: int) -> list[Finding]:
     found = [Finding("launcher", f"{launcher} ({launch.family(launcher)})", GOOD)]
     if status or not answers:
         said = next((line for line in complaints if "dsgd-bench:" in line), None)
-        said = said or " ".join(complaints[-3:]) or "no word"
+        said = said or " ".join(complaints[-3:]) or "no output"
         if capacity.killed_by_memory(status, complaints):
             said = capacity.too_little_shared_memory(ranks) or said
         said = cma.explain_failure(complaints) or said
-        return [*found, Finding("ranks", f"status {status}: {said}", BAD)]
+        return [*found, Finding("ranks", f"exit status {status}: {said}", BAD)]
     return [*found, *_judge(answers[0], ranks)]
 
 
 def _judge(answer: Answer, ranks: int) -> list[Finding]:
     path = answer.libmpi_path or "unknown"
     findings = [
-        Finding("ranks", f"{ranks} started, {ranks} in one job", GOOD),
+        Finding("ranks", f"{ranks} started in one MPI job", GOOD),
         Finding(
             "MPI library",
             f"{answer.mpi_library}, standard {answer.mpi_version}, at {path}",
@@ -206,10 +214,15 @@ def _judge(answer: Answer, ranks: int) -> list[Finding]:
     for where, pair in answer.progress.pairs.items():
         for name, found in pair.operations.items():
             how = {
-                "passive": "a computing target answers",
-                "with-thread": "a computing target answers thanks to our thread",
-                "waits": "waits for a computing target: asynchronous is not "
-                "asynchronous here; set progress = 'thread' in the machine file",
+                "passive": "progresses while the target rank computes",
+                "with-thread": (
+                    "progresses while the target rank computes, using the progress "
+                    "thread"
+                ),
+                "waits": (
+                    "no asynchronous RMA progress: blocks while the target rank "
+                    "computes; set progress = 'thread' in the machine file"
+                ),
             }[found.verdict]
             findings.append(
                 Finding(
@@ -229,13 +242,13 @@ def _judge_library(answer: Answer) -> list[Finding]:
         findings.append(Finding("site's MPI", hidden, BAD if sure else NOTE))
     if answer.cma_forbidden:
         text = (
-            "process_vm_readv is forbidden, as in many containers, so ranks turn CMA "
-            "off and large messages within a node take an extra copy; CAP_SYS_PTRACE "
-            "allows it"
+            "process_vm_readv is forbidden, as in many containers, so CMA is disabled "
+            "and large intra-node messages need an extra copy; grant CAP_SYS_PTRACE "
+            "to allow it"
         )
         findings.append(Finding("cross-memory attach", text, NOTE))
     if not answer.known_bugs:
-        text = "none of those we know can be met on these nodes"
+        text = "none applies to this library on these nodes"
         findings.append(Finding("known bugs", text, GOOD))
     bugs = (Finding("known bug", sentence, NOTE) for sentence in answer.known_bugs)
     return [*findings, *bugs]
@@ -249,10 +262,7 @@ def _judge_placement(places: list[Arranged], cores: float) -> list[Finding]:
     if shares:
         on = f"{len(places)} ranks on {cores:g} cores: "
         on = on if len({place.node for place in places}) == 1 else ""
-        said += (
-            f"; {on}ranks wait for each other's cores, and their times are not to be "
-            "trusted"
-        )
+        said += f"; {on}the cores are oversubscribed, so timings are unreliable"
     verdict = NOTE if shares else GOOD
     nodes = placement.lines(places).items()
     return [

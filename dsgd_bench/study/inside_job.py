@@ -36,7 +36,7 @@ def run_study_here(
     largest = max((trial.ranks for trial in study.trials), default=0)
     if largest > fabric.size:
         raise LaunchError(
-            f"study {study.name} asks for {largest} ranks but this MPI job has "
+            f"study {study.name} needs {largest} ranks but this MPI job has "
             f"{fabric.size}: start it with mpiexec -n {largest}, or without mpiexec"
         )
     outcome = runner.begun(results / study.name, machine)

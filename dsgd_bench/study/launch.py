@@ -175,8 +175,8 @@ def find(program: str, python: str) -> str:
     found = str(beside) if os.access(beside, os.X_OK) else shutil.which(program)
     if found is None:
         raise LaunchError(
-            f"the launcher {program!r} is neither beside {python} nor on the PATH; "
-            "install an MPI library, for example `pip install mpich`, or name another "
+            f"the launcher {program!r} is neither next to {python} nor on the PATH: "
+            "install an MPI library, for example `pip install mpich`, or set another "
             "launcher in the machine file"
         )
     return found
@@ -239,8 +239,8 @@ def _check_temporary_folder(folder: str) -> None:
     """Reject a ``TMPDIR`` that exists but that Open MPI could not write to."""
     if folder and Path(folder).is_dir() and not os.access(folder, os.W_OK | os.X_OK):
         raise LaunchError(
-            f"TMPDIR is {folder}, which cannot be written, and Open MPI keeps files "
-            "there: set it to another folder"
+            f"TMPDIR is {folder}, which is not writable, but Open MPI stores its "
+            "session files there: set it to a writable folder"
         )
 
 

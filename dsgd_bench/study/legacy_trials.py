@@ -58,7 +58,7 @@ def set_aside(study: Study, results: Path, *, dry_run: bool = False) -> set[str]
         printing.complain(f"legacy trials {verb} to {home / SUPERSEDED}: {len(moved)}")
     if others:
         printing.complain(
-            f"legacy trials in {home} that this command does not ask for: {others}; "
+            f"legacy trials in {home} that this command does not select: {others}; "
             f"rerun them with their own settings, or move them to {home / SUPERSEDED}"
         )
     return set(moved) & set(map(trial_id, study.trials))

@@ -143,7 +143,9 @@ def _lock(folder: Path) -> tuple[int, str]:
             if os.path.samestat(os.fstat(descriptor), path.stat()):
                 return descriptor, lock
         os.close(descriptor)
-    raise FileNotFoundError(errno.ENOENT, "it is removed again and again", str(folder))
+    raise FileNotFoundError(
+        errno.ENOENT, ("another process keeps removing it"), str(folder)
+    )
 
 
 def _flock(descriptor: int) -> str:

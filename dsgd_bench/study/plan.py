@@ -163,8 +163,8 @@ def _dealt_out(trial: Trial, algorithm: Algorithm) -> problems.Problem:
     except MemoryError:
         raise ConfigError(
             f"problem.kind {spec.kind} with {strict.show(spec.settings)} and "
-            f"problem.batch = {spec.batch} is larger than the memory of this machine: "
-            "make it smaller"
+            f"problem.batch = {spec.batch} does not fit in the memory of this "
+            "machine: use a smaller problem or batch"
         ) from None
     return problem
 
@@ -303,15 +303,15 @@ def check_memory(costs: Sequence[Cost], processes: int = 1) -> None:
         if available is not None and (cost.memory or 0) > available:
             raise ConfigError(
                 f"{naming.description(cost.trial)} needs about "
-                f"{(cost.memory or 0) / GIB:.1f} GiB in one process, and this machine "
-                f"has {available / GIB:.1f} GiB left: take fewer ranks, a smaller "
-                "model, fewer measure.copies or a shorter budget"
+                f"{(cost.memory or 0) / GIB:.1f} GiB in one process, but only "
+                f"{available / GIB:.1f} GiB is available: use fewer ranks, a smaller "
+                "model, fewer measure.snapshots or a shorter budget"
             )
     most = sum(sorted(cost.memory or 0 for cost in costs)[-processes:])
     if available is not None and most > available:
         raise ConfigError(
-            f"{processes} trials at once may need {most / GIB:.1f} GiB, and this "
-            f"machine has {available / GIB:.1f} GiB left: take fewer at once (-j)"
+            f"{processes} parallel simulations may need {most / GIB:.1f} GiB, but "
+            f"only {available / GIB:.1f} GiB is available: run fewer in parallel (-j)"
         )
 
 
@@ -359,10 +359,10 @@ def check_watchdog(study: Study, machine: Machine) -> None:
     for trial in study.trials:
         if trial.network is None and (longest := _longest(trial, machine.watchdog)):
             raise ConfigError(
-                f"{study.path}: a step of {naming.description(trial)} is made to take "
-                f"{longest:.4g} s, but the watchdog ends ranks that do not move for "
-                f"{machine.watchdog:g} s: set watchdog in the machine file to more "
-                f"than {longest:.4g}"
+                f"{study.path}: a step of {naming.description(trial)} is configured "
+                f"to take {longest:.4g} s, but the watchdog aborts ranks that make no "
+                f"progress for {machine.watchdog:g} s: set watchdog in the machine "
+                f"file to more than {longest:.4g}"
             )
 
 

@@ -105,9 +105,9 @@ def _check_slowdown(spec: SlowdownSpec) -> None:
             )
     if first != second:
         raise ConfigError(
-            f"{subject} gives different results for the same argument u, so algorithms "
-            "would meet different slowdowns: draw no random numbers and keep no state, "
-            "but use u, which is seeded and uniform in [0, 1)"
+            f"{subject} gives different results for the same argument u, so "
+            "algorithms would see different slowdowns: do not draw random numbers or "
+            "keep state; use u, which is seeded and uniform in [0, 1)"
         )
 
 

@@ -28,9 +28,10 @@ def check_links(machine: Machine, names: Sequence[str]) -> None:
     there = [*names, *identity.in_list(os.environ.get(around.job().hosts, ""))]
     if strange := identity.unknown(machine.links.hosts, there):
         raise ConfigError(
-            f"links.hosts of the machine file names {_listed(strange)}, and the ranks "
-            f"of this trial run on {_listed(dict.fromkeys(names))}: name those (case "
-            "does not matter, and host1 means host1.any.domain), or leave the name out"
+            f"links.hosts in the machine file lists {_listed(strange)}, but the ranks "
+            f"of this trial run on {_listed(dict.fromkeys(names))}: use these host "
+            "names (case is ignored, and host1 matches host1.any.domain), or remove "
+            "the entry"
         )
 
 

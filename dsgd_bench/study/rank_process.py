@@ -124,7 +124,7 @@ def _starting(
         os._exit(FAILED)  # a process that hangs in MPI_Init cannot call MPI_Abort
 
     number = environment.started_rank()
-    name = f"rank {number or 0}, which was to meet the others,"
+    name = f"rank {number or 0}, during MPI initialization,"
     limit = max(seconds, STARTING)
     with Watchdog(
         limit, lambda: None, end, name, beat=None if number else beat
@@ -234,8 +234,8 @@ def run_trial(
         if fabric.rank == 0 and finished:
             folder.ready.touch()
         elif fabric.rank == 0:
-            then = "goes on" if run.resumes else "starts again"
-            said = f"stopped on purpose: it {then} next time\n"
+            then = "resumes" if run.resumes else "restarts"
+            said = f"stopped cleanly: the trial {then} on the next run\n"
             files.write_text(folder.stopped, said)
         fabric.barrier()
 
@@ -298,8 +298,8 @@ def connect(ranks: int | None = None) -> "MpiFabric":
         from dsgd_bench.fabric.mpi.fabric import world
     except (ImportError, RuntimeError) as error:
         raise LaunchError(
-            f"no MPI library can be loaded ({error}): install one, for example "
-            "`pip install mpich`, or load the site's module"
+            f"no MPI library can be loaded ({error}): install one, for example `pip "
+            "install mpich`, or load the site's MPI module"
         ) from None
     fabric = world()
     shared_memory.record()

@@ -49,7 +49,7 @@ from dsgd_bench.study.watchdog import Listener
 from dsgd_bench.trace import trials
 from dsgd_bench.trace.trials import Places
 
-ELSEWHERE = "is being run by another dsgd-bench"
+ELSEWHERE = "is being run by another dsgd-bench process"
 
 TAIL = 12
 """Lines of a failed trial's log that are shown."""
@@ -290,7 +290,7 @@ def note(outcome: StudyOutcome, trial: Trial, ended: Ended, display: Display) ->
     """Record and display the outcome of a trial."""
     if ended == STOPPED:
         outcome.stopped.append(trial)
-        display.ended(trial, "stopped: the job around ends")
+        display.ended(trial, "stopped: the batch job is ending")
     elif ended == FINISHED:
         outcome.finished += 1
         outcome.latest[trial.ranks] = outcome.places.of(trial).name
@@ -334,7 +334,7 @@ def _launch(job: Job, folder: TrialFolder, display: Display) -> Ended:
                 _say_ended_late(job, folder, ended)
             return end
     # If the disk is full, a rank's output is the only record of the reason.
-    said.append(ended or "the launcher ended with status 0")
+    said.append(ended or "the launcher exited with status 0")
     return failed(_give_up(folder, said[0]))
 
 
@@ -350,14 +350,14 @@ def _listener(folder: TrialFolder, watchdog: float) -> Listener:
 def _say_ended_late(job: Job, folder: TrialFolder, how: str) -> None:
     """Warn that a trial is done although its processes did not exit cleanly."""
     printing.complain(
-        f"dsgd-bench: {naming.description(job.trial)} is done and its results are "
+        f"dsgd-bench: {naming.description(job.trial)} completed and its results are "
         f"kept, but {how}: see {folder.log}"
     )
 
 
 def _why_ended(status: int, trial: Trial, folder: TrialFolder) -> str:
     """Describe the launcher's exit status, with the likely cause if one is known."""
-    reason = f"the launcher ended with status {status}"
+    reason = f"the launcher exited with status {status}"
     lines = log_tail(folder).splitlines()
     if cause := cma.explain_failure(lines):
         return f"{reason}: {cause}"
@@ -369,8 +369,9 @@ def _why_ended(status: int, trial: Trial, folder: TrialFolder) -> str:
             return f"{reason}: {lack}"
     if _stood_still(folder):
         reason += (
-            f": a rank stood still in a library, see its stack in {folder.log}; if it "
-            "never began, the ranks did not find each other: try dsgd-bench doctor"
+            f": a rank hung in native code, see its stack trace in {folder.log}; if "
+            "the trial never started, the ranks could not connect to each other: run "
+            "dsgd-bench doctor"
         )
     return reason
 

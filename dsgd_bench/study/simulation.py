@@ -130,7 +130,7 @@ def _simulate(job: Job, folder: TrialFolder, display: Display) -> Ended:
     except DsgdError as error:
         reason = str(error)
     except MemoryError:
-        reason = "this process has too little memory for so many ranks"
+        reason = "out of memory while simulating this number of ranks"
     except Exception as error:  # noqa: BLE001 (the other trials do not depend on it)
         said = traceback.format_exception_only(error)[-1].strip()
         reason = files.no_room(error, folder.path) or f"a simulated rank raised {said}"
@@ -179,7 +179,9 @@ def world_of(trial: Trial, problem: Problem) -> World:
     """Return the simulated `World` for a trial's ranks and network."""
     spec, links = trial.network, trial.slowdown.links
     if spec is None:
-        raise FabricError("a trial without a network cannot be simulated: give it one")
+        raise FabricError(
+            "a trial without a network cannot be simulated: add a [network] table"
+        )
     network = interconnect(
         spec,
         trial.ranks,

@@ -63,6 +63,7 @@ def remove(machine: Machine) -> None:
         )
     except (OSError, subprocess.SubprocessError) as error:
         printing.complain(
-            f"dsgd-bench: what killed ranks left in /dev/shm could not be removed "
-            f"({error}); if ranks fail in MPI_Init, take mpiexec as the launcher"
+            "dsgd-bench: stale shared-memory segments in /dev/shm could not be "
+            f"removed ({error}); if ranks fail in MPI_Init, use mpiexec as the "
+            "launcher"
         )

@@ -18,12 +18,14 @@ from dsgd_bench.trace import fabric_of, trials
 
 STATES = {
     "finished": "",
-    "failed": "submit --failed sends these, and only these, again",
-    "stopped": "stopped before the end of the job; continued when run or submitted",
+    "failed": "submit --failed resubmits only these",
+    "stopped": "stopped before the job ended; run or submit continues them",
     "running": "",
-    "queued": "in the hands of a job",
-    "unreadable": "its trace is damaged: remove its folder, then run or submit again",
-    "missing": "never run, or interrupted; submit sends these",
+    "queued": "assigned to a pending or running job",
+    "unreadable": (
+        "the trace is damaged: remove the trial's folder, then run or submit again"
+    ),
+    "missing": "never run, or interrupted; run or submit starts them",
 }
 """Trial state -> explanation for the user; empty if the name is self-explanatory."""
 
@@ -81,8 +83,8 @@ def look(folder: Path, study: Study | None = None) -> Status:
     known = _asked(folder, study) if study is not None else _known(folder, found)
     if not known:
         raise TraceError(
-            f"{folder} has no trial and no job: name the folder of a study, such as "
-            "results/smoke, or the study file with --results"
+            f"{folder} contains no trials and no jobs: give a study's results folder, "
+            "such as results/smoke, or a study file with --results"
         )
     status = Status(folder, jobs=[(found[path], told[path]) for path in found])
     status.notes = submit.notes(found, told)
@@ -138,7 +140,7 @@ def _known(folder: Path, found: dict[Path, records.Record]) -> Known:
         if TrialFolder(folder / name).outcome != Outcome.MISSING:
             name = each.name  # this folder is a copy of another one
         trial = trials.trial_in(each)
-        said = "damaged, or written by another dsgd-bench"
+        said = "damaged, or written by another version of dsgd-bench"
         known[name] = (naming.description(trial) if trial else said, each)
     return known
 

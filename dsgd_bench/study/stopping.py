@@ -72,9 +72,9 @@ def refuse_past() -> None:
         when = ""
     name = around.job().end
     raise ConfigError(
-        f"the environment variable {name} is {ends}{when}, which is in the past: it is "
-        f"of a job that has ended, and no trial would ever be started; unset {name}, "
-        "or start in a new job"
+        f"the environment variable {name} is {ends}{when}, which is in the past, so "
+        f"no trial would start: it was set by a job that has ended; unset {name}, or "
+        "start a new job"
     )
 
 

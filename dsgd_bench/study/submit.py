@@ -50,7 +50,7 @@ class Missing:
         """One-line summary of the trials that are not submitted; empty if none."""
         said = {
             "finished": self.finished,
-            "in the hands of jobs that wait or run": self.held,
+            "in pending or running jobs": self.held,
             "in jobs that may be queued": self.unsure,
             "not failed": self.other,
         }
@@ -78,8 +78,8 @@ def alone(jobs: Path) -> Iterator[None]:
     with lock.held(jobs) as ours:
         if not ours:
             raise LaunchError(
-                f"another dsgd-bench submit is at work in {jobs}: look again when it "
-                "has ended; only what is then missing will be sent"
+                f"another dsgd-bench submit is running in {jobs}: try again when it "
+                "has finished; only trials that are still missing will be submitted"
             )
         yield
 
@@ -200,9 +200,9 @@ def send(order: Order, groups: Sequence[Group]) -> Iterator[records.Record]:
             record.write(folder)
         except OSError as error:
             raise TraceError(
-                f"the job {record.job} was sent, but that cannot be written into "
-                f"{folder} ({error}): free some space; it is found by its name, and "
-                "not sent twice"
+                f"the job {record.job} was submitted, but its id cannot be written to "
+                f"{folder} ({error}): free some space; the job is looked up by name "
+                "and will not be submitted twice"
             ) from None
         yield record
 
@@ -317,13 +317,13 @@ def _submitted(system: BatchSystem, folder: Path, record: records.Record) -> Ans
     if answer.refused:
         _take_back(folder)
         raise LaunchError(
-            f"{system.name} refuses the job {folder.name}: {answer.refused}, then "
-            "submit again: what was accepted before is not sent twice"
+            f"{system.name} rejected the job {folder.name}: {answer.refused}, then "
+            "submit again; jobs that were already accepted are not submitted twice"
         )
     raise LaunchError(
         f"it is unclear whether {system.name} has accepted the job {folder.name}, so "
-        f"it may be queued, and its {len(record.trials)} trials are not sent again: "
-        f"{answer.unclear}; {system.how_to_find(folder, record)}"
+        f"it may be queued, and its {len(record.trials)} trials will not be "
+        f"resubmitted: {answer.unclear}; {system.how_to_find(folder, record)}"
     )
 
 

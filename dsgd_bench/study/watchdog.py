@@ -153,11 +153,11 @@ class Watchdog:
 
     def _bite(self) -> None:
         faulthandler.dump_traceback_later(GRACE + LAST_RESORT, exit=True)
-        what = f"{self._name} has not moved for {self._seconds:g} s"
-        printing.complain(f"watchdog: {what}; its threads:")
+        what = f"{self._name} has made no progress for {self._seconds:g} s"
+        printing.complain(f"watchdog: {what}; stack traces of its threads:")
         faulthandler.dump_traceback(file=sys.stderr, all_threads=True)
         time.sleep(GRACE)
-        self._end(f"{what}: the stacks of all ranks are in the output")
+        self._end(f"{what}: the stack traces of all ranks are in the output")
 
 
 def end_within(seconds: float) -> None:
@@ -212,8 +212,8 @@ class Listener:
             limit = max(limit, self._unheard)
         if self._silence(states) >= limit:
             raise HangError(
-                f"the launcher and its ranks gave no sign of life for {limit:g} s and "
-                "were ended"
+                f"the launcher and its ranks sent no heartbeat for {limit:g} s and "
+                "were terminated"
             )
 
 

@@ -1,35 +1,33 @@
 #!/usr/bin/env bash
-# Hosts with shaped links on one Linux machine, from network namespaces; needs root.
+# Emulate hosts with bandwidth-limited links, using Linux network namespaces. Needs root.
 set -euo pipefail
 
 usage() {
     cat <<'END'
 usage: hosts.sh [--prefix P] COMMAND
   up [-n HOSTS] [--rate RATE] [--slow HOST=RATE]...
-                       make host1, host2, ... (4, at 200mbit) and ctl, where mpiexec
-                       runs; again: only shape them anew
-  shape HOST RATE      change the rate of a host's link, both ways, at any time
-  status               rate, bytes sent and received, and processes of every host
+                       create host1, host2, ... (default: 4, at 200mbit) and ctl, which
+                       runs mpiexec; if they exist, only set their bandwidths
+  shape HOST RATE      set the bandwidth of a host's link in both directions
+  status               show each host's bandwidth, traffic and process count
   run HOST COMMAND...  run a command on a host; on ctl, an mpiexec uses all hosts
-  rsh HOST COMMAND...  the same as ssh would: its options are ignored, words are joined
-  down                 end what runs there and remove everything
-RATE is a number with kbit, mbit or gbit, or none for an unshaped link. Several sets
-of hosts live side by side with a --prefix each, or DSGD_BENCH_HOSTS in the environment.
-Exit status 77: this machine cannot have such hosts (not root, or no namespaces).
+  rsh HOST COMMAND...  like ssh: ssh options are ignored and arguments are joined
+  down                 kill all processes on the hosts and remove the hosts
+RATE is a number with kbit, mbit or gbit, or none for an unshaped link. To run several
+sets of hosts at once, give each its own --prefix or DSGD_BENCH_HOSTS variable.
+Exit status 77: this machine cannot emulate hosts (not root, or no namespaces).
 END
 }
 
 PREFIX=${DSGD_BENCH_HOSTS:-dsgd-}
 NET=10.99.0
 CTL=254
-MTU=4000 # with 1500 the kernel took so much of two cores that four ranks were slowed
+MTU=4000 # at 1500, kernel overhead slows down four ranks on two cores
 SELF=$(readlink -f "${BASH_SOURCE[0]}")
-CANNOT=77
-
-say() { echo "hosts.sh: $*" >&2; }
+EXIT_UNSUPPORTED=77
 
 fail() {
-    say "$1"
+    echo "hosts.sh: $1" >&2
     exit "${2:-2}"
 }
 
@@ -67,7 +65,7 @@ host_name() { # a name or an address -> the name of a host that is up
 
 kbits() { # 200mbit -> 200000
     if [[ ! $1 =~ ^([1-9][0-9]{0,5})(k|m|g)bit$ ]]; then
-        fail "'$1' is no rate: write 50kbit, 200mbit, 1gbit or none"
+        fail "'$1' is not a valid bandwidth: write 50kbit, 200mbit, 1gbit or none"
     fi
     local -A unit=([k]=1 [m]=1000 [g]=1000000)
     echo $((BASH_REMATCH[1] * unit[${BASH_REMATCH[2]}]))
@@ -75,19 +73,19 @@ kbits() { # 200mbit -> 200000
 
 check_rate() { [[ $1 == none ]] || kbits "$1" > /dev/null; }
 
-# --- making and shaping
+# --- creating hosts and shaping links
 
 need_namespaces() {
-    [[ $(id -u) == 0 ]] || fail "network namespaces need root" $CANNOT
-    command -v tc > /dev/null || fail "there is no tc: install iproute2" $CANNOT
+    [[ $(id -u) == 0 ]] || fail "network namespaces need root" $EXIT_UNSUPPORTED
+    command -v tc > /dev/null || fail "tc is not on the PATH: install iproute2" $EXIT_UNSUPPORTED
     local probe
     probe=$(namespace probe-$$)
     ip netns add "$probe" 2> /dev/null ||
-        fail "this machine lets nobody make network namespaces" $CANNOT
+        fail "network namespaces cannot be created on this machine" $EXIT_UNSUPPORTED
     ip netns del "$probe"
 }
 
-make_hub() { # a switch without a host behind it
+make_hub() { # a bridge in its own namespace, which acts as the switch
     local hub
     hub=$(namespace hub)
     ip netns add "$hub"
@@ -100,25 +98,25 @@ make_host() { # make_host NAME
     local ns number port
     ns=$(namespace "$1") number=$(octet "$1") port=$(port "$1")
     ip netns add "$ns"
-    # the peer is born inside the host: nothing ever shows in the root namespace
+    # Create the peer inside the host, so that the root namespace is never changed.
     ip -n "$(namespace hub)" link add "$port" type veth peer name eth0 netns "$ns"
     ip -n "$(namespace hub)" link set "$port" mtu $MTU master br0 up
     ip -n "$ns" link set lo up
     ip -n "$ns" link set eth0 address "$(mac "$number")" mtu $MTU
     ip -n "$ns" addr add "$NET.$number/24" dev eth0
     ip -n "$ns" link set eth0 up
-    # Whatever the machine's default is. With bbr an all-reduce took 15 % longer, and its
-    # times varied more; cubic needs the long queue below.
+    # Use cubic regardless of the system default: with bbr, an all-reduce takes 15 %
+    # longer and varies more. cubic needs the long queue that shape_end sets.
     ip -n "$ns" route replace "$NET.0/24" dev eth0 src "$NET.$number" \
         congctl cubic 2> /dev/null || true
     ip netns exec "$ns" sysctl -qw net.ipv6.conf.all.disable_ipv6=1 || true
 }
 
-machines() { echo "/etc/netns/${PREFIX}machines"; } # for mpiexec; no namespace's name
+machines() { echo "/etc/netns/${PREFIX}machines"; } # host files for mpiexec
 
-port() { echo "v$(octet "$1")"; } # the host's end of the cable at the hub
+port() { echo "v$(octet "$1")"; } # the hub's interface to a host
 
-introduce() { # introduce COUNT: names, and neighbors for good: no ARP on slow links
+configure_names() { # configure_names COUNT: host names, and static ARP entries
     local all=(ctl) i name other ns
     for ((i = 1; i <= $1; i++)); do all+=("host$i"); done
     for name in "${all[@]}"; do
@@ -135,7 +133,7 @@ introduce() { # introduce COUNT: names, and neighbors for good: no ARP on slow l
                 lladdr "$(mac "$(octet "$other")")" dev eth0 nud permanent
         done
     done
-    mkdir -p "$(machines)" # as MPICH and Intel MPI want it, and as Open MPI does
+    mkdir -p "$(machines)" # host files for Hydra (MPICH, Intel MPI) and Open MPI
     seq -f 'host%g' "$1" > "$(machines)/hydra"
     seq -f 'host%g slots=1' "$1" > "$(machines)/prte"
 }
@@ -149,9 +147,9 @@ shape() { # shape HOST RATE
     limit_sockets "$(namespace "$name")" "$rate"
 }
 
-# Linux lets a socket hold 4 MiB: 3 ms of a cluster's link, but 170 ms of these. MPI then
-# takes a whole model for sent that has not left, and its handshakes queue behind it.
-# SGP's ranks fell out of step, and single steps took four times as long.
+# Linux's 4 MiB socket buffer holds 3 ms of traffic on a cluster link, but 170 ms on these.
+# MPI would treat a buffered model as sent, and its handshakes would queue behind it. SGP's
+# ranks then drift apart, and individual steps take four times as long.
 limit_sockets() { # limit_sockets NAMESPACE RATE: to 20 ms, from 512 KiB to 4 MiB
     local most=4194304 bytes=4194304
     [[ $2 == none ]] || bytes=$(($(kbits "$2") * 20 / 8))
@@ -166,12 +164,12 @@ shape_end() { # shape_end NAMESPACE DEVICE RATE
     fi
     local rate burst limit
     rate=$(kbits "$3")
-    # Two frames: with a larger bucket whatever fits into it would pass for free, with a
-    # smaller one late interrupts lose tokens, and 4 MiB took up to a third longer. From
-    # 500 Mbit/s on 250 us of line rate, for the same reason.
+    # The token bucket holds two frames. A larger one lets bursts through without delay. A
+    # smaller one loses tokens to late interrupts, so 4 MiB takes up to a third longer. For
+    # the same reason, it holds 250 us of traffic at 500 Mbit/s and above.
     burst=$((2 * (MTU + 50)))
     ((rate < 500000)) || burst=$((rate / 32))
-    # 40 ms of line rate: with 10 ms a hundredth of all packets of long messages was lost
+    # The queue holds 40 ms of traffic; at 10 ms, large messages lose 1 % of their packets.
     limit=$((rate * 40 / 8))
     ((limit > 262144)) || limit=262144
     tc -n "$1" qdisc replace dev "$2" root tbf rate "${rate}kbit" burst $burst \
@@ -185,12 +183,12 @@ up() {
             -n) count=${2-} ;;
             --rate) rate=${2-} ;;
             --slow) slow+=("${2-}") ;;
-            *) fail "up knows no '$1': see hosts.sh -h" ;;
+            *) fail "unknown option '$1' for up: see hosts.sh -h" ;;
         esac
         shift $(($# > 1 ? 2 : 1))
     done
     [[ $count =~ ^[1-9][0-9]{0,2}$ && $count -lt $CTL ]] ||
-        fail "'$count' is no number of hosts: choose 1 to $((CTL - 1))"
+        fail "'$count' is not a valid number of hosts: choose 1 to $((CTL - 1))"
     check_rate "$rate"
     for word in "${slow[@]}"; do
         [[ $word =~ ^host[0-9]+=.+$ ]] || fail "'$word' is not HOST=RATE"
@@ -199,12 +197,12 @@ up() {
     need_namespaces
     have=$(hosts | wc -l)
     if ((have == 0)); then
-        down # what an interrupted up or down may have left
-        trap down EXIT # an up that fails or is interrupted leaves nothing
+        down # remove leftovers of an interrupted up or down
+        trap down EXIT # clean up if this fails or is interrupted
         make_hub
         make_host ctl
         for ((i = 1; i <= count; i++)); do make_host "host$i"; done
-        introduce "$count"
+        configure_names "$count"
         trap - EXIT
     fi
     ((have == 0 || have == count)) ||
@@ -213,7 +211,7 @@ up() {
     for word in "${slow[@]}"; do shape "${word%%=*}" "${word#*=}"; done
 }
 
-ours() { # every namespace of this prefix
+own_namespaces() { # all namespaces with this prefix
     local path name
     for path in /run/netns/"$PREFIX"*; do
         name=${path##*/}
@@ -222,10 +220,10 @@ ours() { # every namespace of this prefix
 }
 
 down() {
-    local ns look pids
-    [[ $(id -u) == 0 ]] || fail "network namespaces need root" $CANNOT
-    for ns in $(ours); do
-        for ((look = 0; look < 50; look++)); do
+    local ns attempt pids
+    [[ $(id -u) == 0 ]] || fail "network namespaces need root" $EXIT_UNSUPPORTED
+    for ns in $(own_namespaces); do
+        for ((attempt = 0; attempt < 50; attempt++)); do
             pids=$(ip netns pids "$ns")
             [[ -n $pids ]] || break
             # shellcheck disable=SC2086 # one word per process
@@ -239,7 +237,7 @@ down() {
     rmdir /etc/netns 2> /dev/null || true
 }
 
-# --- looking and running
+# --- status and running commands
 
 rate_of() { # rate_of HOST
     local shown
@@ -266,16 +264,16 @@ status() {
     done
 }
 
-# A network of its own is not yet another machine: MPI libraries also look at the host's
-# name, at System V memory, at /dev/shm and at the kernel's boot id, and would quietly
-# talk through shared memory.
+# A network namespace alone does not emulate a machine. MPI libraries also check the host
+# name, System V IPC, /dev/shm and the kernel's boot id, and would silently communicate
+# through shared memory.
 run() { # run HOST COMMAND...
     local name
     name=$(host_name "$1")
     shift
-    (($#)) || fail "run what on $name?"
+    (($#)) || fail "no command given for $name"
     export DSGD_BENCH_HOSTS=$PREFIX
-    [[ $name != ctl ]] || teach_mpiexec
+    [[ $name != ctl ]] || configure_mpiexec
     exec ip netns exec "$(namespace "$name")" unshare --uts --ipc -- \
         bash "$SELF" become "$name" "$@"
 }
@@ -291,7 +289,7 @@ become() { # the rest of run, inside the namespaces
     exec "$@"
 }
 
-teach_mpiexec() { # an mpiexec on ctl starts its ranks by the stand-in for ssh
+configure_mpiexec() { # make mpiexec on ctl start its ranks with rsh instead of ssh
     local list rsh
     list=$(machines)
     rsh=$(dirname "$SELF")/rsh
@@ -317,7 +315,7 @@ rsh() { # rsh [OPTIONS OF SSH] HOST COMMAND...
 
 main() {
     if [[ ${1-} == --prefix ]]; then
-        [[ ${2-} =~ ^[a-z0-9-]{1,20}$ ]] || fail "a prefix has a-z, 0-9 and - only"
+        [[ ${2-} =~ ^[a-z0-9-]{1,20}$ ]] || fail "a prefix may contain only a-z, 0-9 and -"
         PREFIX=$2
         shift 2
     fi
@@ -326,9 +324,9 @@ main() {
     case $command in
         -h | --help) usage ;;
         up | down | status) "$command" "$@" ;;
-        shape) (($# == 2)) || fail "shape HOST RATE"; shape "$@" ;;
+        shape) (($# == 2)) || fail "usage: shape HOST RATE"; shape "$@" ;;
         run | rsh | become)
-            (($# > 1)) || fail "$command HOST COMMAND..."
+            (($# > 1)) || fail "usage: $command HOST COMMAND..."
             "$command" "$@"
             ;;
         *) usage >&2; exit 2 ;;

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# A real Slurm of four virtual nodes on this machine, for tests and for trying things.
-# No systemd, no cgroups, no database; what it needs is generated under one folder.
+# Run a real Slurm cluster of four virtual nodes on this machine, for tests and experiments.
+# It needs no systemd, cgroups or database, and keeps all its files in one folder.
 set -euo pipefail
 
 usage() {
@@ -8,15 +8,15 @@ usage() {
 usage: $0 install | up | down | status | env
 
   install   install Debian's Slurm packages (root)
-  up        start the nodes node1..node4, 8 CPUs each; nothing if they are up
-  down      end all jobs and daemons and remove everything that up made
-  status    show the nodes and the jobs; status 1 if the cluster is not up
-  env       print what a shell needs: eval "\$($0 env)"
+  up        start the nodes node1..node4, 8 CPUs each; does nothing if they are up
+  down      stop all jobs and daemons and remove everything that up created
+  status    show the nodes and the jobs; exit status 1 if the cluster is not up
+  env       print the environment for Slurm commands: eval "\$($0 env)"
 
 The cluster lives in \$STATE_DIR (default: $DIR); its ports are
 \$SLURM_PORT (default: 16817) and the four after it. Root is needed to install, and to
-let each node have a host name, shared memory and IPC of its own: without it all nodes
-are this one to MPI, MPICH works with \`srun --mpi=pmi2\`, and only you can submit.
+give each node its own host name, shared memory and IPC namespace. Without root, MPI
+sees all nodes as one host, MPICH works with \`srun --mpi=pmi2\`, and only you can submit.
 END
 }
 
@@ -29,7 +29,7 @@ SITE=/etc/slurm/slurm.conf
 PATH=$PATH:/usr/sbin:/sbin
 unset SLURM_CONF # of another cluster
 
-say() { echo "slurm.sh: $*"; }
+log() { echo "slurm.sh: $*"; }
 die() {
     echo "slurm.sh: $*" >&2
     exit 1
@@ -41,34 +41,34 @@ install_packages() {
     plugin=/usr/lib/$(uname -m)-linux-gnu/pmix2/lib
     is_root || die "only root can install packages; ask for slurmctld slurmd slurm-client munge"
     command -v apt-get >/dev/null ||
-        die "there is no apt-get; install slurmctld, slurmd, their clients and munge by hand"
+        die "there is no apt-get; install slurmctld, slurmd, their clients and munge manually"
     apt-get update -qq
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends \
         slurmctld slurmd slurm-client munge libpmix2 >/dev/null
-    # Debian 12's pmix plugin opens a name that only the development package has.
+    # Debian 12's pmix plugin loads libpmix.so, which only the development package provides.
     if [ -e "$plugin/libpmix.so.2" ] && [ ! -e "$plugin/libpmix.so" ]; then
         ln -s libpmix.so.2 "$plugin/libpmix.so"
     fi
-    say "installed $(slurmctld -V)"
+    log "installed $(slurmctld -V)"
 }
 
-# Hold the folder until the process ends, so that no other call starts or stops beside this one.
-hold() {
+# Lock the folder until this process exits, to exclude concurrent calls of up and down.
+lock_folder() {
     [ "${#DIR}" -le 80 ] || die "STATE_DIR is too long for sockets: $DIR"
     while :; do
         if [ -e "$DIR" ] && [ -n "$(ls -A "$DIR")" ] && [ ! -e "$DIR/made-by-slurm.sh" ]; then
-            die "$DIR holds something else; name another folder with STATE_DIR"
+            die "$DIR contains unrelated files; choose another folder with STATE_DIR"
         fi
         mkdir -p "$DIR"
         exec 9<"$DIR"
-        flock -w 120 9 || die "another slurm.sh is at work in $DIR"
+        flock -w 120 9 || die "another slurm.sh is running in $DIR"
         # `down` may have removed the folder while we waited
         [ "$DIR" -ef /proc/self/fd/9 ] && break
     done
     touch "$DIR/made-by-slurm.sh"
 }
 
-# pid_of NAME PROGRAM: the process in a PID file, if it is still that daemon of ours
+# pid_of NAME PROGRAM: the PID in a PID file, if it still belongs to this cluster's daemon
 pid_of() {
     local file=$DIR/run/$1.pid pid exe
     [ -s "$file" ] && read -r pid <"$file" && [ -n "$pid" ] || return 1
@@ -93,7 +93,7 @@ check_ports() {
     local port
     for port in $(seq "$PORT" $((PORT + ${#NODES[@]}))); do
         if (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null; then
-            die "port $port is taken; name another first port with SLURM_PORT"
+            die "port $port is in use; choose another first port with SLURM_PORT"
         fi
     done
 }
@@ -120,7 +120,7 @@ SlurmdLogFile=$DIR/log/slurmd.%n.log
 ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
 JobAcctGatherType=jobacct_gather/none
-# Slurm's own default, and the trap: srun without --mpi starts worlds of size 1.
+# Slurm's default, and a common pitfall: srun without --mpi starts MPI jobs of size 1.
 MpiDefault=none
 SelectType=select/cons_tres
 SelectTypeParameters=CR_CPU
@@ -148,8 +148,8 @@ END
     echo "CgroupPlugin=cgroup/v1" >"$DIR/cgroup.conf" # nothing is probed
 }
 
-# In place: in containers the file is a mount, which cannot be replaced.
-forget_names() {
+# Edit /etc/hosts in place: in containers it is a mount, which cannot be replaced.
+remove_host_names() {
     local kept
     grep -qF "# slurm in $DIR" /etc/hosts || return 0
     kept=$(grep -vF "# slurm in $DIR" /etc/hosts || true)
@@ -162,27 +162,27 @@ start_munge() {
     munged --key-file="$DIR/munge.key" --socket="$socket" \
         --pid-file="$DIR/run/munged.pid" --log-file="$DIR/log/munged.log" \
         --seed-file="$DIR/munge.seed" 9>&- ||
-        die "munged does not start; see $DIR/log/munged.log"
+        die "munged failed to start; see $DIR/log/munged.log"
     munge -n -S "$socket" | unmunge -S "$socket" >/dev/null ||
-        die "munged does not answer; see $DIR/log/munged.log"
+        die "munged does not respond; see $DIR/log/munged.log"
 }
 
-# A shell line for slurmd: with what makes a node look like a machine, as far as allowed.
+# Start slurmd, in its own UTS, IPC and mount namespaces if permitted.
 start_node() {
-    local node=$1 apart=()
+    local node=$1 isolate=()
     mkdir -p "$DIR/spool.$node" "$DIR/tmp.$node"
     chmod 1777 "$DIR/tmp.$node"
     if is_root && unshare --uts --ipc --mount true 2>/dev/null; then
-        apart=(unshare --uts --ipc --mount)
+        isolate=(unshare --uts --ipc --mount)
     fi
-    # shellcheck disable=SC2016 # the inner shell reads its own words
-    "${apart[@]}" sh -c '
+    # shellcheck disable=SC2016 # the inner shell expands its own arguments
+    "${isolate[@]}" sh -c '
         if [ -n "$3" ]; then
             hostname "$1" && mount -t tmpfs -o mode=1777 shm /dev/shm || exit
         fi
         exec slurmd -f "$2" -N "$1"' \
-        sh "$node" "$DIR/slurm.conf" "${apart[*]}" </dev/null >/dev/null 9>&- ||
-        die "$node does not start; see $DIR/log/slurmd.$node.log"
+        sh "$node" "$DIR/slurm.conf" "${isolate[*]}" </dev/null >/dev/null 9>&- ||
+        die "$node failed to start; see $DIR/log/slurmd.$node.log"
 }
 
 wait_ready() {
@@ -201,14 +201,14 @@ wait_ready() {
 up() {
     local program node
     for program in slurmctld slurmd srun sbatch munged; do
-        command -v "$program" >/dev/null || die "there is no $program; run $0 install"
+        command -v "$program" >/dev/null || die "$program is not on the PATH; run $0 install"
     done
-    hold
+    lock_folder
     if all_up; then
-        say "up already, in $DIR"
+        log "up already, in $DIR"
         return
     fi
-    clear_away
+    clean_up
     touch "$DIR/made-by-slurm.sh"
     check_ports
     mkdir -p "$DIR"/{run,log,state}
@@ -222,10 +222,10 @@ up() {
     fi
     start_munge
     slurmctld -f "$DIR/slurm.conf" </dev/null 9>&- ||
-        die "slurmctld does not start; see $DIR/log/slurmctld.log"
+        die "slurmctld failed to start; see $DIR/log/slurmctld.log"
     for node in "${NODES[@]}"; do start_node "$node"; done
     wait_ready
-    say "up: ${#NODES[@]} nodes of $CPUS CPUs, in $DIR"
+    log "up: ${#NODES[@]} nodes of $CPUS CPUs, in $DIR"
 }
 
 end_jobs() {
@@ -240,8 +240,8 @@ end_jobs() {
     done
 }
 
-# Processes of our jobs, by what Slurm tells them; steps, by the sockets they hold.
-strays() {
+# Leftover job processes, found by their environment, and slurmstepd, by its open files.
+leftover_processes() {
     local place
     for place in /proc/[0-9]*; do
         if grep -qzxF "SLURM_CONF=$DIR/slurm.conf" "$place/environ" 2>/dev/null &&
@@ -254,8 +254,8 @@ strays() {
     done
 }
 
-# end PIDS...: ask, wait, then insist
-end() {
+# terminate PIDS...: SIGTERM, then SIGKILL after 5 s
+terminate() {
     local pid end=$((SECONDS + 5))
     for pid in "$@"; do kill "$pid" 2>/dev/null || true; done
     for pid in "$@"; do
@@ -264,30 +264,30 @@ end() {
     done
 }
 
-clear_away() {
+clean_up() {
     local pids
     end_jobs
     mapfile -t pids < <(daemons)
-    end "${pids[@]}"
-    mapfile -t pids < <(strays)
-    end "${pids[@]}"
+    terminate "${pids[@]}"
+    mapfile -t pids < <(leftover_processes)
+    terminate "${pids[@]}"
     if is_root; then
-        forget_names
+        remove_host_names
         if [[ $(readlink "$SITE") == "$DIR/slurm.conf" ]]; then rm -f "$SITE"; fi
     fi
     find "$DIR" -mindepth 1 -delete
 }
 
 down() {
-    hold
-    clear_away
+    lock_folder
+    clean_up
     rmdir "$DIR"
-    say "down; nothing is left in $DIR"
+    log "down; nothing is left in $DIR"
 }
 
 status() {
     if ! all_up; then
-        say "not up in $DIR"
+        log "not up in $DIR"
         return 1
     fi
     client sinfo -N -o '%N %T %c CPUs'

@@ -71,9 +71,9 @@ def test_a_rank_that_stops_answering_is_ended_by_the_watchdog(dsgd_bench):
     done = dsgd_bench(*words, **broken)
     assert done.returncode == 1
     log = (folder / "log.txt").read_text()
-    assert "watchdog: rank 0 has not moved for 8 s" in log
+    assert "watchdog: rank 0 has made no progress for 8 s" in log
     assert "most recent call first" in log, "the stack of the waiting rank"
-    assert "has not moved" in (folder / ERROR).read_text()
+    assert "has made no progress" in (folder / ERROR).read_text()
 
 
 @pytest.mark.slow
@@ -93,7 +93,7 @@ def test_a_launcher_of_another_library_gives_one_sentence(dsgd_bench):
     done = dsgd_bench("run", study, "--machine", machine)
     assert done.returncode == 1
     log = (dsgd_bench.folder_of(study) / "log.txt").read_text()
-    assert log.count("2 ranks were asked for, but this MPI job has size 1") == 1
+    assert log.count("2 ranks were requested, but this MPI job has size 1") == 1
     assert "Traceback" not in log
     assert "libmpi" in log
 
@@ -179,7 +179,7 @@ def test_ranks_of_a_slurm_step_that_do_not_see_each_other_are_refused(dsgd_bench
     step = {"SLURM_JOB_ID": "7", "SLURM_STEP_NUM_TASKS": "4"}
     first = dsgd_bench(*verb, **step, SLURM_PROCID="0")
     assert first.returncode == 2
-    assert "4 ranks were asked for, but this MPI job has size 1" in first.stderr
+    assert "4 ranks were requested, but this MPI job has size 1" in first.stderr
     assert "SLURM_STEP_NUM_TASKS=4" in first.stderr
     assert "libmpi" in first.stderr
     assert "start with" in first.stderr

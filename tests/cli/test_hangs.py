@@ -35,7 +35,7 @@ def test_a_rank_that_hangs_after_all_was_done_does_not_spoil_the_trial(dsgd_benc
     wait_until((folder / READY).exists)
     _, errors = running.communicate(timeout=SOON)
     assert running.returncode == 0, errors
-    assert "is done and its results are kept, but" in errors
+    assert "completed and its results are kept, but" in errors
     assert not (folder / ERROR).exists()
     assert list(launched_by(running.pid)) == []
 
@@ -53,8 +53,8 @@ def test_a_launcher_that_was_stopped_does_not_hold_up_the_study(dsgd_bench):
     os.kill(launcher, signal.SIGSTOP)
     _, errors = running.communicate(timeout=SOON)
     assert running.returncode == 0, errors
-    assert "is done and its results are kept, but" in errors
-    assert "gave no sign of life" in errors
+    assert "completed and its results are kept, but" in errors
+    assert "sent no heartbeat" in errors
     assert list(launched_by(running.pid)) == []
 
 
@@ -69,8 +69,8 @@ def test_ranks_that_all_stop_are_ended_with_their_launcher(dsgd_bench):
     process_table.send(signal.SIGSTOP, ranks)
     _, errors = running.communicate(timeout=SOON)
     assert running.returncode == 1
-    assert "gave no sign of life" in (folder / ERROR).read_text()
-    assert "gave no sign of life" in errors
+    assert "sent no heartbeat" in (folder / ERROR).read_text()
+    assert "sent no heartbeat" in errors
     assert "Traceback" not in errors
     assert list(launched_by(running.pid)) == []
 
@@ -90,7 +90,7 @@ def test_ctrl_c_to_a_single_rank_ends_the_trial_without_a_traceback(dsgd_bench):
     os.kill(max(ranks), signal.SIGINT)
     _, errors = running.communicate(timeout=SOON)
     assert running.returncode == 1, errors
-    assert "the launcher ended with status" in (folder / ERROR).read_text()
+    assert "the launcher exited with status" in (folder / ERROR).read_text()
     assert "Traceback" not in (folder / "log.txt").read_text() + errors
     assert list(launched_by(running.pid)) == []
 
@@ -114,7 +114,7 @@ def test_a_rank_that_stops_between_the_trials_of_one_job_ends_it(dsgd_bench):
     )
     assert done.returncode != 0
     said = done.stdout + done.stderr
-    assert "rank 0 has not moved for 10 s" in said
+    assert "rank 0 has made no progress for 10 s" in said
     assert "Traceback" not in said
 
 

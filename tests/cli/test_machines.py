@@ -87,7 +87,7 @@ def test_links_of_a_host_that_is_not_there_are_refused(dsgd_bench):
     done = dsgd_bench("run", dsgd_bench.study(), "--machine", machine)
     assert done.returncode == 1
     said = done.stdout + done.stderr
-    assert "links.hosts of the machine file names nowhere, and the ranks of" in said
+    assert "links.hosts in the machine file lists nowhere, but the ranks of" in said
     assert "Traceback" not in said
 
 
@@ -129,9 +129,9 @@ def test_cpu_quota_is_told_by_doctor_plan_and_report(dsgd_bench, half_a_core):
 
     measured = small_study().partition("[compute]")[0]
     study = dsgd_bench.study(text=measured)
-    crowded = "2 ranks on 0.5 cores: ranks wait for each other's cores"
+    crowded = "2 ranks on 0.5 cores: the cores are oversubscribed"
     assert crowded in said("doctor")
-    assert "2 ranks on 0.5 cores (a control group allows 0.5)" in said("plan", study)
+    assert "2 ranks on 0.5 cores (cgroup CPU quota: 0.5)" in said("plan", study)
     assert crowded in said("run", study, "--results", "r")
     (path,) = (dsgd_bench.folder / "r").glob("tiny/*/trace.h5")
     found = trace.open_trace(path)
@@ -169,7 +169,7 @@ def test_a_shared_memory_that_is_too_small_is_named_with_need_and_room(
     dsgd_bench, small_shm
 ):
     study = dsgd_bench.study()
-    named = "2 ranks on one host need about 16 MiB of shared memory, and /dev/shm has"
+    named = "2 ranks on one host need about 16 MiB of shared memory, but /dev/shm has"
     assert named in small_shm(1, *dsgd_bench.words("plan", study))
     doctor = " ".join(small_shm(1, *dsgd_bench.words("doctor")).split())
     assert named in doctor

@@ -162,7 +162,7 @@ def test_gradient_times_are_drawn_from_a_real_run(dsgd_bench):
         (("--profile", "ethernet-11"), "did you mean 'ethernet-10'?"),
         (("--profile", "nowhere.json"), "nowhere.json"),
         (("--compute-from", "nowhere.h5"), "nowhere.h5 does not exist"),
-        (("--ranks", "2000", "--set", "problem.kind=message"), "GiB left"),
+        (("--ranks", "2000", "--set", "problem.kind=message"), "GiB is available"),
         (("--seed", "-1"), "--seed"),
         (("--set", "network.far.latencie=1.0"), "did you mean"),
         (("--set", "network.preset=ethernet-11"), "did you mean 'ethernet-10'?"),

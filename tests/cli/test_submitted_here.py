@@ -40,7 +40,7 @@ def test_the_smoke_study_goes_from_submission_to_ready(dsgd_bench: Command) -> N
     words = [word for change in changes for word in ("--set", change)]
     job = submit(dsgd_bench, study, *words)
     again = dsgd_bench("submit", study, "--machine", MACHINE, *words)
-    assert re.search(r"nothing to submit: .*in the hands of jobs", again.stdout)
+    assert re.search(r"nothing to submit: .*in pending or running", again.stdout)
     wait_until((job / "ended.txt").exists)
     assert (job / "ended.txt").read_text() == "completed", (job / "job.log").read_text()
     trials = read_study(study, changes).trials

@@ -180,7 +180,7 @@ def test_what_needs_more_memory_than_there_is_is_refused_with_the_figure(
     monkeypatch.setattr(plan.environment, "available_memory", lambda: there)
     plan.check_memory([cost])
     there = cost.memory - 1
-    with pytest.raises(ConfigError, match=r"0\.\d GiB in one process.*take fewer"):
+    with pytest.raises(ConfigError, match=r"0\.\d GiB in one process.*use fewer"):
         plan.check_memory([cost])
 
 

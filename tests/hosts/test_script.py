@@ -79,10 +79,10 @@ def test_down_ends_what_runs_and_leaves_nothing(all_hosts):
     ("words", "said"),
     [
         (["shape", "host9", "1mbit"], "there is no host host9: choose one of ctl"),
-        (["shape", "host1", "fast"], "'fast' is no rate"),
-        (["up", "-n", "many"], "'many' is no number of hosts"),
+        (["shape", "host1", "fast"], "'fast' is not a valid bandwidth"),
+        (["up", "-n", "many"], "'many' is not a valid number of hosts"),
         (["up", "--slow", "host1"], "'host1' is not HOST=RATE"),
-        (["up", "--color"], "up knows no '--color'"),
+        (["up", "--color"], "unknown option '--color'"),
         (["run", "host1"], "run HOST COMMAND"),
     ],
 )

@@ -56,10 +56,10 @@ def test_half_a_core_is_as_crowded_as_one(cores):
     cores(2)
     assert capacity.crowding(2, Machine()) == ""
     cores(1)
-    assert capacity.crowding(2, Machine()).startswith("2 ranks on 1 cores: ranks wait")
+    assert capacity.crowding(2, Machine()).startswith("2 ranks on 1 cores: the cores")
     cores(2, 0.5)
     said = capacity.crowding(2, Machine())
-    assert said.startswith("2 ranks on 0.5 cores (a control group allows 0.5): ranks")
+    assert said.startswith("2 ranks on 0.5 cores (cgroup CPU quota: 0.5): the cores")
     assert launch.shares_cores(1, Machine())
 
 
@@ -76,7 +76,7 @@ def test_a_plan_names_what_there_is_too_little_of(study, cores, room):
     # 4 ranks, a model of 1 MiB (float32) each
     need = 4 * (capacity.RANK_BYTES / capacity.MIB + 1)
     assert f"about {need:.0f} MiB" in small
-    assert "8.0 MiB left" in small
+    assert "8.0 MiB free" in small
 
 
 def test_a_plan_of_ranks_elsewhere_says_nothing_of_this_machine(study, cores, room):

@@ -148,7 +148,7 @@ def test_speeds_that_end_too_early_are_named(more, two_algorithms, tmp_path, cap
     ("text", "said"),
     [
         ("rank,factor\n0,2", 'begins with "rank,factor"'),
-        ("seconds,rank,factor\n", "has nothing below its header"),
+        ("seconds,rank,factor\n", "has no rows below its header"),
         ("seconds,rank,factor\n0,0,fast", 'has "fast" at line 2 in column factor'),
         ("seconds,rank,factor\n0,0,0.5", "factor from 1 to 10000"),
         (None, "'speeds.csv' is neither WORKERS:FACTOR nor an existing file"),
@@ -173,9 +173,7 @@ def test_more_workers_than_memory_are_refused_with_both_figures(
     monkeypatch.setattr(plan.environment, "available_memory", lambda: 2**28)
     assert cli.main(["recommend", "--ranks", "5000", "-j", "1"]) == 2
     said = capsys.readouterr().err
-    assert re.search(
-        r"on 5000 ranks.* needs about [\d.]+ GiB .* has 0.2 GiB left", said
-    )
+    assert re.search(r"on 5000 ranks.* needs about [\d.]+ GiB .* only 0.2 GiB is", said)
 
 
 @pytest.mark.parametrize(

@@ -80,11 +80,11 @@ def test_a_counter_that_begins_anew_goes_on(system):
 
 def test_what_is_not_counted_or_closed_is_unknown_and_said(system):
     assert math.isnan(system.meter().read())
-    assert "shows no counters" in energy.why_not(system.powercap)
+    assert "no CPU energy counters" in energy.why_not(system.powercap)
     system.zone("intel-rapl:0", "package-0", 1)
     (system.powercap / "intel-rapl:0/energy_uj").unlink()
     assert math.isnan(system.meter().read())
-    assert "cannot be read: ask for chmod" in energy.why_not(system.powercap)
+    assert "cannot be read: many systems" in energy.why_not(system.powercap)
 
 
 @pytest.mark.parametrize(

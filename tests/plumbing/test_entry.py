@@ -88,7 +88,7 @@ def test_a_working_folder_that_was_deleted_is_a_sentence(tmp_path):
     )
     done = run("-P", "-c", code, cwd=gone)
     assert done.returncode == 2
-    assert "the working folder is gone" in done.stderr
+    assert "the working directory is not accessible" in done.stderr
     assert len(done.stderr.splitlines()) == 1
 
 
@@ -98,7 +98,7 @@ def test_no_temporary_folder_is_a_sentence(monkeypatch):
 
     monkeypatch.setattr("tempfile.TemporaryDirectory", refuses)
     with (
-        pytest.raises(LaunchError, match="no temporary folder can be made"),
+        pytest.raises(LaunchError, match="no temporary folder can be created"),
         environment.scratch_folder(),
     ):
         pass

@@ -120,4 +120,4 @@ def test_all_files_may_lie_in_a_folder_of_such_a_name(command, monkeypatch, with
     other = ("--results", here / "other")
     status, said = command("submit", study, *machine, *other)
     assert status == cli.REFUSED
-    assert "cannot stand in a job script" in said
+    assert "cannot be used in a job script" in said

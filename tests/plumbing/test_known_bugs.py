@@ -106,7 +106,7 @@ def test_current_libraries_on_one_node_are_left_in_peace():
 
 def test_every_bug_names_its_source_and_a_way_out():
     for bug in mpi_bugs.BUGS:
-        assert "#" in bug.issue or bug.issue == "seen by us"
+        assert "#" in bug.issue or bug.issue == "observed with dsgd-bench"
         assert any(word in bug.sentence for word in ("use ", "set ", "run ", "load "))
 
 

@@ -119,7 +119,7 @@ def test_without_one_beside_the_interpreter_the_path_is_searched(tmp_path, monke
 
 def test_a_missing_launcher_is_one_sentence(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(LaunchError, match=r"'mpiexec' is neither beside .* nor on"):
+    with pytest.raises(LaunchError, match=r"'mpiexec' is neither next to .* nor on"):
         launch.command(TRIAL, 4, Machine(), str(tmp_path / "python"))
 
 

@@ -249,7 +249,7 @@ def test_python_reruns_only_the_trials_of_its_study(old, tmp_path, capsys):
     results = db.simulate(study, results=old.parent, progress=False, rerun_legacy=True)
     assert list(results.trials["target_definition"]) == ["causal"] * 2
     assert len(traces(old / SUPERSEDED)) == 2
-    assert "does not ask for: 4" in capsys.readouterr().err
+    assert "does not select: 4" in capsys.readouterr().err
 
 
 def test_trials_without_a_target_are_not_rerun(tmp_path):

@@ -53,7 +53,7 @@ def test_a_trial_that_failed_before_is_run_again(tmp_path: Path) -> None:
     error = folder_of(tmp_path) / ERROR
     error.write_text("it broke\n")
     os.utime(error, (1.0, 1.0))
-    assert run(tmp_path).failed == [(TRIAL, "the launcher ended with status 1")]
+    assert run(tmp_path).failed == [(TRIAL, "the launcher exited with status 1")]
 
 
 def test_ranks_that_did_not_find_each_other_are_known(tmp_path: Path) -> None:
@@ -64,7 +64,7 @@ def test_ranks_that_did_not_find_each_other_are_known(tmp_path: Path) -> None:
     )
     hangs = Machine(launcher=(sys.executable, "-c", script, "{ranks}"))
     [(_, reason)] = runner.run_study(STUDY, hangs, tmp_path, Silent()).failed
-    assert "the launcher ended with status 1: a rank stood still" in reason
+    assert "the launcher exited with status 1: a rank hung" in reason
 
 
 def test_a_trial_that_fails_elsewhere_meanwhile_is_not_tried_once_more(

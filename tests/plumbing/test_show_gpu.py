@@ -64,7 +64,7 @@ def test_without_a_gpu_it_stops_at_once_and_says_what_to_do(make):
     done = make("CUDA=13", gpus="No devices found.")
     assert done.returncode != 0
     said, *_ = done.stderr.splitlines()
-    assert "there is no GPU here" in said
+    assert "nvidia-smi lists no GPU" in said
     assert "run make show-gpu CUDA=12|13 on a machine with an NVIDIA GPU" in said
     assert not Path("asked").exists()
 
@@ -73,7 +73,7 @@ def test_without_a_gpu_it_stops_at_once_and_says_what_to_do(make):
 def test_the_cuda_that_it_needs_is_asked_for(make, words):
     done = make(*words, gpus="GPU 0: NVIDIA H200")
     assert done.returncode != 0
-    assert "say CUDA=12 or CUDA=13" in done.stderr
+    assert "use CUDA=12 or CUDA=13" in done.stderr
     assert not Path("asked").exists()
 
 

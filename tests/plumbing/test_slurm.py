@@ -320,8 +320,8 @@ def test_a_line_of_the_preamble_is_one_line(files, value, said):
     [
         ("mem=0", "must be a list, every item an option"),
         ("--wrap=a'b", "must be a list, every item an option"),
-        ("--nodes=7", "by itself: say slurm.ranks_per_node"),
-        ("--time=7", "by itself: say slurm.time"),
+        ("--nodes=7", "already sets: use slurm.ranks_per_node"),
+        ("--time=7", "already sets: use slurm.time"),
     ],
 )
 def test_an_option_that_is_none_or_set_already_is_refused(files, option, said):
@@ -549,7 +549,7 @@ def test_a_group_that_cannot_end_in_time_is_warned_of(files, slurm, capsys):
     send("--dry-run")
     warning = " ".join(capsys.readouterr().out.split())
     assert (
-        "3 trials on 4 ranks take about 114 s together, more than 1 x 180 s" in warning
+        "3 trials on 4 ranks take about 114 s in total, more than 1 x (180 s" in warning
     )
     change(files / "machine.toml", ("cores_per_rank", "restarts = 1\ncores_per_rank"))
     send("--dry-run")
@@ -622,7 +622,7 @@ def test_nothing_is_sent_twice_while_a_job_waits_or_runs(files, slurm, capsys):
         (slurm / "queue").write_text(f"101|{state}\n102|{state}\n")
         send()
         out = capsys.readouterr().out
-        assert "nothing to submit: 6 in the hands of jobs that wait" in out
+        assert "nothing to submit: 6 in pending or running jobs" in out
     assert len(sent(slurm)) == 2
 
 
@@ -735,7 +735,7 @@ def test_what_sbatch_refuses_is_not_recorded(files, slurm, capsys):
     send(expected=cli.REFUSED)
     said = capsys.readouterr().err
     assert "invalid partition specified: fast" in said
-    assert "mend slurm.partition" in said
+    assert "check slurm.partition" in said
     assert said.count("\n") == 1
     jobs = files / "results" / "study" / "jobs"
     assert [path.name for path in jobs.iterdir()] == [trial_folder.LOCK]
@@ -747,7 +747,7 @@ def test_what_sbatch_refuses_is_not_recorded(files, slurm, capsys):
 def test_without_slurm_there_is_one_sentence(files, monkeypatch, tmp_path, capsys):
     monkeypatch.setenv("PATH", str(tmp_path))
     send(expected=cli.REFUSED)
-    assert "there is no sbatch on the PATH" in capsys.readouterr().err
+    assert "sbatch is not on the PATH" in capsys.readouterr().err
 
 
 def test_known_bugs_are_warned_of_before_core_hours_are_spent(
@@ -765,7 +765,7 @@ def test_known_bugs_are_warned_of_before_core_hours_are_spent(
 def test_a_machine_without_slurm_takes_no_jobs(files, slurm, capsys):
     (files / "machine.toml").write_text("watchdog = 60")
     send(expected=cli.REFUSED)
-    assert "machine.toml has no table [slurm]" in capsys.readouterr().err
+    assert "machine.toml has no [slurm] or [local] table" in capsys.readouterr().err
 
 
 @pytest.mark.slow
@@ -779,7 +779,7 @@ def test_of_two_submissions_at_once_only_one_sends(files, slurm, capsys):
     )
     wait_for(slurm / "sent")
     send(expected=cli.REFUSED)
-    assert "another dsgd-bench submit is at work" in capsys.readouterr().err
+    assert "another dsgd-bench submit is running" in capsys.readouterr().err
     (slurm / "wait").unlink()
     first.communicate(timeout=60)
     assert first.returncode == 0
@@ -836,7 +836,7 @@ def test_nothing_is_sent_when_the_queue_does_not_answer(files, slurm, capsys):
     send()
     (slurm / "queue").unlink()  # then squeue fails
     send(expected=cli.REFUSED)
-    assert "squeue refuses to answer" in capsys.readouterr().err
+    assert "squeue failed" in capsys.readouterr().err
     assert len(sent(slurm)) == 2
 
 
@@ -875,7 +875,7 @@ def test_status_counts_every_trial_once_and_says_why_some_failed(files, slurm, c
 def test_status_of_a_folder_without_trials_is_refused(files, slurm, capsys):
     (files / "empty").mkdir()
     assert cli.main(["status", "empty"]) == cli.REFUSED
-    assert "has no trial and no job" in capsys.readouterr().err
+    assert "contains no trials and no jobs" in capsys.readouterr().err
 
 
 def test_status_before_anything_was_run_says_that_all_is_missing(files, slurm, capsys):

@@ -54,13 +54,13 @@ UNCLEAR = {
 
 REFUSED = {
     "sbatch: error: Batch job submission failed: Invalid partition name specified": (
-        "mend slurm.partition"
+        "check slurm.partition"
     ),
     "sbatch: error: Unable to contact slurm controller (connect failure)": (
         "the batch system may be down"
     ),
-    "sbatch: error: QOSMaxSubmitJobPerUserLimit": "mend slurm.qos",
-    "sbatch: unrecognized option '--x'": "mend the machine file",
+    "sbatch: error: QOSMaxSubmitJobPerUserLimit": "check slurm.qos",
+    "sbatch: unrecognized option '--x'": "check the machine file",
     "\x1b[31mPermission denied\x1b[0m\nDSGD_BENCH_RESULT OK id=1": r"\x1b[31m",
 }
 
@@ -87,7 +87,7 @@ def test_a_job_is_accepted_whatever_stands_around_its_number(fake, answer, capsy
     assert record.job == "101"
     assert record.cluster == ("north" if "north" in answer else "")
     assert fake.submit() == 0
-    assert "nothing to submit: 3 in the hands" in capsys.readouterr().out
+    assert "nothing to submit: 3 in pending" in capsys.readouterr().out
     assert fake.sent() == 1
 
 
@@ -150,7 +150,7 @@ def test_a_clear_refusal_leaves_nothing_behind(fake, words, remedy, capsys):
     fake.answers(f"cat {fake.folder}/words >&2; exit 1")
     assert fake.submit() == cli.REFUSED
     said = capsys.readouterr().err
-    assert said.startswith("dsgd-bench: Slurm refuses the job 0001-2-ranks: ")
+    assert said.startswith("dsgd-bench: Slurm rejected the job 0001-2-ranks: ")
     assert remedy in said
     assert said.count("\n") == 1
     assert "\x1b" not in said
@@ -271,7 +271,7 @@ def test_a_record_that_is_no_record_is_named(fake, capsys):
         else:
             path.write_bytes(content)
         assert fake.submit() == cli.REFUSED
-        assert "submitted.json is not what dsgd-bench wrote" in capsys.readouterr().err
+        assert "submitted.json is not a valid job record" in capsys.readouterr().err
     assert fake.sent() == 0
 
 

@@ -20,17 +20,17 @@ def fake(tmp_path, monkeypatch):
 REFUSED = {
     "--wait": "does not wait",
     "--wai": "does not wait",
-    "--test-only": "nothing would be sent",
-    "--test": "nothing would be sent",
+    "--test-only": "nothing would be submitted",
+    "--test": "nothing would be submitted",
     "--parsable": "submit passes it",
-    "--quiet": "number would not be printed",
+    "--quiet": "job id would not be printed",
     "--clusters=north": "SLURM_CLUSTERS",
     "--cluster=north": "SLURM_CLUSTERS",
-    "--wrap=true": "the job is the script",
-    "--help": "nothing would be sent",
-    "--usage": "nothing would be sent",
-    "--vers": "nothing would be sent",
-    "--dependency=singleton": "a name of its own",
+    "--wrap=true": "must run the generated script",
+    "--help": "nothing would be submitted",
+    "--usage": "nothing would be submitted",
+    "--vers": "nothing would be submitted",
+    "--dependency=singleton": "has no effect",
     "--array=1-9": "slurm.array",
 }
 """Option -> expected error text, for both machine files and templates."""
@@ -62,7 +62,7 @@ def test_an_option_that_changes_what_submit_means_is_refused(
 @pytest.mark.parametrize("option", SET_ALREADY)
 def test_an_option_that_is_cut_short_is_still_one_that_is_set_already(option, fake):
     with_options(option)
-    with pytest.raises(ConfigError, match="every job script sets by itself"):
+    with pytest.raises(ConfigError, match="the job script already sets"):
         read_machine("machine.toml")
 
 
@@ -81,9 +81,9 @@ LINES = {
     "#SBATCH --mem=1 -W # and more": "does not wait",
     "#SBATCH -M north": "SLURM_CLUSTERS",
     "#SBATCH -a1-9": "slurm.array",
-    "#SBATCH -Q": "number would not be printed",
-    "#SBATCH hetjob": "of one job",
-    "#SBATCH packjob": "of one job",
+    "#SBATCH -Q": "job id would not be printed",
+    "#SBATCH hetjob": "heterogeneous jobs",
+    "#SBATCH packjob": "heterogeneous jobs",
     "#PBS -t 1-9": "write #SBATCH lines only",
     "#BSUB -K": "write #SBATCH lines only",
 }
@@ -141,13 +141,13 @@ def test_what_a_script_says_is_not_undone_by_a_variable(fake, monkeypatch, capsy
     assert not set(said) & set(fake.saw("sbatch"))
     err = capsys.readouterr().err
     for name, option in zip(said, ("--account", "--mem", "--time"), strict=True):
-        assert f"{name} is not passed to sbatch: the job's script has {option}" in err
+        assert f"{name} is not passed to sbatch: the job script sets {option}" in err
 
 
 def test_a_cluster_for_sbatch_alone_is_refused(fake, monkeypatch, capsys):
     monkeypatch.setenv("SBATCH_CLUSTERS", "north")
     assert fake.submit() == cli.REFUSED
-    assert "name the cluster in SLURM_CLUSTERS" in capsys.readouterr().err
+    assert "select the cluster with SLURM_CLUSTERS" in capsys.readouterr().err
     assert fake.sent() == 0
 
 

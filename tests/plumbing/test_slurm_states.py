@@ -73,7 +73,7 @@ def test_an_unknown_state_is_taken_for_alive_and_named(word, fake, capsys):
     fake.queue(word)
     assert fake.submit() == 0
     name = word.upper() if word == "+" else word.upper().rstrip("+")
-    said = f"the job 101 may be alive ({name}): this state is not known"
+    said = f"the job 101 may be alive ({name}): dsgd-bench does not recognize"
     assert said in capsys.readouterr().out
     assert fake.sent() == 1
     assert cli.main(["status", "results/study"]) == 0

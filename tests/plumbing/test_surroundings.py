@@ -96,7 +96,7 @@ WHEEL = f"{sys.prefix}/lib/libmpi.so.12"
         (WHEEL, {"CRAY_MPICH_DIR": "/opt/cray"}, "Cray MPICH at /opt/cray"),
         (WHEEL, {"LOADEDMODULES": "gcc/13:openmpi/5.0"}, "the module openmpi/5.0"),
         (WHEEL, {"I_MPI_ROOT": sys.prefix}, ""),  # set by the wheel's own launcher
-        (WHEEL, {"SLURM_JOB_ID": "7"}, "whatever the site has"),
+        (WHEEL, {"SLURM_JOB_ID": "7"}, "any MPI library of the site"),
         (None, {"MPICH_DIR": "/site"}, ""),
     ],
 )

@@ -50,7 +50,7 @@ def refusal(tmp_path):
     [
         (STUDY.encode("utf-16"), "the file is UTF-16: save it as UTF-8"),
         (b"\xfe\xff" + STUDY.encode("utf-16-be"), "the file is UTF-16"),
-        (STUDY.encode("utf-16-le"), "as UTF-16: save it as UTF-8"),
+        (STUDY.encode("utf-16-le"), "like UTF-16: save it as UTF-8"),
         (STUDY.encode("utf-32"), "the file is UTF-32: save it as UTF-8"),
         (b"[study]\n# \xe9t\xe9\n", "not UTF-8 at line 2, column 3 (byte 0xe9)"),
         (b"[study]\nranks = 2\0\n", "a NUL character at line 2, column 10"),
@@ -74,11 +74,14 @@ DEEP = "[" * 2000 + "]" * 2000
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        (f"seed = {NINES}", "a number of thousands of digits in study.seed at line 4"),
+        (
+            f"seed = {NINES}",
+            "a number with thousands of digits in study.seed at line 4",
+        ),
         (f"seed = 0x{'f' * 5000}", "study.seed is a number of thousands of digits"),
-        (f"zip = {DEEP}", "more than 20 deep within each other in study.zip at line 4"),
-        (f"zip = {'[' * 30}{']' * 30}", "more than 20 deep within each other in study"),
-        ("a." * 2000 + "b = 1", "more than 20 deep within each other in study.a.a"),
+        (f"zip = {DEEP}", "more than 20 levels deep in study.zip at line 4"),
+        (f"zip = {'[' * 30}{']' * 30}", "more than 20 levels deep in study"),
+        ("a." * 2000 + "b = 1", "more than 20 levels deep in study.a.a"),
         (f"{'k' * 5000} = 1", "a key of 5000 characters, kkkkk"),
         ("seed = 2020-01-01", 'study.seed is "2020-01-01" but must be a whole number'),
         ("seed = 1.0e3", "study.seed is 1000.0 but must be a whole number"),
@@ -186,7 +189,7 @@ def test_a_pipe_of_a_shell_is_read_to_its_end_and_no_further_than_the_limit():
 def test_a_pipe_that_says_nothing_is_given_up(monkeypatch):
     monkeypatch.setattr(user_text, "SILENCE", 0.05)
     out, into = os.pipe()
-    with pytest.raises(ConfigError, match="nothing came for"):
+    with pytest.raises(ConfigError, match="no data received for"):
         user_text.read(Path(f"/dev/fd/{out}"))
     os.close(out)
     os.close(into)

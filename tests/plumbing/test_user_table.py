@@ -156,7 +156,7 @@ def test_an_error_cell_is_never_dropped(tmp_path, error, separator, column):
         ("", "is empty"),
         ("0,3,4\n", 'begins with "0,3,4" and has no header'),
         ("time,rank,factor\n0,3,4\n", "begins with .* has no column seconds"),
-        ("seconds,rank,factor\n", "has nothing below its header"),
+        ("seconds,rank,factor\n", "has no rows below its header"),
         ("seconds,rank,factor,rank\n0,1,2,3", "has two columns named rank"),
         (f"0,1,2\n{PLAIN}", 'has the data "0,1,2" at line 1, above its header'),
         ("seconds,rank,factor\n0,3,1,5", 'has "0,3,1,5" at line 2.* decimal point'),

@@ -56,7 +56,7 @@ def test_a_launch_may_be_silent_longer_than_a_rank_but_not_for_ever(clock, tmp_p
     job.touch()
     listener = Listener(20.0, job)
     heard(clock, listener, 20.0 + watchdog.MARGIN - 1)
-    with pytest.raises(HangError, match="no sign of life for 30 s"):
+    with pytest.raises(HangError, match="no heartbeat for 30 s"):
         heard(clock, listener, 5.0)
 
 
@@ -117,7 +117,7 @@ def test_a_rank_that_does_not_move_shows_its_stacks_and_ends_the_job(tmp_path):
         """
     )
     assert done.returncode == 7
-    assert "rank 3 has not moved for 0.4 s: the stacks of all ranks" in done.stdout
+    assert "rank 3 has made no progress for 0.4 s: the stack traces" in done.stdout
     assert "most recent call first" in done.stderr
 
 

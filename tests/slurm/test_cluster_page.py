@@ -90,7 +90,7 @@ def test_the_ten_commands_lead_from_login_node_to_report(slurm):
     shorten(newcomer.folder / "configs" / "smoke.toml")
     newcomer.type("dsgd-bench new machine")
     give_up_cores(newcomer.folder / "mine.toml")
-    assert "4 started, 4 in one job" in newcomer.type("salloc")
+    assert "4 started in one MPI job" in newcomer.type("salloc")
     assert "trials" in newcomer.type("dsgd-bench plan")
     dry = newcomer.type("dsgd-bench submit")
     assert "#SBATCH --ntasks=4" in dry

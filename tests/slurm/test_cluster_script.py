@@ -60,7 +60,7 @@ def test_a_cluster_that_came_up_in_part_is_taken_down_whole(other, tmp_path):
     with socket.create_server(("127.0.0.1", 17820)):  # even if just released
         done = script("up", check=False, **other)
         assert done.returncode == 1
-        assert "port 17820 is taken" in done.stderr
+        assert "port 17820 is in use" in done.stderr
     # the third node does not start
     real = shutil.which("slurmd", path=WHERE)
     text = f'#!/bin/sh\n[ "$4" != node3 ] && exec {real} "$@"\n'
@@ -69,7 +69,7 @@ def test_a_cluster_that_came_up_in_part_is_taken_down_whole(other, tmp_path):
     path = f"{tmp_path}:{os.environ['PATH']}"
     done = script("up", check=False, PATH=path, **other)
     assert done.returncode == 1
-    assert "node3 does not start" in done.stderr
+    assert "node3 failed to start" in done.stderr
     assert processes(folder)
     script("down", **other)
     assert not Path(folder).exists()
@@ -83,7 +83,7 @@ def test_a_folder_with_other_things_in_it_is_left_alone(other):
     for verb in ("up", "down"):
         done = script(verb, check=False, **other)
         assert done.returncode == 1
-        assert "holds something else" in done.stderr
+        assert "contains unrelated files" in done.stderr
     assert precious.exists()
 
 

@@ -15,7 +15,7 @@ def test_doctor_finds_one_world_on_two_nodes(slurm, launcher):
     job = slurm.submit(f"$PYTHON -m dsgd_bench doctor -n 4 --machine {machine}")
     slurm.wait(job)
     said = slurm.output(job)
-    assert "4 started, 4 in one job" in said, said
+    assert "4 started in one MPI job" in said, said
     assert launcher[0] in said, said
 
 
@@ -47,6 +47,6 @@ def test_srun_that_starts_worlds_of_one_is_refused_in_a_sentence(slurm, option):
     (trial,) = read_study(study).trials
     folder = slurm.folder / "results" / "tiny" / trial_id(trial)
     reason = (folder / ERROR).read_text()
-    assert "4 ranks were asked for, but this MPI job has size 1" in reason
+    assert "4 ranks were requested, but this MPI job has size 1" in reason
     assert "--mpi" in reason
     assert not (folder / READY).exists()

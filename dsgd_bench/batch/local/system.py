@@ -48,8 +48,8 @@ class LocalQueue:
         except OSError as error:
             ticket.give_back()
             raise LaunchError(
-                f"the process of a job cannot be started ({error}): end some others, "
-                "or free some space"
+                f"the job's supervisor process cannot be started ({error}): stop some "
+                "other processes, or free some space"
             ) from None
         ticket.leave()
         return Answer(str(number), cluster=self.cluster)
@@ -70,8 +70,8 @@ class LocalQueue:
 
     def how_to_find(self, folder: Path, record: Record) -> str:
         return (
-            f"`dsgd-bench status` on {record.cluster} tells; if that computer is no "
-            f"more, remove the folder {folder} and submit again"
+            f"check with `dsgd-bench status` on {record.cluster}; if that host no "
+            f"longer exists, remove the folder {folder} and submit again"
         )
 
     def unknown(self, folder: Path, record: Record, state: str) -> str:

@@ -109,8 +109,8 @@ def _alone() -> Iterator[Path]:
             os.close(descriptor)
     except OSError as error:
         raise LaunchError(
-            f"the queue of this computer, {folder}, cannot be used ({error}): set "
-            "XDG_STATE_HOME to a folder on a disk of this computer that can be written"
+            f"the local queue's folder {folder} cannot be used ({error}): set "
+            "XDG_STATE_HOME to a writable folder on a local disk"
         ) from None
 
 

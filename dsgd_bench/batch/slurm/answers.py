@@ -32,15 +32,15 @@ LOST = re.compile(
 """Phrases of failures after which the controller may still have accepted the job."""
 
 REMEDIES = {
-    "account": "mend slurm.account",
-    "partition": "mend slurm.partition",
-    "qos": "mend slurm.qos",
-    "feature": "mend slurm.constraint",
+    "account": "check slurm.account",
+    "partition": "check slurm.partition",
+    "qos": "check slurm.qos",
+    "feature": "check slurm.constraint",
     "time limit": "lower slurm.time",
     "array": "lower slurm.array",
-    "gres": "mend slurm.gpus_per_node",
+    "gres": "check slurm.gpus_per_node",
     "node count": "lower study.ranks or raise slurm.ranks_per_node",
-    "node configuration": "mend slurm.ranks_per_node and slurm.cores_per_rank",
+    "node configuration": "check slurm.ranks_per_node and slurm.cores_per_rank",
     "cpu count": "lower slurm.ranks_per_node or slurm.cores_per_rank",
     "connect": "the batch system may be down; try again later",
 }
@@ -62,13 +62,15 @@ def read(said: subprocess.CompletedProcess[str]) -> Answer:
         and not LOST.search(everything)
     ):
         return Answer(refused=f"{words}; {_remedy(words)}")
-    ended = f"sbatch ended with status {said.returncode} and said {words or 'nothing'}"
-    told = f", and the number {' or '.join(numbers)}" if numbers else ""
+    ended = (
+        f"sbatch exited with status {said.returncode} and printed {words or 'nothing'}"
+    )
+    told = f", with the job id {' or '.join(numbers)}" if numbers else ""
     return Answer(unclear=ended + told)
 
 
 def _remedy(words: str) -> str:
     return next(
         (what for key, what in REMEDIES.items() if key in words.lower()),
-        "mend the machine file",
+        "check the machine file",
     )

@@ -77,9 +77,8 @@ def ask(
     program = shutil.which(words[0])
     if program is None:
         raise LaunchError(
-            f"there is no {words[0]} on the PATH: jobs are submitted and followed on a "
-            "login node of a cluster with Slurm; to run the study here, take "
-            "`dsgd-bench run`"
+            f"{words[0]} is not on the PATH: submit and monitor jobs on a login node "
+            "of a Slurm cluster, or use `dsgd-bench run` to run the study here"
         )
     try:
         process = subprocess.Popen(
@@ -92,7 +91,7 @@ def ask(
         )
     except OSError as error:
         raise LaunchError(
-            f"{words[0]} cannot be started ({error}): mend the PATH, or try again on a "
+            f"{words[0]} cannot be started ({error}): fix the PATH, or try again on a "
             "login node of the cluster"
         ) from None
     with process:
@@ -107,16 +106,16 @@ def _answer(process: subprocess.Popen[bytes], name: str) -> list[str]:
         process.wait(0.0)
     except subprocess.TimeoutExpired:
         raise UnansweredError(
-            f"{name} did not answer within {TIMEOUT_SECONDS:g} s: the batch system may "
-            "be down; try again later"
+            f"{name} did not respond within {TIMEOUT_SECONDS:g} s: the batch system "
+            "may be down; try again later"
         ) from None
     finally:
         if process.poll() is None:
             os.killpg(process.pid, signal.SIGKILL)
     if max(map(len, kept)) > LIMIT:
         raise UnansweredError(
-            f"{name} said more than {LIMIT} bytes, which is no answer: call it by hand "
-            "to see what is wrong"
+            f"{name} printed more than {LIMIT} bytes, which is not a valid response: "
+            "run it manually to find the cause"
         )
     return [bytes(said).decode("utf-8", errors="replace") for said in kept]
 

@@ -12,40 +12,42 @@ from collections.abc import Iterable
 from dsgd_bench.errors import ConfigError
 
 SET = {
-    "--job-name": "its value is made from study and ranks",
-    "--output": "it goes beside the script",
-    "--error": "it goes beside the script",
+    "--job-name": "the name is derived from the study and the number of ranks",
+    "--output": "the log is written next to the script",
+    "--error": "the log is written next to the script",
     "--open-mode": "output is appended",
-    "--chdir": "jobs start where they were submitted",
-    "--nodes": "say slurm.ranks_per_node",
+    "--chdir": "jobs start in the directory they were submitted from",
+    "--nodes": "use slurm.ranks_per_node",
     "--ntasks": "the study sets it",
-    "--ntasks-per-node": "say slurm.ranks_per_node",
-    "--cpus-per-task": "say slurm.cores_per_rank",
-    "--time": "say slurm.time",
-    "--gpus-per-node": "say slurm.gpus_per_node",
-    "--account": "say slurm.account",
-    "--partition": "say slurm.partition",
-    "--qos": "say slurm.qos",
-    "--constraint": "say slurm.constraint",
-    "--exclusive": "say slurm.exclusive",
-    "--array": "say slurm.array",
-    "--requeue": "say slurm.restarts",
-    "--no-requeue": "say slurm.restarts",
-    "--signal": "say stop_margin",
+    "--ntasks-per-node": "use slurm.ranks_per_node",
+    "--cpus-per-task": "use slurm.cores_per_rank",
+    "--time": "use slurm.time",
+    "--gpus-per-node": "use slurm.gpus_per_node",
+    "--account": "use slurm.account",
+    "--partition": "use slurm.partition",
+    "--qos": "use slurm.qos",
+    "--constraint": "use slurm.constraint",
+    "--exclusive": "use slurm.exclusive",
+    "--array": "use slurm.array",
+    "--requeue": "use slurm.restarts",
+    "--no-requeue": "use slurm.restarts",
+    "--signal": "use stop_margin",
 }
 """Option of sbatch that the job script sets itself -> advice for the user."""
 
 NEVER = {
-    "--clusters": "name the cluster in SLURM_CLUSTERS in the environment, which "
-    "squeue, sacct and scontrol mind as well",
-    "--help": "nothing would be sent",
+    "--clusters": (
+        "select the cluster with the environment variable SLURM_CLUSTERS, which "
+        "squeue, sacct and scontrol also read"
+    ),
+    "--help": "nothing would be submitted",
     "--parsable": "submit passes it to sbatch",
-    "--quiet": "the job's number would not be printed",
-    "--test-only": "nothing would be sent; take submit --dry-run",
-    "--usage": "nothing would be sent",
-    "--version": "nothing would be sent",
-    "--wait": "submit does not wait for the end of jobs",
-    "--wrap": "the job is the script",
+    "--quiet": "the job id would not be printed",
+    "--test-only": "nothing would be submitted; use submit --dry-run",
+    "--usage": "nothing would be submitted",
+    "--version": "nothing would be submitted",
+    "--wait": "submit does not wait for jobs to finish",
+    "--wrap": "the job must run the generated script",
 }
 """Option of sbatch that conflicts with ``submit`` -> reason for rejecting it."""
 
@@ -75,15 +77,15 @@ VARIABLE = {
 
 DROPPED = {
     "SBATCH_ARRAY_INX": "slurm.array sets it",
-    "SBATCH_ERROR": "what a job prints goes into one log beside the script",
+    "SBATCH_ERROR": "all output goes to one log next to the script",
     "SBATCH_EXCLUSIVE": "slurm.exclusive sets it",
-    "SBATCH_JOB_NAME": "every job has a name by which it is found",
+    "SBATCH_JOB_NAME": "each job needs a unique name so that it can be looked up",
     "SBATCH_NO_REQUEUE": "slurm.restarts sets it",
-    "SBATCH_OUTPUT": "what a job prints goes into one log beside the script",
-    "SBATCH_QUIET": "the job's number would not be printed",
+    "SBATCH_OUTPUT": "all output goes to one log next to the script",
+    "SBATCH_QUIET": "the job id would not be printed",
     "SBATCH_REQUEUE": "slurm.restarts sets it",
-    "SBATCH_TEST_ONLY": "submit sends jobs, submit --dry-run does not",
-    "SBATCH_WAIT": "submit does not wait for the end of jobs",
+    "SBATCH_TEST_ONLY": "use submit --dry-run to test without submitting",
+    "SBATCH_WAIT": "submit does not wait for jobs to finish",
 }
 """Variable never passed to sbatch -> reason; some exist only in some Slurm versions."""
 
@@ -99,11 +101,13 @@ def check(words: Iterable[str]) -> None:
     for word in words:
         if instead := SET.get(_meant(word)):
             raise ConfigError(
-                f"slurm.options has {word}, which every job script sets by itself: "
-                f"{instead}, and leave it out here"
+                f"slurm.options contains {word}, which the job script already sets: "
+                f"{instead}; remove the option"
             )
         if why := _never(word):
-            raise ConfigError(f"slurm.options has {word}: {why}; leave it out")
+            raise ConfigError(
+                f"slurm.options contains {word}: {why}; remove the option"
+            )
 
 
 def _meant(word: str) -> str:
@@ -119,7 +123,11 @@ def _never(word: str) -> str:
     """Return the reason why an option is always forbidden, or "" if it is not."""
     if word.startswith("--dep"):
         single = "singleton" in word.partition("=")[2]
-        return "every job has a name of its own, so it waits for none" if single else ""
+        return (
+            ("every job has a unique name, so a singleton dependency has no effect")
+            if single
+            else ""
+        )
     return NEVER.get(_meant(word), "")
 
 
@@ -146,7 +154,7 @@ def check_script(text: str, template: str, jobs: int) -> None:
         if line.startswith(OTHERS):
             why = "sbatch reads it as an option: write #SBATCH lines only"
         elif words[:1] in (["hetjob"], ["packjob"]):
-            why = "all ranks of a trial are of one job: leave it out"
+            why = "heterogeneous jobs are not supported: remove the line"
         else:
             why = next(filter(None, (_refusal(word, jobs) for word in words)), "")
         if why:
@@ -178,7 +186,11 @@ def _refusal(word: str, jobs: int) -> str:
         word = SHORT.get(word[1], word)
     if _meant(word) == "--array":
         ours = jobs > 1 and re.fullmatch(rf"--array=1-{jobs}(%[0-9]+)?", word)
-        return "" if ours else "say slurm.array, and take the template's own line"
+        return (
+            ""
+            if ours
+            else ("use slurm.array, and keep the --array line of the base template")
+        )
     return _never(word)
 
 
@@ -199,15 +211,15 @@ def dropped(text: str) -> dict[str, str]:
     """
     if os.environ.get("SBATCH_CLUSTERS"):
         raise ConfigError(
-            "SBATCH_CLUSTERS is set, by which sbatch alone would turn to another "
-            "cluster: unset it, and name the cluster in SLURM_CLUSTERS, which squeue, "
-            "sacct and scontrol mind as well"
+            "SBATCH_CLUSTERS is set, which would direct only sbatch to another "
+            "cluster: unset it, and select the cluster with SLURM_CLUSTERS, which "
+            "squeue, sacct and scontrol also read"
         )
     words = (word for line in _head(text) for word in _words(line))
     options = [word.partition("=")[0] for word in words if word.startswith("--")]
     named = {
         VARIABLE.get(name, f"SBATCH_{name[2:].upper().replace('-', '_')}"): (
-            f"the job's script has {name}"
+            f"the job script sets {name}"
         )
         for name in options
     }

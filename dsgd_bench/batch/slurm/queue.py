@@ -135,14 +135,14 @@ def _squeue(cluster: str) -> list[Line]:
     )
     if said.returncode:
         raise LaunchError(
-            f"squeue refuses to answer: {one_line(said.stderr) or 'no reason given'}; "
-            "mend that, then try again: nothing was changed"
+            f"squeue failed: {one_line(said.stderr) or 'no reason given'}; fix that, "
+            "then try again: nothing was changed"
         )
     lines = _lines(said.stdout)
     if not lines and (words := one_line(HEADING.sub("", said.stdout))):
         raise LaunchError(
-            f"squeue does not answer in the form that it is asked for ({words}), so it "
-            "is not known which jobs there are: nothing was changed"
+            f"the output of squeue is not in the requested format ({words}), so the "
+            "jobs cannot be listed: nothing was changed"
         )
     return lines
 

@@ -49,7 +49,7 @@ def _values(order: Order, group: Group, folder: Path) -> dict[str, Any]:
             "ranks_per_node": group.ranks_per_node,
             "cores_per_rank": group.cores_per_rank,
             "array": group.jobs,
-            "here": _fit(common["here"], "the working folder"),
+            "here": _fit(common["here"], "the working directory"),
             "log": f"{place}/{log}",
         }
     )
@@ -65,7 +65,7 @@ def _fit(text: str, what: str) -> str:
     """
     if any(letter in text for letter in UNFIT):
         raise ConfigError(
-            f"{what}, {text!r}, cannot stand on an #SBATCH line: rename it without "
+            f"{what}, {text!r}, cannot be used on an #SBATCH line: rename it without "
             "quotes and backslashes"
         )
     return text

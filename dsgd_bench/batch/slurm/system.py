@@ -45,20 +45,21 @@ class Slurm:
     def how_to_find(self, folder: Path, record: Record) -> str:
         clusters = f" --clusters={record.cluster}" if record.cluster else ""
         return (
-            f"`squeue --name={record.name}{clusters}` and `sacct --name={record.name}"
-            f"{clusters}` tell; if neither knows it, remove the folder {folder} and "
-            "submit again"
+            f"check with `squeue --name={record.name}{clusters}` and `sacct "
+            f"--name={record.name}{clusters}`; if neither lists it, remove the folder "
+            f"{folder} and submit again"
         )
 
     def unknown(self, folder: Path, record: Record, state: str) -> str:
         if state == states.UNSURE:
             return (
-                f"the job {folder.name} may be queued, since sbatch's answer was "
-                f"unclear: {self.how_to_find(folder, record)}"
+                f"the job {folder.name} may be queued, since sbatch's response was "
+                f"inconclusive: {self.how_to_find(folder, record)}"
             )
         return (
-            f"the job {record.job or record.name} {state}: this state is not known "
-            "here, so its trials are not sent again; `scontrol show job` tells more"
+            f"the job {record.job or record.name} {state}: dsgd-bench does not "
+            "recognize this state, so its trials will not be resubmitted; see "
+            "`scontrol show job`"
         )
 
 
