@@ -89,8 +89,8 @@ def _without_effect(trial: Trial) -> Iterator[tuple[object, str]]:
             counts = key == decider or key in counting
             yield (
                 not counts and getattr(spec, key) != default,
-                f"{name}.{key} has no effect where {name}.{decider} is {choice}: "
-                f"leave it out, or choose another {decider}",
+                f"{name}.{key} has no effect when {name}.{decider} is {choice}: "
+                f"remove it, or choose another {decider}",
             )
 
 
@@ -102,20 +102,23 @@ def _optimizer(trial: Trial) -> Iterator[tuple[object, str]]:
     )
     yield (
         s.kind == "step" and not s.at,
-        "optimizer.schedule.at is missing for kind step: name the epochs",
+        "optimizer.schedule.at is missing for kind step: list the epochs at which the "
+        "learning rate drops",
     )
     yield (
         list(s.at) != sorted(set(s.at)),
-        "optimizer.schedule.at must ascend: sort the epochs, each once",
+        "optimizer.schedule.at must be strictly increasing: sort the epochs and "
+        "remove duplicates",
     )
     yield (
         s.kind == "cosine" and not s.length,
-        "optimizer.schedule.length is missing for kind cosine: give it epochs above 0",
+        "optimizer.schedule.length is missing for kind cosine: set it to a positive "
+        "number of epochs",
     )
     yield (
         s.kind == "warmup-step" and not s.warmup,
-        "optimizer.schedule.warmup is missing for kind warmup-step: give it epochs "
-        "above 0",
+        "optimizer.schedule.warmup is missing for kind warmup-step: set it to a "
+        "positive number of epochs",
     )
 
 
@@ -131,18 +134,18 @@ def _plain(trial: Trial) -> Iterator[tuple[object, str]]:
     asked = [key for key, value in extras.items() if value]
     yield (
         "plain" in algorithms.ALGORITHMS[kind].traits and asked,
-        f"algorithm {kind} needs plain SGD: leave out {' and '.join(asked)}",
+        f"algorithm {kind} needs plain SGD: remove {' and '.join(asked)}",
     )
     yield (
         {"own-momentum", "sgd"} & algorithms.ALGORITHMS[kind].traits
         and o.kind != "sgd",
-        f"algorithm {kind} needs SGD: leave out optimizer.kind, or set it to sgd for "
-        'this algorithm alone with optimizer = { kind = "sgd" } there',
+        f"algorithm {kind} needs SGD: remove optimizer.kind, or add "
+        'optimizer = { kind = "sgd" } to the table of this algorithm',
     )
     yield (
         "own-momentum" in algorithms.ALGORITHMS[kind].traits and o.momentum,
-        f"algorithm {kind} has a momentum of its own: leave out optimizer.momentum, or "
-        "set it to 0 for this algorithm alone with optimizer = { momentum = 0 } there",
+        f"algorithm {kind} has its own momentum: remove optimizer.momentum, or add "
+        "optimizer = { momentum = 0 } to the table of this algorithm",
     )
 
 
@@ -152,14 +155,14 @@ def _clipping(trial: Trial) -> Iterator[tuple[object, str]]:
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
     yield (
         {"own-momentum", "sgd"} & algorithm.traits and trial.optimizer.clip,
-        f"algorithm {kind} moves models by more than the optimizer's gradients: leave "
-        "out optimizer.clip, or set it to 0 for this algorithm alone with "
-        "optimizer = { clip = 0 } there",
+        f"algorithm {kind} does not support clipping, because its update has terms "
+        "besides the gradient: remove optimizer.clip, or add optimizer = { clip = 0 } "
+        "to the table of this algorithm",
     )
     yield (
         servers > 1 and not algorithm.local_steps and trial.optimizer.clip,
-        f"optimizer.clip needs the norm of whole gradients, but {servers} servers have "
-        "a part each: set algorithm.servers to 1, or leave optimizer.clip out",
+        f"optimizer.clip needs the norm of the full gradient, but it is sharded over "
+        f"{servers} servers: set algorithm.servers to 1, or remove optimizer.clip",
     )
 
 
@@ -169,14 +172,14 @@ def _servers(trial: Trial) -> Iterator[tuple[object, str]]:
     workers = trial.ranks - servers
     yield (
         workers < 1,
-        f"algorithm.servers is {servers} where study.ranks is {trial.ranks}: leave a "
-        f"rank to compute, with at most {trial.ranks - 1}",
+        f"algorithm.servers is {servers} but study.ranks is {trial.ranks}, which "
+        f"leaves no worker: set algorithm.servers to at most {trial.ranks - 1}",
     )
     beyond = [rank for rank in trial.slowdown.ranks if workers <= rank < trial.ranks]
     yield (
         beyond,
-        f"slowdown.ranks names rank {max(beyond, default=0)}, which is a server of "
-        f"{trial.algorithm.kind} and computes no gradients: name workers, ranks from 0 "
+        f"slowdown.ranks contains rank {max(beyond, default=0)}, which is a server of "
+        f"{trial.algorithm.kind} and computes no gradients: use worker ranks, from 0 "
         f"to {workers - 1}",
     )
 
@@ -186,16 +189,16 @@ def _slowdown(trial: Trial) -> Iterator[tuple[object, str]]:
     missing = slowdowns.kind_of(s).missing
     yield (
         c.mode == "emulated" and not c.seconds,
-        "compute.seconds is missing for mode emulated: give it seconds above 0",
+        "compute.seconds is missing for mode emulated: set it to the time per gradient",
     )
     yield (
         any(rank >= trial.ranks for rank in s.ranks),
-        f"slowdown.ranks names rank {max(s.ranks, default=0)} where study.ranks is "
-        f"{trial.ranks}: name ranks from 0 to {trial.ranks - 1}",
+        f"slowdown.ranks contains rank {max(s.ranks, default=0)} but study.ranks is "
+        f"{trial.ranks}: use ranks from 0 to {trial.ranks - 1}",
     )
     yield (
         len(set(s.ranks)) < len(s.ranks),
-        "slowdown.ranks names a rank twice: name it once",
+        "slowdown.ranks contains a rank twice: remove the duplicate",
     )
     yield (
         missing,
@@ -203,8 +206,8 @@ def _slowdown(trial: Trial) -> Iterator[tuple[object, str]]:
     )
     yield (
         s.kind != "none" and s.mode == "minimum" and c.mode == "measured",
-        "slowdown.mode minimum needs compute.mode emulated: emulate, or choose "
-        "slowdown.mode added",
+        "slowdown.mode minimum needs compute.mode emulated: set compute.mode to "
+        "emulated, or slowdown.mode to added",
     )
 
 
@@ -212,17 +215,18 @@ def _times(trial: Trial) -> Iterator[tuple[object, str]]:
     c = trial.compute
     yield (
         c.distribution != "constant" and not c.variation,
-        f"compute.variation is missing for distribution {c.distribution}: give it the "
-        "standard deviation over the mean, above 0",
+        f"compute.variation is missing for distribution {c.distribution}: set it to a "
+        "positive coefficient of variation (standard deviation divided by mean)",
     )
     yield (
         c.distribution == "constant" and c.variation,
-        "compute.variation has no effect where compute.distribution is constant: leave "
-        "it out, or choose lognormal or gamma",
+        "compute.variation has no effect when compute.distribution is constant: remove "
+        "it, or choose lognormal or gamma",
     )
     yield (
         c.mode == "resampled" and not c.trace,
-        f"compute.trace is missing for mode resampled: name the {TRACE} of a real run",
+        f"compute.trace is missing for mode resampled: set it to the {TRACE} of a "
+        "real run",
     )
 
 
@@ -231,13 +235,13 @@ def _precision(trial: Trial) -> Iterator[tuple[object, str]]:
     reduced = c.precision != "float32"
     yield (
         reduced and c.device == "cpu",
-        f"compute.precision {c.precision} needs compute.device cuda: choose both, or "
-        "neither",
+        f"compute.precision {c.precision} needs compute.device cuda: set the device, "
+        "or remove compute.precision",
     )
     yield (
         reduced and trial.problem.dtype != "float32",
-        f"compute.precision {c.precision} is for models of float32, but problem.dtype "
-        f"is {trial.problem.dtype}: leave one of them out",
+        f"compute.precision {c.precision} needs a float32 model, but problem.dtype "
+        f"is {trial.problem.dtype}: remove one of them",
     )
 
 
@@ -248,22 +252,22 @@ def _links(trial: Trial) -> Iterator[tuple[object, str]]:
     beyond = [rank for rank in named if rank >= trial.ranks]
     yield (
         beyond,
-        f"slowdown.links names rank {max(beyond, default=0)} where study.ranks is "
-        f"{trial.ranks}: name ranks from 0 to {trial.ranks - 1}",
+        f"slowdown.links contains rank {max(beyond, default=0)} but study.ranks is "
+        f"{trial.ranks}: use ranks from 0 to {trial.ranks - 1}",
     )
     yield (
         any(one == other for one, other in ends),
-        "slowdown.links.pairs names a rank and itself: name two ranks, as in "
+        "slowdown.links.pairs links a rank to itself: use two different ranks, as in "
         '["0-1", "1-2"]',
     )
     yield (
         len(set(links.ranks)) < len(links.ranks)
         or len({frozenset(pair) for pair in ends}) < len(ends),
-        "slowdown.links names a rank or a pair twice: name it once",
+        "slowdown.links contains a rank or a pair twice: remove the duplicate",
     )
     yield (
         named and not links.seconds and not links.rate,
-        "slowdown.links has neither seconds nor rate: say how slow they are, such as "
+        "slowdown.links has neither seconds nor rate: set at least one, such as "
         "rate = 20e6 for 20 Mbit/s",
     )
 
@@ -272,7 +276,7 @@ def _ends(trial: Trial) -> Iterator[tuple[object, str]]:
     measure = trial.measure
     yield (
         trial.budget == BudgetSpec(),
-        "study.budget is empty: give it one or more of seconds, steps, samples, epochs",
+        "study.budget is empty: set at least one of seconds, steps, samples, epochs",
     )
     yield (
         None not in (measure.target_loss, measure.target_accuracy),

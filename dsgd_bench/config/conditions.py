@@ -144,9 +144,9 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
         given = {name: value for name, value in changes.items() if value is not None}
         if given and self.ranks <= found.ranks_per_node:
             raise ConfigError(
-                f"{' and '.join(given)} are those between nodes, and with the profile "
-                f"{self.profile} all {self.ranks} ranks are on one: leave it out, or "
-                f"ask for more than {found.ranks_per_node} ranks"
+                f"{' and '.join(given)} can only be set for inter-node links, but with "
+                f"the profile {self.profile} all {self.ranks} ranks are on one node: "
+                f"remove the option, or use more than {found.ranks_per_node} ranks"
             )
         if given:
             found = _with_far(found, structs.replace(found.far, **given))
@@ -199,8 +199,8 @@ def study(asked: Conditions, repeats: int, samples: int = 0) -> Study:
     for what, count in (("workers", asked.slow_ranks), ("links", asked.slow_links)):
         if count > asked.ranks:
             raise ConfigError(
-                f"{count} slow {what} are asked for among {asked.ranks} ranks: ask for "
-                "fewer, or for more ranks"
+                f"{count} slow {what} were requested, but there are only "
+                f"{asked.ranks} ranks: request fewer, or use more ranks"
             )
     changes = {
         "study.ranks": asked.ranks,
@@ -306,13 +306,13 @@ def _own_study(asked: Conditions, changes: Mapping[str, Any]) -> Study:
     for table in ("problem", "budget", "measure"):
         if any(getattr(each, table) != getattr(first, table) for each in found.trials):
             raise ConfigError(
-                f"{own.path} varies its {table}, and algorithms are ranked on one: "
-                "keep one value, or use dsgd-bench simulate"
+                f"{own.path} sweeps its {table}, but algorithms can only be ranked on "
+                f"a single {table}: keep one value, or use dsgd-bench simulate"
             )
     if first.measure.target_loss is None and first.measure.target_accuracy is None:
         raise ConfigError(
-            f"{own.path} has no target to be reached first: add measure.target, or "
-            "name a loss with --target"
+            f"{own.path} has no target by which to rank algorithms: add "
+            "measure.target, or give a target loss with --target"
         )
     return found
 
@@ -388,8 +388,8 @@ def map_of(
     """
     if asked.speeds and "slow" in axes:
         raise ConfigError(
-            f"{asked.speeds} says how slow workers are, so a map cannot vary it: leave "
-            "out one of the two"
+            f"{asked.speeds} already sets the slowdown of each worker, so a map cannot "
+            "vary it: remove --speeds or the axis slow"
         )
     asked = on_map(asked, axes)
     values = {name: given or _around(asked, name) for name, given in axes.items()}

@@ -21,7 +21,9 @@ def tables(source: Mapping[str, Any]) -> dict[str, Any]:
     try:
         table: dict[str, Any] = builtin(source)
     except RecursionError:
-        raise ConfigError("a table lies within itself: write it out") from None
+        raise ConfigError(
+            "a table contains itself or is nested too deeply: remove the cycle"
+        ) from None
     return user_text.flat(table)
 
 
@@ -35,8 +37,8 @@ def check_name(name: object) -> None:
     """
     if not isinstance(name, str) or not name.strip(".") or set(name) & set("/\0"):
         raise ConfigError(
-            f"the name of the study is {show(name)}, but results get it: give it one "
-            "that a folder can have"
+            f"the study name {show(name)} cannot be used for its results folder: "
+            "choose a valid folder name"
         )
 
 
@@ -51,7 +53,7 @@ def builtin(value: Any) -> Any:
     if isinstance(value, Mapping):
         for key in value:
             if not isinstance(key, str):
-                raise ConfigError(f"the key {show(key)} is no text: put it in quotes")
+                raise ConfigError(f"the key {show(key)} is not a string: quote it")
         return {key: builtin(item) for key, item in value.items()}
     if isinstance(value, list | tuple | range):
         return [builtin(item) for item in value]

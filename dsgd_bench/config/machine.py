@@ -28,7 +28,7 @@ def read_machine(path: str | PathLike[str]) -> Machine:
         _check_names(machine)
         if not any("{ranks}" in word for word in machine.launcher):
             raise ConfigError(
-                "launcher must have the word {ranks} where the number of ranks belongs"
+                "launcher must contain the placeholder {ranks} for the number of ranks"
             )
         _check_batch(machine)
         if machine.slurm is None:
@@ -46,8 +46,8 @@ def _check_names(machine: Machine) -> None:
     for name in machine.env:
         if not name or "=" in name:
             raise ConfigError(
-                f"env has the name {name!r}, which no environment variable can have: a "
-                "name is not empty and has no equals sign"
+                f"env has the invalid environment variable name {name!r}: use a "
+                "non-empty name without an equals sign"
             )
 
 
@@ -55,15 +55,15 @@ def _check_batch(machine: Machine) -> None:
     """Reject multiple batch systems, and time limits not above `stop_margin`."""
     if machine.slurm and machine.local:
         raise ConfigError(
-            "there are both tables [slurm] and [local], but a study is submitted to "
-            "one batch system: leave one of them out"
+            "both [slurm] and [local] are given, but a study is submitted to one batch "
+            "system: remove one of them"
         )
     asked = machine.batch
     if asked and asked.seconds <= machine.stop_margin:
         raise ConfigError(
             f"{asked.system}.time is {asked.time}, not longer than stop_margin "
-            f"({machine.stop_margin:g} s), so that jobs would stop at once: make it "
-            "longer"
+            f"({machine.stop_margin:g} s), so jobs would stop immediately: increase "
+            "the time limit"
         )
 
 
@@ -81,8 +81,8 @@ def _template(folder: Path, name: str) -> Path:
             return path
     known = {path.name for place in (folder, MACHINES) for path in place.glob("*.j2")}
     raise ConfigError(
-        f"slurm.template is {name}, which is no file beside the machine file: put it "
-        f"there, or choose one of {', '.join(sorted(known))}"
+        f"slurm.template is {name}, but the machine file's folder has no such file: "
+        f"put it there, or choose one of {', '.join(sorted(known))}"
     )
 
 

@@ -27,36 +27,36 @@ def _simulated(trial: Trial) -> Iterator[tuple[object, str]]:
     c = trial.compute
     yield (
         trial.network is not None and c.mode == "measured",
-        "compute.mode is measured, but in virtual time computing takes no time: set "
+        "compute.mode is measured, but a simulation needs a gradient time: set "
         "compute.mode to emulated with compute.seconds, or draw times from the trace "
         "of a real run with simulate --compute-from TRACE",
     )
     yield (
         trial.network is not None and c.device != "cpu",
         f"compute.device is {c.device}, but simulated ranks compute in one process on "
-        "the host: leave it out",
+        "the CPU: remove compute.device",
     )
     n = trial.network or NetworkSpec()
     shared = next(_of_shared_links(n), "")
     yield (
         n.model == "ports" and shared,
-        f"network.{shared} is of messages that share links: set network.model to "
-        "flows, or leave it out",
+        f"network.{shared} has no effect when network.model is ports: set "
+        "network.model to flows, or remove the key",
     )
     yield (
         n.model == "flows" and not n.far.rate and n.topology.kind != "switch",
-        "network.topology needs the rate of a node's port: set network.far.rate",
+        "network.topology needs the NIC bandwidth: set network.far.rate",
     )
     yield (
         n.update.busy_rate and not n.update.rate,
-        "network.update.busy_rate is of updates beside transfers: set "
-        "network.update.rate, of those alone, too",
+        "network.update.busy_rate (update throughput during transfers) needs "
+        "network.update.rate (throughput without transfers): set both",
     )
     unknown = [name for name in n.update.codecs if name not in CODECS]
     yield (
         unknown,
-        f"network.update.codecs has {next(iter(unknown), '')!r}, which is no codec: "
-        f"choose among {', '.join(CODECS)}",
+        f"network.update.codecs has {next(iter(unknown), '')!r}, which is not a "
+        f"codec: choose one of {', '.join(CODECS)}",
     )
 
 
@@ -67,12 +67,13 @@ def _topology(trial: Trial) -> Iterator[tuple[object, str]]:
         counts = key == "kind" or key in TOPOLOGY_KEYS[topology.kind]
         yield (
             not counts and _differ(topology, TopologySpec(), key),
-            f"network.topology.{key} has no effect where network.topology.kind is "
-            f"{topology.kind}: set that to {' or '.join(kinds)}, or leave it out",
+            f"network.topology.{key} has no effect when network.topology.kind is "
+            f"{topology.kind}: set the kind to {' or '.join(kinds)}, or remove the key",
         )
     yield (
         topology.kind == "cables" and not topology.cables,
-        "network.topology.cables is missing for kind cables: name a file of them",
+        "network.topology.cables is missing for kind cables: set it to a file that "
+        "lists the links",
     )
 
 
@@ -80,22 +81,22 @@ def _ports(trial: Trial) -> Iterator[tuple[object, str]]:
     n = trial.network or NetworkSpec()
     yield (
         n.background.share and not n.background.probability,
-        "network.background.share has no effect where network.background.probability "
-        "is 0: say how often a port is crowded, or set the share to 0",
+        "network.background.share has no effect when network.background.probability "
+        "is 0: set the probability that a NIC is congested, or set the share to 0",
     )
     yield (
         n.rails > n.ranks_per_node,
-        f"network.rails is {n.rails} where network.ranks_per_node is "
-        f"{n.ranks_per_node}, and each rank uses one port: have as many ranks, or "
-        "fewer rails and a higher network.far.rate",
+        f"network.rails is {n.rails} but network.ranks_per_node is "
+        f"{n.ranks_per_node}, and each rank uses one NIC: use at least one rank per "
+        "rail, or fewer rails and a higher network.far.rate",
     )
     yield (
         n.rates and not n.far.rate,
-        "network.rates needs the rate of a node's port: set network.far.rate",
+        "network.rates needs the NIC bandwidth: set network.far.rate",
     )
     yield (
         n.cpu_rate and not n.far.rate,
-        "network.cpu_rate needs the rate of a node's port: set network.far.rate",
+        "network.cpu_rate needs the NIC bandwidth: set network.far.rate",
     )
     Rates(n.rates)  # the constructors validate their input
     if n.topology.kind == "cables":
@@ -108,15 +109,16 @@ def _slow_links(trial: Trial) -> Iterator[tuple[object, str]]:
     per_node = trial.network.ranks_per_node if trial.network else 1
     yield (
         links.label and 1 < trial.ranks <= per_node,
-        f"slowdown.links are simulated between nodes, and all {trial.ranks} ranks are "
-        f"on one: take more than {per_node} ranks, or a network with fewer per node",
+        f"slowdown.links applies to inter-node links, but all {trial.ranks} ranks are "
+        f"on one simulated node: use more than {per_node} ranks, or a network with "
+        "fewer ranks per node",
     )
     for pair in links.pairs:
         nodes = {int(rank) // per_node for rank in pair.split("-")}
         yield (
             len(nodes) == 1,
-            f"slowdown.links.pairs names {pair}, which are on one simulated node of "
-            f"{per_node} ranks: name ranks of two nodes",
+            f"slowdown.links.pairs contains {pair}, but both ranks are on one "
+            f"simulated node of {per_node} ranks: use ranks on different nodes",
         )
 
 

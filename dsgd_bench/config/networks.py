@@ -28,8 +28,9 @@ def named(profile: str, ranks: int) -> NetworkSpec:
     if not user_text.is_there(Path(profile)):
         meant = nearest(profile, PRESETS)
         raise ConfigError(
-            f"the profile {profile[:80]}{meant} is neither a file nor a network: name "
-            f"a machine profile, or one of {', '.join(PRESETS)}"
+            f"the profile {profile[:80]}{meant} is neither a file nor a network "
+            "preset: give the path of a machine profile, or one of "
+            f"{', '.join(PRESETS)}"
         )
     from dsgd_bench.spec import machine_profile
 
@@ -68,11 +69,11 @@ def simulated(
         study = over(study, lambda trial: named(name, trial.ranks))
     elif profile is not None:
         raise ConfigError(
-            f"{study.path}: it has a [network] of its own: leave out the profile, or "
-            "change the keys of that table"
+            f"{study.path}: the study has its own [network] table: omit the profile, "
+            "or change the keys of that table"
         )
     if seed is not None:
-        seed = read_value(given.builtin(seed), Seed, "the seed of the schedule")
+        seed = read_value(given.builtin(seed), Seed, "the scheduler seed")
         study = over(study, lambda trial: _changed(trial, seed=seed))
     return study
 
@@ -92,8 +93,8 @@ def on_cpu(study: Study, profile: str | None) -> Study:
         sharing = machine_profile.read(Path(profile)).sharing
     if sharing is None:
         raise ConfigError(
-            "--on-cpu needs to know what transfers take from computing: name a "
-            "--profile that this version has probed on several nodes, or set "
+            "--on-cpu needs the measured CPU cost of transfers: give a --profile that "
+            "this version has probed on several nodes, or set "
             "network.cpu_rate instead"
         )
     return over(study, lambda trial: _changed(trial, cpu_rate=sharing.cpu_rate))

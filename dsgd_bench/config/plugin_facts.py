@@ -53,7 +53,7 @@ def evaluate_plugin_facts(trial: Trial) -> PluginFacts | None:
     except Exception as error:  # user code may raise anything
         raise ConfigError(
             f"the facts of {own_code.reference_to(name)} cannot be evaluated "
-            f"({own_code.said(error)}): fix them or leave them out"
+            f"({own_code.said(error)}): fix them or remove them"
         ) from error
 
 

@@ -67,7 +67,7 @@ def _file(path: Path, shipped: Mapping[str, Path], kinds: str) -> Path:
         return shipped[str(path)]
     if path.stem == str(path) or path.stem in shipped:
         raise ConfigError(
-            f"{path} is no file here{nearest(path.stem, shipped)}: name a file, or one "
+            f"{path} is not a file{nearest(path.stem, shipped)}: give a path, or one "
             f"of the {kinds} that come with dsgd-bench: {', '.join(shipped)}"
         )
     return path  # the caller reports the error when it reads the file

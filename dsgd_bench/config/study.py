@@ -125,12 +125,15 @@ def read_study(
         name = path.stem
     else:
         raise ConfigError(
-            f"a study is a file or a dictionary of tables, not {source!r:.80}"
+            f"a study must be a file or a dictionary of tables, not {source!r:.80}"
         )
     input_files.redirect({})
     try:
         if not user_text.is_utf_8(name):
-            raise ConfigError("its name, which results get, is not UTF-8: rename it")
+            raise ConfigError(
+                "the study name, which names its results folder, is not valid UTF-8: "
+                "rename the file"
+            )
         tables = _overridden(_tables(source), changes, path.parent)
         kept, excluded, seed = _trials(tables)
         trials = with_inputs(kept)
@@ -192,8 +195,8 @@ def listed(study: Study, path: Path) -> Study:
     kept = tuple(t for t in study.trials if ids & {trial_id(t), unhashed_id(t)})
     if not kept:
         raise ConfigError(
-            f"{path} lists no trial of {study.path}: the study, or this program, has "
-            "changed since; submit it again"
+            f"{path} lists no trial of {study.path}: the study or dsgd-bench has "
+            "changed since submission; submit the study again"
         )
     return structs.replace(study, trials=kept)
 
@@ -208,8 +211,8 @@ def check_measured(study: Study) -> None:
     """
     if any(trial.network is not None for trial in study.trials):
         raise ConfigError(
-            f"{study.path}: its trials have a [network], so they are not run but "
-            "simulated: use dsgd-bench simulate, or leave the table out"
+            f"{study.path}: the study has a [network] table, so it can only be "
+            "simulated: use dsgd-bench simulate, or remove the table"
         )
 
 
@@ -247,7 +250,7 @@ def _trials(table: Table) -> tuple[list[Trial], list[tuple[Trial, str]], int]:
                 checked = True
             kept[trial_id(trial)] = trial
     if not kept:
-        raise ConfigError("exclude leaves no trial: let it match fewer")
+        raise ConfigError("exclude matches every trial: narrow its conditions")
     return list(kept.values()), list(left_out.values()), head["seed"]
 
 
@@ -331,7 +334,7 @@ def _trial(table: Table, *, repeat: int, seed: int) -> Trial:
     slowdown = table.get("slowdown", {})
     counting = KINDS[slowdown.get("kind", "none")].settings
     if "factor" in counting and "factor" not in slowdown:
-        raise ConfigError("the key slowdown.factor is missing: say how many times")
+        raise ConfigError("the key slowdown.factor is missing: set it to 1 or more")
     del values["algorithm"]["optimizer"]
     target = values["measure"].pop("target")
     trial = Trial(

@@ -61,8 +61,8 @@ def override(table: Table, changes: Sequence[str] | Mapping[str, Any]) -> Table:
             table = merged(table, user_text.toml(WORD.sub(r'\1"\2"', change)))
         except ConfigError as error:
             raise ConfigError(
-                f"the override {change[:SHOWN]} cannot be read, as it {error}; write "
-                "TABLE.KEY=VALUE with a TOML value, text in double quotes"
+                f"the override {change[:SHOWN]} {error}; write TABLE.KEY=VALUE with a "
+                "TOML value, and put strings in double quotes"
             ) from None
     return table
 
@@ -120,9 +120,8 @@ def check_count(trials: int, of: str) -> None:
     if trials > MOST_TRIALS:
         said = f"{trials:,}" if trials < 10**15 else "more than 10^15"
         raise ConfigError(
-            f"the study has {said} trials, those that exclude leaves out counted, from "
-            f"{of}, and at most {MOST_TRIALS:,} are taken: sweep fewer values, or make "
-            "several studies"
+            f"the study has {said} trials (including excluded ones) from {of}, but the "
+            f"limit is {MOST_TRIALS:,}: sweep fewer values, or split the study"
         )
 
 
@@ -172,11 +171,13 @@ def check_zips(groups: Sequence[Sequence[Path]], swept: set[Path]) -> None:
         if path not in swept:
             known = ", ".join(sorted(".".join(p) for p in swept)) or "none"
             raise ConfigError(
-                f"study.zip names {'.'.join(path)}, which is not swept: give it a list "
-                f"or leave it out (swept are: {known})"
+                f"study.zip contains {'.'.join(path)}, which is not swept: give it a "
+                f"list of values, or remove it from study.zip (swept keys: {known})"
             )
         if names.count(path) > 1:
-            raise ConfigError(f"study.zip names {'.'.join(path)} twice: name it once")
+            raise ConfigError(
+                f"study.zip contains {'.'.join(path)} twice: remove the duplicate"
+            )
 
 
 def columns(
@@ -227,8 +228,8 @@ def _column(group: list[Path], swept: dict[Path, list[Any]]) -> Column:
     if len(set(lengths.values())) > 1:
         said = ", ".join(f"{name} has {count}" for name, count in lengths.items())
         raise ConfigError(
-            f"study.zip needs keys with equally many values, but {said}: make the "
-            "lists equally long"
+            f"study.zip needs keys with the same number of values, but {said}: make "
+            "the lists the same length"
         )
     return [
         list(zip(group, values, strict=True))

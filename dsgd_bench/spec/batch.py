@@ -21,28 +21,28 @@ Word = Annotated[
     str,
     Meta(
         pattern=rf"\A{_WORD}+\Z",
-        extra={SAYS: "text of one line without quotes or backslashes"},
+        extra={SAYS: "a single-line string without quotes or backslashes"},
     ),
 ]
 Option = Annotated[
     str,
     Meta(
         pattern=rf"\A--[a-z][a-z-]+(={_WORD}+)?\Z",
-        extra={SAYS: "an option such as --mem=0, of one line without quotes"},
+        extra={SAYS: "an option such as --mem=0, on one line and without quotes"},
     ),
 ]
 ShellLine = Annotated[
     str,
     Meta(
         pattern=r"\A[^\x00-\x1f\x7f-\x9f\u2028\u2029]+\Z",
-        extra={SAYS: "one line of shell"},
+        extra={SAYS: "a single-line shell command"},
     ),
 ]
 TimeLimit = Annotated[
     str,
     Meta(
         pattern=r"\A([1-9][0-9]{0,7}|([0-9]{1,5}-)?[0-9]{1,4}:[0-5][0-9]:[0-5][0-9])\Z",
-        extra={SAYS: 'text such as "02:30:00", "1-12:00:00" or "90", minutes'},
+        extra={SAYS: 'a string such as "02:30:00", "1-12:00:00" or "90" (minutes)'},
     ),
 ]
 

@@ -68,5 +68,5 @@ class Job(Struct, frozen=True, forbid_unknown_fields=True):
             return msgspec.json.decode(files.read_bytes(path), type=cls)
         except (OSError, ValueError, RecursionError) as error:
             raise ConfigError(
-                f"{path} is not a job that dsgd-bench wrote: {error}"
+                f"{path} is not a valid dsgd-bench job file: {error}"
             ) from None

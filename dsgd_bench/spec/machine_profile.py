@@ -234,13 +234,13 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
             raise ConfigError(
                 f"the machine profile '{self.name}' was measured with "
                 f"{self.ranks_per_node} ranks per node, fewer than the {per_node} "
-                f"asked for: probe again with {per_node} ranks on a node"
+                f"requested: probe again with {per_node} ranks on a node"
             )
         if ranks > per_node and FAR not in self.pairs:
             raise ConfigError(
                 f"the machine profile '{self.name}' was measured on one node with "
                 f"{self.ranks} ranks, and {ranks} ranks need more nodes or more ranks "
-                f"on one: probe again on several nodes, or with {ranks} ranks"
+                f"per node: probe again on several nodes, or with {ranks} ranks"
             )
         near, far = self.pairs.get(NEAR, {}), self.pairs.get(FAR, {})
         return NetworkSpec(
@@ -326,7 +326,7 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
         except OSError as error:
             raise ConfigError(
                 f"the machine profile {path} cannot be written ({error.strerror}): "
-                "make room there, or name another file with --output"
+                "free some space there, or choose another file with --output"
             ) from None
 
 
@@ -357,24 +357,24 @@ def read(path: Path) -> Profile:
         If the file is missing, is not a valid machine profile, or has a different
         schema version.
     """
-    advice = "write one with `dsgd-bench probe`, on the ranks of an MPI job"
+    advice = "create one by running `dsgd-bench probe` in an MPI job"
     try:
         found = msgspec.json.decode(user_text.read(path, limit=LARGEST))
     except ConfigError as error:
         raise ConfigError(f"{path}: the machine profile {error}; {advice}") from None
     except (ValueError, RecursionError) as error:
         raise ConfigError(
-            f"{path}: this is no machine profile, as it is not JSON ({error}): {advice}"
+            f"{path}: not a machine profile (invalid JSON: {error}): {advice}"
         ) from None
     version = found.get("dsgd_profile") if isinstance(found, dict) else None
     if version is None:
         raise ConfigError(
-            f"{path}: this is no machine profile, as it has no dsgd_profile: {advice}"
+            f"{path}: not a machine profile (the key dsgd_profile is missing): {advice}"
         )
     if version != VERSION:
         raise ConfigError(
-            f"{path}: this is a machine profile of schema {version!r}, and this "
-            f"version reads {VERSION}: {advice}"
+            f"{path}: the machine profile has schema version {version!r}, but this "
+            f"version of dsgd-bench reads only {VERSION}: {advice}"
         )
     try:
         profile = msgspec.convert(found, Profile, strict=False)

@@ -244,7 +244,7 @@ def preset(name: str) -> NetworkSpec:
     """
     if name not in PRESETS:
         raise ConfigError(
-            f"there is no network named '{name}'{nearest(name, PRESETS)}: choose one "
-            f"of {', '.join(PRESETS)}"
+            f"there is no network preset named '{name}'{nearest(name, PRESETS)}: "
+            f"choose one of {', '.join(PRESETS)}"
         )
     return PRESETS[name]

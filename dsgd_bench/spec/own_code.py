@@ -32,7 +32,7 @@ from dsgd_bench.io import user_text
 from dsgd_bench.spec.source import DIGITS, PINNED, Source
 
 REFERENCE = re.compile(
-    r"(?P<place>[^:]+\.py|[A-Za-z_][\w.]*):(?P<name>[A-Za-z_]\w*)(?P<more>:.*)?"
+    r"(?P<place>[^:]+\.(?i:py)|[A-Za-z_][\w.]*):(?P<name>[A-Za-z_]\w*)(?P<more>:.*)?"
 )
 """A plug-in reference: location, name, and optional arguments such as a graph's."""
 
@@ -80,10 +80,14 @@ def pin(reference: str, folder: Path | None = None) -> str:
     found = REFERENCE.fullmatch(reference)
     if found is None:
         raise ConfigError(
-            f"{reference!r} names no code: write 'file.py:name' or "
+            f"{reference!r} is not a plug-in reference: write 'file.py:name' or "
             "'package.module:name'"
         )
     place, name, more = found["place"], found["name"], found["more"] or ""
+    if place.lower().endswith(".py") and not place.endswith(".py"):
+        raise ConfigError(
+            f"the name of the plug-in file {place} must end in lowercase .py: rename it"
+        )
     source = _current_source(place, folder)
     digest = source_digest(source)
     _known[digest] = source
@@ -112,11 +116,12 @@ def load(name: str) -> Any:
     attribute, digest = name.partition("@")[0], _digest(name)
     if digest not in _known:
         raise ConfigError(
-            f"the code of {name} is not here as it ran: run its trace, which holds it"
+            f"the source code of {name} is missing or has changed: run the trial from "
+            "its trace, which contains the source"
         )
     found = getattr(_imported(digest), attribute, None)
     if found is None:
-        raise ConfigError(f"{_known[digest].place} has nothing called {attribute}")
+        raise ConfigError(f"{_known[digest].place} does not define {attribute}")
     return found
 
 
@@ -214,7 +219,7 @@ def _file(place: str, folder: Path | None) -> Source:
             whole = candidate.resolve()
             return Source(str(whole), _text_at(str(whole)))
     where = " or ".join(dict.fromkeys(str(p.parent.resolve()) for p in (*tried, path)))
-    raise ConfigError(f"there is no file {path.name} in {where}: give its whole path")
+    raise ConfigError(f"there is no file {path.name} in {where}: give its full path")
 
 
 def _text_at(place: str) -> str:
@@ -238,7 +243,7 @@ def _module_text(place: str) -> Source:
     if spec is None or not spec.origin or not spec.origin.endswith(".py"):
         raise ConfigError(
             f"there is no module {place} in this environment: install it for every "
-            "rank, or name a file, as 'file.py:name'"
+            "rank, or refer to a file as 'file.py:name'"
         )
     return Source(place, _text_at(spec.origin))
 
@@ -255,8 +260,8 @@ def _imported(digest: str) -> ModuleType:
         return _run(source, f"dsgd_bench_own_{digest}")
     if _text_at(source.place) != source.text:
         raise ConfigError(
-            f"the module {source.place} is another version here than where the study "
-            "was read: install the same one for every rank"
+            f"the module {source.place} differs from the version with which the study "
+            "was read: install the same version for every rank"
         )
     try:
         return importlib.import_module(source.place)
@@ -295,14 +300,15 @@ def _remedy(place: str, error: BaseException) -> str:
     folder, top = Path(place).parent, (error.name or "").partition(".")[0]
     if not top and "relative import" in str(error):
         return (
-            "a plug-in file is not loaded as part of a package; name it as "
+            "a plug-in file is not loaded as part of a package; refer to it as "
             "'package.module:name'"
         )
     beside = top and ((folder / f"{top}.py").is_file() or (folder / top).is_dir())
     if beside and isinstance(error, ModuleNotFoundError) and top not in sys.modules:
         return (
-            f"{top} is beside it, but only one file is sent to the ranks; put the code "
-            f"in one file, install it as a package, or add {folder} to PYTHONPATH"
+            f"{top} is in the same folder, but only one file is sent to the ranks; put "
+            f"the code in one file, install it as a package, or add {folder} to "
+            "PYTHONPATH"
         )
     return "fix the error"
 

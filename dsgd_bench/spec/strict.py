@@ -28,8 +28,8 @@ ALSO_CALLED = {"gpu": "cuda"}
 
 NOUNS: dict[type[inspect.Type], str] = {
     inspect.BoolType: "true or false",
-    inspect.StrType: "text",
-    inspect.IntType: "a whole number",
+    inspect.StrType: "a string",
+    inspect.IntType: "an integer",
     inspect.FloatType: "a number",
     inspect.DictType: "a table",
 }
@@ -181,10 +181,12 @@ def read_value(value: Any, kind: Any, name: str) -> Any:
     if _fits(result, _least(info)):
         return result
     if place := _with_nul(value, name):
-        raise ConfigError(f"{place} has a NUL character in its text: leave it out")
+        raise ConfigError(f"{place} contains a NUL character: remove it")
     least = _least(info)
     if isinstance(value, float) and 0 < value < least:
-        raise ConfigError(f"{name} is {value!r}, too near to 0: at least {least:g}")
+        raise ConfigError(
+            f"{name} is {value!r}, which is too close to 0: use at least {least:g}"
+        )
     near = nearest(str(value).partition(":")[0], _names(info)) if _names(info) else ""
     raise ConfigError(f"{name} is {show(value)}{near} but must be {describe(info)}")
 
@@ -309,7 +311,7 @@ def show(value: Any) -> str:
     try:
         said = json.dumps(value, default=str, ensure_ascii=False)
     except ValueError:  # Python limits the number of digits when formatting an int
-        said = "a number of thousands of digits"
+        said = "a number with thousands of digits"
     return said if len(said) <= SHOWN else f"{said[:SHOWN]}..."
 
 
@@ -330,12 +332,12 @@ def describe(info: inspect.Type) -> str:
     if _names(info):
         words = "one of " + ", ".join(str(value) for value in _names(info))
         own = isinstance(info, inspect.Metadata) and OWN in (info.extra or {})
-        return f"{words}, or your own as 'file.py:name'" if own else words
+        return f"{words}, or a plug-in as 'file.py:name'" if own else words
     if isinstance(info, inspect.Metadata):
         return _describe_more(info)
     if isinstance(info, inspect.VarTupleType | inspect.ListType):
-        most = f" of at most {info.max_length}" if info.max_length else ""
-        return f"a list{most}, every item {describe(info.item_type)}"
+        most = f" of at most {info.max_length} items" if info.max_length else ""
+        return f"a list{most} in which every item is {describe(info.item_type)}"
     if isinstance(info, inspect.IntType | inspect.FloatType):
         return NOUNS[type(info)] + _bounds(info)
     return NOUNS.get(type(info), "a value")

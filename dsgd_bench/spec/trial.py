@@ -315,9 +315,7 @@ class Trial(
         try:
             return msgspec.json.decode(text, type=cls)
         except (ValueError, RecursionError) as error:
-            raise ConfigError(
-                f"this is not a trial as dsgd-bench writes it: {error}"
-            ) from None
+            raise ConfigError(f"not a valid dsgd-bench trial: {error}") from None
 
     def flat(self) -> dict[str, Any]:
         """Return all values as a flat dict, keyed by dotted names as in study files."""

@@ -37,7 +37,7 @@ def test_algorithms_are_ranked_by_what_they_take_there(dsgd_bench):
     ("words", "said"),
     [
         (("--slow", "one"), "write 1:10 for one worker"),
-        (("--slow", "9:10"), "9 slow workers are asked for among 4 ranks"),
+        (("--slow", "9:10"), "9 slow workers were requested, but there are only 4"),
         (("--profile", "ethernet-11"), "did you mean"),
         (("--gradient", "-1"), "is not a number of seconds above 0"),
     ],

@@ -168,7 +168,7 @@ def test_gradient_times_are_drawn_from_a_real_run(dsgd_bench):
         (("--set", "network.preset=ethernet-11"), "did you mean 'ethernet-10'?"),
         (
             ("--set", "network.preset=ethernet-10", "--profile", "x"),
-            "leave out the profile",
+            "omit the profile",
         ),
         (("--set", "compute.device=cuda"), "compute.device"),
         (("--set", "compute.variation=0.5"), "compute.distribution"),

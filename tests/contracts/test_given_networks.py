@@ -291,12 +291,12 @@ def test_cables_that_make_no_network_are_refused(
         ({"rates": ["1,2,0"]}, "from 1000 to 1e+18 bit/s"),
         ({"rates": ["1.2.3,2,1e9"]}, 'invalid entry "1.2.3,2,1e9"'),
         ({"rates": ["1,2,1e9"], "far": {"rate": 0.0}}, "set network.far.rate"),
-        ({"rails": 2}, "network.rails is 2 where network.ranks_per_node is 1"),
+        ({"rails": 2}, "network.rails is 2 but network.ranks_per_node is 1"),
         (
             {"rails": 2, "ranks_per_node": 2, "topology": ["0-1,a"]},
             "has 1 of the 2 links that node 0 needs",
         ),
-        ({"topology": {"cables": ["0-3,a"]}}, 'set that to "cables"'),
+        ({"topology": {"cables": ["0-3,a"]}}, 'set the kind to "cables"'),
         (
             {"topology": {"kind": "cables", "cables": ["0-3,a"], "spines": 2}},
             "network.topology.spines has no effect",

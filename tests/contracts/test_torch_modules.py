@@ -337,7 +337,7 @@ REFUSED = [
     ("too_few_scores", {}, r"returns shape \(2, 3\) for 2"),
     ("dropped", {"shape": (3, 4)}, r"fails on samples of shape \(3, 4\)"),
     ("dropped", {"shape": (3, 5)}, "a sample has 12 values"),
-    ("nothing_like_it", {}, "has nothing called nothing_like_it"),
+    ("nothing_like_it", {}, "does not define nothing_like_it"),
     ("number", {}, "which is a int"),
 ]
 

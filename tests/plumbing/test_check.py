@@ -112,7 +112,7 @@ def test_what_is_no_model_is_refused_with_the_remedy(check):
 @pytest.mark.parametrize(
     ("words", "sentence"),
     [
-        (["mine.py:other"], "has nothing called other"),
+        (["mine.py:other"], "does not define other"),
         (["mine.py"], "give a plug-in as 'file.py:name'"),
         (["dpsdg"], "did you mean 'dpsgd'?"),
         (["dpsgd", "--contract", "trafic"], "did you mean 'traffic'?"),

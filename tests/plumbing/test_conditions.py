@@ -179,9 +179,9 @@ def test_more_workers_than_memory_are_refused_with_both_figures(
 @pytest.mark.parametrize(
     ("asked", "said"),
     [
-        ({"ranks": 0}, "ranks is 0 but must be a whole number"),
+        ({"ranks": 0}, "ranks is 0 but must be an integer"),
         ({"ranks": 4, "slow": 0.5}, "slow is 0.5 but must be a number at least 1"),
-        ({"ranks": 4, "profile": 3}, "profile is 3 but must be text"),
+        ({"ranks": 4, "profile": 3}, "profile is 3 but must be a string"),
     ],
 )
 def test_what_no_machine_can_be_is_refused_by_name(asked, said):
@@ -281,13 +281,13 @@ def test_a_study_of_ones_own_gives_the_job_and_not_the_machine(tmp_path):
         ("16", "--target 2.2 --links 1:100K", 0, "localsgd reaches the target first"),
         ("16", "--target 0", 0, "Missed the target within the budget"),
         ("16", "", 2, "mine.toml has no target"),
-        ("[8, 16]", "--target 1", 2, "mine.toml varies its problem"),
+        ("[8, 16]", "--target 1", 2, "mine.toml sweeps its problem"),
         ("16", "--target 99", 2, "the initial model already meets the target"),
         ("16", "--target 99 --map slow=1:2,rate=1G:2G", 2, "the initial model"),
         ("16", "--target nan", 2, "target is NaN"),
         ("16", "--target 1 --links 100M", 2, "write 1:100M"),
-        ("16", "--target 1 --links 5:100M", 2, "5 slow links are asked for among 2"),
-        ("16", "--target 1 --slow 5:2", 2, "5 slow workers are asked for among 2"),
+        ("16", "--target 1 --links 5:100M", 2, "5 slow links were requested"),
+        ("16", "--target 1 --slow 5:2", 2, "5 slow workers were requested"),
     ],
 )
 @pytest.mark.usefixtures("two_algorithms")

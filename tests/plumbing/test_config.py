@@ -133,7 +133,7 @@ def test_a_trial_comes_back_from_its_json_with_the_same_id():
 
 def test_text_that_is_no_trial_is_refused():
     for text in ("{", "[]", json.dumps({**json.loads(trial().to_json()), "rank": 1})):
-        with pytest.raises(ConfigError, match="not a trial"):
+        with pytest.raises(ConfigError, match="not a valid dsgd-bench trial"):
             Trial.from_json(text)
 
 
@@ -232,12 +232,12 @@ def test_an_unknown_name_is_refused_with_the_allowed_and_the_nearest(
 
 
 WRONG = [
-    ("study.ranks='4'", 'study.ranks is "4" but must be a whole number at least 1'),
-    ("study.ranks=0", "study.ranks is 0 but must be a whole number at least 1"),
-    ("study.ranks=4.0", "study.ranks is 4.0 but must be a whole number"),
+    ("study.ranks='4'", 'study.ranks is "4" but must be an integer at least 1'),
+    ("study.ranks=0", "study.ranks is 0 but must be an integer at least 1"),
+    ("study.ranks=4.0", "study.ranks is 4.0 but must be an integer"),
     ("study.budget=3", "study.budget is 3 but must be a table of seconds, steps"),
-    ("study.repeats=[1,2]", "study.repeats is [1, 2] but must be a whole number"),
-    ("study.seed=-1", "study.seed is -1 but must be a whole number at least 0"),
+    ("study.repeats=[1,2]", "study.repeats is [1, 2] but must be an integer"),
+    ("study.seed=-1", "study.seed is -1 but must be an integer at least 0"),
     ("optimizer.lr=true", "optimizer.lr is true but must be a number above 0"),
     ("optimizer.lr=inf", "optimizer.lr is Infinity but must be a number above 0"),
     ("optimizer.lr=nan", "optimizer.lr is NaN but must be a number above 0"),
@@ -247,7 +247,7 @@ WRONG = [
     ("compute=3", "compute is 3 but must be a table of mode, seconds"),
     ("problem.conditioning='x'", 'problem.conditioning is "x" but must be a number'),
     ("algorithm='adpsgd'", 'algorithm is "adpsgd" but must be a table'),
-    ("slowdown.ranks=0", "slowdown.ranks is 0 but must be a list, every item a whole"),
+    ("slowdown.ranks=0", "slowdown.ranks is 0 but must be a list in which every item"),
     ("slowdown.factor=0.5", "slowdown.factor is 0.5 but must be a number at least 1"),
     ("measure.target=0.3", "measure.target is 0.3 but must be a table of loss"),
     ("measure.target.accuracy=2", "must be a number at least 0 and at most 1"),
@@ -270,7 +270,7 @@ IMPOSSIBLE = [
     (
         "more slow ranks than ranks",
         SLOW + EMULATED + "slowdown.ranks=[0,1,2,3,4]",
-        "slowdown.ranks names rank 4 where study.ranks is 4",
+        "slowdown.ranks contains rank 4 but study.ranks is 4",
     ),
     ("a slow rank twice", SLOW + EMULATED + "slowdown.ranks=[1,1]", "twice"),
     ("a slowdown that does not say how much", "slowdown.kind='constant'", "factor"),
@@ -284,7 +284,7 @@ IMPOSSIBLE = [
     (
         "a tail of a constant",
         SLOW + EMULATED + "slowdown.alpha=2",
-        "slowdown.alpha has no effect where slowdown.kind is constant",
+        "slowdown.alpha has no effect when slowdown.kind is constant",
     ),
     ("emulation without seconds", "compute.mode='emulated'", "compute.seconds"),
     ("seconds without emulation", "compute.seconds=1", "compute.seconds has no effect"),
@@ -292,23 +292,23 @@ IMPOSSIBLE = [
     (
         "the norm of a part",
         "algorithm={kind='asgd', servers=2}\noptimizer.clip=1",
-        "2 servers have a part each",
+        "sharded over 2 servers",
     ),
     (
         "clipping beside a momentum of its own",
         "algorithm.kind='qgm'\noptimizer.clip=1",
-        "algorithm qgm moves models by more than the optimizer's gradients",
+        "algorithm qgm does not support clipping",
     ),
     (
         "clipping where sums are sent",
         "algorithm.kind='dasgd'\noptimizer.clip=1",
-        "algorithm dasgd needs plain SGD: leave out optimizer.clip",
+        "algorithm dasgd needs plain SGD: remove optimizer.clip",
     ),
     ("steps at no time", "optimizer.schedule.kind='step'", "optimizer.schedule.at"),
     (
         "steps backward in time",
         "optimizer.schedule={kind='step', at=[3, 2]}",
-        "optimizer.schedule.at must ascend",
+        "optimizer.schedule.at must be strictly increasing",
     ),
     ("no length", "optimizer.schedule.kind='cosine'", "optimizer.schedule.length"),
     ("no warm-up", "optimizer.schedule.kind='warmup-step'", "schedule.warmup"),
@@ -382,8 +382,8 @@ def test_a_machine_has_defaults_and_refuses_unknown_keys(tmp_path):
             "the key watchdg .*'watchdog'.* does not exist",
         ),
         ("progress = 'treads'", "progress is .* one of auto, none, thread"),
-        ("launcher = 'mpiexec'", "launcher is .* a list, every item text"),
-        ("launcher = ['mpiexec', '-n', '4']", r"launcher must have .*\{ranks\}"),
+        ("launcher = 'mpiexec'", "launcher is .* every item is a string"),
+        ("launcher = ['mpiexec', '-n', '4']", r"launcher must contain .*\{ranks\}"),
         ("env = { A = 1 }", "env is "),
     ):
         path.write_text(text)

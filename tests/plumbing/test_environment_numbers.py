@@ -133,11 +133,14 @@ def test_an_end_that_is_no_time_is_refused(ends, monkeypatch, capsys):
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ('[env]\n"A=B" = "1"', "env has the name 'A=B'"),
-        ('[env]\n"" = "1"', "env has the name ''"),
-        ('[env]\n"A\\u0000" = "1"', "env has a NUL character"),
-        ('[env]\nA = "x\\u0000y"', "env.A has a NUL character"),
-        ('launcher = ["mpiexec\\u0000", "{ranks}"]', "launcher has a NUL character"),
+        ('[env]\n"A=B" = "1"', "variable name 'A=B'"),
+        ('[env]\n"" = "1"', "variable name ''"),
+        ('[env]\n"A\\u0000" = "1"', "env contains a NUL character"),
+        ('[env]\nA = "x\\u0000y"', "env.A contains a NUL character"),
+        (
+            'launcher = ["mpiexec\\u0000", "{ranks}"]',
+            "launcher contains a NUL character",
+        ),
     ],
 )
 def test_odd_environment_names_in_a_machine_file_are_refused(text, said, tmp_path):

@@ -93,7 +93,7 @@ def test_a_study_of_such_a_name_is_refused(command):
     Path(f"{CAFE}.toml").write_text(STUDY)
     status, said = command("plan", f"{CAFE}.toml")
     assert status == cli.REFUSED
-    assert "its name, which results get, is not UTF-8: rename it" in said
+    assert "is not valid UTF-8: rename the file" in said
 
 
 @pytest.mark.parametrize("within", [False, True])

@@ -82,31 +82,31 @@ def test_trials_are_left_out_by_their_network(tmp_path):
         ('progress = "some"', "network.progress"),
         ("ranks_per_node = 0", "network.ranks_per_node"),
         ("preset = { a = 1 }", "network.preset is"),
-        ("cpu_rate = 1e9", "network.cpu_rate is of messages that share links"),
-        ("duplex = 1.5", "network.duplex is of messages that share links"),
-        ("update = { busy_rate = 1e9 }", "set network.update.rate"),
+        ("cpu_rate = 1e9", "network.cpu_rate has no effect when network.model is"),
+        ("duplex = 1.5", "network.duplex has no effect when network.model is"),
+        ("update = { busy_rate = 1e9 }", "needs network.update.rate"),
         ("far.operations.get.rate = -1", "network.far.operations.get.rate is -1 but"),
         ("far.operations.gett.rate = 1e9", "a key of .*did you mean 'get'"),
-        ("update.codecs.topk.encode = 1e9", "'topk', which is no codec: choose among"),
+        ("update.codecs.topk.encode = 1e9", "'topk', which is not a codec"),
         ("update.codecs.top.encode = -1", "network.update.codecs.top.encode"),
         ('topology = { kind = "ring" }', "network.topology.kind"),
         (
             'preset = "ethernet-10"\ntopology = { oversubscription = 8 }',
-            'oversubscription has no effect .* switch: set that to "two-level" or',
+            'oversubscription has no effect .* switch: set the kind to "two-level" or',
         ),
         (
             'preset = "ethernet-10"\ntopology = { kind = "two-level", spines = 2 }',
-            'spines has no effect .* set that to "fat-tree",',
+            'spines has no effect .* set the kind to "fat-tree",',
         ),
-        ("background = { share = 0.9 }", "say how often a port is crowded"),
+        ("background = { share = 0.9 }", "background.share has no effect"),
         ("ranks_per_node = 64\n[slowdown.links]\nrate = 1e6", "ranks are on one"),
         (
             'ranks_per_node = 2\n[slowdown.links]\nrate = 1e6\npairs = ["1-2", "2-3"]',
-            "names 2-3, which are on one simulated node",
+            "contains 2-3, but both ranks are on one simulated node",
         ),
         (
             'model = "flows"\ntopology = { kind = "fat-tree" }',
-            "needs the rate of a node's port",
+            "needs the NIC bandwidth",
         ),
     ],
 )
@@ -118,7 +118,7 @@ def test_what_no_network_has_is_refused(tmp_path, table, said):
 def test_a_simulated_trial_needs_gradient_times(tmp_path):
     measured = ('compute={mode="measured", seconds=0.0}',)
     read(tmp_path, "", *measured)
-    with pytest.raises(ConfigError, match="in virtual time computing takes no time"):
+    with pytest.raises(ConfigError, match="a simulation needs a gradient time"):
         read(tmp_path, "[network]\n", *measured)
 
 

@@ -100,7 +100,8 @@ def test_code_in_a_result_is_run_only_if_it_lies_here_as_it_was(tmp_path):
     ("kind", "code", "said"),
     [
         ("theirs.py:my_sgd", "", "there is no file theirs.py in"),
-        ("mine.py:yours", SGD, "mine.py has nothing called yours"),
+        ("mine.py:yours", SGD, "mine.py does not define yours"),
+        ("code/mine.PY:my_sgd", "", "mine.PY must end in lowercase .py"),
         ("mine.py:my_sgd", "import nothing_like_it", "line 1, fails with ModuleNot"),
         ("mine.py:my_sgd", "\n1/0", "line 2, fails with ZeroDivisionError"),
         ("mine.py:my_sgd", "raise SystemExit(3)", "fails with SystemExit: 3"),
@@ -108,7 +109,7 @@ def test_code_in_a_result_is_run_only_if_it_lies_here_as_it_was(tmp_path):
         ("mine.py:my_sgd", "def my_sgd(x, worker): return x", "not an algorithm"),
         ("no.such.package:my_sgd", "", "there is no module no.such.package"),
         ("json.nothing:my_sgd", "", "there is no module json.nothing"),
-        ("mysgd", "", "or your own as 'file.py:name'"),
+        ("mysgd", "", "or a plug-in as 'file.py:name'"),
     ],
 )
 def test_code_that_cannot_be_run_is_one_sentence(study, kind, code, said):

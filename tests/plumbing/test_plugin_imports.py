@@ -116,8 +116,8 @@ def test_an_import_that_differs_on_a_rank_is_rejected():
             "import sibling",
             "in one file, install it as a package, or add .* PYTHONPATH",
         ),
-        ("from sibling import VALUE", "sibling is beside it"),
-        ("from .sibling import VALUE", "name it as 'package.module:name'"),
+        ("from sibling import VALUE", "sibling is in the same folder"),
+        ("from .sibling import VALUE", "refer to it as 'package.module:name'"),
     ],
 )
 def test_a_failed_import_of_a_sibling_file_names_the_cause(text, remedy):

@@ -101,20 +101,20 @@ def test_a_profile_that_is_missing_is_refused(tmp_path):
 @pytest.mark.parametrize("text", ["", "{", "# a comment", "\xff"])
 def test_what_is_not_json_is_refused(file, text):
     file.write_bytes(text.encode("latin-1"))
-    assert ("not UTF-8" if text == "\xff" else "not JSON") in refusal(file)
+    assert ("not UTF-8" if text == "\xff" else "invalid JSON") in refusal(file)
 
 
 @pytest.mark.parametrize("text", ["[]", "3", "{}", '{"pairs": {}}'])
 def test_other_json_is_refused(file, text):
     file.write_text(text)
-    assert "no machine profile" in refusal(file)
+    assert "not a machine profile" in refusal(file)
 
 
 @pytest.mark.parametrize("version", [0, 2, "new"])
 def test_another_schema_is_refused(file, version):
     content = json.loads(file.read_text()) | {"dsgd_profile": version}
     file.write_text(json.dumps(content | {"new": 1}))
-    assert f"schema {version!r}" in refusal(file)
+    assert f"schema version {version!r}" in refusal(file)
 
 
 def test_a_damaged_profile_is_refused_with_the_place(file):
@@ -132,7 +132,7 @@ def test_a_profile_without_an_operation_is_refused(file):
 
 
 def test_more_ranks_on_a_node_than_measured_are_refused():
-    with pytest.raises(ConfigError, match="4 ranks per node, fewer than the 5 asked"):
+    with pytest.raises(ConfigError, match="4 ranks per node, fewer than the 5"):
         a_profile(far=True).network(100, ranks_per_node=5)
 
 

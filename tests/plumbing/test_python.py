@@ -145,8 +145,8 @@ def test_a_report_is_written_to_a_folder_named_by_text(results):
     [
         ({**STUDY, "study": 3}, "study: study is 3 but must be a table of"),
         ({**STUDY, "compute": {"seconds": print}}, "compute.seconds is .* must be"),
-        ({**STUDY, 7: {}}, "study: the key 7 is no text"),
-        ([STUDY], "a study is a file or a dictionary of tables, not \\["),
+        ({**STUDY, 7: {}}, "study: the key 7 is not a string"),
+        ([STUDY], "a study must be a file or a dictionary of tables, not \\["),
         (None, "not None"),
     ],
 )
@@ -158,7 +158,7 @@ def test_a_study_that_cannot_be_is_refused_in_a_sentence(tables, said):
 def test_tables_within_themselves_and_names_of_no_folder_are_refused():
     table = dict(STUDY)
     table["problem"] = table
-    with pytest.raises(db.ConfigError, match="a table lies within itself"):
+    with pytest.raises(db.ConfigError, match="a table contains itself"):
         db.read_study(table)
     with pytest.raises(db.ConfigError, match="the name of the study is"):
         db.read_study(STUDY, name="../x")

@@ -175,7 +175,7 @@ def test_somebody_must_be_left_to_compute(study, refusal):
     assert study("served", "servers = 3")
     for servers in (4, 5):
         sentence = refusal("served", f"servers = {servers}")
-        assert f"algorithm.servers is {servers} where study.ranks is 4" in sentence
+        assert f"algorithm.servers is {servers} but study.ranks is 4" in sentence
         assert "at most 3" in sentence
 
 
@@ -187,8 +187,8 @@ def test_only_workers_can_be_slow(study, refusal):
     slow = "slowdown={kind='constant', factor=2, mode='added', ranks=[%s]}"
     assert study("served", more=[slow % "0, 2"])
     sentence = refusal("served", more=[slow % "0, 3"])
-    assert "slowdown.ranks names rank 3, which is a server of served" in sentence
-    assert "ranks from 0 to 2" in sentence
+    assert "slowdown.ranks contains rank 3, which is a server of served" in sentence
+    assert "from 0 to 2" in sentence
     assert study("one-way", more=[slow % "3"])
 
 
@@ -198,15 +198,15 @@ def test_only_workers_can_be_slow(study, refusal):
 @pytest.mark.parametrize(
     ("change", "named"),
     [
-        ("optimizer.momentum=0.9", "leave out optimizer.momentum"),
-        ("optimizer.weight_decay=1e-4", "leave out optimizer.weight_decay"),
+        ("optimizer.momentum=0.9", "remove optimizer.momentum"),
+        ("optimizer.weight_decay=1e-4", "remove optimizer.weight_decay"),
         (
             "optimizer.schedule={kind='cosine', length=2}",
-            "leave out optimizer.schedule",
+            "remove optimizer.schedule",
         ),
         (
             "optimizer={momentum=0.5, weight_decay=0.1}",
-            "leave out optimizer.momentum and optimizer.weight_decay",
+            "remove optimizer.momentum and optimizer.weight_decay",
         ),
     ],
 )
@@ -218,7 +218,7 @@ def test_plain_sgd_takes_no_extras(study, refusal, change, named):
 
 def test_an_algorithm_with_its_own_momentum_refuses_the_optimizers(study, refusal):
     sentence = refusal("pushed", more=["optimizer.momentum=0.9"])
-    assert "algorithm pushed has a momentum of its own: leave out" in sentence
+    assert "algorithm pushed has its own momentum: remove" in sentence
     assert "optimizer.momentum" in sentence
     assert study("pushed", more=["optimizer.weight_decay=1e-4"])
     assert study("one-way", more=["optimizer.momentum=0.9"])

@@ -52,18 +52,16 @@ def test_a_file_of_that_name_wins_and_a_folder_does_not(tmp_path):
 def test_an_unknown_name_is_one_sentence_with_the_known_ones(verb, capsys):
     assert cli.main([verb, "smokes"]) == 2
     said = capsys.readouterr().err
-    meant = (
-        "dsgd-bench: smokes is no file here (did you mean 'smoke'?): name a file, or"
-    )
+    meant = "dsgd-bench: smokes is not a file (did you mean 'smoke'?): give a path, or"
     assert said.startswith(meant)
     assert all(name in said for name in shipped.studies())
     assert said.count("\n") == 1
 
 
 def test_a_command_from_a_document_is_answered_with_the_name():
-    with pytest.raises(ConfigError, match=r"\(did you mean 'smoke'\?\): name"):
+    with pytest.raises(ConfigError, match=r"\(did you mean 'smoke'\?\): give"):
         read_study("configs/smoke.toml")
-    with pytest.raises(ConfigError, match=r"\(did you mean 'laptop'\?\): name"):
+    with pytest.raises(ConfigError, match=r"\(did you mean 'laptop'\?\): give"):
         read_machine("jobs/laptop.toml")
 
 

@@ -66,9 +66,9 @@ def test_links_are_swept_by_rate_by_ranks_and_as_alternatives(study):
 @pytest.mark.parametrize(
     ("links", "why"),
     [
-        ("{ ranks = [4], rate = 1e6 }", "names rank 4 where study.ranks is 4"),
-        ('{ pairs = ["0-7"], rate = 1e6 }', "names rank 7"),
-        ('{ pairs = ["2-2"], rate = 1e6 }', "a rank and itself"),
+        ("{ ranks = [4], rate = 1e6 }", "contains rank 4 but study.ranks is 4"),
+        ('{ pairs = ["0-7"], rate = 1e6 }', "contains rank 7"),
+        ('{ pairs = ["2-2"], rate = 1e6 }', "a rank to itself"),
         ('{ pairs = ["0-1", "1-0"], rate = 1e6 }', "twice"),
         ('{ pairs = ["0:1"], rate = 1e6 }', 'two ranks such as "0-1"'),
         ("{ ranks = [3] }", "neither seconds nor rate"),

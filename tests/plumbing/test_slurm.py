@@ -303,9 +303,9 @@ def test_text_that_could_leave_its_place_is_refused(files, key, value):
 @pytest.mark.parametrize(
     ("value", "said"),
     [
-        (r'"a\nb"', "one line of shell"),
+        (r'"a\nb"', "single-line shell command"),
         (r'"a\u0000b"', "a NUL character"),
-        ('""', "one line of shell"),
+        ('""', "single-line shell command"),
     ],
 )
 def test_a_line_of_the_preamble_is_one_line(files, value, said):
@@ -318,8 +318,8 @@ def test_a_line_of_the_preamble_is_one_line(files, value, said):
 @pytest.mark.parametrize(
     ("option", "said"),
     [
-        ("mem=0", "must be a list, every item an option"),
-        ("--wrap=a'b", "must be a list, every item an option"),
+        ("mem=0", "every item is an option"),
+        ("--wrap=a'b", "every item is an option"),
         ("--nodes=7", "already sets: use slurm.ranks_per_node"),
         ("--time=7", "already sets: use slurm.time"),
     ],

@@ -176,7 +176,7 @@ def test_excluded_trials_are_kept_apart_with_their_reason(study):
         ),
         ('when = { ranks = "3" }\nreason = "x"', 'ranks is "3" but must be'),
         ('when = { algorithm.kind = "alreduce" }\nreason = "x"', "'allreduce'"),
-        ('when = { ranks = 4 }\nreason = "x"', "leaves no trial"),
+        ('when = { ranks = 4 }\nreason = "x"', "matches every trial"),
         ('reason = "x"', "the key exclude.when is missing"),
     ],
 )

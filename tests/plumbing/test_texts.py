@@ -78,13 +78,13 @@ DEEP = "[" * 2000 + "]" * 2000
             f"seed = {NINES}",
             "a number with thousands of digits in study.seed at line 4",
         ),
-        (f"seed = 0x{'f' * 5000}", "study.seed is a number of thousands of digits"),
+        (f"seed = 0x{'f' * 5000}", "study.seed is a number with thousands of digits"),
         (f"zip = {DEEP}", "more than 20 levels deep in study.zip at line 4"),
         (f"zip = {'[' * 30}{']' * 30}", "more than 20 levels deep in study"),
         ("a." * 2000 + "b = 1", "more than 20 levels deep in study.a.a"),
         (f"{'k' * 5000} = 1", "a key of 5000 characters, kkkkk"),
-        ("seed = 2020-01-01", 'study.seed is "2020-01-01" but must be a whole number'),
-        ("seed = 1.0e3", "study.seed is 1000.0 but must be a whole number"),
+        ("seed = 2020-01-01", 'study.seed is "2020-01-01" but must be an integer'),
+        ("seed = 1.0e3", "study.seed is 1000.0 but must be an integer"),
     ],
 )
 def test_big_numbers_and_deep_brackets_are_refused_by_key(refusal, line, said):
@@ -106,7 +106,7 @@ def test_big_numbers_in_an_override_are_refused_by_key(refusal, change):
         (["measure.copies=1000000000"], "at least 3 and at most 10000"),
         (["compute={mode=\"emulated\",seconds=1.7e308}"], "compute.seconds is 1.7e"),
         (["compute={mode=\"emulated\",seconds=nan}"], "compute.seconds is NaN"),
-        (["problem.kind=\"a\\u0000b\""], "problem.kind has a NUL character"),
+        (["problem.kind=\"a\\u0000b\""], "problem.kind contains a NUL character"),
     ],
 )  # fmt: skip
 def test_big_numbers_are_refused_with_both_ends(refusal, changes, said):
@@ -123,7 +123,7 @@ def test_a_sweep_of_a_billion_trials_is_counted_and_refused(refusal):
     said = refusal(STUDY, changes)
     assert "the study has 1,000,000,000 trials" in said
     assert "optimizer.lr, optimizer.weight_decay, study.repeats = 1000" in said
-    assert "at most 10,000" in said
+    assert "limit is 10,000" in said
 
 
 def test_alternatives_that_explode_are_counted_and_refused(refusal):
@@ -157,7 +157,7 @@ def test_a_name_that_no_file_can_have_is_refused(tmp_path):
         named(long, 4)
     machine = tmp_path / "machine.toml"
     machine.write_text(f'[slurm]\ntemplate = "{long}"\ntime = "9"\nranks_per_node = 1')
-    with pytest.raises(ConfigError, match="which is no file beside the machine file"):
+    with pytest.raises(ConfigError, match="folder has no such file"):
         config.read_machine(machine)
     with pytest.raises(ConfigError, match="File name too long"):
         config.read_study(tmp_path / long)
