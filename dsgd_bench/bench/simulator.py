@@ -265,7 +265,7 @@ def _sleeps(world: World) -> float:
     def work(fabric: Fabric) -> None:
         for k in range(EVENTS):
             fabric.pause(times[(k + fabric.rank) % EVENTS])
-            world.alive()
+            world.record_progress()
 
     started = perf_counter()
     world.run(work)

@@ -57,137 +57,144 @@ class AcceleratedReplicas(Replicas):
         kappa: float,
         alpha: float,
     ) -> None:
-        super().__init__(fabric, x, self._move, state)
+        super().__init__(fabric, x, self._apply_gradient, state)
         self._kappa, self._alpha = kappa, alpha
-        self._move_model = update
+        self._update_model = update
         self._before = np.empty_like(x)
-        self._difference = Scratch(self._own)
-        self._ours = self._words.memory.view(float)
+        self._difference = Scratch(self._local)
+        self._local_words = self._words.memory.view(float)
         self._record = np.zeros(3, np.int64)
-        self._theirs = self._record.view(float)
-        own, size, self._pairs = self._models.memory, x.size, []
+        self._remote_words = self._record.view(float)
+        memory, size, self._pairs = self._models.memory, x.size, []
         # full size: each block is the source of a put, and is in use until the flush
-        their_copy, self._copy_blocks = np.empty_like(self._own), []
-        for part in blocks(self._own):
-            second = slice(size + part.start, size + part.stop)
-            self._pairs.append((part, second, (own[part], own[second])))
-            self._copy_blocks.append((second, their_copy[part]))
+        remote_momentum, self._momentum_blocks = np.empty_like(self._local), []
+        for part in blocks(self._local):
+            momentum_part = slice(size + part.start, size + part.stop)
+            self._pairs.append(
+                (part, momentum_part, (memory[part], memory[momentum_part]))
+            )
+            self._momentum_blocks.append((momentum_part, remote_momentum[part]))
 
-    def _fill(self, state: State) -> None:
-        self._copy = state.keep("copy", self._x.copy())
+    def _initialize_window(self, state: State) -> None:
+        self._momentum = state.keep("copy", self._x.copy())
         self._times = state.keep("times", np.zeros(2))
-        copy(self._copy, self._models.local[self._x.size :])
+        copy(self._momentum, self._models.local[self._x.size :])
         self._words.memory.view(float)[TIME : TALLY + 1] = self._times
 
-    def _move(self, x: Array, g: Array) -> None:
+    def _apply_gradient(self, x: Array, g: Array) -> None:
         """Mix up to the current time, then apply the same step to x and y."""
-        ours = self._ours
-        ours[TALLY] += 1
-        self._mix_own(max(ours.item(TALLY), ours.item(TIME)))
+        local = self._local_words
+        local[TALLY] += 1
+        self._mix_local(max(local.item(TALLY), local.item(TIME)))
         self._before[:] = x
-        self._move_model(x, g)
-        own_copy = self._models.local[x.size :]
-        own_copy += np.subtract(x, self._before, out=self._before)
+        self._update_model(x, g)
+        momentum = self._models.local[x.size :]
+        momentum += np.subtract(x, self._before, out=self._before)
 
-    def _mix_own(self, time: float) -> None:
+    def _mix_local(self, time: float) -> None:
         """Mix this rank's model and momentum variable up to `time`."""
-        share = self._share(time - self._ours.item(TIME))
-        self._ours[TIME] = time
-        if share:
+        fraction = self._mixing_fraction(time - self._local_words.item(TIME))
+        self._local_words[TIME] = time
+        if fraction:
             for part, _, pair in self._pairs:
-                mix(pair, share, self._difference[part])
+                mix(pair, fraction, self._difference[part])
 
-    def _share(self, elapsed: float) -> float:
+    def _mixing_fraction(self, elapsed: float) -> float:
         """Return c = (1 - exp(-2 kappa elapsed)) / 2."""
         return -0.5 * math.expm1(-2 * self._kappa * elapsed)
 
-    def _average_held(self, neighbor: int, account: Spans) -> int:
+    def _average_locked(self, neighbor: int, timers: Spans) -> int:
         """Mix both replicas up to the same time, then exchange x and y."""
         models, words, now = self._models, self._words, self._fabric.now
-        record, ours, theirs = self._record, self._ours, self._theirs
+        record, local, remote = self._record, self._local_words, self._remote_words
         started = now()
         words.get(neighbor, RECORD, out=record)
         words.flush(neighbor)
         history = record.item(0)
-        our_time, our_tally = ours[TIME:].tolist()
-        their_time, their_tally = theirs[1:].tolist()
-        tally = (our_tally + their_tally) / 2
-        time = max(tally, our_time, their_time)
-        our_share = self._share(time - our_time)
-        their_share = self._share(time - their_time)
-        arithmetic = self._exchange_parts(neighbor, our_share, their_share)
+        local_time, local_tally = local[TIME:].tolist()
+        remote_time, remote_tally = remote[1:].tolist()
+        tally = (local_tally + remote_tally) / 2
+        time = max(tally, local_time, remote_time)
+        local_fraction = self._mixing_fraction(time - local_time)
+        remote_fraction = self._mixing_fraction(time - remote_time)
+        arithmetic = self._exchange_blocks(neighbor, local_fraction, remote_fraction)
         models.flush(neighbor)
         words.memory[HISTORY] += 1
         record[0] = history + 1
-        ours[TIME:] = theirs[1:] = time, tally
+        local[TIME:] = remote[1:] = time, tally
         words.put(record, neighbor, RECORD)
         words.flush(neighbor)
-        account.update += arithmetic
-        account.transfer += now() - started - arithmetic
+        timers.update += arithmetic
+        timers.transfer += now() - started - arithmetic
         return history
 
-    def _exchanged(self, neighbor: int, history: int) -> None:
+    def _record_exchange(self, neighbor: int, history: int) -> None:
         self._ledger.exchanged(self._before.nbytes, neighbor)
         self._ledger.traffic.sent(self._before.nbytes)  # the momentum variable
         self._ledger.traffic.received(self._before.nbytes)
-        self._note_age(history)
+        self._record_age(history)
 
-    def _exchange_parts(
-        self, neighbor: int, our_share: float, their_share: float
+    def _exchange_blocks(
+        self, neighbor: int, local_fraction: float, remote_fraction: float
     ) -> float:
         """Mix and exchange block by block; return the seconds spent on arithmetic.
 
         A neighbor in shared memory is updated in place, which all counts as transfer.
         """
         models, now = self._models, self._fabric.now
-        reached, arithmetic = models.within_reach(neighbor), 0.0
-        there = self._their_pairs(neighbor, reached)
-        for (part, second, ours), theirs in zip(self._pairs, there, strict=True):
+        mapped, arithmetic = models.within_reach(neighbor), 0.0
+        remote_pairs = self._remote_pairs(neighbor, mapped)
+        for (part, momentum_part, local), remote in zip(
+            self._pairs, remote_pairs, strict=True
+        ):
             started = now()
             scratch = self._difference[part]
-            mix(ours, our_share, scratch)
-            mix(theirs, their_share, scratch)
-            exchange(ours, theirs, self._alpha, scratch)
-            if reached is not None:
-                theirs[0][:] = ours[0]  # both ranks hold the average
+            mix(local, local_fraction, scratch)
+            mix(remote, remote_fraction, scratch)
+            exchange(local, remote, self._alpha, scratch)
+            if mapped is not None:
+                remote[0][:] = local[0]  # both ranks hold the average
                 continue
             arithmetic += now() - started
-            models.put(ours[0], neighbor, part)
-            models.put(theirs[1], neighbor, second)
+            models.put(local[0], neighbor, part)
+            models.put(remote[1], neighbor, momentum_part)
         return arithmetic
 
-    def _their_pairs(self, neighbor: int, reached: Array | None) -> Iterator[Pair]:
+    def _remote_pairs(self, neighbor: int, mapped: Array | None) -> Iterator[Pair]:
         """Return the neighbor's (x, y) blocks, in shared memory or as they arrive."""
-        if reached is not None:
-            return ((reached[part], reached[second]) for part, second, _ in self._pairs)
-        ahead = self._ahead(neighbor)
-        xs = arriving(self._models, neighbor, self._blocks[ahead], ahead)
-        ys = arriving(self._models, neighbor, self._copy_blocks, ahead)
+        if mapped is not None:
+            return (
+                (mapped[part], mapped[momentum_part])
+                for part, momentum_part, _ in self._pairs
+            )
+        depth = self._pipeline_depth(neighbor)
+        xs = arriving(self._models, neighbor, self._blocks[depth], depth)
+        ys = arriving(self._models, neighbor, self._momentum_blocks, depth)
         return ((x, y) for (_, x), (_, y) in zip(xs, ys, strict=True))
 
-    def _settle(self) -> None:
+    def _finalize(self) -> None:
         """Mix all ranks up to one common time, which restores the sums of x and y."""
-        self._mix_own(self._fabric.agree(self._ours.item(TIME), max))
-        copy(self._models.local[self._x.size :], self._copy)
-        self._times[:] = self._ours[TIME : TALLY + 1]
+        self._mix_local(self._fabric.agree(self._local_words.item(TIME), max))
+        copy(self._models.local[self._x.size :], self._momentum)
+        self._times[:] = self._local_words[TIME : TALLY + 1]
         self._pairs.clear()
-        del self._ours
+        del self._local_words
 
 
-def mix(pair: Pair, share: float, scratch: Array) -> None:
-    """Move x and y toward each other by the fraction `share` of their difference."""
-    if share:
+def mix(pair: Pair, fraction: float, scratch: Array) -> None:
+    """Move x and y toward each other by the fraction `fraction` of their difference."""
+    if fraction:
         x, y = pair
         np.subtract(y, x, out=scratch)
-        scratch *= share
+        scratch *= fraction
         x += scratch
         y -= scratch
 
 
-def exchange(ours: Pair, theirs: Pair, alpha: float, scratch: Array) -> None:
-    """Average the models into `ours`; shift each y by `alpha` times the model gap."""
-    np.subtract(ours[0], theirs[0], out=scratch)
-    average(theirs[0], ours[0])
+def exchange(local: Pair, remote: Pair, alpha: float, scratch: Array) -> None:
+    """Average the models into `local`; shift each y by `alpha` times the model gap."""
+    np.subtract(local[0], remote[0], out=scratch)
+    average(remote[0], local[0])
     scratch *= alpha
-    np.subtract(ours[1], scratch, out=ours[1])
-    np.add(theirs[1], scratch, out=theirs[1])
+    np.subtract(local[1], scratch, out=local[1])
+    np.add(remote[1], scratch, out=remote[1])

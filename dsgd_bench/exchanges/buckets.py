@@ -28,15 +28,15 @@ class Buckets:
 
     def __init__(self, fabric: Fabric, x: Array, nbytes: int) -> None:
         self._fabric, self._x, self._nbytes = fabric, x, nbytes
-        self._begun: list[AbstractContextManager[None]] = []
-        self._ready_from = self._begun_from = x.size
+        self._pending: list[AbstractContextManager[None]] = []
+        self._ready_from = self._started_from = x.size
 
     def __enter__(self) -> Callable[[slice], None]:
         """Return the callback that reports a slice as ready."""
-        self._ready_from = self._begun_from = self._x.size
-        return self._ready
+        self._ready_from = self._started_from = self._x.size
+        return self._mark_ready
 
-    def _ready(self, part: slice) -> None:
+    def _mark_ready(self, part: slice) -> None:
         if part.stop != self._ready_from:
             raise FabricError(
                 f"elements {part.start} to {part.stop} of a gradient were reported as "
@@ -44,24 +44,24 @@ class Buckets:
                 "must report each slice exactly once, from the last to the first"
             )
         self._ready_from = part.start
-        if (self._begun_from - self._ready_from) * self._x.itemsize >= self._nbytes:
-            self._begin()
+        if (self._started_from - self._ready_from) * self._x.itemsize >= self._nbytes:
+            self._start_bucket()
 
-    def _begin(self) -> None:
-        bucket = self._fabric.averaging(self._x[self._ready_from : self._begun_from])
-        self._begun_from = self._ready_from
+    def _start_bucket(self) -> None:
+        bucket = self._fabric.averaging(self._x[self._ready_from : self._started_from])
+        self._started_from = self._ready_from
         bucket.__enter__()
-        self._begun.append(bucket)
+        self._pending.append(bucket)
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
     ) -> None:
         self._ready_from = 0
-        if kind is None and self._begun_from > 0:
-            self._begin()
-        begun, self._begun = self._begun, []
-        for bucket in begun:
-            bucket.__exit__(kind, error, trace)
+        if exc_type is None and self._started_from > 0:
+            self._start_bucket()
+        pending, self._pending = self._pending, []
+        for bucket in pending:
+            bucket.__exit__(exc_type, exc, traceback)

@@ -54,8 +54,8 @@ class Codec(Protocol):
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
         """Encode `values` into `out`; `turn` is a round number common to all ranks."""
 
-    def decode(self, coded: Bytes, out: Array, turn: int) -> None:
-        """Decode `coded`, overwriting all of `out`."""
+    def decode(self, encoded: Bytes, out: Array, turn: int) -> None:
+        """Decode `encoded`, overwriting all of `out`."""
 
 
 class Whole:
@@ -70,10 +70,10 @@ class Whole:
         del turn
         out.view(values.dtype)[:] = values
 
-    def decode(self, coded: Bytes, out: Array, turn: int) -> None:
+    def decode(self, encoded: Bytes, out: Array, turn: int) -> None:
         """Copy the byte buffer into `out`."""
         del turn
-        out[:] = coded.view(out.dtype)
+        out[:] = encoded.view(out.dtype)
 
 
 class Half:
@@ -92,13 +92,13 @@ class Half:
             return
         np.copyto(out.view(np.float16), values, casting="same_kind")
 
-    def decode(self, coded: Bytes, out: Array, turn: int) -> None:
+    def decode(self, encoded: Bytes, out: Array, turn: int) -> None:
         """Convert from fp16 to the dtype of `out`."""
         del turn
         if on_gpu(out):
-            gpu().read_half(coded, out)
+            gpu().read_half(encoded, out)
             return
-        out[:] = coded.view(np.float16)
+        out[:] = encoded.view(np.float16)
 
 
 class BFloat16:
@@ -124,13 +124,13 @@ class BFloat16:
             words >>= 16
             np.copyto(upper[part], words, casting="same_kind")
 
-    def decode(self, coded: Bytes, out: Array, turn: int) -> None:
+    def decode(self, encoded: Bytes, out: Array, turn: int) -> None:
         """Expand to float32 by filling the lower 16 bits with zeros."""
         del turn
         if on_gpu(out):
-            gpu().read_bfloat16(coded, out)
+            gpu().read_bfloat16(encoded, out)
             return
-        upper = coded.view(np.uint16)
+        upper = encoded.view(np.uint16)
         for part in self._parts:
             words = self._words[: part.stop - part.start]
             words[:] = upper[part]
@@ -160,7 +160,7 @@ class Sign:
             out[start : start + bits.size] = bits
         out[:SINGLE].view(np.float32)[0] = total / max(values.size, 1)
 
-    def decode(self, coded: Bytes, out: Array, turn: int) -> None:
+    def decode(self, encoded: Bytes, out: Array, turn: int) -> None:
         """Set each element to plus or minus the scale.
 
         A lookup table decodes eight elements per byte, which is three times as fast as
@@ -168,21 +168,21 @@ class Sign:
         """
         del turn
         if on_gpu(out):
-            gpu().read_signs(coded, out)
+            gpu().read_signs(encoded, out)
             return
-        scale = float(coded[:SINGLE].view(np.float32)[0])
-        eights = np.empty(BITS.shape, out.dtype)
-        np.multiply(BITS, 2 * scale, out=eights)
-        eights -= scale
-        signs = coded[SINGLE:]
+        scale = float(encoded[:SINGLE].view(np.float32)[0])
+        lookup = np.empty(BITS.shape, out.dtype)
+        np.multiply(BITS, 2 * scale, out=lookup)
+        lookup -= scale
+        signs = encoded[SINGLE:]
         for part in self._parts:
             start, end = part.start // 8, part.stop // 8
             rows = out[8 * start : 8 * end].reshape(-1, 8)
             # without mode="clip", NumPy first writes to a temporary copy of `rows`
-            np.take(eights, signs[start:end], axis=0, out=rows, mode="clip")
-        rest = out.size % 8
-        if rest:
-            out[-rest:] = eights[signs[-1], :rest]
+            np.take(lookup, signs[start:end], axis=0, out=rows, mode="clip")
+        tail = out.size % 8
+        if tail:
+            out[-tail:] = lookup[signs[-1], :tail]
 
 
 class Top:
@@ -203,7 +203,7 @@ class Top:
         self.nbytes = PAIR * self._count
         self._parts = blocks(like)
         self._keys = np.empty(0 if on_gpu(like) else like.size, f"u{like.itemsize}")
-        self._but_sign = np.iinfo(f"i{like.itemsize}").max
+        self._magnitude_mask = np.iinfo(f"i{like.itemsize}").max
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
         """Write all elements above the k-th largest magnitude, and the first ties."""
@@ -214,22 +214,24 @@ class Top:
         if not self._count:
             return
         bits = values.view(self._keys.dtype)
-        least, left = self._least(bits)
-        places, found = self._split(out)
-        done = 0
+        threshold, ties_left = self._threshold(bits)
+        indices, selected = self._split(out)
+        written = 0
         for part in self._parts:
-            size = bits[part] & self._but_sign
-            large = np.flatnonzero(size >= least if left else size > least)
-            equal = np.flatnonzero(size[large] == least)
-            if equal.size > left:
-                large = np.delete(large, equal[left:])
-            left = max(left - equal.size, 0)
-            end = done + large.size
-            places[done:end] = large + part.start
-            found[done:end] = values[part][large]
-            done = end
+            magnitudes = bits[part] & self._magnitude_mask
+            large = np.flatnonzero(
+                magnitudes >= threshold if ties_left else magnitudes > threshold
+            )
+            ties = np.flatnonzero(magnitudes[large] == threshold)
+            if ties.size > ties_left:
+                large = np.delete(large, ties[ties_left:])
+            ties_left = max(ties_left - ties.size, 0)
+            end = written + large.size
+            indices[written:end] = large + part.start
+            selected[written:end] = values[part][large]
+            written = end
 
-    def _least(self, bits: NDArray[np.unsignedinteger]) -> tuple[int, int]:
+    def _threshold(self, bits: NDArray[np.unsignedinteger]) -> tuple[int, int]:
         """Return the smallest magnitude that is sent, and how many ties are sent.
 
         The keys are inverted so that zeros sort last. NumPy's vectorized selection is
@@ -238,25 +240,25 @@ class Top:
         """
         count, keys = self._count, self._keys
         for part in self._parts:
-            np.bitwise_and(bits[part], self._but_sign, out=keys[part])
+            np.bitwise_and(bits[part], self._magnitude_mask, out=keys[part])
             np.invert(keys[part], out=keys[part])
         keys.partition(count - 1)
         last = keys[count - 1]
         return int(~last), int(np.count_nonzero(keys[:count] == last))
 
-    def decode(self, coded: Bytes, out: Array, turn: int) -> None:
+    def decode(self, encoded: Bytes, out: Array, turn: int) -> None:
         """Scatter the values to their indices, and zero all other elements."""
         del turn
         if on_gpu(out):
-            gpu().read_largest(coded, out, self._count)
+            gpu().read_largest(encoded, out, self._count)
             return
-        places, found = self._split(coded)
+        indices, selected = self._split(encoded)
         out.fill(0.0)
-        out[places] = found
+        out[indices] = selected
 
-    def _split(self, coded: Bytes) -> tuple[NDArray[np.int32], NDArray[np.float32]]:
-        half = coded.size // 2
-        return coded[:half].view(np.int32), coded[half:].view(np.float32)
+    def _split(self, encoded: Bytes) -> tuple[NDArray[np.int32], NDArray[np.float32]]:
+        half = encoded.size // 2
+        return encoded[:half].view(np.int32), encoded[half:].view(np.float32)
 
 
 class Stride:
@@ -266,21 +268,21 @@ class Stride:
     """
 
     def __init__(self, like: Array, share: float) -> None:
-        self._every = max(1, round(1 / share)) if share else max(like.size, 1)
-        self.nbytes = SINGLE * -(-like.size // self._every)
+        self._stride = max(1, round(1 / share)) if share else max(like.size, 1)
+        self.nbytes = SINGLE * -(-like.size // self._stride)
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
         """Write the elements selected by `turn`."""
-        taken = values[turn % self._every :: self._every]
+        selected = values[turn % self._stride :: self._stride]
         numbers = out.view(np.float32)
-        numbers[: taken.size] = taken
-        numbers[taken.size :] = 0.0
+        numbers[: selected.size] = selected
+        numbers[selected.size :] = 0.0
 
-    def decode(self, coded: Bytes, out: Array, turn: int) -> None:
+    def decode(self, encoded: Bytes, out: Array, turn: int) -> None:
         """Restore the elements selected by `turn`, and zero all others."""
         out.fill(0.0)
-        places = out[turn % self._every :: self._every]
-        places[:] = coded.view(np.float32)[: places.size]
+        selected = out[turn % self._stride :: self._stride]
+        selected[:] = encoded.view(np.float32)[: selected.size]
 
 
 CODECS: dict[CodecName, Callable[[Array, float], Codec]] = {
@@ -298,20 +300,23 @@ class Priced:
     """A codec wrapper that reports its work to the simulator's cost model."""
 
     def __init__(
-        self, codec: Codec, name: CodecName, coded: Callable[[str, int, int], None]
+        self,
+        codec: Codec,
+        name: CodecName,
+        report_work: Callable[[str, int, int], None],
     ) -> None:
-        self._codec, self._name, self._coded = codec, name, coded
+        self._codec, self._name, self._report_work = codec, name, report_work
         self.nbytes = codec.nbytes
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
         """Encode, and report the uncompressed size."""
         self._codec.encode(values, out, turn)
-        self._coded(self._name, values.nbytes, 0)
+        self._report_work(self._name, values.nbytes, 0)
 
-    def decode(self, coded: Bytes, out: Array, turn: int) -> None:
+    def decode(self, encoded: Bytes, out: Array, turn: int) -> None:
         """Decode, and report the uncompressed size."""
-        self._codec.decode(coded, out, turn)
-        self._coded(self._name, 0, out.nbytes)
+        self._codec.decode(encoded, out, turn)
+        self._report_work(self._name, 0, out.nbytes)
 
 
 def priced(codec: Codec, name: CodecName, ledger: Ledger) -> Codec:

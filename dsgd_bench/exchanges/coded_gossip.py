@@ -25,7 +25,7 @@ class Known:
 
     Attributes
     ----------
-    sent, around : arrays of shape (dim,)
+    estimate, weighted_sum : arrays of shape (dim,)
         xh_i and s_i.
     weights : mapping of int to float
         Mixing weights in s_i, by sending rank, including this rank.
@@ -33,8 +33,8 @@ class Known:
         Send and receive buffers.
     """
 
-    sent: Array
-    around: Array
+    estimate: Array
+    weighted_sum: Array
     weights: Weights
     sends: list[Parcel]
     arrivals: list[Parcel]
@@ -68,19 +68,19 @@ class Differences(Resource):
     ) -> None:
         self._fabric, self._codec = fabric, codec
         self._difference, self._scratch = np.zeros_like(like), Scratch(like)
-        own = buffer(codec, like)
-        self._own = (own, fabric.rank)
-        heard = [sorted(weights.keys() - {fabric.rank}) for weights, _ in cycle]
-        arrived = [buffer(codec, like) for _ in max(heard, key=len)]
+        send_buffer = buffer(codec, like)
+        self._local_message = (send_buffer, fabric.rank)
+        sources = [sorted(weights.keys() - {fabric.rank}) for weights, _ in cycle]
+        receive_buffers = [buffer(codec, like) for _ in max(sources, key=len)]
         self._cycle = [
             Known(
-                state.keep(f"sent{number or ''}", np.zeros_like(like)),
-                state.keep(f"sent around{number or ''}", np.zeros_like(like)),
+                state.keep(f"sent{phase_index or ''}", np.zeros_like(like)),
+                state.keep(f"sent around{phase_index or ''}", np.zeros_like(like)),
                 weights,
-                [(own, rank) for rank in targets],
-                list(zip(arrived, heard[number], strict=False)),
+                [(send_buffer, rank) for rank in targets],
+                list(zip(receive_buffers, sources[phase_index], strict=False)),
             )
-            for number, (weights, targets) in enumerate(cycle)
+            for phase_index, (weights, targets) in enumerate(cycle)
         ]
         self._step = state.step
         self._exchange = Exchange(fabric)
@@ -89,31 +89,31 @@ class Differences(Resource):
         """Exchange differences, then compute ``x_i <- x_i + gamma (s_i - xh_i)``."""
         # The `stride` codec takes its offset from `turn`. Counting whole cycles lets
         # every step of the cycle go through all offsets, and so send all elements.
-        turn, number = divmod(self._step, len(self._cycle))
-        known, difference = self._cycle[number], self._difference
+        turn, phase_index = divmod(self._step, len(self._cycle))
+        phase, difference = self._cycle[phase_index], self._difference
         self._step += 1
-        if not known.sends and not known.arrivals:
+        if not phase.sends and not phase.arrivals:
             return
         updating = self._fabric.ledger.updating
         with updating:
-            np.subtract(x, known.sent, out=difference)
-            self._codec.encode(difference, self._own[0], turn)
+            np.subtract(x, phase.estimate, out=difference)
+            self._codec.encode(difference, self._local_message[0], turn)
             finish(x)
-        self._exchange.run(known.sends, known.arrivals)
+        self._exchange.run(phase.sends, phase.arrivals)
         with updating:
-            self._add_up(known, turn)
-            np.subtract(known.around, known.sent, out=difference)
+            self._update_estimates(phase, turn)
+            np.subtract(phase.weighted_sum, phase.estimate, out=difference)
             axpy(gamma, difference, x, self._scratch)
             finish(x)
 
-    def _add_up(self, known: Known, turn: int) -> None:
+    def _update_estimates(self, phase: Known, turn: int) -> None:
         """Add all decoded messages to the estimates, including this rank's own."""
-        sent, read = known.sent, self._difference
-        for coded, rank in (self._own, *known.arrivals):
-            self._codec.decode(coded, read, turn)
+        estimate, decoded = phase.estimate, self._difference
+        for encoded, rank in (self._local_message, *phase.arrivals):
+            self._codec.decode(encoded, decoded, turn)
             if rank == self._fabric.rank:
-                sent += read
-            axpy(known.weights[rank], read, known.around, self._scratch)
+                estimate += decoded
+            axpy(phase.weights[rank], decoded, phase.weighted_sum, self._scratch)
 
     def close(self) -> None:
         """Free the message channel; collective."""
@@ -148,6 +148,6 @@ class CodedGossip(Differences):
         share: float,
         state: State,
     ) -> None:
-        near = sorted(weights.keys() - {fabric.rank})
-        coder = priced(CODECS[codec](like, share), codec, fabric.ledger)
-        super().__init__(fabric, like, [(weights, near)], coder, state)
+        neighbors = sorted(weights.keys() - {fabric.rank})
+        wrapped_codec = priced(CODECS[codec](like, share), codec, fabric.ledger)
+        super().__init__(fabric, like, [(weights, neighbors)], wrapped_codec, state)

@@ -54,22 +54,24 @@ class CodedMean:
             priced(CODECS[codec](like[part], share), codec, fabric.ledger)
             for part in self._parts
         ]
-        mine = like[self._parts[rank]]
-        self._lost = state.keep("lost", np.zeros_like(like))
-        self._lost_of_mean = state.keep("lost of mean", np.zeros_like(mine))
-        self._rows = [np.zeros_like(mine) for _ in range(n)]
-        length = max(each.nbytes for each in self._codecs)
+        local_chunk = like[self._parts[rank]]
+        self._error = state.keep("lost", np.zeros_like(like))
+        self._mean_error = state.keep("lost of mean", np.zeros_like(local_chunk))
+        self._rows = [np.zeros_like(local_chunk) for _ in range(n)]
+        length = max(chunk_codec.nbytes for chunk_codec in self._codecs)
         if on_gpu(like):  # GPUs require aligned reads
             length += -length % SINGLE
-        self._out, self._into = (
+        self._send_buffer, self._receive_buffer = (
             np.zeros_like(like, np.uint8, shape=n * length) for _ in range(2)
         )
-        self._coded = [
-            self._out[k * length :][: each.nbytes]
-            for k, each in enumerate(self._codecs)
+        self._encoded = [
+            self._send_buffer[k * length :][: chunk_codec.nbytes]
+            for k, chunk_codec in enumerate(self._codecs)
         ]
-        own = self._codecs[rank].nbytes
-        self._arrived = [self._into[k * length :][:own] for k in range(n)]
+        local_nbytes = self._codecs[rank].nbytes
+        self._arrived = [
+            self._receive_buffer[k * length :][:local_nbytes] for k in range(n)
+        ]
         self._turn = state.step
 
     def average(self, x: Array) -> None:
@@ -80,42 +82,42 @@ class CodedMean:
         with updating:
             self._encode(x)
             finish(x)
-        self._fabric.all_to_all(self._out, self._into)
+        self._fabric.all_to_all(self._send_buffer, self._receive_buffer)
         with updating:
-            self._add_up()
+            self._reduce_chunk()
             finish(x)
-        self._fabric.all_gather(self._out)
+        self._fabric.all_gather(self._send_buffer)
         with updating:
-            for part, codec, coded in zip(
-                self._parts, self._codecs, self._coded, strict=True
+            for part, codec, encoded in zip(
+                self._parts, self._codecs, self._encoded, strict=True
             ):
-                codec.decode(coded, x[part], self._turn)
+                codec.decode(encoded, x[part], self._turn)
             finish(x)
         self._turn += 1
 
     def _encode(self, x: Array) -> None:
         """Encode each chunk for its owner, and store the compression error."""
-        lost = self._lost
+        error = self._error
         if self._feedback:
-            x += lost
-        for part, codec, coded in zip(
-            self._parts, self._codecs, self._coded, strict=True
+            x += error
+        for part, codec, encoded in zip(
+            self._parts, self._codecs, self._encoded, strict=True
         ):
-            codec.encode(x[part], coded, self._turn)
-            codec.decode(coded, lost[part], self._turn)
-        np.subtract(x, lost, out=lost)
+            codec.encode(x[part], encoded, self._turn)
+            codec.decode(encoded, error[part], self._turn)
+        np.subtract(x, error, out=error)
 
-    def _add_up(self) -> None:
+    def _reduce_chunk(self) -> None:
         """Average and encode this rank's chunk, and store the compression error."""
         rank, turn = self._fabric.rank, self._turn
         codec = self._codecs[rank]
-        for coded, row in zip(self._arrived, self._rows, strict=True):
-            codec.decode(coded, row, turn)
+        for encoded, row in zip(self._arrived, self._rows, strict=True):
+            codec.decode(encoded, row, turn)
         add_up(self._rows)
-        mean, lost = self._rows[0], self._lost_of_mean
+        mean, error = self._rows[0], self._mean_error
         mean *= 1 / self._fabric.size
         if self._feedback:
-            mean += lost
-        codec.encode(mean, self._coded[rank], turn)
-        codec.decode(self._coded[rank], lost, turn)
-        np.subtract(mean, lost, out=lost)
+            mean += error
+        codec.encode(mean, self._encoded[rank], turn)
+        codec.decode(self._encoded[rank], error, turn)
+        np.subtract(mean, error, out=error)

@@ -26,10 +26,10 @@ class BesideWeight:
         out[: self._start].view(values.dtype)[:] = values[-1:]
         self._codec.encode(values[:-1], out[self._start :], turn)
 
-    def decode(self, coded: Bytes, out: Array, turn: int) -> None:
+    def decode(self, encoded: Bytes, out: Array, turn: int) -> None:
         """Decode the weight and the numerator."""
-        out[-1:] = coded[: self._start].view(out.dtype)
-        self._codec.decode(coded[self._start :], out[:-1], turn)
+        out[-1:] = encoded[: self._start].view(out.dtype)
+        self._codec.decode(encoded[self._start :], out[:-1], turn)
 
 
 class CodedPush(PushSum):
@@ -67,9 +67,9 @@ class CodedPush(PushSum):
     ) -> None:
         super().__init__(fabric, z, (), True, state)
         packet = self._sum.packet
-        coder = priced(BesideWeight(packet, codec, share), codec, fabric.ledger)
+        wrapped_codec = priced(BesideWeight(packet, codec, share), codec, fabric.ledger)
         cycle = taken(graph, fabric.rank)
-        self._differences = Differences(fabric, packet, cycle, coder, state)
+        self._differences = Differences(fabric, packet, cycle, wrapped_codec, state)
 
     def mix(self, gamma: float) -> None:
         """Compute ``x_i <- x_i + gamma (sum_j p_ij xh_j - xh_i)``, w alike, then z."""

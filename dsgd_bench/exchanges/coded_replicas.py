@@ -40,7 +40,7 @@ class Part(NamedTuple):
     """A block of a model, with its remainders as last published and as they are now."""
 
     model: Array
-    shown: Integers
+    published: Integers
     now: Integers
 
 
@@ -74,107 +74,114 @@ class CodedReplicas(Replicas):
         bits = 8 * self._word.itemsize
         self._width, self._grid = 2.0 * theta, theta * 2.0 ** (1 - bits)
         # one averaging moves a model by at most a quarter of the integer range
-        self._room = -(2 ** (bits - 2))
+        self._pending_limit = -(2 ** (bits - 2))
         self._record = np.zeros(2, np.int64)
-        super().__init__(fabric, x, self._move, state)
+        super().__init__(fabric, x, self._apply_gradient, state)
         self._model = x.copy() if on_gpu(x) else self._values
-        self._move_model = update
+        self._update_model = update
 
-    def _open(self, x: Array) -> VectorWindow:
+    def _create_window(self, x: Array) -> VectorWindow:
         """Open the remainder window, and two windows that other ranks rarely access."""
         values, word = np.empty(0, x.dtype), np.empty(0, self._word)
-        now, self._whole, self._shown = (
+        current, self._full_models, self._published = (
             self._fabric.vectors(x.size, like) for like in (word, values, word)
         )
-        self._values = self._whole.memory
+        self._values = self._full_models.memory
         copy(x, self._values)
         slices = blocks(self._values)
         longest = slices[0].stop
         self._parts = [
-            (part, Part(self._values[part], self._shown.memory[part], now.memory[part]))
+            (
+                part,
+                Part(
+                    self._values[part],
+                    self._published.memory[part],
+                    current.memory[part],
+                ),
+            )
             for part in slices
         ]
         self._scaled = np.empty(longest, x.dtype)
         self._integers = np.empty(longest, np.promote_types(self._word, np.int32))
         self._half = np.empty(longest, self._word)
         # full size: each block is the source of a put, and is in use until the flush
-        theirs = np.empty(x.size, self._word)
-        self._theirs = [(part, theirs[part]) for part in slices]
-        self._model_there = np.empty(longest, x.dtype)
-        self._shown_there = np.empty(longest, self._word)
-        self._show()
-        return now
+        remote_blocks = np.empty(x.size, self._word)
+        self._remote_blocks = [(part, remote_blocks[part]) for part in slices]
+        self._remote_model = np.empty(longest, x.dtype)
+        self._remote_published = np.empty(longest, self._word)
+        self._publish()
+        return current
 
     def close(self) -> None:
         super().close()
         self._parts.clear()  # no view may outlive the memory
         del self._values
-        self._whole.free()
-        self._shown.free()
+        self._full_models.free()
+        self._published.free()
 
     def _sync(self) -> None:
         """Synchronize the windows of the full model and the published remainders."""
-        self._whole.sync()
-        self._shown.sync()
+        self._full_models.sync()
+        self._published.sync()
 
     def read(self, out: Array) -> None:
-        with self._holding(self._ledger.training, self._rank), self._ledger.updating:
-            self._settle()
+        with self._locking(self._ledger.training, self._rank), self._ledger.updating:
+            self._finalize()
             copy(self._model, out)
             self._changes_read = self._words.memory.item(HISTORY) % STEP
 
-    def _move(self, x: Array, g: Array) -> None:
+    def _apply_gradient(self, x: Array, g: Array) -> None:
         """Apply `g` to the locked model, and publish the new remainders."""
-        self._settle()
-        self._move_model(x, g)
+        self._finalize()
+        self._update_model(x, g)
         if x is not self._values:
             copy(x, self._values)
-        self._show()
+        self._publish()
 
-    def _settle(self) -> None:
+    def _finalize(self) -> None:
         """Update the model with the changes that other ranks made to its remainders."""
-        self._take_in_all()
+        self._apply_all_pending()
         if self._model is not self._values:
             copy(self._values, self._model)
 
-    def _take_in_all(self) -> None:
+    def _apply_all_pending(self) -> None:
         self._sync()
         if self._words.memory.item(MOVED):
             for _, part in self._parts:
-                self._take_in(part)
+                self._apply_pending(part)
             self._words.memory[MOVED] = 0
 
-    def _take_in(self, part: Part) -> None:
-        taken = np.subtract(part.shown, part.now, out=part.shown)  # modulo 2^b
-        self._add(taken, -self._grid, part.model)
-        part.shown[:] = part.now
+    def _apply_pending(self, part: Part) -> None:
+        steps = np.subtract(part.published, part.now, out=part.published)  # modulo 2^b
+        self._add_grid_steps(steps, -self._grid, part.model)
+        part.published[:] = part.now
 
-    def _average_held(self, neighbor: int, account: Spans) -> int:
+    def _average_locked(self, neighbor: int, timers: Spans) -> int:
         """Average two locked replicas; return the neighbor's history word."""
         models, words, now = self._models, self._words, self._fabric.now
         record, started = self._record, now()
         words.get(neighbor, RECORD, out=record)
         words.flush(neighbor)
-        history, moved = record.tolist()
-        full = moved < self._room
-        arithmetic, most = self._average_parts(neighbor, full)
+        history, pending = record.tolist()
+        full = pending < self._pending_limit
+        arithmetic, negated_shift = self._average_parts(neighbor, full)
         models.flush(neighbor)
         words.memory[HISTORY] += 1
-        record[:] = history + 1, most if full else moved + most
+        record[:] = history + 1, negated_shift if full else pending + negated_shift
         words.put(record, neighbor, RECORD)
         words.flush(neighbor)
-        account.update += arithmetic
-        account.transfer += now() - started - arithmetic
+        timers.update += arithmetic
+        timers.transfer += now() - started - arithmetic
         if full:
-            more = self._values.nbytes + self._values.size * self._word.itemsize
-            self._ledger.traffic.sent(more)
-            self._ledger.traffic.received(more)
+            extra_bytes = self._values.nbytes + self._values.size * self._word.itemsize
+            self._ledger.traffic.sent(extra_bytes)
+            self._ledger.traffic.received(extra_bytes)
         return history
 
-    def _exchanged(self, neighbor: int, history: int) -> None:
+    def _record_exchange(self, neighbor: int, history: int) -> None:
         nbytes = self._values.size * self._word.itemsize
         self._ledger.exchanged(nbytes, neighbor)
-        self._note_age(history)
+        self._record_age(history)
 
     def _average_parts(self, neighbor: int, full: bool) -> tuple[float, int]:
         """Average block by block; return arithmetic seconds and the negated max shift.
@@ -183,63 +190,72 @@ class CodedReplicas(Replicas):
         model.
         """
         models, now = self._models, self._fabric.now
-        reached, arithmetic, most = models.within_reach(neighbor), 0.0, 0
+        mapped, arithmetic, negated_shift = models.within_reach(neighbor), 0.0, 0
         started = now()
-        self._take_in_all()
-        if reached is None:
+        self._apply_all_pending()
+        if mapped is None:
             arithmetic = now() - started
             # keep as many bytes in flight as for an unquantized model
-            ahead = self._ahead(neighbor) * self._values.itemsize // self._word.itemsize
-            theirs = arriving(models, neighbor, self._theirs, ahead)
+            depth = (
+                self._pipeline_depth(neighbor)
+                * self._values.itemsize
+                // self._word.itemsize
+            )
+            remote_blocks = arriving(models, neighbor, self._remote_blocks, depth)
         else:
-            theirs = ((part, reached[part]) for part, _ in self._parts)
-        for (part, ours), (_, there) in zip(self._parts, theirs, strict=True):
+            remote_blocks = ((part, mapped[part]) for part, _ in self._parts)
+        for (part, local), (_, remote) in zip(self._parts, remote_blocks, strict=True):
             if full:
-                self._take_in_for(neighbor, part, there)
+                self._apply_pending_remotely(neighbor, part, remote)
             started = now()
-            most = min(most, self._average_part(ours, there))
-            if reached is None:
+            negated_shift = min(negated_shift, self._average_part(local, remote))
+            if mapped is None:
                 arithmetic += now() - started
-                models.put(there, neighbor, part)
+                models.put(remote, neighbor, part)
         self._sync()
-        return arithmetic, most
+        return arithmetic, negated_shift
 
-    def _average_part(self, part: Part, there: Integers) -> int:
+    def _average_part(self, part: Part, remote: Integers) -> int:
         """Move both blocks to their midpoint; return minus the largest grid shift."""
-        half = self._half[: there.size]
-        np.subtract(there, part.now, out=half)  # modulo 2^b
+        half = self._half[: remote.size]
+        np.subtract(remote, part.now, out=half)  # modulo 2^b
         half >>= 1
-        there -= half
+        remote -= half
         part.now[:] += half
-        part.shown[:] = part.now
-        self._add(half, self._grid, part.model)
+        part.published[:] = part.now
+        self._add_grid_steps(half, self._grid, part.model)
         return min(int(half.min(initial=0)), -int(half.max(initial=0)))
 
-    def _take_in_for(self, neighbor: int, part: slice, there: Integers) -> None:
+    def _apply_pending_remotely(
+        self, neighbor: int, part: slice, remote: Integers
+    ) -> None:
         """Apply the pending changes to one block of a neighbor's model, remotely."""
-        model = self._model_there[: there.size]
-        shown = self._shown_there[: there.size]
-        self._whole.get(neighbor, part, model)
-        self._shown.get(neighbor, part, shown)
-        self._whole.flush(neighbor)
-        self._shown.flush(neighbor)
-        self._take_in(Part(model, shown, there))
-        self._whole.put(model, neighbor, part)
-        self._shown.put(shown, neighbor, part)
-        self._whole.flush(neighbor)
-        self._shown.flush(neighbor)
+        model = self._remote_model[: remote.size]
+        published = self._remote_published[: remote.size]
+        self._full_models.get(neighbor, part, model)
+        self._published.get(neighbor, part, published)
+        self._full_models.flush(neighbor)
+        self._published.flush(neighbor)
+        self._apply_pending(Part(model, published, remote))
+        self._full_models.put(model, neighbor, part)
+        self._published.put(published, neighbor, part)
+        self._full_models.flush(neighbor)
+        self._published.flush(neighbor)
 
-    def _add(self, steps: Integers, grid: float, model: Array) -> None:
+    def _add_grid_steps(self, steps: Integers, grid: float, model: Array) -> None:
         """Add ``steps * grid`` to a block of a model."""
-        way = self._scaled[: steps.size]
-        np.multiply(steps, grid, out=way, casting="same_kind")
-        model += way
+        change = self._scaled[: steps.size]
+        np.multiply(steps, grid, out=change, casting="same_kind")
+        model += change
 
     @np.errstate(invalid="ignore")
-    def _show(self) -> None:
+    def _publish(self) -> None:
         """Quantize the model and publish its remainders."""
-        for _, (model, shown, now) in self._parts:
-            scaled, integers = self._scaled[: now.size], self._integers[: now.size]
+        for _, (model, published, current) in self._parts:
+            scaled, integers = (
+                self._scaled[: current.size],
+                self._integers[: current.size],
+            )
             # reduce to [-theta, theta] first, or large values would overflow the cast
             np.multiply(model, 1 / self._width, out=scaled)
             np.rint(scaled, out=scaled)
@@ -248,6 +264,6 @@ class CodedReplicas(Replicas):
             scaled *= 1 / self._grid
             np.rint(scaled, out=scaled)
             np.copyto(integers, scaled, casting="unsafe")
-            np.copyto(now, integers, casting="unsafe")  # keeps the lowest b bits
-            shown[:] = now
+            np.copyto(current, integers, casting="unsafe")  # keeps the lowest b bits
+            published[:] = current
         self._sync()

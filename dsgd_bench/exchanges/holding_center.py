@@ -52,19 +52,22 @@ class HoldingCenter(Center):
         self.present = np.ones(self.workers, np.bool_)
         self._held: dict[int, int] = {}  # worker -> staleness of its message
         # replies are sent one at a time from a copy, while further messages arrive
-        self._sending, self._copied = np.empty_like(self.part), -1  # copy, its version
-        self._mutex, self._answers_now = fabric.mutex(), False
-        self._due = deque[tuple[int, int, int]]()
+        self._reply_buffer, self._copied_version = (
+            np.empty_like(self.part),
+            -1,
+        )  # copy, its version
+        self._mutex, self._replying = fabric.mutex(), False
+        self._reply_queue = deque[tuple[int, int, int]]()
 
     def serve(self) -> Iterator[Array]:
         """Serve until the last worker has left; yield the model after each message."""
         yield self._x
-        while (sender := self._next()) is not None:
+        while (sender := self._next_sender()) is not None:
             self._receive(sender, self._message)
-            self._worked(self._message, sender)
+            self._handle_message(self._message, sender)
             self._held[sender] = self.delay
-            self._let_go(sender)
-            self._moved()
+            self._release_ready(sender)
+            self._record_transfer()
             yield self._x
         self._overlapped.join()
 
@@ -72,11 +75,11 @@ class HoldingCenter(Center):
         newer = self._versions.item(0) > int(self._incoming[worker, VERSION])
         return newer or not self.present.all()
 
-    def _left(self, worker: int) -> None:
+    def _on_worker_left(self, worker: int) -> None:
         self.present[worker] = False
-        self._let_go(worker)
+        self._release_ready(worker)
 
-    def _let_go(self, last: int) -> None:
+    def _release_ready(self, last: int) -> None:
         """Reply to all ready workers, after `last` has sent a message or left.
 
         The replies use a copy of the model, which may change before all are sent.
@@ -85,18 +88,18 @@ class HoldingCenter(Center):
         if not ready:
             return
         version = self._versions.item(0)
-        if self._copied != version:
+        if self._copied_version != version:
             self._overlapped.join()  # the helper thread may still be sending the copy
-            np.copyto(self._sending, self.part)
-            self._copied = version
+            np.copyto(self._reply_buffer, self.part)
+            self._copied_version = version
         with self._mutex:
             for worker in ready:
-                self._due.append((worker, last, self._held.pop(worker)))
-            begins, self._answers_now = not self._answers_now, True
-        if begins:
-            self._overlapped.begin(self._answer_in_turn)
+                self._reply_queue.append((worker, last, self._held.pop(worker)))
+            starts_helper, self._replying = not self._replying, True
+        if starts_helper:
+            self._overlapped.begin(self._send_queued_replies)
 
-    def _answer_in_turn(self, account: Spans) -> None:
+    def _send_queued_replies(self, timers: Spans) -> None:
         """Send the queued replies one at a time, on the helper thread.
 
         Concurrent replies would all arrive together, and the inbound direction of this
@@ -105,10 +108,10 @@ class HoldingCenter(Center):
         started = self._fabric.now()
         while True:
             with self._mutex:
-                if not self._due:
-                    self._answers_now = False
+                if not self._reply_queue:
+                    self._replying = False
                     break
-                worker, last, delay = self._due.popleft()
-            self._reply(worker, self._sending, last, delay, self._copied)
-            self._answers.wait()
-        account.transfer += self._fabric.now() - started
+                worker, last, delay = self._reply_queue.popleft()
+            self._reply(worker, self._reply_buffer, last, delay, self._copied_version)
+            self._replies.wait()
+        timers.transfer += self._fabric.now() - started

@@ -49,11 +49,11 @@ class Inbox(Slots):
         super().__init__(fabric, like, sources, targets, slots)
         # a separate window, because only the sending thread reads it
         self._acknowledged = fabric.words(max(1, len(self.targets)))
-        self._word = {target: word for word, target in enumerate(self.targets)}
-        self._word_at = [
+        self._ack_index = {target: word for word, target in enumerate(self.targets)}
+        self._ack_index_at_source = [
             self._edges[source][1].index(fabric.rank) for source in self.sources
         ]
-        self._read = dict.fromkeys(self.targets, 0)
+        self._acknowledged_counts = dict.fromkeys(self.targets, 0)
         self._turn = 0
 
     def push(
@@ -78,12 +78,14 @@ class Inbox(Slots):
             Whether the message was sent.
         """
         started = self._fabric.now()
-        if self._sent[rank] - self._read[rank] >= self._slots:
-            self._read[rank] = self._acknowledged.read(self._rank, self._word[rank])
-            if self._sent[rank] - self._read[rank] >= self._slots:
+        if self._sent[rank] - self._acknowledged_counts[rank] >= self._slots:
+            self._acknowledged_counts[rank] = self._acknowledged.read(
+                self._rank, self._ack_index[rank]
+            )
+            if self._sent[rank] - self._acknowledged_counts[rank] >= self._slots:
                 return False
         self._send(rank, values, stamp)
-        self._sent_to(rank, started, account)
+        self._record_send(rank, started, account)
         return True
 
     def take(self, out: Array, source: int | None = None) -> tuple[int, int] | None:
@@ -104,59 +106,59 @@ class Inbox(Slots):
         if not self.sources:
             return None
         started = self._fabric.now()
-        place = self._unread(source)
-        if place is None:
-            self._look()
-            place = self._unread(source)
-        if place is None:
+        index = self._next_unread_source(source)
+        if index is None:
+            self._fetch_versions()
+            index = self._next_unread_source(source)
+        if index is None:
             return None
-        account = self._ledger.training
-        looked = self._fabric.now()
+        timers = self._ledger.training
+        polled = self._fabric.now()
         with self._ledger.copying:
-            stamp = self._copy(place, self._taken[place], out)
+            stamp = self._read_slot(index, self._taken[index], out)
         copied = self._fabric.now()
-        self._taken[place] += 1
-        rank, word = self.sources[place], self._word_at[place]
+        self._taken[index] += 1
+        rank, word = self.sources[index], self._ack_index_at_source[index]
         self._acknowledged.accumulate(ONE, rank, slice(word, word + 1))
         self._acknowledged.flush(rank)
         self._ledger.traffic.received(self._nbytes)
-        account.transfer += self._fabric.now() - copied + looked - started
+        timers.transfer += self._fabric.now() - copied + polled - started
         return rank, stamp
 
     def rest(self, seconds: float) -> None:
         """Wait between two calls of `take`; `seconds` is the polling interval."""
         self._versions.rest(self._rank, ANY, 0, seconds)
 
-    def _unread(self, source: int | None) -> int | None:
+    def _next_unread_source(self, source: int | None) -> int | None:
         """Return the index of a source with a known unread message, round-robin."""
         if source is not None:
-            place = self._place[source]
-            return place if self._waiting(place) else None
+            index = self._source_index[source]
+            return index if self._unread_count(index) else None
         count = len(self.sources)
         for turn in range(self._turn, self._turn + count):
-            if self._waiting(turn % count):
+            if self._unread_count(turn % count):
                 self._turn = turn % count + 1
                 return turn % count
         return None
 
-    def _waiting(self, place: int) -> int:
-        return self._arrived.item(place) % LEFT - self._taken[place]
+    def _unread_count(self, index: int) -> int:
+        return self._arrived.item(index) % LEFT - self._taken[index]
 
     def leave(self) -> None:
         """Notify all targets that no more messages follow; `push` is then forbidden."""
-        farewell = np.full(1, LEFT, np.int64)
+        left_flag = np.full(1, LEFT, np.int64)
         for target in self.targets:
-            place = self._place_at[target]
-            self._versions.accumulate(farewell, target, slice(place, place + 1))
+            index = self._index_at_target[target]
+            self._versions.accumulate(left_flag, target, slice(index, index + 1))
             self._versions.flush(target)
 
     def left(self, source: int) -> bool:
         """Return whether `source` had left when `take` last polled for messages."""
-        return self._arrived.item(self._place[source]) >= LEFT
+        return self._arrived.item(self._source_index[source]) >= LEFT
 
     def drained(self, source: int) -> bool:
         """Return whether `source` has left and all its messages have been taken."""
-        return self.left(source) and not self._waiting(self._place[source])
+        return self.left(source) and not self._unread_count(self._source_index[source])
 
     @property
     def exhausted(self) -> bool:

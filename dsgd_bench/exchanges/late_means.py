@@ -25,19 +25,19 @@ class LateMeans(Resource):
 
     def __init__(self, fabric: Fabric, x: Array, *, late: bool) -> None:
         self._fabric, self._x, self._late = fabric, x, late
-        self._begun: dict[int, AbstractContextManager[None]] = {}
+        self._pending: dict[int, AbstractContextManager[None]] = {}
 
     def begin(self, part: slice) -> None:
         """Start averaging the slice `part`."""
         if self._late:
             averaging = self._fabric.averaging(self._x[part])
             averaging.__enter__()
-            self._begun[part.start] = averaging
+            self._pending[part.start] = averaging
 
     def finish(self, part: slice) -> None:
         """Complete the average of `part`, which may have begun before a checkpoint."""
-        if part.start in self._begun:
-            self._begun.pop(part.start).__exit__(None, None, None)
+        if part.start in self._pending:
+            self._pending.pop(part.start).__exit__(None, None, None)
         elif not self._late and part.stop - part.start == self._x.size:
             self._fabric.average(self._x)
         elif not self._late:
@@ -46,6 +46,6 @@ class LateMeans(Resource):
 
     def close(self) -> None:
         """Wait for all pending all-reduces."""
-        for averaging in self._begun.values():
+        for averaging in self._pending.values():
             averaging.__exit__(None, None, None)
-        self._begun.clear()
+        self._pending.clear()

@@ -39,16 +39,16 @@ class DifferenceReplicas(SharedModels):
         super().__init__(fabric, x, update, state)
         # Two buffers: one difference is sent while the next block arrives. There is no
         # deeper prefetch, because an older block misses more concurrent averagings.
-        self._differences = Scratch(self._own), Scratch(self._own)
+        self._differences = Scratch(self._local), Scratch(self._local)
 
     def read(self, out: Array) -> None:
         """Copy this rank's replica to `out`, retrying if it changes during the copy."""
         with self._ledger.updating:
             for _ in range(READ_TRIES):
                 ended = self._words.read(self._rank, ENDED)
-                quiet = self._words.read(self._rank, BEGUN) == ended
-                self._fetch_own(out)
-                if quiet and self._words.read(self._rank, BEGUN) == ended:
+                unchanged = self._words.read(self._rank, BEGUN) == ended
+                self._fetch_local(out)
+                if unchanged and self._words.read(self._rank, BEGUN) == ended:
                     break
                 self._ledger.counts["mixed_reads"] += 1
             self._changes_read = ended % STEP
@@ -57,7 +57,7 @@ class DifferenceReplicas(SharedModels):
         """Accumulate the update for `g` into the replica, then copy it to `out`."""
         whole = slice(0, self._after.size)
         with self._ledger.updating:
-            self._fetch_own(self._before)
+            self._fetch_local(self._before)
             self._after[:] = self._before
             self._update(self._after, g)
             np.subtract(self._after, self._before, out=self._after)
@@ -70,7 +70,7 @@ class DifferenceReplicas(SharedModels):
             self._steps += 1
         self.read(out)
 
-    def _average(self, neighbor: int, account: Spans) -> None:
+    def _average(self, neighbor: int, timers: Spans) -> None:
         """x_i <- x_i + d, x_j <- x_j - d with d = (x_j - x_i) / 2, per element."""
         models, now = self._models, self._fabric.now
         started = now()
@@ -79,14 +79,14 @@ class DifferenceReplicas(SharedModels):
         words, history = self._words, 0
         for rank in pair:
             history = words.add(1, rank, BEGUN)
-        for number, part in enumerate(blocks(self._own)):
-            half, ours = self._differences[number % 2][part], self._scratch[part]
+        for index, part in enumerate(blocks(self._local)):
+            half, local = self._differences[index % 2][part], self._scratch[part]
             models.fetch(neighbor, part, out=half)
-            models.fetch(self._rank, part, out=ours)
+            models.fetch(self._rank, part, out=local)
             models.flush(neighbor)
             models.flush(self._rank)
             arithmetic -= now()
-            half -= ours
+            half -= local
             half *= 0.5
             arithmetic += now()
             models.accumulate(half, self._rank, part)
@@ -96,11 +96,11 @@ class DifferenceReplicas(SharedModels):
         models.flush(neighbor)
         for rank in pair:
             words.add(1, rank, ENDED)
-        account.update += arithmetic
-        account.transfer += now() - started - arithmetic
+        timers.update += arithmetic
+        timers.transfer += now() - started - arithmetic
         self._ledger.exchanged(models.memory.nbytes, neighbor)
-        self._note_age(history)
+        self._record_age(history)
 
-    def _fetch_own(self, out: Array) -> None:
+    def _fetch_local(self, out: Array) -> None:
         self._models.fetch(self._rank, slice(0, out.size), out=out)
         self._models.flush(self._rank)

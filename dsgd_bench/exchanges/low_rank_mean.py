@@ -20,14 +20,14 @@ class Part(NamedTuple):
 
     Attributes
     ----------
-    lost, found : array of shape (n, m) or (n,)
+    residual, mean : array of shape (n, m) or (n,)
         The residual that has not been sent yet, and the reconstructed mean.
     p, q : array of shape (n, r) and (m, r)
         The factors of a matrix. For a vector, p holds all of it and q is empty.
     """
 
-    lost: Array
-    found: Array
+    residual: Array
+    mean: Array
     p: Array
     q: Array
 
@@ -65,9 +65,9 @@ class LowRankMean:
         self._host = np.zeros(like.size, dtype) if on_gpu(like) else None
         shapes = _layers(parameters, columns) if parameters else _square(like.size)
         left, right = zip(*(_factors(shape, columns) for shape in shapes), strict=True)
-        self._lost = state.keep("lost", np.zeros(_size(shapes), dtype))
-        product = np.zeros_like(self._lost)
-        self._found = product[: like.size]
+        self._residual = state.keep("lost", np.zeros(_size(shapes), dtype))
+        product = np.zeros_like(self._residual)
+        self._mean = product[: like.size]
         self._p = fabric.zeros_like(np.zeros(_size(left), dtype))
         # at least one element: some MPI libraries cannot share a zero-size segment
         self._q = fabric.zeros_like(np.zeros(max(_size(right), 1), dtype))
@@ -75,15 +75,15 @@ class LowRankMean:
         self._q[:] = generator(0, "low rank").standard_normal(self._q.size)
         state.keep("right factor", self._q)
         views = zip(
-            _split(self._lost, shapes),
+            _split(self._residual, shapes),
             _split(product, shapes),
             _split(self._p, left),
             _split(self._q, right),
             strict=True,
         )
-        parts = [Part(*each) for each in views]
-        self._matrices = [part for part in parts if part.lost.ndim == 2]
-        self._vectors = [part for part in parts if part.lost.ndim == 1]
+        parts = [Part(*arrays) for arrays in views]
+        self._matrices = [part for part in parts if part.residual.ndim == 2]
+        self._vectors = [part for part in parts if part.residual.ndim == 1]
         # traffic grows with the square root of the model size if there are matrices
         self._growth = 0.5 if self._matrices else 1.0
 
@@ -93,30 +93,30 @@ class LowRankMean:
         with updating:
             if self._host is not None:
                 copy(x, self._host)
-            self._lost[: x.size] += x if self._host is None else self._host
-            for lost, _, p, q in self._matrices:
-                np.matmul(lost, q, out=p)
-            for lost, _, p, _ in self._vectors:
-                p[:] = lost
-                lost.fill(0.0)
+            self._residual[: x.size] += x if self._host is None else self._host
+            for residual, _, p, q in self._matrices:
+                np.matmul(residual, q, out=p)
+            for residual, _, p, _ in self._vectors:
+                p[:] = residual
+                residual.fill(0.0)
         with fabric.ledger.traffic.growing(self._growth):
             fabric.average(self._p)
         with updating:
-            for lost, found, p, q in self._matrices:
+            for residual, mean, p, q in self._matrices:
                 p[:] = np.linalg.qr(p)[0]
-                np.matmul(lost.T, p, out=q)
+                np.matmul(residual.T, p, out=q)
                 # the residual uses this rank's own Q, before it is averaged
-                np.matmul(p, q.T, out=found)
-                np.subtract(lost, found, out=lost)
+                np.matmul(p, q.T, out=mean)
+                np.subtract(residual, mean, out=residual)
         if self._matrices:
             with fabric.ledger.traffic.growing(self._growth):
                 fabric.average(self._q)
         with updating:
-            for _, found, p, q in self._matrices:
-                np.matmul(p, q.T, out=found)
-            for _, found, p, _ in self._vectors:
-                found[:] = p
-            copy(self._found, x)
+            for _, mean, p, q in self._matrices:
+                np.matmul(p, q.T, out=mean)
+            for _, mean, p, _ in self._vectors:
+                mean[:] = p
+            copy(self._mean, x)
 
 
 def _square(size: int) -> list[Shape]:

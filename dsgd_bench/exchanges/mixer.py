@@ -72,24 +72,26 @@ class Mixer(Resource):
         check_vector(x)
         self.x = x
         self._fabric, self._rows, self._step = fabric, rows, step
-        near = [_neighbors(fabric.rank, row) for row in rows]
-        buffers = [np.empty_like(x) for _ in range(max(map(len, near)))]
-        self._theirs = [list(zip(buffers, ranks, strict=False)) for ranks in near]
-        self._sends = [[(x, rank) for rank in ranks] for ranks in near]
+        neighbors = [_neighbors(fabric.rank, row) for row in rows]
+        buffers = [np.empty_like(x) for _ in range(max(map(len, neighbors)))]
+        self._receives = [
+            list(zip(buffers, ranks, strict=False)) for ranks in neighbors
+        ]
+        self._sends = [[(x, rank) for rank in ranks] for ranks in neighbors]
         self._scratch = Scratch(x)
         self._exchange = Exchange(fabric)
 
     def mix(self) -> None:
         """Compute ``x_i <- sum_j w_ij x_j``; neighbors wait for each other."""
         phase = self._step % len(self._rows)
-        self._exchange.run(self._sends[phase], self._theirs[phase])
+        self._exchange.run(self._sends[phase], self._receives[phase])
         self._combine(phase)
 
     @contextmanager
     def overlapped(self) -> Iterator[None]:
         """Send the model on entry, average it on exit; the block may read it."""
         phase = self._step % len(self._rows)
-        with self._exchange.overlapped(self._sends[phase], self._theirs[phase]):
+        with self._exchange.overlapped(self._sends[phase], self._receives[phase]):
             yield
         self._combine(phase)
 
@@ -97,9 +99,9 @@ class Mixer(Resource):
         fabric, x, row = self._fabric, self.x, self._rows[phase]
         with fabric.ledger.copying:
             x *= row[fabric.rank]
-        for theirs, rank in self._theirs[phase]:
+        for received, rank in self._receives[phase]:
             with fabric.ledger.updating:
-                axpy(row[rank], theirs, x, self._scratch)
+                axpy(row[rank], received, x, self._scratch)
                 finish(x)
         self._step += 1
 
@@ -118,30 +120,30 @@ class MemoryMixer(Resource):
         self._models, self._step = Combination(fabric, x), step
         rank = fabric.rank
         self._cycle = [
-            ({rank: row[rank], **{j: row[j] for j in near}}, near)
+            ({rank: row[rank], **{j: row[j] for j in neighbors}}, neighbors)
             for row in rows
-            for near in [_neighbors(rank, row)]
+            for neighbors in [_neighbors(rank, row)]
         ]
 
     @property
     def x(self) -> Array:
         """The model of this rank; a different array after each averaging."""
-        return self._models.own
+        return self._models.local
 
     def mix(self) -> None:
         """Compute ``x_i <- sum_j w_ij x_j``; neighbors wait for each other."""
-        self._models.offer()
-        self._form()
+        self._models.publish()
+        self._combine()
 
     @contextmanager
     def overlapped(self) -> Iterator[None]:
         """Publish the model on entry, average it on exit; the block may read it."""
-        self._models.offer()
+        self._models.publish()
         yield
-        self._form()
+        self._combine()
 
-    def _form(self) -> None:
-        self._models.form(*self._cycle[self._step % len(self._cycle)])
+    def _combine(self) -> None:
+        self._models.combine(*self._cycle[self._step % len(self._cycle)])
         self._step += 1
 
     def close(self) -> None:

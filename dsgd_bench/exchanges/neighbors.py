@@ -38,14 +38,14 @@ class Exchange(Resource):
         self._overlapped = Overlapped(fabric)
         self._sent_at = np.zeros(1)
         self._stamps = defaultdict[int, Array](lambda: np.zeros(1))  # by sender
-        self._latest, self._last = -np.inf, fabric.rank
-        self._not_taken = 0.0
+        self._last_sent_at, self._last_sender = -np.inf, fabric.rank
+        self._send_wait = 0.0
 
     def run(self, sends: Sequence[Parcel], receives: Sequence[Parcel]) -> None:
         """Run the exchange, blocking until all sends and receives are complete."""
         started = self._fabric.now()
         self._transfer(sends, receives)
-        self._book(started)
+        self._record_wait(started)
 
     def overlapped(
         self, sends: Sequence[Parcel], receives: Sequence[Parcel]
@@ -55,47 +55,47 @@ class Exchange(Resource):
         The block may read the send buffers, but must not otherwise access any buffer.
         """
 
-        def work(account: Spans) -> None:
+        def work(timers: Spans) -> None:
             started = self._fabric.now()
             self._transfer(sends, receives)
-            account.transfer += self._fabric.now() - started
+            timers.transfer += self._fabric.now() - started
 
-        return self._overlapped.during(work, self._book)
+        return self._overlapped.during(work, self._record_wait)
 
     def _transfer(self, sends: Sequence[Parcel], receives: Sequence[Parcel]) -> None:
         """Transfer all vectors; record the last sender and its send time (local)."""
         fabric, messages, stamps = self._fabric, self._messages, self._stamps
-        own = fabric.offsets[fabric.rank]
+        clock_offset = fabric.offsets[fabric.rank]
         for out, rank in receives:
             messages.receive(stamps[rank], rank)
             messages.receive(out, rank)
-        self._sent_at[0] = fabric.now() - own
+        self._sent_at[0] = fabric.now() - clock_offset
         for values, rank in sends:
             messages.send_words(self._sent_at, rank)
             messages.send(values, rank)
         messages.arrive()
         arrived = fabric.now()
         messages.wait()
-        self._not_taken = fabric.now() - arrived
-        self._latest = -np.inf
+        self._send_wait = fabric.now() - arrived
+        self._last_sent_at = -np.inf
         for out, rank in receives:
             self._ledger.traffic.received(out.nbytes)
-            sent_at = stamps[rank].item() + own
-            if sent_at > self._latest:
-                self._latest, self._last = sent_at, rank
+            sent_at = stamps[rank].item() + clock_offset
+            if sent_at > self._last_sent_at:
+                self._last_sent_at, self._last_sender = sent_at, rank
         for values, _ in sends:
             self._ledger.traffic.sent(values.nbytes)
 
-    def _book(self, started: float) -> None:
+    def _record_wait(self, started: float) -> None:
         """Split the training thread's time since `started` into wait and transfer."""
         self._ledger.free_since = now = self._fabric.now()
         blocked = now - started
-        late = max(self._latest - started, 0.0)
-        waiting = min(late + self._not_taken, blocked)
+        lateness = max(self._last_sent_at - started, 0.0)
+        waiting = min(lateness + self._send_wait, blocked)
         self._ledger.training.waiting += waiting
         self._ledger.training.transfer += blocked - waiting
-        if late > 0.0:
-            self._ledger.waited(self._last, late)
+        if lateness > 0.0:
+            self._ledger.waited(self._last_sender, lateness)
 
     def close(self) -> None:
         """Free the message channel; collective."""

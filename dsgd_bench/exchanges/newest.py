@@ -59,13 +59,13 @@ class Newest(Slots):
         state: State | None = None,
     ) -> None:
         super().__init__(fabric, x, sources, targets, slots)
-        self._outgoing, self._theirs = np.empty_like(x), np.empty_like(x)
+        self._outgoing, self._received = np.empty_like(x), np.empty_like(x)
         self._scratch = Scratch(x)
         self._overlapped = Overlapped(fabric)
         for target in self.targets:
             self._send(target, x, (state or State()).step)
         fabric.barrier()  # every rank now has the initial models of all its sources
-        self._taken = self._look().tolist()
+        self._taken = self._fetch_versions().tolist()
 
     def publish(
         self, rank: int, values: Array, stamp: int, *, account: Spans | None = None
@@ -73,23 +73,23 @@ class Newest(Slots):
         """Write `values` to the mailbox at `rank`; see `Inbox.push` for parameters."""
         started = self._fabric.now()
         self._send(rank, values, stamp)
-        self._sent_to(rank, started, account)
+        self._record_send(rank, started, account)
 
     def newest(self, source: int, out: Array) -> int:
         """Copy the newest complete model of `source` to `out`; return its stamp."""
         with self._ledger.copying:
-            return self._newest(self._place[source], out)
+            return self._read_latest(self._source_index[source], out)
 
-    def _newest(self, place: int, out: Array) -> int:
-        version = int(self._look()[place])
+    def _read_latest(self, index: int, out: Array) -> int:
+        version = int(self._fetch_versions()[index])
         while True:
-            stamp = self._copy(place, version - 1, out)
-            latest = int(self._look()[place])
+            stamp = self._read_slot(index, version - 1, out)
+            latest = int(self._fetch_versions()[index])
             if latest <= version + self._slots - 2:
                 break
             version = latest
             self._ledger.counts["slot_retries"] += 1
-        fresh, self._taken[place] = version - self._taken[place], version
+        fresh, self._taken[index] = version - self._taken[index], version
         if fresh:
             self._ledger.traffic.received(self._nbytes * fresh, fresh)
             self._ledger.counts["overwritten"] += fresh - 1
@@ -110,9 +110,9 @@ class Newest(Slots):
         if self.targets:
             self._overlapped.begin(partial(self._publish_all, stamp))
 
-    def _publish_all(self, stamp: int, account: Spans) -> None:
+    def _publish_all(self, stamp: int, timers: Spans) -> None:
         for target in self.targets:
-            self.publish(target, self._outgoing, stamp, account=account)
+            self.publish(target, self._outgoing, stamp, account=timers)
 
     def mix(self, x: Array, weights: Mapping[int, float], step: int) -> None:
         """Compute ``x <- w_ii x + sum_j w_ij x_j`` with each source's newest x_j.
@@ -124,9 +124,9 @@ class Newest(Slots):
         with ledger.copying:
             x *= weights[self._rank]
         for source in self.sources:
-            stamp = self.newest(source, self._theirs)
+            stamp = self.newest(source, self._received)
             with ledger.updating:
-                axpy(weights[source], self._theirs, x, self._scratch)
+                axpy(weights[source], self._received, x, self._scratch)
                 finish(x)
             ledger.averaged(step - stamp)
         if self.sources:

@@ -32,26 +32,26 @@ class Overlapped:
     def __init__(self, fabric: Fabric) -> None:
         self.now = fabric.now
         self._thread = fabric.helper()
-        self._account = fabric.ledger.overlapped
-        self._begun = False
+        self._timers = fabric.ledger.overlapped
+        self._needs_join = False
         self.running = False
 
     def begin(self, work: Work) -> None:
         """Wait for the previous task, re-raising its exception, then start `work`."""
         self.join()
-        self._begun = self.running = True
-        self._thread.start(partial(self._do, work))
+        self._needs_join = self.running = True
+        self._thread.start(partial(self._run_task, work))
 
-    def _do(self, work: Work) -> None:
+    def _run_task(self, work: Work) -> None:
         try:
-            work(self._account)
+            work(self._timers)
         finally:
             self.running = False
 
     def join(self) -> None:
         """Wait for the last task, unless already joined, and re-raise its exception."""
-        if self._begun:
-            self._begun = False
+        if self._needs_join:
+            self._needs_join = False
             self._thread.join()
 
     def check(self) -> None:
@@ -59,7 +59,7 @@ class Overlapped:
         self._thread.check()
 
     def during(
-        self, work: Work, book: Callable[[float], None]
+        self, work: Work, record_wait: Callable[[float], None]
     ) -> AbstractContextManager[None]:
         """Return a context manager that starts `work` on entry and joins it on exit.
 
@@ -67,11 +67,11 @@ class Overlapped:
         ----------
         work : callable
             The task that the helper thread runs during the block.
-        book : callable
+        record_wait : callable
             ``book(started)`` records the training thread's wait on exit. `started` is
             the start of that wait, in seconds on the fabric's clock.
         """
-        return _During(self, work, book)
+        return _During(self, work, record_wait)
 
     def close(self) -> None:
         """Release the helper thread."""
@@ -81,18 +81,18 @@ class Overlapped:
 class _During:
     """The context manager of `during`; a generator would add microseconds per step."""
 
-    __slots__ = ("_book", "_overlapped", "_work")
+    __slots__ = ("_overlapped", "_record_wait", "_work")
 
     def __init__(
-        self, overlapped: Overlapped, work: Work, book: Callable[[float], None]
+        self, overlapped: Overlapped, work: Work, record_wait: Callable[[float], None]
     ) -> None:
-        self._overlapped, self._work, self._book = overlapped, work, book
+        self._overlapped, self._work, self._record_wait = overlapped, work, record_wait
 
     def __enter__(self) -> None:
         self._overlapped.begin(self._work)
 
-    def __exit__(self, kind: object, error: object, trace: object) -> None:
-        if kind is None:  # after an exception, do not wait for the thread
+    def __exit__(self, exc_type: object, exc: object, traceback: object) -> None:
+        if exc_type is None:  # after an exception, do not wait for the thread
             started = self._overlapped.now()
             self._overlapped.join()
-            self._book(started)
+            self._record_wait(started)

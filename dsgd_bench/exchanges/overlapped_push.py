@@ -84,18 +84,20 @@ class OverlappedPush(PushSum):
         state = state or State()
         self._cycle = phases(graph, fabric.rank)
         super().__init__(fabric, z, [self._cycle], weights, state)
-        self._every, self._late = max(tau, 1), tau > 0
+        self._period, self._deferred = max(tau, 1), tau > 0
         sources = {source for phase in self._cycle for source in phase.sources}
         targets = {target for phase in self._cycle for target in phase.targets}
         self._arrival = np.empty_like(self._sum.packet)
         self._inbox = Inbox(
             fabric, self._arrival, sorted(sources), sorted(targets), slots=SLOTS
         )
-        taken = fabric.gather(state.step)  # all pre-checkpoint messages were received
-        self._newest = {source: taken[source] - 1 for source in sources}
+        resume_steps = fabric.gather(
+            state.step
+        )  # all pre-checkpoint messages were received
+        self._newest_stamp = {source: resume_steps[source] - 1 for source in sources}
         self._overlapped = Overlapped(fabric)
-        self._formed: list[tuple[Array, int]] = []  # to be sent
-        self._looked = 0.0
+        self._unsent: list[tuple[Array, int]] = []  # to be sent
+        self._polled_at = 0.0
         self._step = 0
         self._next_stamp: dict[int, int] = {}  # by source; only for `add_then_split`
 
@@ -105,10 +107,10 @@ class OverlappedPush(PushSum):
         Only every tau-th step sends, and first waits for the previous exchange.
         Requires tau >= 1.
         """
-        self._step, sends = step, step % self._every == 0
+        self._step, sends = step, step % self._period == 0
         tries = 0
         while True:
-            self._looked = self._fabric.now()
+            self._polled_at = self._fabric.now()
             if self._take_earlier():
                 tries = 0
             elif sends and self._awaits_earlier():
@@ -120,20 +122,20 @@ class OverlappedPush(PushSum):
         self._debias()
         if sends:
             self._overlapped.join()  # the buffers of the shares are reused
-            if parcels := self._split(self._phase(step)):
-                self._overlapped.begin(partial(self._transfer, parcels, step))
+            if messages := self._split(self._phase(step)):
+                self._overlapped.begin(partial(self._transfer, messages, step))
 
     def _overdue(self) -> list[int]:
         """Return the sources whose next message belongs to an earlier step."""
         if not self._next_stamp:
-            self._next_stamp = {s: self._stamp_after(s) for s in self._newest}
+            self._next_stamp = {s: self._stamp_after(s) for s in self._newest_stamp}
         return [s for s, stamp in self._next_stamp.items() if stamp < self._step]
 
     def _stamp_after(self, source: int) -> int:
         """Return the step in which `source` sends the next message to this rank."""
-        step: int = (self._newest[source] // self._every + 1) * self._every
+        step: int = (self._newest_stamp[source] // self._period + 1) * self._period
         while source not in self._phase(step).sources:
-            step += self._every
+            step += self._period
         return step
 
     def _take_earlier(self) -> bool:
@@ -151,16 +153,16 @@ class OverlappedPush(PushSum):
         """Split off this step's shares, which `collect` starts to send."""
         self._step = step
         self._end_sending()
-        self._formed = self._split(self._phase(step))
-        if not self._late:
-            self._transfer(self._formed, step, self._ledger.training)
+        self._unsent = self._split(self._phase(step))
+        if not self._deferred:
+            self._transfer(self._unsent, step, self._ledger.training)
 
     def wait_for(self, step: int) -> None:
         """Wait until all messages sent to this rank in `step` have been added."""
         for source in self._phase(step).sources:
             tries = 0
-            while self._newest[source] < step:
-                if self._take(None if self._late else source):
+            while self._newest_stamp[source] < step:
+                if self._take(None if self._deferred else source):
                     tries = 0
                 elif self._inbox.left(source):
                     break
@@ -175,25 +177,25 @@ class OverlappedPush(PushSum):
         clamped at 0.
         """
         self._step = step
-        if self._late and self._formed:
-            self._overlapped.begin(partial(self._transfer, self._formed, step))
-            self._formed = []
-        while self._late and self._take():
+        if self._deferred and self._unsent:
+            self._overlapped.begin(partial(self._transfer, self._unsent, step))
+            self._unsent = []
+        while self._deferred and self._take():
             pass
         self._debias()
 
     def _phase(self, step: int) -> Phase:
-        return self._cycle[step // self._every % len(self._cycle)]
+        return self._cycle[step // self._period % len(self._cycle)]
 
     def _transfer(
-        self, parcels: Sequence[tuple[Array, int]], step: int, account: Spans
+        self, messages: Sequence[tuple[Array, int]], step: int, timers: Spans
     ) -> None:
-        for packet, target in parcels:
+        for packet, target in messages:
             tries = 0
-            while not self._inbox.push(target, packet, step, account=account):
+            while not self._inbox.push(target, packet, step, account=timers):
                 started = self._fabric.now()
                 self._fabric.pause(POLL_SECONDS[min(tries, len(POLL_SECONDS) - 1)])
-                account.waiting += self._fabric.now() - started
+                timers.waiting += self._fabric.now() - started
                 tries += 1
 
     def _end_sending(self) -> None:
@@ -205,13 +207,13 @@ class OverlappedPush(PushSum):
 
     def _take(self, source: int | None = None) -> bool:
         """Add the next message, if there is one."""
-        self._looked = self._fabric.now()
-        found = self._inbox.take(self._arrival, source)
-        if found is None:
+        self._polled_at = self._fabric.now()
+        arrived = self._inbox.take(self._arrival, source)
+        if arrived is None:
             return False
         self._add(self._arrival)
-        source, stamp = found
-        self._newest[source] = stamp
+        source, stamp = arrived
+        self._newest_stamp[source] = stamp
         self._ledger.averaged(self._step - stamp)
         self._ledger.staleness = max(0.0, self._ledger.age)
         return True
@@ -225,7 +227,7 @@ class OverlappedPush(PushSum):
         """
         seconds = POLL_SECONDS[min(tries, len(POLL_SECONDS) - 1)]
         (rest or self._fabric.pause)(seconds)
-        self._ledger.training.waiting += self._fabric.now() - self._looked
+        self._ledger.training.waiting += self._fabric.now() - self._polled_at
         return tries + 1
 
     def close(self) -> None:

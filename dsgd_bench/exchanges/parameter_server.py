@@ -78,32 +78,35 @@ class Center(Resource):
         state = state or State()
         workers = fabric.size - servers if fabric.size > 1 else 1
         self._fabric, self._ledger, self._rank = fabric, fabric.ledger, fabric.rank
-        self._answer = answer
+        self._handler = answer
         self.workers = workers
-        self._parts = _parts(x.size, range(workers, fabric.size))
-        if fabric.rank in self._parts:
-            part = self._parts[fabric.rank]
+        self._shards = _parts(x.size, range(workers, fabric.size))
+        if fabric.rank in self._shards:
+            part = self._shards[fabric.rank]
             x[: part.start] = 0.0
             x[part.stop :] = 0.0
             self.part = x[part]
         else:  # without servers, a worker keeps the model itself
-            self.part = x[:0] if self._parts else state.keep("center", x.copy())
+            self.part = x[:0] if self._shards else state.keep("center", x.copy())
         self._x = x
         self._message = np.empty_like(self.part)
         self._versions = state.keep("versions", np.zeros(1, np.int64))
         # on a worker: the last model version received from each server
-        self._known = state.keep("known", np.zeros(fabric.size))
-        self._basis, self._next_basis = self._known.copy(), self._known.copy()
+        self._known_versions = state.keep("known", np.zeros(fabric.size))
+        self._base_versions, self._next_base_versions = (
+            self._known_versions.copy(),
+            self._known_versions.copy(),
+        )
         self._outgoing = np.zeros((fabric.size, 4))
         self._incoming = np.zeros((fabric.size, 4))
         self._header = np.zeros(4)
         # Separate channels: a server takes headers from any worker but vectors from a
         # chosen one, and may reply on one thread while it receives on another.
         self._headers, self._messages = fabric.messages(), fabric.messages()
-        self._answers = fabric.messages()
+        self._replies = fabric.messages()
         self._overlapped = Overlapped(fabric)
-        self._here = workers
-        self._served_at, self._last = -np.inf, fabric.rank
+        self._active_workers = workers
+        self._served_at, self._last_waited_for = -np.inf, fabric.rank
         self.delay, self._applied, self._dropped = 0, 1, 0
 
     # --- workers
@@ -115,75 +118,77 @@ class Center(Resource):
         transfer.
         """
         started = self._fabric.now()
-        np.copyto(self._basis, self._known)
+        np.copyto(self._base_versions, self._known_versions)
         self._transfer(out, into)
-        np.copyto(self._basis, self._known)
-        self._book(started)
+        np.copyto(self._base_versions, self._known_versions)
+        self._record_wait(started)
 
     def exchanging(self, out: Array, into: Array) -> AbstractContextManager[None]:
         """Run the exchange during a ``with`` block, which may only read `out`.
 
         A gradient computed in the block is attributed to the model version on entry.
         """
-        np.copyto(self._next_basis, self._known)
-        if not self._parts:  # a single rank updates on this thread, without overlap
+        np.copyto(self._next_base_versions, self._known_versions)
+        if not self._shards:  # a single rank updates on this thread, without overlap
             self._transfer(out, into)
-            np.copyto(self._basis, self._next_basis)
+            np.copyto(self._base_versions, self._next_base_versions)
             return nullcontext()
 
-        def work(account: Spans) -> None:
+        def work(timers: Spans) -> None:
             started = self._fabric.now()
             self._transfer(out, into)
-            account.transfer += self._fabric.now() - started
+            timers.transfer += self._fabric.now() - started
 
-        return self._overlapped.during(work, self._book_overlapped)
+        return self._overlapped.during(work, self._record_overlapped_wait)
 
-    def _book_overlapped(self, started: float) -> None:
-        np.copyto(self._basis, self._next_basis)
-        self._book(started)
+    def _record_overlapped_wait(self, started: float) -> None:
+        np.copyto(self._base_versions, self._next_base_versions)
+        self._record_wait(started)
 
     def _transfer(self, out: Array, into: Array) -> None:
-        if not self._parts:
+        if not self._shards:
             with self._ledger.updating:  # the only rank is worker and server at once
                 np.copyto(self._message, out)
-                np.copyto(into, self._answer(self.part, self._message, self._rank))
+                np.copyto(into, self._handler(self.part, self._message, self._rank))
             self._versions += 1
-            self._known[0] = self._versions[0]
-            self._ledger.staleness = self._known.item(0) - 1 - self._basis.item(0)
+            self._known_versions[0] = self._versions[0]
+            self._ledger.staleness = (
+                self._known_versions.item(0) - 1 - self._base_versions.item(0)
+            )
             return
-        headers, messages, back = self._headers, self._messages, self._answers
-        own = self._fabric.offsets[self._rank]
-        for server, part in self._parts.items():
-            back.receive(self._incoming[server], server)
-            back.receive(into[part], server)
-        for server, part in self._parts.items():
+        headers, messages, reply_channel = self._headers, self._messages, self._replies
+        clock_offset = self._fabric.offsets[self._rank]
+        for server, part in self._shards.items():
+            reply_channel.receive(self._incoming[server], server)
+            reply_channel.receive(into[part], server)
+        for server, part in self._shards.items():
             header = self._outgoing[server]
-            header[SENT_AT] = self._fabric.now() - own
-            header[VERSION] = self._basis[server]
+            header[SENT_AT] = self._fabric.now() - clock_offset
+            header[VERSION] = self._base_versions[server]
             headers.send_words(header, server)
             messages.send(out[part], server)
         headers.wait()
         messages.wait()
-        back.wait()
-        answers = self._incoming[self.workers :]
-        self._known[self.workers :] = answers[:, VERSION]
-        slowest = answers[:, SENT_AT].argmax()
-        self._served_at = answers[slowest, SENT_AT].item() + own
-        self._last = int(answers[slowest, LAST])
-        self._ledger.staleness = answers[:, STALENESS].max().item()
-        self._ledger.traffic.sent(out.nbytes, len(answers))
-        self._ledger.traffic.received(into.nbytes, len(answers))
+        reply_channel.wait()
+        reply_headers = self._incoming[self.workers :]
+        self._known_versions[self.workers :] = reply_headers[:, VERSION]
+        slowest = reply_headers[:, SENT_AT].argmax()
+        self._served_at = reply_headers[slowest, SENT_AT].item() + clock_offset
+        self._last_waited_for = int(reply_headers[slowest, LAST])
+        self._ledger.staleness = reply_headers[:, STALENESS].max().item()
+        self._ledger.traffic.sent(out.nbytes, len(reply_headers))
+        self._ledger.traffic.received(into.nbytes, len(reply_headers))
 
-    def _book(self, started: float) -> None:
+    def _record_wait(self, started: float) -> None:
         self._ledger.free_since = now = self._fabric.now()
-        if not self._parts:
+        if not self._shards:
             return  # a single rank does not wait
         blocked = now - started
         waiting = min(max(self._served_at - started, 0.0), blocked)
         self._ledger.training.waiting += waiting
         self._ledger.training.transfer += blocked - waiting
-        if waiting > 0.0 and self._last != self._rank:
-            self._ledger.waited(self._last, waiting)
+        if waiting > 0.0 and self._last_waited_for != self._rank:
+            self._ledger.waited(self._last_waited_for, waiting)
 
     # --- servers
 
@@ -193,62 +198,62 @@ class Center(Resource):
         A reply to another node overlaps with the next receive, to keep both directions
         of the link busy. It is sent from a copy, since the model may change meanwhile.
         """
-        sending = np.empty_like(self.part)
+        reply_buffer = np.empty_like(self.part)
         yield self._x
-        while (sender := self._next()) is not None:
+        while (sender := self._next_sender()) is not None:
             self._receive(sender, self._message)
-            self._answers.wait()
-            self._moved()
-            answer = self._worked(self._message, sender)
+            self._replies.wait()
+            self._record_transfer()
+            reply = self._handle_message(self._message, sender)
             if sender in self._fabric.near:
-                self._reply(sender, answer, self._rank, self.delay)
-                self._answers.wait()
+                self._reply(sender, reply, self._rank, self.delay)
+                self._replies.wait()
             else:
-                np.copyto(sending, answer)
-                self._reply(sender, sending, self._rank, self.delay)
-            self._moved()
+                np.copyto(reply_buffer, reply)
+                self._reply(sender, reply_buffer, self._rank, self.delay)
+            self._record_transfer()
             yield self._x
 
-    def _next(self) -> int | None:
+    def _next_sender(self) -> int | None:
         """Wait for a message; return its sender, or None if all workers have left.
 
         Time until the message was sent counts as waiting, the rest as transfer.
         """
         fabric = self._fabric
-        self._mark = started = fabric.now()
-        while self._here:
+        self._timed_until = started = fabric.now()
+        while self._active_workers:
             sender, _ = self._headers.take(self._header)
             if self._header[VERSION] == LEAVING:
-                self._here -= 1
-                self._left(sender)
+                self._active_workers -= 1
+                self._on_worker_left(sender)
                 continue
             np.copyto(self._incoming[sender], self._header)
             sent_at = self._header[SENT_AT].item() + fabric.offsets[self._rank]
-            self._mark = min(max(sent_at, started), fabric.now())
-            self._ledger.training.waiting += self._mark - started
+            self._timed_until = min(max(sent_at, started), fabric.now())
+            self._ledger.training.waiting += self._timed_until - started
             return sender
         return None
 
-    def _left(self, worker: int) -> None:
+    def _on_worker_left(self, worker: int) -> None:
         """Handle a worker's departure; a hook for subclasses that track workers."""
 
     def _receive(self, sender: int, out: Array) -> None:
         self._messages.receive(out, sender)
         self._messages.wait()
         self._ledger.traffic.received(out.nbytes)
-        self._moved()
+        self._record_transfer()
 
-    def _worked(self, message: Array, sender: int) -> Array:
+    def _handle_message(self, message: Array, sender: int) -> Array:
         """Call the algorithm's `answer` handler, and return its reply."""
         self._applied, self._dropped = 1, 0
         self.delay = self._versions.item(0) - int(self._incoming[sender, VERSION])
         with self._ledger.updating:
-            answer = self._answer(self.part, message, sender)
+            reply = self._handler(self.part, message, sender)
             finish(self.part)
-        self._mark = self._fabric.now()
+        self._timed_until = self._fabric.now()
         self._versions += self._applied
         self._ledger.dropped = self._dropped
-        return answer
+        return reply
 
     def keep(self) -> None:
         """Declare from within `answer` that the model and its version are unchanged."""
@@ -259,7 +264,7 @@ class Center(Resource):
         self._applied, self._dropped = 0, 1
 
     def _reply(
-        self, worker: int, answer: Array, last: int, delay: int, version: int = -1
+        self, worker: int, reply: Array, last: int, delay: int, version: int = -1
     ) -> None:
         """Start sending a reply, with the staleness of the worker's message.
 
@@ -270,26 +275,26 @@ class Center(Resource):
         header[VERSION] = self._versions.item(0) if version < 0 else version
         header[STALENESS] = delay
         header[LAST] = last
-        self._answers.send_words(header, worker)
-        self._answers.send(answer, worker)
-        self._ledger.traffic.sent(answer.nbytes)
+        self._replies.send_words(header, worker)
+        self._replies.send(reply, worker)
+        self._ledger.traffic.sent(reply.nbytes)
 
-    def _moved(self) -> None:
+    def _record_transfer(self) -> None:
         """Record the time since the last mark as transfer."""
         now = self._fabric.now()
-        self._ledger.training.transfer += now - self._mark
-        self._mark = now
+        self._ledger.training.transfer += now - self._timed_until
+        self._timed_until = now
 
     def close(self) -> None:
         """Notify the servers that this worker leaves and free channels; collective."""
         if self._rank < self.workers:
             self._header[VERSION] = LEAVING
-            for server in self._parts:
+            for server in self._shards:
                 self._headers.send_words(self._header, server)
         self._overlapped.close()
         self._headers.close()
         self._messages.close()
-        self._answers.close()
+        self._replies.close()
 
 
 class SynchronousCenter(Center):
@@ -313,35 +318,37 @@ class SynchronousCenter(Center):
         state: State | None = None,
     ) -> None:
         super().__init__(fabric, x, answer, servers, state)
-        self._one = np.empty_like(self._message)
+        self._gradient = np.empty_like(self._message)
         # each server starts at a different worker, to avoid contention on worker links
         first = max(self._rank - self.workers, 0) * self.workers // max(servers, 1)
-        self._turns = [(first + turn) % self.workers for turn in range(self.workers)]
+        self._reply_order = [
+            (first + turn) % self.workers for turn in range(self.workers)
+        ]
 
     def serve(self) -> Iterator[Array]:
         """Serve until the workers have left; yield the model once per message."""
         yield self._x
         while True:
-            last = self._add_up()
+            last = self._average_messages()
             self._overlapped.join()  # the model must not change while it is being sent
             if last is None:
                 return
-            answer = self._worked(self._message, last)
-            self._overlapped.begin(partial(self._answer_all, answer, last))
+            reply = self._handle_message(self._message, last)
+            self._overlapped.begin(partial(self._reply_to_all, reply, last))
             for _ in range(self.workers):
                 yield self._x
 
-    def _answer_all(self, answer: Array, last: int, account: Spans) -> None:
+    def _reply_to_all(self, reply: Array, last: int, timers: Spans) -> None:
         """Reply to one worker at a time, while the next gradients arrive."""
         started = self._fabric.now()
-        for worker in self._turns:
-            self._reply(worker, answer, last, self.delay)
+        for worker in self._reply_order:
+            self._reply(worker, reply, last, self.delay)
             if worker not in self._fabric.near:  # intra-node replies share no link
-                self._answers.wait()
-        self._answers.wait()
-        account.transfer += self._fabric.now() - started
+                self._replies.wait()
+        self._replies.wait()
+        timers.transfer += self._fabric.now() - started
 
-    def _add_up(self) -> int | None:
+    def _average_messages(self) -> int | None:
         """Average all workers' messages; return the worker that sent last.
 
         Messages are summed in rank order, regardless of arrival order. Return None if
@@ -350,30 +357,30 @@ class SynchronousCenter(Center):
         ready: set[int] = set()
         for worker in range(self.workers):
             while worker not in ready:
-                sender = self._next()
+                sender = self._next_sender()
                 if sender is None:
                     return None
                 ready.add(sender)
-            self._receive(worker, self._one)
-            self._add(self._one, worker)
+            self._receive(worker, self._gradient)
+            self._add(self._gradient, worker)
         with self._ledger.copying:
             self._message *= 1 / self.workers
         return int(self._incoming[: self.workers, SENT_AT].argmax())
 
-    def _add(self, one: Array, worker: int) -> None:
+    def _add(self, message: Array, worker: int) -> None:
         with self._ledger.updating:
             if worker == 0:
-                np.copyto(self._message, one)
+                np.copyto(self._message, message)
             else:
-                self._message += one
-            finish(one)
-        self._mark = self._fabric.now()
+                self._message += message
+            finish(message)
+        self._timed_until = self._fabric.now()
 
 
 def _parts(length: int, servers: range) -> dict[int, slice]:
     """Return each server's slice of the model, split as evenly as possible."""
     count = len(servers)
     return {
-        server: slice(length * number // count, length * (number + 1) // count)
-        for number, server in enumerate(servers)
+        server: slice(length * index // count, length * (index + 1) // count)
+        for index, server in enumerate(servers)
     }

@@ -83,17 +83,17 @@ class Phase:
 
 def phases(graph: Graph, rank: int) -> tuple[Phase, ...]:
     """Return the phases of `rank` over the graph's cycle, using ``graph.shares``."""
-    found = []
+    cycle = []
     for step in range(graph.period):
-        given = graph.sent_by(rank, step)
+        fractions = graph.sent_by(rank, step)
         targets = graph.targets(rank, step)
-        shares = sorted({given[target] for target in targets})
+        shares = sorted({fractions[target] for target in targets})
         sends = tuple(
-            (share, tuple(target for target in targets if given[target] == share))
+            (share, tuple(target for target in targets if fractions[target] == share))
             for share in shares
         )
-        found.append(Phase(given[rank], sends, graph.sources(rank, step)))
-    return tuple(found)
+        cycle.append(Phase(fractions[rank], sends, graph.sources(rank, step)))
+    return tuple(cycle)
 
 
 class PushSum(Resource):
@@ -112,24 +112,25 @@ class PushSum(Resource):
         self._sum = WeightedSum(z)
         state.keep("mass", self._sum.packet)
         self.x = self._sum.x
-        different = [len(phase.sends) for cycle in cycles for phase in cycle]
+        buffer_counts = [len(phase.sends) for cycle in cycles for phase in cycle]
         self._packets = [
-            np.empty_like(self._sum.packet) for _ in range(max(different, default=0))
+            np.empty_like(self._sum.packet)
+            for _ in range(max(buffer_counts, default=0))
         ]
 
     def _split(self, phase: Phase) -> list[tuple[Array, int]]:
         """Split off the outgoing shares, and return them with their targets."""
-        whole, parcels = self._sum.packet, []
+        local, messages = self._sum.packet, []
         with self._ledger.updating:
             for packet, (share, targets) in zip(
                 self._packets, phase.sends, strict=False
             ):
-                np.multiply(whole, share, out=packet)
-                parcels += [(packet, target) for target in targets]
-            if parcels:
-                whole *= phase.kept
-            finish(whole)
-        return parcels
+                np.multiply(local, share, out=packet)
+                messages += [(packet, target) for target in targets]
+            if messages:
+                local *= phase.kept
+            finish(local)
+        return messages
 
     def _add(self, packet: Array) -> None:
         with self._ledger.updating:
@@ -150,8 +151,8 @@ def pushing(
     state: State | None = None,
 ) -> "Push | MemoryPush":
     """Return a `MemoryPush` if all ranks share memory, else a `Push`; see `Push`."""
-    form = MemoryPush if together(fabric) else Push
-    return form(fabric, z, *graphs, weights=weights, state=state)
+    implementation = MemoryPush if together(fabric) else Push
+    return implementation(fabric, z, *graphs, weights=weights, state=state)
 
 
 class Push(PushSum):
@@ -187,18 +188,18 @@ class Push(PushSum):
         self._cycles = {graph.name: phases(graph, fabric.rank) for graph in graphs}
         cycles = list(self._cycles.values())
         super().__init__(fabric, z, cycles, weights, state or State())
-        most = max(len(phase.sources) for cycle in cycles for phase in cycle)
-        self._received = [np.empty_like(self._sum.packet) for _ in range(most)]
+        max_sources = max(len(phase.sources) for cycle in cycles for phase in cycle)
+        self._received = [np.empty_like(self._sum.packet) for _ in range(max_sources)]
         self._exchange = Exchange(fabric)
 
     def mix(self, graph: Graph, step: int) -> None:
         """Compute ``x_i <- sum_j p_ij x_j``, and likewise w, for `graph` at `step`."""
         cycle = self._cycles[graph.name]
         phase = cycle[step % len(cycle)]
-        parcels = self._split(phase)
+        messages = self._split(phase)
         arrivals = list(zip(self._received, phase.sources, strict=False))
-        if parcels or arrivals:
-            self._exchange.run(parcels, arrivals)
+        if messages or arrivals:
+            self._exchange.run(messages, arrivals)
         for packet, _ in arrivals:
             self._add(packet)
 
@@ -236,13 +237,13 @@ class MemoryPush(Resource):
     @property
     def x(self) -> Array:
         """The numerator, to which the caller applies gradients."""
-        return self._sums.own[:-1]
+        return self._sums.local[:-1]
 
     def mix(self, graph: Graph, step: int) -> None:
         """Compute ``x_i <- sum_j p_ij x_j``, and likewise w, for `graph` at `step`."""
         cycle = self._cycles[graph.name]
-        self._sums.offer()
-        self._sums.form(*cycle[step % len(cycle)], self._debias_part)
+        self._sums.publish()
+        self._sums.combine(*cycle[step % len(cycle)], self._debias_part)
         self._debiased = True
 
     def _debias_part(self, part: slice, packet: Array) -> None:
@@ -258,9 +259,9 @@ class MemoryPush(Resource):
         """Compute ``z <- x / w``, and record the weight in the ledger."""
         if not self._debiased:  # `mix` was not called in this step
             with self._ledger.copying:
-                model_of(self._sums.own, self._z, self._weights)
+                model_of(self._sums.local, self._z, self._weights)
         self._debiased = False
-        self._ledger.weight = self._sums.own.item(-1)
+        self._ledger.weight = self._sums.local.item(-1)
 
     def close(self) -> None:
         """Free the shared memory; z holds the final model. Collective."""

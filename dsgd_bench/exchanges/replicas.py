@@ -65,19 +65,19 @@ Update = Callable[[Array, Array], None]
 
 
 def arriving(
-    window: VectorWindow, rank: int, wanted: Sequence[Block], ahead: int
+    window: VectorWindow, rank: int, blocks_to_fetch: Sequence[Block], depth: int
 ) -> Iterator[Block]:
     """Fetch blocks of the vector of `rank` in a pipeline, and yield each on arrival.
 
-    Up to `ahead` blocks are in flight, so a buffer can be reused `ahead` blocks later,
+    Up to `depth` blocks are in flight, so a buffer can be reused `depth` blocks later,
     unless a put is still reading from it.
     """
-    coming = deque(window.getting(rank, *block) for block in wanted[:ahead])
-    for later, block in enumerate(wanted, ahead):
-        coming.popleft()()
+    in_flight = deque(window.getting(rank, *block) for block in blocks_to_fetch[:depth])
+    for next_index, block in enumerate(blocks_to_fetch, depth):
+        in_flight.popleft()()
         yield block
-        if later < len(wanted):
-            coming.append(window.getting(rank, *wanted[later]))
+        if next_index < len(blocks_to_fetch):
+            in_flight.append(window.getting(rank, *blocks_to_fetch[next_index]))
 
 
 class SharedModels(Resource):
@@ -101,42 +101,42 @@ class SharedModels(Resource):
         self._rank = fabric.rank
         self._x = x
         self._update = update
-        self._models = self._open(x)
+        self._models = self._create_window(x)
         self._words = fabric.words(self.WORDS)
         # two views of the replica: for exchanges, and on the device of the gradients
-        self._own = self._models.memory[: x.size]
+        self._local = self._models.memory[: x.size]
         self._model = self._models.local[: x.size]
-        self._scratch = Scratch(self._own)
+        self._scratch = Scratch(self._local)
         for word in self.HISTORIES:
             self._words.memory[word] = state.step * STEP
-        self._fill(state)
+        self._initialize_window(state)
         self._models.sync()
         self._words.sync()
         # the scratch buffer of each block, by pipeline depth
-        parts = blocks(self._own)
-        most = min(AHEAD, len(parts))
-        scratch = [self._scratch, *(Scratch(self._own) for _ in range(most - 1))]
+        parts = blocks(self._local)
+        max_depth = min(AHEAD, len(parts))
+        scratch = [self._scratch, *(Scratch(self._local) for _ in range(max_depth - 1))]
         self._blocks = {
-            ahead: [
-                (part, scratch[number % min(ahead, most)][part])
-                for number, part in enumerate(parts)
+            depth: [
+                (part, scratch[index % min(depth, max_depth)][part])
+                for index, part in enumerate(parts)
             ]
-            for ahead in (1, AHEAD)
+            for depth in (1, AHEAD)
         }
         self._changes_read = 0
         self._steps = state.step  # local gradients applied to this rank's replica
-        self._gives_way = 0.0  # length of the next back-off, in seconds
+        self._back_off_seconds = 0.0  # length of the next back-off, in seconds
         self._overlapped = Overlapped(fabric)
         fabric.barrier()  # no replica may be read before it is initialized
 
-    def _open(self, x: Array) -> VectorWindow:
+    def _create_window(self, x: Array) -> VectorWindow:
         """Create the window that exposes this rank's model, and fill it with `x`."""
         models = self._fabric.vectors(self.VECTORS * x.size, x)
         for start in range(0, self.VECTORS * x.size, x.size):
             copy(x, models.local[start : start + x.size])
         return models
 
-    def _fill(self, state: State) -> None:
+    def _initialize_window(self, state: State) -> None:
         """Initialize any window contents other than the model; a subclass hook."""
 
     def average_with(self, neighbor: int | None) -> None:
@@ -151,16 +151,16 @@ class SharedModels(Resource):
         ledger, now = self._ledger, self._fabric.now
         waited = ledger.overlapped.waiting
 
-        def book(started: float) -> None:
+        def record_wait(started: float) -> None:
             exposed = now() - started
             # waiting is capped by the exchange's lock wait; the rest is transfer
             waiting = min(exposed, ledger.overlapped.waiting - waited)
             ledger.training.waiting += waiting
             ledger.training.transfer += exposed - waiting
 
-        return self._overlapped.during(partial(self._average, neighbor), book)
+        return self._overlapped.during(partial(self._average, neighbor), record_wait)
 
-    def _average(self, neighbor: int, account: Spans) -> None:
+    def _average(self, neighbor: int, timers: Spans) -> None:
         raise NotImplementedError
 
     def close(self) -> None:
@@ -169,20 +169,20 @@ class SharedModels(Resource):
         self._fabric.barrier()
         self._models.sync()
         self._words.sync()
-        self._settle()
+        self._finalize()
         copy(self._model, self._x)
-        del self._own, self._model  # no view may outlive the memory
+        del self._local, self._model  # no view may outlive the memory
         self._models.free()
         self._words.free()
 
-    def _settle(self) -> None:
+    def _finalize(self) -> None:
         """Finalize the replica after all ranks have stopped averaging; collective."""
 
-    def _ahead(self, neighbor: int) -> int:
+    def _pipeline_depth(self, neighbor: int) -> int:
         """Return the pipeline depth, in blocks, for fetching a neighbor's model."""
         return 1 if neighbor in self._fabric.near else AHEAD
 
-    def _note_age(self, history: int) -> None:
+    def _record_age(self, history: int) -> None:
         """Record how many steps a model with `history` lags this rank, at least 0."""
         self._ledger.averaged(max(0, self._steps - history // STEP))
 
@@ -204,7 +204,7 @@ class Replicas(SharedModels):
 
     def read(self, out: Array) -> None:
         """Copy this rank's replica to `out` under its lock, to avoid a torn read."""
-        with self._holding(self._ledger.training, self._rank), self._ledger.copying:
+        with self._locking(self._ledger.training, self._rank), self._ledger.copying:
             copy(self._model, out)
             self._changes_read = self._words.memory.item(HISTORY) % STEP
 
@@ -214,8 +214,8 @@ class Replicas(SharedModels):
         The ledger records as staleness the number of changes to the replica since the
         last read, which returned the model at which `g` was computed.
         """
-        with self._holding(self._ledger.training, self._rank):
-            self._apply_held(g, out)
+        with self._locking(self._ledger.training, self._rank):
+            self._apply_locked(g, out)
 
     def average_and_apply(self, neighbor: int | None, g: Array, out: Array) -> None:
         """Run `average_with` and then `apply`, keeping this rank's lock throughout.
@@ -226,13 +226,13 @@ class Replicas(SharedModels):
         if neighbor is None:
             self.apply(g, out)
             return
-        with self._holding(self._ledger.training, self._rank, neighbor) as held:
-            history = self._average_held(neighbor, self._ledger.training)
-            held.release(neighbor)
-            self._apply_held(g, out)
-        self._exchanged(neighbor, history)
+        with self._locking(self._ledger.training, self._rank, neighbor) as locks:
+            history = self._average_locked(neighbor, self._ledger.training)
+            locks.release(neighbor)
+            self._apply_locked(g, out)
+        self._record_exchange(neighbor, history)
 
-    def _apply_held(self, g: Array, out: Array) -> None:
+    def _apply_locked(self, g: Array, out: Array) -> None:
         """Apply `g` to this rank's locked replica, and copy the result to `out`."""
         with self._ledger.updating:
             history = self._words.memory.item(HISTORY)
@@ -245,13 +245,13 @@ class Replicas(SharedModels):
         self._ledger.changes = changes - self._changes_read
         self._changes_read = changes + 1
 
-    def _average(self, neighbor: int, account: Spans) -> None:
+    def _average(self, neighbor: int, timers: Spans) -> None:
         """Lock both replicas and compute x_i, x_j <- (x_i + x_j) / 2 on this rank."""
-        with self._holding(account, self._rank, neighbor):
-            history = self._average_held(neighbor, account)
-        self._exchanged(neighbor, history)
+        with self._locking(timers, self._rank, neighbor):
+            history = self._average_locked(neighbor, timers)
+        self._record_exchange(neighbor, history)
 
-    def _average_held(self, neighbor: int, account: Spans) -> int:
+    def _average_locked(self, neighbor: int, timers: Spans) -> int:
         """Average two locked replicas; return the neighbor's history word.
 
         The last transfer is flushed before a lock is released.
@@ -259,46 +259,46 @@ class Replicas(SharedModels):
         models, words, now = self._models, self._words, self._fabric.now
         started = now()
         words.memory[HISTORY] += 1
-        there = words.within_reach(neighbor)
-        if there is None:
+        remote_words = words.within_reach(neighbor)
+        if remote_words is None:
             history = words.add(1, neighbor, HISTORY)
         else:  # the lock makes this atomic
-            history = there.item(HISTORY)
-            there[HISTORY] = history + 1
+            history = remote_words.item(HISTORY)
+            remote_words[HISTORY] = history + 1
         arithmetic = self._average_models(neighbor, models.within_reach(neighbor))
         models.flush(neighbor)
-        account.update += arithmetic
-        account.transfer += now() - started - arithmetic
+        timers.update += arithmetic
+        timers.transfer += now() - started - arithmetic
         return history
 
-    def _exchanged(self, neighbor: int, history: int) -> None:
+    def _record_exchange(self, neighbor: int, history: int) -> None:
         """Record the traffic of an averaging, and the age of the neighbor's model."""
         self._ledger.exchanged(self._models.memory.nbytes, neighbor)
-        self._note_age(history)
+        self._record_age(history)
 
-    def _average_models(self, neighbor: int, reached: Array | None) -> float:
+    def _average_models(self, neighbor: int, mapped: Array | None) -> float:
         """Average with a neighbor's model; return the seconds spent on arithmetic.
 
         A model in shared memory is averaged in place, which all counts as transfer.
         Otherwise the model is processed in cache-sized blocks. Each block is averaged
         on arrival, and its put overlaps with the gets of the following blocks.
         """
-        if reached is not None:
-            average_both(reached[: self._own.size], self._own)
+        if mapped is not None:
+            average_both(mapped[: self._local.size], self._local)
             return 0.0
         models, now = self._models, self._fabric.now
-        arithmetic, ahead = 0.0, self._ahead(neighbor)
-        for part, theirs in arriving(models, neighbor, self._blocks[ahead], ahead):
-            ours = self._own[part]
+        arithmetic, depth = 0.0, self._pipeline_depth(neighbor)
+        for part, remote in arriving(models, neighbor, self._blocks[depth], depth):
+            local = self._local[part]
             arithmetic -= now()
-            average(theirs, ours)
+            average(remote, local)
             arithmetic += now()
-            models.put(ours, neighbor, part)
+            models.put(local, neighbor, part)
         return arithmetic
 
-    def _holding(self, account: Spans, *ranks: int) -> "_Holding":
+    def _locking(self, timers: Spans, *ranks: int) -> "_Holding":
         """Return a context manager that locks `ranks`; acquiring counts as waiting."""
-        return _Holding(self, account, ranks)
+        return _Holding(self, timers, ranks)
 
 
 class _Holding:
@@ -308,74 +308,78 @@ class _Holding:
     because other ranks modify them only under this lock and flush before releasing it.
     """
 
-    __slots__ = ("_account", "_ranks", "_replicas", "_since")
+    __slots__ = ("_acquired_at", "_ranks", "_replicas", "_timers")
 
-    def __init__(self, replicas: Replicas, account: Spans, ranks: tuple[int, ...]):
-        self._replicas, self._account = replicas, account
+    def __init__(self, replicas: Replicas, timers: Spans, ranks: tuple[int, ...]):
+        self._replicas, self._timers = replicas, timers
         self._ranks = sorted(ranks)
 
     def __enter__(self) -> Self:
-        r, tries = self._replicas, 0
-        started = r._fabric.now()
-        if r._gives_way and len(self._ranks) > 1:
-            r._fabric.pause(r._gives_way)
-            r._gives_way = 0.0
-        while (taken := self._take()) is not None:
-            rank, by = taken
-            r._words.rest(
-                rank, LOCK, by, BACK_OFF_SECONDS[min(tries, len(BACK_OFF_SECONDS) - 1)]
+        replicas, tries = self._replicas, 0
+        started = replicas._fabric.now()
+        if replicas._back_off_seconds and len(self._ranks) > 1:
+            replicas._fabric.pause(replicas._back_off_seconds)
+            replicas._back_off_seconds = 0.0
+        while (conflict := self._try_acquire()) is not None:
+            rank, holder = conflict
+            replicas._words.rest(
+                rank,
+                LOCK,
+                holder,
+                BACK_OFF_SECONDS[min(tries, len(BACK_OFF_SECONDS) - 1)],
             )
             tries += 1
-        r._models.sync()
-        r._words.sync()
-        self._since = r._fabric.now()
-        self._account.waiting += self._since - started
+        replicas._models.sync()
+        replicas._words.sync()
+        self._acquired_at = replicas._fabric.now()
+        self._timers.waiting += self._acquired_at - started
         if tries:
-            r._ledger.counts["lock_retries"] += tries
+            replicas._ledger.counts["lock_retries"] += tries
         return self
 
-    def _take(self) -> tuple[int, int] | None:
+    def _try_acquire(self) -> tuple[int, int] | None:
         """Acquire all locks or none; return None, or the busy rank and lock value."""
-        r = self._replicas
-        swap, mine = r._words.compare_and_swap, r._rank + 1
-        for number, rank in enumerate(self._ranks):
-            if by := swap(0, mine, rank, LOCK):
-                for held in self._ranks[:number]:
-                    self._let_go(held)
-                if by > 0:
-                    swap(by, -by, rank, LOCK)  # signal contention to the holder
-                return rank, by
+        replicas = self._replicas
+        swap, token = replicas._words.compare_and_swap, replicas._rank + 1
+        for index, rank in enumerate(self._ranks):
+            if holder := swap(0, token, rank, LOCK):
+                for held in self._ranks[:index]:
+                    self._unlock(held)
+                if holder > 0:
+                    swap(holder, -holder, rank, LOCK)  # signal contention to the holder
+                return rank, holder
         return None
 
-    def _let_go(self, rank: int) -> bool:
+    def _unlock(self, rank: int) -> bool:
         """Release a lock; return whether another rank has waited for it."""
-        r = self._replicas
-        swap, mine = r._words.compare_and_swap, r._rank + 1
-        held = swap(mine, 0, rank, LOCK)
-        if held == -mine:
-            swap(-mine, 0, rank, LOCK)
+        replicas = self._replicas
+        swap, token = replicas._words.compare_and_swap, replicas._rank + 1
+        previous = swap(token, 0, rank, LOCK)
+        if previous == -token:
+            swap(-token, 0, rank, LOCK)
             return True
-        if held != mine:
+        if previous != token:
             raise FabricError(
-                f"rank {r._rank} released the lock on the replica of rank {rank}, but "
-                f"rank {abs(held) - 1} held it: two algorithms share one window"
+                f"rank {replicas._rank} released the lock on the replica of rank "
+                f"{rank}, but rank {abs(previous) - 1} held it: two algorithms share "
+                "one window"
             )
         return False
 
-    def __exit__(self, kind: object, error: object, trace: object) -> None:
-        if kind is not None:
+    def __exit__(self, exc_type: object, exc: object, traceback: object) -> None:
+        if exc_type is not None:
             return  # the run is failing; keep the locks to hide a half-written model
         self.release(*reversed(self._ranks))
 
     def release(self, *ranks: int) -> None:
         """Make earlier stores visible, then release the locks of `ranks`."""
-        r = self._replicas
-        started = r._fabric.now()
-        r._models.sync()
-        r._words.sync()
+        replicas = self._replicas
+        started = replicas._fabric.now()
+        replicas._models.sync()
+        replicas._words.sync()
         for rank in ranks:
             self._ranks.remove(rank)
-            if self._let_go(rank):
-                pause = GIVES_WAY * (started - self._since)
-                r._gives_way = max(r._gives_way, pause)
-        self._account.transfer += r._fabric.now() - started
+            if self._unlock(rank):
+                pause = GIVES_WAY * (started - self._acquired_at)
+                replicas._back_off_seconds = max(replicas._back_off_seconds, pause)
+        self._timers.transfer += replicas._fabric.now() - started

@@ -48,7 +48,9 @@ class RestartingCenter(Center):
         self._notifications = fabric.notifications()
         self._acknowledgments = fabric.messages()
         self._acknowledgment = np.zeros_like(self._header)
-        self._announced = self._known.copy()  # on a worker: newest version by server
+        self._announced = (
+            self._known_versions.copy()
+        )  # on a worker: newest version by server
         self._to_notify = set(range(self.workers))  # on a server
 
     # --- workers
@@ -60,7 +62,7 @@ class RestartingCenter(Center):
         """
         while not gradient(x, g, self._is_outdated):
             self._fetch(x)
-        if not self._parts:
+        if not self._shards:
             self.exchange(g, into=x)
             return
         self._send_gradient(g)
@@ -72,7 +74,7 @@ class RestartingCenter(Center):
         deadline = now() + timeout
         while notification := self._notifications.receive(max(0.0, deadline - now())):
             server, version = notification
-            if version > self._known[server]:
+            if version > self._known_versions[server]:
                 self._announced[server] = version
                 return True
         return False
@@ -80,12 +82,12 @@ class RestartingCenter(Center):
     def _request(self, server: int, request: float) -> None:
         header = self._outgoing[server]
         header[SENT_AT] = self._fabric.now() - self._fabric.offsets[self._rank]
-        header[VERSION], header[REQUEST] = self._known[server], request
+        header[VERSION], header[REQUEST] = self._known_versions[server], request
         self._headers.send_words(header, server)
 
     def _send_gradient(self, g: Array) -> None:
         started = self._fabric.now()
-        for server, part in self._parts.items():
+        for server, part in self._shards.items():
             self._acknowledgments.receive(self._incoming[server], server)
             self._request(server, GRADIENT)
             self._messages.send(g[part], server)
@@ -96,49 +98,51 @@ class RestartingCenter(Center):
         self._announced[self.workers :] = replies[:, VERSION]
         self._ledger.staleness = replies[:, STALENESS].max().item()
         self._ledger.traffic.sent(g.nbytes, len(replies))
-        self._book_replies(started)
+        self._record_reply_wait(started)
 
     def _fetch(self, x: Array) -> None:
         """Receive the parts of the model that have a newer version."""
-        servers = [s for s in self._parts if self._announced[s] > self._known[s]]
+        servers = [
+            s for s in self._shards if self._announced[s] > self._known_versions[s]
+        ]
         if not servers:
             return
         started = self._fabric.now()
         for server in servers:
-            self._answers.receive(self._incoming[server], server)
-            self._answers.receive(x[self._parts[server]], server)
+            self._replies.receive(self._incoming[server], server)
+            self._replies.receive(x[self._shards[server]], server)
             self._request(server, FETCH)
         self._headers.wait()
-        self._answers.wait()
+        self._replies.wait()
         for server in servers:
-            self._known[server] = self._incoming[server, VERSION]
-            self._ledger.traffic.received(x[self._parts[server]].nbytes)
-        self._book_replies(started)
+            self._known_versions[server] = self._incoming[server, VERSION]
+            self._ledger.traffic.received(x[self._shards[server]].nbytes)
+        self._record_reply_wait(started)
 
-    def _book_replies(self, started: float) -> None:
+    def _record_reply_wait(self, started: float) -> None:
         """Record the time until the last reply as waiting, and the rest as transfer."""
         last_reply = self._incoming[self.workers :, SENT_AT].max().item()
         self._served_at = last_reply + self._fabric.offsets[self._rank]
-        self._book(started)
+        self._record_wait(started)
 
     # --- servers
 
     def serve(self) -> Iterator[Array]:
         """Serve until the last worker has left; yield the model after each gradient."""
-        sending = np.empty_like(self.part)
+        reply_buffer = np.empty_like(self.part)
         yield self._x
-        while (sender := self._next()) is not None:
+        while (sender := self._next_sender()) is not None:
             if self._incoming[sender, REQUEST] == FETCH:
-                self._send_model(sender, sending)
+                self._send_model(sender, reply_buffer)
                 continue
             self._receive(sender, self._message)
-            self._worked(self._message, sender)
+            self._handle_message(self._message, sender)
             self._acknowledge(sender)
             if self._applied:
                 for worker in sorted(self._to_notify - {sender}):
                     self._notifications.send(self._versions.item(0), worker)
                 self._to_notify.clear()
-            self._moved()
+            self._record_transfer()
             yield self._x
 
     def _acknowledge(self, worker: int) -> None:
@@ -148,19 +152,19 @@ class RestartingCenter(Center):
         header[VERSION], header[STALENESS] = self._versions.item(0), self.delay
         self._acknowledgments.send_words(header, worker)
 
-    def _send_model(self, worker: int, sending: Array) -> None:
+    def _send_model(self, worker: int, reply_buffer: Array) -> None:
         """Send the model; to another node a copy, so that serving can continue."""
-        self._answers.wait()
+        self._replies.wait()
         if worker in self._fabric.near:
             self._reply(worker, self.part, self._rank, 0)
-            self._answers.wait()
+            self._replies.wait()
         else:
-            np.copyto(sending, self.part)
-            self._reply(worker, sending, self._rank, 0)
+            np.copyto(reply_buffer, self.part)
+            self._reply(worker, reply_buffer, self._rank, 0)
         self._to_notify.add(worker)
-        self._moved()
+        self._record_transfer()
 
-    def _left(self, worker: int) -> None:
+    def _on_worker_left(self, worker: int) -> None:
         self._to_notify.discard(worker)
 
     def close(self) -> None:

@@ -87,55 +87,57 @@ class Slots(Resource):
         self._slots = slots
         self.sources, self.targets = tuple(sources), tuple(targets)
         self._edges = fabric.agree((self.sources, self.targets), matching)
-        places = len(self.sources)
-        self._place = {source: place for place, source in enumerate(self.sources)}
-        self._place_at = {
+        source_count = len(self.sources)
+        self._source_index = {
+            source: index for index, source in enumerate(self.sources)
+        }
+        self._index_at_target = {
             target: self._edges[target][0].index(fabric.rank) for target in self.targets
         }
-        length = max(1, places * slots * like.size)
+        length = max(1, source_count * slots * like.size)
         self._payloads = fabric.vectors(length, like)
-        self._stamps = fabric.words(max(1, places * slots))
-        self._versions = fabric.words(max(1, places))
+        self._stamps = fabric.words(max(1, source_count * slots))
+        self._versions = fabric.words(max(1, source_count))
         self._sent = dict.fromkeys(self.targets, 0)
-        self._taken = [0] * places
-        self._arrived = np.zeros(max(1, places), np.int64)
+        self._taken = [0] * source_count
+        self._arrived = np.zeros(max(1, source_count), np.int64)
         self._stamp_out, self._stamp_in = np.zeros(1, np.int64), np.zeros(1, np.int64)
 
     def _send(self, target: int, values: Array, stamp: int) -> None:
         """Put a message into the next slot at `target`, then increment its version."""
-        place, number = self._place_at[target], self._sent[target]
-        slot = place * self._slots + number % self._slots
+        index, number = self._index_at_target[target], self._sent[target]
+        slot = index * self._slots + number % self._slots
         self._stamp_out[0] = stamp
-        self._payloads.put(values, target, self._part(slot))
+        self._payloads.put(values, target, self._slot_slice(slot))
         self._stamps.put(self._stamp_out, target, slice(slot, slot + 1))
         self._payloads.flush(target)
         self._stamps.flush(target)
-        self._versions.accumulate(ONE, target, slice(place, place + 1))
+        self._versions.accumulate(ONE, target, slice(index, index + 1))
         self._versions.flush(target)
         self._sent[target] = number + 1
 
-    def _sent_to(self, target: int, started: float, account: Spans | None) -> None:
+    def _record_send(self, target: int, started: float, timers: Spans | None) -> None:
         """Record the bytes of a message to `target`, and the time since `started`."""
         self._ledger.traffic.sent(self._nbytes)
         self._ledger.exchanges[target] += 1
-        (account or self._ledger.training).transfer += self._fabric.now() - started
+        (timers or self._ledger.training).transfer += self._fabric.now() - started
 
-    def _copy(self, place: int, number: int, out: Array) -> int:
+    def _read_slot(self, index: int, number: int, out: Array) -> int:
         """Copy message `number` of a source to `out`; return its stamp."""
-        slot = place * self._slots + number % self._slots
-        self._payloads.get(self._rank, self._part(slot), out)
+        slot = index * self._slots + number % self._slots
+        self._payloads.get(self._rank, self._slot_slice(slot), out)
         self._stamps.get(self._rank, slice(slot, slot + 1), self._stamp_in)
         self._payloads.flush(self._rank)
         self._stamps.flush(self._rank)
         return int(self._stamp_in[0])
 
-    def _look(self) -> NDArray[np.int64]:
+    def _fetch_versions(self) -> NDArray[np.int64]:
         """Fetch and return the current version counters of all sources."""
         self._versions.fetch(self._rank, slice(0, self._arrived.size), self._arrived)
         self._versions.flush(self._rank)
         return self._arrived
 
-    def _part(self, slot: int) -> slice:
+    def _slot_slice(self, slot: int) -> slice:
         return slice(slot * self._size, (slot + 1) * self._size)
 
     def close(self) -> None:

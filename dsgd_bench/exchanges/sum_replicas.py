@@ -51,34 +51,36 @@ class SumReplicas(Resource):
 
     def __init__(self, fabric: Fabric, x: Array, state: State | None = None) -> None:
         check_vector(x)
-        before = fabric.gather((state or State()).step)
+        resume_steps = fabric.gather((state or State()).step)
         size = fabric.size
         self._fabric, self._ledger, self._rank = fabric, fabric.ledger, fabric.rank
         self._x, self._whole = x, slice(0, x.size)
         self._models = fabric.vectors(x.size, x)
         self._counters = fabric.words(2 * size)
-        self._mine = slice(2 * self._rank, 2 * self._rank + 2)
+        self._counter_slice = slice(2 * self._rank, 2 * self._rank + 2)
         self._others = [(self._rank + hop) % size for hop in range(1, size)]
-        self._sum, self._lent = np.zeros_like(x), np.zeros_like(x)
+        self._sum, self._send_buffer = np.zeros_like(x), np.zeros_like(x)
         self._message = np.array([0, 1], np.int64)
         self._arrived: NDArray[np.int64] = np.zeros((size, 2), np.int64)
         self.applied = self._arrived[:, 0]
         self.unsent = 0
         self._received = 0
-        self._included, self._delivered = sum(before), before[self._rank]
+        self._included, self._delivered = sum(resume_steps), resume_steps[self._rank]
         self._overlapped = Overlapped(fabric)
         copy(x, self._models.local)
         self._models.sync()
-        self._counters.memory[::2] = before  # gradient counts; message counts stay 0
+        self._counters.memory[::2] = (
+            resume_steps  # gradient counts; message counts stay 0
+        )
         self._counters.sync()
         fabric.barrier()  # no rank may accumulate into an uninitialized window
 
     def read(self, out: Array) -> None:
         """Copy this rank's replica, with all updates that have arrived, to `out`."""
         with self._ledger.copying:
-            self._fetch_own(out)
+            self._fetch_local(out)
 
-    def _fetch_own(self, out: Array) -> None:
+    def _fetch_local(self, out: Array) -> None:
         counters, models, rank = self._counters, self._models, self._rank
         counters.fetch(rank, slice(0, self._arrived.size), self._arrived.reshape(-1))
         counters.flush(rank)
@@ -98,7 +100,7 @@ class SumReplicas(Resource):
         with self._ledger.updating:
             self._models.accumulate(movement, self._rank, self._whole)
             self._models.flush(self._rank)
-            self._counters.accumulate(OWN, self._rank, self._mine)
+            self._counters.accumulate(OWN, self._rank, self._counter_slice)
             self._counters.flush(self._rank)
             self._sum += movement
         self.unsent += 1
@@ -112,37 +114,37 @@ class SumReplicas(Resource):
         """
         self._overlapped.check()
         if not self._overlapped.running:
-            self._overlapped.begin(partial(self._send, self._lend()))
+            self._overlapped.begin(partial(self._send, self._swap_buffers()))
 
-    def _lend(self) -> int:
+    def _swap_buffers(self) -> int:
         """Swap the sum into the send buffer; return the number of gradients in it."""
-        self._sum, self._lent = self._lent, self._sum
+        self._sum, self._send_buffer = self._send_buffer, self._sum
         gradients, self.unsent = self.unsent, 0
         return gradients
 
-    def _send(self, gradients: int, account: Spans) -> None:
+    def _send(self, gradients: int, timers: Spans) -> None:
         """Accumulate the send buffer into all other replicas, then count it there."""
         started = self._fabric.now()
         models, counters, traffic = self._models, self._counters, self._ledger.traffic
         self._message[0] = gradients
         for rank in self._others:
-            models.accumulate(self._lent, rank, self._whole)
+            models.accumulate(self._send_buffer, rank, self._whole)
         for rank in self._others:
             models.flush(rank)
-            counters.accumulate(self._message, rank, self._mine)
-            traffic.sent(self._lent.nbytes)
+            counters.accumulate(self._message, rank, self._counter_slice)
+            traffic.sent(self._send_buffer.nbytes)
             self._ledger.exchanges[rank] += 1
         for rank in self._others:
             counters.flush(rank)
-        self._lent.fill(0.0)
+        self._send_buffer.fill(0.0)
         self._delivered += gradients
-        account.transfer += self._fabric.now() - started
+        timers.transfer += self._fabric.now() - started
 
     def close(self) -> None:
         """Send the last sum, wait for all ranks, copy the model to `x`, and free."""
         self._overlapped.join()
         if self.unsent:
-            self._send(self._lend(), self._ledger.training)
+            self._send(self._swap_buffers(), self._ledger.training)
         self._overlapped.close()
         self._fabric.barrier()
         self._models.sync()

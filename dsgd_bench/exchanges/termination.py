@@ -36,8 +36,8 @@ class Board(Resource):
         self._words.memory[LAST_STEP] = NEVER
         self._words.memory[COUNT] = counted
         self._words.sync()
-        self._known, self._reported, self._fresh = counted, 0, 0
-        self._sum: Callable[[], int | None] | None = None
+        self._known_total, self._reported, self._unreported = counted, 0, 0
+        self._poll_total: Callable[[], int | None] | None = None
         fabric.barrier()
 
     def count(self, gradients: int, limit: float = math.inf) -> int:
@@ -52,30 +52,32 @@ class Board(Resource):
         int
             The last known total, plus this rank's gradients since then.
         """
-        self._fresh += gradients
-        self._ask()
-        while self._known < limit <= self._known + self.size * self._since:
+        self._unreported += gradients
+        self._report()
+        while (
+            self._known_total < limit <= self._known_total + self.size * self._uncounted
+        ):
             self._fabric.pause(SUM_POLL_SECONDS)
-            self._ask()
-        return self._known + self._since
+            self._report()
+        return self._known_total + self._uncounted
 
     @property
-    def _since(self) -> int:
+    def _uncounted(self) -> int:
         """Number of this rank's gradients that the last known total lacks."""
-        return self._reported + self._fresh
+        return self._reported + self._unreported
 
-    def _ask(self) -> None:
+    def _report(self) -> None:
         """Report new gradients, unless the previous update is still in flight."""
-        if self._is_known():
-            self._sum = self._words.adding(self._fresh, 0, COUNT)
-            self._reported, self._fresh = self._fresh, 0
-            self._is_known()
+        if self._collect_total():
+            self._poll_total = self._words.adding(self._unreported, 0, COUNT)
+            self._reported, self._unreported = self._unreported, 0
+            self._collect_total()
 
-    def _is_known(self) -> bool:
+    def _collect_total(self) -> bool:
         """Store the new total if it has arrived; return whether none is pending."""
-        if self._sum is not None and (known := self._sum()) is not None:
-            self._known, self._reported, self._sum = known, 0, None
-        return self._sum is None
+        if self._poll_total is not None and (total := self._poll_total()) is not None:
+            self._known_total, self._reported, self._poll_total = total, 0, None
+        return self._poll_total is None
 
     def announce(self, last_step: int) -> None:
         """Announce to every rank which step is the last; only one rank may do so."""
@@ -93,7 +95,7 @@ class Board(Resource):
 
     def close(self) -> None:
         """Free the window; collective."""
-        while not self._is_known():
+        while not self._collect_total():
             self._fabric.pause(SUM_POLL_SECONDS)
         self._fabric.barrier()
         self._words.free()

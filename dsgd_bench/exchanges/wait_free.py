@@ -41,13 +41,13 @@ class HandoverReplicas(Replicas):
         state: State | None = None,
     ) -> None:
         super().__init__(fabric, x, update, state)
-        self._earlier = self._steps
+        self._resume_step = self._steps
         self._repair = repair
         self._mutex = fabric.mutex()  # held for a swap or a memory pass, never for MPI
         self._sum, self._taken = np.zeros_like(x), np.zeros_like(x)
         self._front, self._middle, self._back = x.copy(), x.copy(), x.copy()
         self._fresh = False
-        self._handed = 0  # gradients handed over so far
+        self._handed_over = 0  # gradients handed over so far
         self._included = 0  # how many of them the middle buffer includes
         self._last: Array | None = None
         self._middle_changes = self._handed_changes = 0
@@ -59,17 +59,17 @@ class HandoverReplicas(Replicas):
         not applied it yet.
         """
         self._overlapped.check()
-        fabric, account = self._fabric, self._ledger.training
+        fabric, timers = self._fabric, self._ledger.training
         started = fabric.now()
         with self._mutex:
-            account.waiting += fabric.now() - started
-            late = self._last is not None
+            timers.waiting += fabric.now() - started
+            needs_repair = self._last is not None
             if self._fresh:
                 self._front, self._middle = self._middle, self._front
                 self._fresh = False
                 self._changes_read = self._middle_changes
-                late = self._included < self._handed
-        if late and self._last is not None:
+                needs_repair = self._included < self._handed_over
+        if needs_repair and self._last is not None:
             with self._ledger.updating:
                 self._repair(self._front, self._last)
         self._last = None
@@ -83,7 +83,7 @@ class HandoverReplicas(Replicas):
             with self._ledger.updating:
                 self._sum += g
                 finish(g)  # the other thread may take it as soon as it has the mutex
-                self._handed += 1
+                self._handed_over += 1
                 self._handed_changes = self._changes_read
         self._last = g
 
@@ -93,12 +93,12 @@ class HandoverReplicas(Replicas):
         G is taken only after the replica's lock is acquired, which may take long. A
         copy without the gradients handed over meanwhile would undo training progress.
         """
-        account = self._ledger.overlapped
-        with self._holding(account, self._rank):
+        timers = self._ledger.overlapped
+        with self._locking(timers, self._rank):
             started = self._fabric.now()
             with self._mutex:
                 self._sum, self._taken = self._taken, self._sum
-                included, changes_read = self._handed, self._handed_changes
+                included, changes_read = self._handed_over, self._handed_changes
             history = self._words.memory.item(HISTORY)
             changes = history % STEP
             if included > self._included:
@@ -106,11 +106,11 @@ class HandoverReplicas(Replicas):
                 self._taken.fill(0.0)
                 fresh = included - self._included
                 self._words.memory[HISTORY] = history + fresh * STEP + 1
-                self._steps = self._earlier + included
+                self._steps = self._resume_step + included
                 self._ledger.changes = changes - changes_read
                 changes += 1
             copy(self._model, self._back)
-            account.update += self._fabric.now() - started
+            timers.update += self._fabric.now() - started
         with self._mutex:
             self._middle, self._back = self._back, self._middle
             self._included, self._middle_changes = included, changes
@@ -137,17 +137,17 @@ class _Communication:
     def __enter__(self) -> None:
         self._replicas._overlapped.begin(self._loop)
 
-    def _loop(self, _account: Spans) -> None:
+    def _loop(self, _timers: Spans) -> None:
         while not self._ended:
             self._work()  # records its own time, on the same timers
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
     ) -> None:
         self._ended = True
-        if ends_well(self._replicas._fabric, kind):
+        if ends_well(self._replicas._fabric, exc_type):
             self._replicas._overlapped.join()
             self._replicas.take_over()

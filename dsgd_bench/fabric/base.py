@@ -320,12 +320,14 @@ class Fabric(Protocol):
         """
 
 
-def ends_well(fabric: Fabric, kind: type[BaseException] | None) -> bool:
-    """Return whether collective cleanup is safe after an exit with exception `kind`.
+def ends_well(fabric: Fabric, exc_type: type[BaseException] | None) -> bool:
+    """Return whether collective cleanup is safe after an exit with `exc_type`.
 
     A failed rank frees nothing, because freeing is collective and would block.
     """
-    return not fabric.broken and (kind is None or issubclass(kind, GeneratorExit))
+    return not fabric.broken and (
+        exc_type is None or issubclass(exc_type, GeneratorExit)
+    )
 
 
 class Resource:
@@ -338,11 +340,11 @@ class Resource:
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
     ) -> None:
-        if ends_well(self._fabric, kind):
+        if ends_well(self._fabric, exc_type):
             self.close()
 
     def close(self) -> None:

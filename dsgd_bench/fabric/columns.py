@@ -50,18 +50,18 @@ def _column(
     unit: str, doc: str, *, start: float = 0.0, former: str = "", stored: bool = True
 ) -> Any:
     """Return a field with the default `start`; `former` lists earlier names."""
-    told = {
+    metadata = {
         "unit": unit,
         "doc": doc,
         "former": former,
         "stored": stored,
         "start": start,
     }
-    return field(default=start, metadata=told)
+    return field(default=start, metadata=metadata)
 
 
-def _note(unit: str, doc: str, **told: Any) -> Any:
-    return _column(unit, doc, start=NAN, **told)
+def _note(unit: str, doc: str, **metadata: Any) -> Any:
+    return _column(unit, doc, start=NAN, **metadata)
 
 
 @dataclass
@@ -141,18 +141,18 @@ class Notes:
     meeting_end: float = _note("s", "exit from the last collective", stored=False)
 
 
-def _columns(record: type[Any]) -> tuple[Column, ...]:
+def _columns(record_type: type[Any]) -> tuple[Column, ...]:
     return tuple(
         Column(
-            name=each.name,
-            unit=each.metadata["unit"],
-            doc=each.metadata["doc"],
-            former=tuple(each.metadata["former"].split()),
-            stored=each.metadata["stored"],
-            start=each.metadata["start"],
+            name=definition.name,
+            unit=definition.metadata["unit"],
+            doc=definition.metadata["doc"],
+            former=tuple(definition.metadata["former"].split()),
+            stored=definition.metadata["stored"],
+            start=definition.metadata["start"],
         )
-        for each in fields(record)
-        if each.metadata  # skips `scale` and `growth` of `Traffic`
+        for definition in fields(record_type)
+        if definition.metadata  # skips `scale` and `growth` of `Traffic`
     )
 
 

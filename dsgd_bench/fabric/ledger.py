@@ -31,40 +31,46 @@ Record = Callable[["Ledger"], tuple[float, ...]]
 
 
 def _written_out() -> tuple[Record, Record, Callable[["Ledger"], None]]:
-    """Generate functions that read the totals, read the notes and reset the notes.
+    """Generate functions that read the totals, and read and reset the step values.
 
     The code is generated from the column table, as `dataclass` generates ``__init__``.
     Closing a step then takes 1.6 us, versus 3.3 us with `operator.attrgetter` and
     ``map``.
     """
-    spent = [f"training.{column.name}" for column in ACCOUNTS]
-    sent = [
+    timers = [f"training.{column.name}" for column in ACCOUNTS]
+    counters = [
         f"traffic.{column.name}" + " * traffic.scale" * (column.unit == "byte")
         for column in TRAFFIC
     ]
-    notes = [f"ledger.{column.name}" for column in NOTES]
+    values = [f"ledger.{column.name}" for column in NOTES]
     zeros = [
-        each
-        for column, each in zip(NOTES, notes, strict=True)
+        value
+        for column, value in zip(NOTES, values, strict=True)
         if not isnan(column.start)
     ]
-    blank = f"{' = '.join(each for each in notes if each not in zeros)} = nan"
-    beside = "overlapped.transfer + overlapped.waiting + overlapped.update"
-    text = "\n    ".join(
-        [
-            "def totals(ledger):",
-            "training, overlapped = ledger.training, ledger.overlapped",
-            "traffic = ledger.traffic",
-            f"return {', '.join([*spent, beside, 'ledger.flushing', *sent])}",
-        ]
+    reset_to_nan = (
+        f"{' = '.join(value for value in values if value not in zeros)} = nan"
     )
-    text += f"\ndef noted(ledger):\n    return {', '.join(notes)}"
-    text += (
-        f"\ndef forget(ledger, nan=nan):\n    {blank}\n    {' = '.join(zeros)} = 0.0"
+    overlapped = "overlapped.transfer + overlapped.waiting + overlapped.update"
+    totals = [*timers, overlapped, "ledger.flushing", *counters]
+    source = f"""
+def read_totals(ledger):
+    training, overlapped = ledger.training, ledger.overlapped
+    traffic = ledger.traffic
+    return {", ".join(totals)}
+def read_step_values(ledger):
+    return {", ".join(values)}
+def reset_step_values(ledger, nan=nan):
+    {reset_to_nan}
+    {" = ".join(zeros)} = 0.0
+"""
+    namespace: dict[str, Any] = {"nan": NAN}
+    exec(source, namespace)  # safe: built only from the column names in `columns`
+    return (
+        namespace["read_totals"],
+        namespace["read_step_values"],
+        namespace["reset_step_values"],
     )
-    made: dict[str, Any] = {"nan": NAN}
-    exec(text, made)  # safe: built only from the column names in `columns`
-    return made["totals"], made["noted"], made["forget"]
 
 
 totals_of, noted_in, forget_notes = _written_out()
@@ -82,7 +88,7 @@ class Updating:
     ----------
     ledger : Ledger
         The ledger that provides the clock and the timer.
-    passing : callable, optional
+    advance_time : callable, optional
         Advances virtual time by the cost of a given number of passes over the model.
 
     Attributes
@@ -91,12 +97,12 @@ class Updating:
         Number of passes to attribute to the next block that exits.
     """
 
-    __slots__ = ("_depth", "_ledger", "_pass", "_started", "passes")
+    __slots__ = ("_advance_time", "_depth", "_ledger", "_started", "passes")
 
     def __init__(
-        self, ledger: "Ledger", passing: Callable[[float], None] | None = None
+        self, ledger: "Ledger", advance_time: Callable[[float], None] | None = None
     ) -> None:
-        self._ledger, self._pass = ledger, passing
+        self._ledger, self._advance_time = ledger, advance_time
         self._depth, self._started, self.passes = 0, 0.0, 1.0
 
     def __enter__(self) -> None:
@@ -105,8 +111,8 @@ class Updating:
         self._depth += 1
 
     def __exit__(self, *_: object) -> None:
-        if self._depth == 1 and self._pass is not None:
-            self._pass(self.passes)
+        if self._depth == 1 and self._advance_time is not None:
+            self._advance_time(self.passes)
         self._depth -= 1
         if not self._depth:
             ledger = self._ledger
@@ -117,7 +123,9 @@ class Updating:
 class Ledger(Notes):
     """The timers and counters of one rank, and one row for each completed step.
 
-    The values that are reset after each step are inherited from `Notes`.
+    Algorithms reach it as ``fabric.ledger``, and the documentation of other modules
+    calls it the ledger. The values that are reset after each step are inherited
+    from `Notes`.
 
     Attributes
     ----------
@@ -177,7 +185,7 @@ class Ledger(Notes):
         self.copying: AbstractContextManager[None] = self.updating
         self.computing: AbstractContextManager[None] = nullcontext()
         self.coded: Callable[[str, int, int], None] | None = None
-        self._longest = 0.0
+        self._longest_wait = 0.0
 
     def open(self, step: int = 0, elapsed: float = 0.0) -> None:
         """Start the clock and begin the next step.
@@ -192,9 +200,9 @@ class Ledger(Notes):
         # a resumed run has lost the device readings from its original start
         self._devices_before = (NAN, NAN) if step else self.devices()
         self._energy_before = NAN if step else self.energy()
-        self._begun = self.free_since = self.now()
-        self.origin = self._begun - elapsed
-        self._last = totals_of(self)
+        self._step_started = self.free_since = self.now()
+        self.origin = self._step_started - elapsed
+        self._last_totals = totals_of(self)
 
     def drained(self) -> dict[str, float]:
         """Return byte and energy totals, once all in-flight data has arrived.
@@ -204,11 +212,11 @@ class Ledger(Notes):
         """
         names = [column.name for column in TRAFFIC]
         totals = dict(zip(names, totals_of(self)[-len(names) :], strict=True))
-        closed = dict(zip(names, self._last[-len(names) :], strict=True))
+        at_last_step = dict(zip(names, self._last_totals[-len(names) :], strict=True))
         before, after = self._devices_before, self.devices()
         return {
-            "drain_bytes_out": totals["bytes_out"] - closed["bytes_out"],
-            "drain_bytes_in": totals["bytes_in"] - closed["bytes_in"],
+            "drain_bytes_out": totals["bytes_out"] - at_last_step["bytes_out"],
+            "drain_bytes_in": totals["bytes_in"] - at_last_step["bytes_in"],
             "link_bytes_out": after[0] - before[0],
             "link_bytes_in": after[1] - before[1],
             "energy": self.energy() - self._energy_before,
@@ -230,8 +238,8 @@ class Ledger(Notes):
 
     def waited(self, rank: int, seconds: float) -> None:
         """Record a wait for `rank`; keep the rank with the step's longest wait."""
-        if not (self.waited_for == self.waited_for and seconds <= self._longest):
-            self.waited_for, self._longest = rank, seconds
+        if not (self.waited_for == self.waited_for and seconds <= self._longest_wait):
+            self.waited_for, self._longest_wait = rank, seconds
 
     def met(self, start: float, end: float) -> None:
         """Record a collective entered at `start` and left at `end` (clock seconds).
@@ -258,15 +266,15 @@ class Ledger(Notes):
         totals = totals_of(self)
         self.rows.append(
             (
-                self._begun - self.origin,
-                end - self._begun,
-                *map(sub, totals, self._last),
+                self._step_started - self.origin,
+                end - self._step_started,
+                *map(sub, totals, self._last_totals),
                 *noted_in(self),
             )
         )
         if self.meeting_end != self.meeting_end:  # NaN: no collective in this step
             self.free_since = end
-        self._begun, self._last = end, totals
+        self._step_started, self._last_totals = end, totals
         forget_notes(self)
         self.steps += 1
         if self.failure is not None:

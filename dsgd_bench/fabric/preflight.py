@@ -82,7 +82,7 @@ class Pair(Struct, frozen=True):
     @property
     def waits(self) -> bool:
         """Whether any operation waited for its target."""
-        return any(found.verdict == WAITS for found in self.operations.values())
+        return any(result.verdict == WAITS for result in self.operations.values())
 
 
 class Verdict(Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -141,16 +141,18 @@ def preflight(fabric: Fabric, mode: str = "auto") -> Verdict:
         return Verdict(thread=False, pairs={})
     if mode == "thread":
         fabric.start_progress()
-    found = {name: _measure(fabric, *pair) for name, pair in pairs.items()}
-    waits = any(pair.waits for pair in found.values())
+    results = {name: _measure(fabric, *pair) for name, pair in pairs.items()}
+    waits = any(pair.waits for pair in results.values())
     if waits and mode == "auto" and not fabric.progress_running:
         fabric.start_progress()
         for _ in range(CHANCES):
-            again = {name: _measure(fabric, *pair) for name, pair in pairs.items()}
-            if not any(pair.waits for pair in again.values()):
+            with_thread = {
+                name: _measure(fabric, *pair) for name, pair in pairs.items()
+            }
+            if not any(pair.waits for pair in with_thread.values()):
                 break
-        found = {name: _combine(found[name], again[name]) for name in found}
-    return Verdict(thread=fabric.progress_running, busy_s=BUSY_SECONDS, pairs=found)
+        results = {name: _combine(results[name], with_thread[name]) for name in results}
+    return Verdict(thread=fabric.progress_running, busy_s=BUSY_SECONDS, pairs=results)
 
 
 def _pairs(nodes: list[str]) -> dict[str, tuple[int, int]]:
@@ -165,27 +167,29 @@ def _pairs(nodes: list[str]) -> dict[str, tuple[int, int]]:
 def _combine(before: Pair, after: Pair) -> Pair:
     """Combine the results from before and after starting the progress thread."""
     operations = {}
-    for name, found in after.operations.items():
-        alone = before.operations[name]
-        mended = found.verdict == PASSIVE and alone.verdict == WAITS
+    for name, result in after.operations.items():
+        without_thread = before.operations[name]
+        fixed_by_thread = result.verdict == PASSIVE and without_thread.verdict == WAITS
         operations[name] = Answer(
-            found.seconds, WITH_THREAD if mended else found.verdict, alone.seconds
+            result.seconds,
+            WITH_THREAD if fixed_by_thread else result.verdict,
+            without_thread.seconds,
         )
     return replace(after, operations=operations)
 
 
 def _operations(window: VectorWindow, words: WordWindow, target: int) -> Operations:
     part = slice(0, LENGTH)
-    ours = np.zeros(LENGTH)
+    buffer = np.zeros(LENGTH)
 
-    def flushed(operation: Callable[..., None], *arguments: object) -> None:
+    def run_and_flush(operation: Callable[..., None], *arguments: object) -> None:
         operation(*arguments)
         window.flush(target)
 
     return {
-        "put": lambda: flushed(window.put, ours, target, part),
-        "get": lambda: flushed(window.get, target, part, ours),
-        "accumulate": lambda: flushed(window.accumulate, ours, target, part),
+        "put": lambda: run_and_flush(window.put, buffer, target, part),
+        "get": lambda: run_and_flush(window.get, target, part, buffer),
+        "accumulate": lambda: run_and_flush(window.accumulate, buffer, target, part),
         "fetch_and_op": lambda: words.read(target, 0),
     }
 
@@ -231,16 +235,16 @@ def answers(
     for name, operation in operations.items():
         for phase in range(PHASES + 1):
             fabric.barrier()
-            spent = 0.0
+            elapsed = 0.0
             if fabric.rank == target and phase:
                 _compute(fabric, BUSY_SECONDS)
             elif fabric.rank == origin:
                 fabric.pause(HEAD_START_SECONDS)
                 started = fabric.now()
                 operation()
-                spent = fabric.now() - started
+                elapsed = fabric.now() - started
             if phase:  # phase 0 only sets up the connection
-                seconds.setdefault(name, []).append(spent)
+                seconds.setdefault(name, []).append(elapsed)
     fabric.barrier()
     measured = fabric.gather(seconds)[origin]
     return {name: min(times) for name, times in measured.items()}

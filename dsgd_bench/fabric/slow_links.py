@@ -73,44 +73,46 @@ class SlowLinks(WrappedFabric):
         # Shared-memory reads would bypass the delay. Disable them even on ranks without
         # a slow link, because all ranks must use the same variant of an exchange.
         self.reach = frozenset({fabric.rank})
-        self._ring_until = -np.inf  # when the pending collectives finish sending
+        self._ring_busy_until = -np.inf  # when the pending collectives finish sending
 
     def average(self, x: Array) -> None:
         """Average `x` over all ranks in place, with a blocking all-reduce."""
         self._fabric.average(x)
         done = self._fabric.now()
-        self._meet(done, done + self._ring(x.nbytes))
+        self._extend_collective(done, done + self._ring_seconds(x.nbytes))
 
     @contextmanager
     def averaging(self, x: Array) -> Iterator[None]:
         """Average `x` during a ``with`` block, which must not touch `x`."""
         n = self._fabric.size
-        entered = max(self._fabric.now(), self._ring_until)
-        self._ring_until = entered + 2 * (n - 1) / n * x.nbytes * self._ports.per_byte
-        due = self._ring_until + 2 * (n - 1) * self._ports.seconds
+        entered = max(self._fabric.now(), self._ring_busy_until)
+        self._ring_busy_until = (
+            entered + 2 * (n - 1) / n * x.nbytes * self._ports.per_byte
+        )
+        completes_at = self._ring_busy_until + 2 * (n - 1) * self._ports.seconds
         with self._fabric.averaging(x):
             yield
-        self._meet(self._fabric.now(), due)
+        self._extend_collective(self._fabric.now(), completes_at)
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
         """Send block k of `values` to rank k and receive its block in `out`."""
         self._fabric.all_to_all(values, out)
-        self._pass_half_a_ring(values.nbytes)
+        self._delay_by_half_ring(values.nbytes)
 
     def all_gather(self, values: NDArray[Any]) -> None:
         """Gather every rank's block of `values` on all ranks, in place."""
         self._fabric.all_gather(values)
-        self._pass_half_a_ring(values.nbytes)
+        self._delay_by_half_ring(values.nbytes)
 
-    def _pass_half_a_ring(self, nbytes: int) -> None:
+    def _delay_by_half_ring(self, nbytes: int) -> None:
         done = self._fabric.now()
-        self._meet(done, done + self._ring(nbytes) / 2)
+        self._extend_collective(done, done + self._ring_seconds(nbytes) / 2)
 
-    def _ring(self, nbytes: int) -> float:
+    def _ring_seconds(self, nbytes: int) -> float:
         n = self._fabric.size
         return 2 * (n - 1) * (self._ports.seconds + nbytes / n * self._ports.per_byte)
 
-    def _meet(self, since: float, until: float) -> None:
+    def _extend_collective(self, since: float, until: float) -> None:
         """Extend a collective from `since` to `until`; count the delay as transfer."""
         if until > since:
             self._ports.pause_until(until)

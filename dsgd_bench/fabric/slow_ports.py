@@ -47,28 +47,28 @@ class SlowPorts:
         self._pairs = frozenset(
             frozenset(map(int, pair.split("-"))) for pair in settings.pairs
         )
-        self._all = not settings.ranks and not settings.pairs
+        self._all_slow = not settings.ranks and not settings.pairs
         self._busy_until: dict[Hashable, float] = defaultdict(lambda: -np.inf)
         self._lock = threading.Lock()  # helper threads send, too
 
     def is_slow(self, rank: int) -> bool:
         """Return whether the path between this rank and `rank` is slow."""
-        return bool(self._between(self._rank, rank))
+        return bool(self._slow_ports_between(self._rank, rank))
 
-    def _between(self, source: int, target: int) -> list[Hashable]:
+    def _slow_ports_between(self, source: int, target: int) -> list[Hashable]:
         """Return the slow ports and links on the path from `source` to `target`."""
         if source == target:
             return []
         ports: list[Hashable] = []
-        if self._all or source in self._ranks:
+        if self._all_slow or source in self._ranks:
             ports.append((OUT, source))
-        if self._all or target in self._ranks:
+        if self._all_slow or target in self._ranks:
             ports.append((IN, target))
         if frozenset((source, target)) in self._pairs:
             ports.append((source, target))
         return ports
 
-    def carry(
+    def reserve(
         self, source: int, target: int, nbytes: int, start: float | None = None
     ) -> float:
         """Reserve the slow ports for a message and return when its last byte leaves.
@@ -82,40 +82,52 @@ class SlowPorts:
         start : float, optional
             Earliest start time; by default the current time.
         """
-        return self._through(self._between(source, target), nbytes, start)
+        return self._reserve_ports(
+            self._slow_ports_between(source, target), nbytes, start
+        )
 
     def receive(self, source: int, nbytes: int, sent: float) -> float:
         """Return the arrival time of a message whose last byte left at `sent`.
 
         The sender has already accounted for all ports except this rank's incoming one.
         """
-        own = (IN, self._rank)
-        ports = [port for port in self._between(source, self._rank) if port == own]
+        incoming_port = (IN, self._rank)
+        ports = [
+            port
+            for port in self._slow_ports_between(source, self._rank)
+            if port == incoming_port
+        ]
         start = sent - nbytes * self.per_byte
-        return self._through(ports, nbytes, start) + self.seconds
+        return self._reserve_ports(ports, nbytes, start) + self.seconds
 
-    def round_trip(self, rank: int, there: int, back: int) -> float:
+    def round_trip(self, rank: int, request_bytes: int, reply_bytes: int) -> float:
         """Return the completion time of an RMA operation on `rank`.
 
-        The request carries `there` bytes and the reply `back` bytes.
+        The request carries `request_bytes` bytes and the reply `reply_bytes` bytes.
         """
-        own = self._rank
-        asked = self.carry(own, rank, there or WORD) + self.seconds
-        return (self.carry(rank, own, back, asked) if back else asked) + self.seconds
+        origin = self._rank
+        request_arrival = (
+            self.reserve(origin, rank, request_bytes or WORD) + self.seconds
+        )
+        return (
+            self.reserve(rank, origin, reply_bytes, request_arrival)
+            if reply_bytes
+            else request_arrival
+        ) + self.seconds
 
-    def _through(
+    def _reserve_ports(
         self, ports: Sequence[Hashable], nbytes: int, start: float | None
     ) -> float:
-        took = nbytes * self.per_byte
+        duration = nbytes * self.per_byte
         start = self._fabric.now() if start is None else start
         with self._lock:
             start = max([start, *(self._busy_until[port] for port in ports)])
             for port in ports:
-                self._busy_until[port] = start + took
-        return start + took
+                self._busy_until[port] = start + duration
+        return start + duration
 
     def pause_until(self, time: float) -> None:
         """Sleep until the clock reaches `time`."""
-        left = time - self._fabric.now()
-        if left > 0.0:
-            self._fabric.pause(left)
+        remaining = time - self._fabric.now()
+        if remaining > 0.0:
+            self._fabric.pause(remaining)

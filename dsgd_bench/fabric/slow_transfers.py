@@ -24,37 +24,41 @@ class SlowWindow:
 
     def __init__(self, ports: SlowPorts, window: Window) -> None:
         self._ports, self._window = ports, window
-        self._due: dict[int, float] = {}
+        self._completes_at: dict[int, float] = {}
 
     @property
     def memory(self) -> NDArray[Any]:
         return self._window.memory
 
     def get(self, rank: int, part: slice, out: NDArray[Any]) -> None:
-        self._begin(rank, back=out.nbytes)
+        self._reserve_round_trip(rank, reply_bytes=out.nbytes)
         self._window.get(rank, part, out)
 
     def put(self, values: NDArray[Any], rank: int, part: slice) -> None:
-        self._begin(rank, there=values.nbytes)
+        self._reserve_round_trip(rank, request_bytes=values.nbytes)
         self._window.put(values, rank, part)
 
     def fetch(self, rank: int, part: slice, out: NDArray[Any]) -> None:
-        self._begin(rank, back=out.nbytes)
+        self._reserve_round_trip(rank, reply_bytes=out.nbytes)
         self._window.fetch(rank, part, out)
 
     def accumulate(self, values: NDArray[Any], rank: int, part: slice) -> None:
-        self._begin(rank, there=values.nbytes)
+        self._reserve_round_trip(rank, request_bytes=values.nbytes)
         self._window.accumulate(values, rank, part)
 
-    def _begin(self, rank: int, there: int = 0, back: int = 0) -> None:
+    def _reserve_round_trip(
+        self, rank: int, request_bytes: int = 0, reply_bytes: int = 0
+    ) -> None:
         if self._ports.is_slow(rank):
-            due = self._ports.round_trip(rank, there, back)
-            self._due[rank] = max(due, self._due.get(rank, due))
+            completes_at = self._ports.round_trip(rank, request_bytes, reply_bytes)
+            self._completes_at[rank] = max(
+                completes_at, self._completes_at.get(rank, completes_at)
+            )
 
     def flush(self, rank: int) -> None:
         self._window.flush(rank)
-        if rank in self._due:
-            self._ports.pause_until(self._due.pop(rank))
+        if rank in self._completes_at:
+            self._ports.pause_until(self._completes_at.pop(rank))
 
     def sync(self) -> None:
         self._window.sync()
@@ -79,15 +83,18 @@ class SlowVectorWindow(SlowWindow):
         return None if self._ports.is_slow(rank) else self._vectors.within_reach(rank)
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
-        self._begin(rank, back=out.nbytes)
-        due, wait = self._due.get(rank), self._vectors.getting(rank, part, out)
+        self._reserve_round_trip(rank, reply_bytes=out.nbytes)
+        completes_at, wait = (
+            self._completes_at.get(rank),
+            self._vectors.getting(rank, part, out),
+        )
 
-        def wait_for_the_link() -> None:
+        def wait_for_link() -> None:
             wait()
-            if due is not None:
-                self._ports.pause_until(due)
+            if completes_at is not None:
+                self._ports.pause_until(completes_at)
 
-        return wait_for_the_link
+        return wait_for_link
 
 
 class SlowWordWindow(SlowWindow):
@@ -101,34 +108,34 @@ class SlowWordWindow(SlowWindow):
         return None if self._ports.is_slow(rank) else self._words.within_reach(rank)
 
     def add(self, value: int, rank: int, index: int) -> int:
-        with self._word(rank):
+        with self._delayed_word_operation(rank):
             return self._words.add(value, rank, index)
 
     def adding(self, value: int, rank: int, index: int) -> Callable[[], int | None]:
-        known, ports = self._words.adding(value, rank, index), self._ports
+        poll, ports = self._words.adding(value, rank, index), self._ports
         if not ports.is_slow(rank):
-            return known
-        due = ports.round_trip(rank, there=0, back=0)
-        return lambda: known() if ports.now() >= due else None
+            return poll
+        completes_at = ports.round_trip(rank, request_bytes=0, reply_bytes=0)
+        return lambda: poll() if ports.now() >= completes_at else None
 
     def read(self, rank: int, index: int) -> int:
-        with self._word(rank):
+        with self._delayed_word_operation(rank):
             return self._words.read(rank, index)
 
     def compare_and_swap(self, old: int, new: int, rank: int, index: int) -> int:
-        with self._word(rank):
+        with self._delayed_word_operation(rank):
             return self._words.compare_and_swap(old, new, rank, index)
 
     def rest(self, rank: int, index: int, seen: int, seconds: float) -> None:
         self._words.rest(rank, index, seen, seconds)
 
     @contextmanager
-    def _word(self, rank: int) -> Iterator[None]:
+    def _delayed_word_operation(self, rank: int) -> Iterator[None]:
         """Delay a word operation until it and all earlier operations are complete."""
-        self._begin(rank)
+        self._reserve_round_trip(rank)
         yield
-        if rank in self._due:
-            self._ports.pause_until(self._due.pop(rank))
+        if rank in self._completes_at:
+            self._ports.pause_until(self._completes_at.pop(rank))
 
 
 class SlowMessages:
@@ -142,16 +149,16 @@ class SlowMessages:
         self._ports, self._rank = ports, fabric.rank
         self._offset = fabric.offsets[fabric.rank]
         self._messages, self._stamps = fabric.messages(), fabric.messages()
-        self._left: list[NDArray[Any]] = []
+        self._departure_stamps: list[NDArray[Any]] = []
         self._sent_until = -np.inf
         self._expected: list[tuple[NDArray[Any], int, int]] = []
 
     def send(self, values: NDArray[Any], rank: int) -> None:
         if self._ports.is_slow(rank):
-            due = self._ports.carry(self._rank, rank, values.nbytes)
-            self._sent_until = max(self._sent_until, due)
-            self._left.append(np.array([due - self._offset]))
-            self._stamps.send_words(self._left[-1], rank)
+            departure = self._ports.reserve(self._rank, rank, values.nbytes)
+            self._sent_until = max(self._sent_until, departure)
+            self._departure_stamps.append(np.array([departure - self._offset]))
+            self._stamps.send_words(self._departure_stamps[-1], rank)
         self._messages.send(values, rank)
 
     def send_words(self, words: NDArray[Any], rank: int) -> None:
@@ -166,9 +173,9 @@ class SlowMessages:
     def arrive(self) -> None:
         self._messages.arrive()
         self._stamps.arrive()
-        self._ports.pause_until(self._arrived())
+        self._ports.pause_until(self._last_arrival())
 
-    def _arrived(self) -> float:
+    def _last_arrival(self) -> float:
         """Return the arrival time of the last expected message.
 
         Each message is delayed by its own link, and then queues in order of departure
@@ -176,7 +183,7 @@ class SlowMessages:
         """
         latest = -np.inf
         for stamp, rank, nbytes in sorted(
-            self._expected, key=lambda one: one[0].item()
+            self._expected, key=lambda entry: entry[0].item()
         ):
             sent = stamp.item() + self._offset
             latest = max(latest, self._ports.receive(rank, nbytes, sent))
@@ -188,7 +195,7 @@ class SlowMessages:
         self._messages.wait()
         self._stamps.wait()
         self._ports.pause_until(self._sent_until)
-        self._left.clear()
+        self._departure_stamps.clear()
 
     def take(self, out: NDArray[Any]) -> tuple[int, int]:
         rank, count = self._messages.take(out)

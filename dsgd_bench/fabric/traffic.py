@@ -31,32 +31,32 @@ class Form(Struct, frozen=True):
 
 def to_others(ranks: int, *distances: int) -> Floats:
     """Return the traffic matrix for sends to the ranks at the given ring offsets."""
-    found = np.zeros((ranks, ranks))
+    matrix = np.zeros((ranks, ranks))
     for distance in {distance % ranks for distance in distances} - {0}:
-        found += np.roll(np.eye(ranks), distance, axis=1)
-    return found
+        matrix += np.roll(np.eye(ranks), distance, axis=1)
+    return matrix
 
 
 def one_message(ranks: int) -> Floats:
     """Return the traffic matrix for a single send from rank 0 to rank 1."""
-    found = np.zeros((ranks, ranks))
-    found[0, 1] = 1.0
-    return found
+    matrix = np.zeros((ranks, ranks))
+    matrix[0, 1] = 1.0
+    return matrix
 
 
 def pairs(ranks: int) -> Floats:
     """Return the traffic matrix for swaps between ranks 0 and 1, 2 and 3, and so on."""
-    found = np.zeros((ranks, ranks))
+    matrix = np.zeros((ranks, ranks))
     for rank in range(ranks - ranks % 2):
-        found[rank, rank ^ 1] = 1.0
-    return found
+        matrix[rank, rank ^ 1] = 1.0
+    return matrix
 
 
 def to_last(ranks: int) -> Floats:
     """Return the traffic matrix in which all other ranks send to the last rank."""
-    found = np.zeros((ranks, ranks))
-    found[:-1, -1] = 1.0
-    return found
+    matrix = np.zeros((ranks, ranks))
+    matrix[:-1, -1] = 1.0
+    return matrix
 
 
 FORMS = {

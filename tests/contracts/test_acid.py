@@ -120,8 +120,8 @@ def noting_sums(
     """Return replicas that leave their final x and y in a list when closed."""
 
     class Noting(AcceleratedReplicas):
-        def _settle(self) -> None:
-            super()._settle()
+        def _finalize(self) -> None:
+            super()._finalize()
             into.append(copies_and_models(self))
 
     return Noting(fabric, x, update, **more)
@@ -131,10 +131,10 @@ def test_ends_mixed_up_to_different_times_would_lose_the_sums(
     monkeypatch: pytest.MonkeyPatch, small_blocks: int
 ) -> None:
     """Check that the test above detects this bug of a published implementation."""
-    share = AcceleratedReplicas._share
+    share = AcceleratedReplicas._mixing_fraction
     monkeypatch.setattr(
         AcceleratedReplicas,
-        "_share",
+        "_mixing_fraction",
         lambda self, elapsed: share(self, elapsed) * (1.0 + 0.1 * self._rank),
     )
     with pytest.raises(AssertionError, match="schedule"):
@@ -240,9 +240,9 @@ def test_time_is_the_mean_number_of_gradients_though_one_worker_is_slow() -> Non
         x, times = np.zeros(1), []
 
         class Noting(AcceleratedReplicas):
-            def _settle(self) -> None:
-                times.extend(self._ours[[TALLY, TIME]].tolist())
-                super()._settle()
+            def _finalize(self) -> None:
+                times.extend(self._local_words[[TALLY, TIME]].tolist())
+                super()._finalize()
 
         with Noting(fabric, x, nothing, kappa=0.5, alpha=0.6) as replicas:
             for step in range(10 if fabric.rank == 0 else 100):

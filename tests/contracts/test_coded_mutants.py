@@ -35,14 +35,14 @@ def test_a_sender_that_remembers_more_than_it_sent_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The mutant adds the exact difference to its estimate, not the decoded one."""
-    add_up = Differences._add_up
+    add_up = Differences._update_estimates
 
     def exact(differences: Differences, known: Known, turn: int) -> None:
-        sent = known.sent + differences._difference
+        sent = known.estimate + differences._difference
         add_up(differences, known, turn)
-        known.sent[:] = sent
+        known.estimate[:] = sent
 
-    monkeypatch.setattr(Differences, "_add_up", exact)
+    monkeypatch.setattr(Differences, "_update_estimates", exact)
     fails(test_choco.test_both_ends_remember_the_same, VirtualRanks(), 3, "top")
     fails(test_sgp_coded.test_both_ends_remember_the_same, VirtualRanks(), 3, "top")
 
@@ -57,7 +57,8 @@ def test_one_memory_for_all_that_ever_listen_is_caught(
         make(differences, *arguments)
         first, cycle = differences._cycle[0], differences._cycle
         cycle[:] = [
-            replace(known, sent=first.sent, around=first.around) for known in cycle
+            replace(known, estimate=first.estimate, weighted_sum=first.weighted_sum)
+            for known in cycle
         ]
 
     monkeypatch.setattr(Differences, "__init__", forgetful)
@@ -86,7 +87,7 @@ def test_remainders_that_are_overwritten_unread_are_caught(
     """The mutant re-encodes its model without applying its neighbors' writes first."""
     once = test_adpsgd_coded.test_what_others_have_written_is_taken_in_once
     once("int16")
-    monkeypatch.setattr(CodedReplicas, "_take_in", lambda *_: None)
+    monkeypatch.setattr(CodedReplicas, "_apply_pending", lambda *_: None)
     fails(once, "int16")
 
 
@@ -111,12 +112,12 @@ def test_a_model_that_becomes_what_others_know_of_it_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The mutant drops the quantization error instead of carrying it forward."""
-    add = CodedReplicas._add
+    add = CodedReplicas._add_grid_steps
 
     def rounded(replicas: CodedReplicas, steps: Any, grid: float, model: Array) -> None:
         model[:] = grid * np.rint(model / grid)
         add(replicas, steps, grid, model)
 
-    monkeypatch.setattr(CodedReplicas, "_add", rounded)
+    monkeypatch.setattr(CodedReplicas, "_add_grid_steps", rounded)
     meet = test_adpsgd_coded.test_models_meet_within_a_step_wherever_they_are
     fails(meet, "int8", 0.0)

@@ -99,8 +99,8 @@ def test_ports_of_three_levels_are_all_used() -> None:
     nodes = ["0-3,edge0", "4-7,edge1"]
     spec = network(*pods, *cores, *nodes)
     wires = SharedInterconnect(spec, 8)
-    assert wires.cabling is not None
-    seen = {wires.cabling.way(0, target)[1][1] for target in range(4, 8)}
+    assert wires.link_graph is not None
+    seen = {wires.link_graph.path(0, target)[1][1] for target in range(4, 8)}
     assert seen == {"core00", "core01", "core10", "core11"}
 
 

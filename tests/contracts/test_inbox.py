@@ -276,8 +276,8 @@ def test_without_the_look_afterwards_some_reads_would_be_torn(
 
 
 def careless(models: Newest, source: int, out: Array) -> int:
-    place = models._place[source]
-    return models._copy(place, int(models._look()[place]) - 1, out)
+    place = models._source_index[source]
+    return models._read_slot(place, int(models._fetch_versions()[place]) - 1, out)
 
 
 def test_what_nobody_read_is_counted_and_was_received_all_the_same() -> None:

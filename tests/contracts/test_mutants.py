@@ -303,7 +303,7 @@ def test_gradients_left_in_the_accumulator_are_caught(
     take_over = HandoverReplicas.take_over
 
     def forget(self: HandoverReplicas) -> None:
-        if self._handed < 7:
+        if self._handed_over < 7:
             take_over(self)
 
     monkeypatch.setattr(HandoverReplicas, "take_over", forget)

@@ -60,17 +60,17 @@ def together(size: int, work: Work, **more: Any) -> list[Any]:
 
 def test_messages_pass_a_port_one_after_the_other() -> None:
     port = Port(1e-6)
-    assert port.carry(0.0, 0.0, 1000) == (0.0, pytest.approx(1e-3))
-    assert port.carry(0.0, 0.0, 1000) == pytest.approx((1e-3, 2e-3))
-    assert port.carry(0.0, 5e-3, 1000) == pytest.approx((5e-3, 6e-3))
+    assert port.reserve(0.0, 0.0, 1000) == (0.0, pytest.approx(1e-3))
+    assert port.reserve(0.0, 0.0, 1000) == pytest.approx((1e-3, 2e-3))
+    assert port.reserve(0.0, 5e-3, 1000) == pytest.approx((5e-3, 6e-3))
 
 
 def test_a_later_message_takes_the_first_gap_that_is_long_enough() -> None:
     port = Port(1e-6)
-    port.carry(0.0, 5e-3, 1000)
-    assert port.carry(0.0, 4.5e-3, 1000) == pytest.approx((6e-3, 7e-3))
-    assert port.carry(0.0, 0.0, 5000) == pytest.approx((0.0, 5e-3))
-    assert port.carry(0.0, 0.0, 1) == pytest.approx((7e-3, 7.001e-3))
+    port.reserve(0.0, 5e-3, 1000)
+    assert port.reserve(0.0, 4.5e-3, 1000) == pytest.approx((6e-3, 7e-3))
+    assert port.reserve(0.0, 0.0, 5000) == pytest.approx((0.0, 5e-3))
+    assert port.reserve(0.0, 0.0, 1) == pytest.approx((7e-3, 7.001e-3))
 
 
 def test_a_port_carries_one_message_at_a_time_in_any_order() -> None:
@@ -79,7 +79,7 @@ def test_a_port_carries_one_message_at_a_time_in_any_order() -> None:
     for _ in range(500):
         now += random.exponential(1e-3)
         ready, size = now + random.exponential(5e-3), int(random.integers(1, 3000))
-        start, end = port.carry(now, ready, size)
+        start, end = port.reserve(now, ready, size)
         assert start >= ready
         assert end - start == pytest.approx(size * 1e-6)
         taken.append((start, end))
@@ -477,16 +477,16 @@ def test_a_long_message_meets_crowds_in_proportion() -> None:
 def test_a_crowded_port_carries_one_message_at_a_time_and_leaves_no_gap() -> None:
     half = BackgroundSpec(share=0.5, probability=0.5, period=0.01)
     random = np.random.default_rng(0)
-    port, taken = Port(1e-6, partial(Crowd(half, 0).spell, 0)), []
+    port, taken = Port(1e-6, partial(Crowd(half, 0).available_fraction, 0)), []
     for _ in range(200):
-        start, end = port.carry(0.0, random.uniform(0, 0.5), 1000)
+        start, end = port.reserve(0.0, random.uniform(0, 0.5), 1000)
         assert 0.999e-3 <= end - start <= 2.001e-3
         taken.append((start, end))
     taken.sort()
     for (_, end), (start, _) in pairwise(taken):
         assert start >= end - 1e-12
     # a message that is ready now does not queue behind later ones
-    assert port.carry(0.0, 0.0, 1)[0] < taken[-1][0]
+    assert port.reserve(0.0, 0.0, 1)[0] < taken[-1][0]
 
 
 def test_who_is_crowded_is_a_function_of_seed_node_and_time() -> None:

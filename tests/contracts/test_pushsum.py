@@ -649,7 +649,7 @@ def test_messages_leave_when_those_of_tau_steps_before_have_arrived(
 
     def taking(push: OverlappedPush, *source: Any) -> bool:
         found = take(push, *source)
-        for stamp in push._newest.values():
+        for stamp in push._newest_stamp.values():
             taken.setdefault((push._fabric.rank, stamp), push._fabric.now())
         return found
 

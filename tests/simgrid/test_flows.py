@@ -119,8 +119,8 @@ def test_they_do(
 def changes(link: Link) -> Iterator[tuple[float, float]]:
     """Yield the times at which a link's bandwidth changes, and the new bandwidth."""
     until = 0.0
-    while link.changing is not None and until < inf:
-        now, (left, until) = until, link.changing(until)
+    while link.available_fraction is not None and until < inf:
+        now, (left, until) = until, link.available_fraction(until)
         yield now, left * link.rate
 
 

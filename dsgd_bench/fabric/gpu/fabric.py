@@ -71,7 +71,7 @@ class Transport:
     why: str
 
 
-def on_gpus(fabric: Fabric, gpu: Gpu, asked: Asked) -> "DeviceFabric":
+def on_gpus(fabric: Fabric, gpu: Gpu, requested: Asked) -> "DeviceFabric":
     """Return a fabric for vectors on this rank's `gpu`; collective.
 
     `fabric` must be an MPI fabric, because simulated ranks compute on the host.
@@ -82,10 +82,10 @@ def on_gpus(fabric: Fabric, gpu: Gpu, asked: Asked) -> "DeviceFabric":
         If the requested transport does not work on this system.
     """
     mpi = cast("MpiFabric", fabric)
-    return DeviceFabric(mpi, gpu, choose(mpi, gpu, asked))
+    return DeviceFabric(mpi, gpu, choose(mpi, gpu, requested))
 
 
-def choose(fabric: "MpiFabric", gpu: Gpu, asked: Asked) -> Transport:
+def choose(fabric: "MpiFabric", gpu: Gpu, requested: Asked) -> Transport:
     """Test the transports between these ranks and choose among them; collective.
 
     Raises
@@ -93,21 +93,21 @@ def choose(fabric: "MpiFabric", gpu: Gpu, asked: Asked) -> Transport:
     ConfigError
         If the requested transport does not work on this system.
     """
-    if asked == "staged":
+    if requested == "staged":
         return Transport("staged", "staged", "requested")
-    no_ipc = _no_ipc(fabric) if asked != "gpu-aware" else "not requested"
-    unaware = _unaware(fabric, gpu) if asked != "ipc" else "not requested"
-    missing = {"ipc": no_ipc, "gpu-aware": unaware}.get(asked, "")
-    if missing:
+    ipc_failure = _no_ipc(fabric) if requested != "gpu-aware" else "not requested"
+    aware_failure = _unaware(fabric, gpu) if requested != "ipc" else "not requested"
+    failure = {"ipc": ipc_failure, "gpu-aware": aware_failure}.get(requested, "")
+    if failure:
         raise ConfigError(
-            f"gpu.transport is {asked!r}, but {missing}: use 'staged', or 'auto' "
+            f"gpu.transport is {requested!r}, but {failure}: use 'staged', or 'auto' "
             "to select a transport that works"
         )
     return Transport(
-        windows="staged" if no_ipc else "ipc",
-        messages="staged" if unaware else "gpu-aware",
-        why=f"windows: {no_ipc or 'IPC works'}; "
-        f"messages: {unaware or 'GPU-aware MPI works'}",
+        windows="staged" if ipc_failure else "ipc",
+        messages="staged" if aware_failure else "gpu-aware",
+        why=f"windows: {ipc_failure or 'IPC works'}; "
+        f"messages: {aware_failure or 'GPU-aware MPI works'}",
     )
 
 
@@ -118,26 +118,28 @@ def _no_ipc(fabric: Fabric) -> str:
     """
     if len(set(fabric.nodes())) > 1:
         return "the ranks are on several hosts"
-    own, failed = None, ""
+    local, failure = None, ""
     try:
-        own = memory.Shared(PROBE, np.float32)
+        local = memory.Shared(PROBE, np.float32)
     except RuntimeError as error:
-        failed = f"the CUDA driver cannot export memory for IPC ({error})"
-    handles = fabric.gather(own and own.handle)
-    if own and all(handles):
-        failed = _add_concurrently(fabric, own, handles)
-    failures = fabric.gather(failed)  # every rank has added to every rank
-    if own and not any(failures):
+        failure = f"the CUDA driver cannot export memory for IPC ({error})"
+    handles = fabric.gather(local and local.handle)
+    if local and all(handles):
+        failure = _add_concurrently(fabric, local, handles)
+    failures = fabric.gather(failure)  # every rank has added to every rank
+    if local and not any(failures):
         total = ROUNDS * ADDITIONS * fabric.size
-        right = bool((arrays.host(own.vector) == total).all())
-        failed = "" if right else "additions to a peer's GPU memory are not atomic"
-    failures += fabric.gather(failed)
-    if own:
-        own.close()
+        correct = bool((arrays.host(local.vector) == total).all())
+        failure = "" if correct else "additions to a peer's GPU memory are not atomic"
+    failures += fabric.gather(failure)
+    if local:
+        local.close()
     return next(filter(None, failures), "")
 
 
-def _add_concurrently(fabric: Fabric, own: memory.Shared, handles: list[bytes]) -> str:
+def _add_concurrently(
+    fabric: Fabric, local: memory.Shared, handles: list[bytes]
+) -> str:
     """Add 1 repeatedly to every rank's vector; return the error, if any. Collective.
 
     Without native peer atomics, an addition to a peer's memory is a read and a write,
@@ -146,24 +148,24 @@ def _add_concurrently(fabric: Fabric, own: memory.Shared, handles: list[bytes]) 
     """
     with ExitStack() as mappings:
         try:
-            one = mappings.enter_context(closing(memory.Shared(PROBE, np.float32)))
+            ones = mappings.enter_context(closing(memory.Shared(PROBE, np.float32)))
             peers = [
-                own
+                local
                 if rank == fabric.rank
                 else mappings.enter_context(
                     closing(memory.Opened(handle, PROBE, np.float32))
                 )
                 for rank, handle in enumerate(handles)
             ]
-            one.vector[...] = 1.0
+            ones.vector[...] = 1.0
         except RuntimeError as error:
-            failed = f"the CUDA driver cannot map a peer's memory ({error})"
+            failure = f"the CUDA driver cannot map a peer's memory ({error})"
         else:
-            failed = _add(0.0, one, peers, 1)  # the first launch compiles the kernel
+            failure = _add(0.0, ones, peers, 1)  # the first launch compiles the kernel
         for _ in range(ROUNDS):
             fabric.barrier()
-            failed = failed or _add(1.0, one, peers, ADDITIONS)
-    return failed
+            failure = failure or _add(1.0, ones, peers, ADDITIONS)
+    return failure
 
 
 def _add(
@@ -196,13 +198,13 @@ def _unaware(fabric: "MpiFabric", gpu: Gpu) -> str:
     gpu.finish()
     fabric.average(x)
     mean = (fabric.size + 1) / 2
-    right = bool(np.allclose(arrays.host(x), mean, rtol=1e-6))
+    correct = bool(np.allclose(arrays.host(x), mean, rtol=1e-6))
     ranks = gpu.put(np.full(fabric.size, fabric.rank, np.float32))
     gpu.finish()
     fabric.all_gather(ranks)
-    right = right and arrays.host(ranks).tolist() == [*range(fabric.size)]
-    wrong = "an all-reduce or all-gather of GPU buffers returned a wrong result"
-    return "" if all(fabric.gather(right)) else wrong
+    correct = correct and arrays.host(ranks).tolist() == [*range(fabric.size)]
+    failure = "an all-reduce or all-gather of GPU buffers returned a wrong result"
+    return "" if all(fabric.gather(correct)) else failure
 
 
 class DeviceFabric(WrappedFabric):
@@ -222,7 +224,7 @@ class DeviceFabric(WrappedFabric):
         super().__init__(fabric)
         self._mpi, self.gpu = fabric, gpu
         self.transport = transport
-        self._aware = transport.messages == "gpu-aware"
+        self._gpu_aware = transport.messages == "gpu-aware"
         self._staging = Staging()
         fabric.attach_gpu(gpu.use)
 
@@ -237,7 +239,7 @@ class DeviceFabric(WrappedFabric):
             self._fabric.average(x)
             return
         entered = self._fabric.now()
-        if self._aware:
+        if self._gpu_aware:
             self._mpi.sum(x)
         else:
             self._sum_chunks(x)
@@ -253,28 +255,28 @@ class DeviceFabric(WrappedFabric):
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
         """Send block k of `values` to rank k and receive its block in `out`."""
         self.gpu.finish()
-        if self._aware or not on_gpu(values):
+        if self._gpu_aware or not on_gpu(values):
             self._fabric.all_to_all(values, out)
             return
-        sent, found = self._staging[values], self._staging[out]
-        with self._transfer():
-            arrays.copy(values, sent)
-        self._fabric.all_to_all(sent, found)
-        with self._transfer():
-            arrays.copy(found, out)
+        host_values, host_out = self._staging[values], self._staging[out]
+        with self._timed_as_transfer():
+            arrays.copy(values, host_values)
+        self._fabric.all_to_all(host_values, host_out)
+        with self._timed_as_transfer():
+            arrays.copy(host_out, out)
 
     def all_gather(self, values: NDArray[Any]) -> None:
         """Gather every rank's block of `values` on all ranks, in place."""
         self.gpu.finish()
-        if self._aware or not on_gpu(values):
+        if self._gpu_aware or not on_gpu(values):
             self._fabric.all_gather(values)
             return
         host, length = self._staging[values], values.size // self.size
-        own = slice(self.rank * length, (self.rank + 1) * length)
-        with self._transfer():
-            arrays.copy(values[own], host[own])
+        local_block = slice(self.rank * length, (self.rank + 1) * length)
+        with self._timed_as_transfer():
+            arrays.copy(values[local_block], host[local_block])
         self._fabric.all_gather(host)
-        with self._transfer():
+        with self._timed_as_transfer():
             arrays.copy(host, values)
 
     def averaging(self, x: Array) -> AbstractContextManager[None]:
@@ -290,15 +292,15 @@ class DeviceFabric(WrappedFabric):
     @contextmanager
     def _staged_averaging(self, x: Array) -> Iterator[None]:
         host = self._staging[x]
-        with self._transfer():
+        with self._timed_as_transfer():
             arrays.copy(x, host)
         with self._fabric.averaging(host):
             yield
-        with self._transfer():
+        with self._timed_as_transfer():
             arrays.copy(host, x)
 
     @contextmanager
-    def _transfer(self) -> Iterator[None]:
+    def _timed_as_transfer(self) -> Iterator[None]:
         """Attribute the block's time to the training thread's transfer timer."""
         started = self._fabric.now()
         yield
@@ -315,7 +317,7 @@ class DeviceFabric(WrappedFabric):
 
     def messages(self) -> Messages:
         """Open a channel for two-sided messages; collective."""
-        if self._aware:
+        if self._gpu_aware:
             return _Finished(self._fabric.messages(), self.gpu)
         return StagedMessages(self._mpi)
 
@@ -369,7 +371,7 @@ class _FinishingHelper:
 
     def start(self, work: Callable[[], None]) -> None:
         self._gpu.finish()
-        self._helper.start(lambda: self._do(work))
+        self._helper.start(lambda: self._run_task(work))
 
     def join(self) -> None:
         self._helper.join()
@@ -380,7 +382,7 @@ class _FinishingHelper:
     def close(self) -> None:
         self._helper.close()
 
-    def _do(self, work: Callable[[], None]) -> None:
+    def _run_task(self, work: Callable[[], None]) -> None:
         self._gpu.use()
         try:
             work()

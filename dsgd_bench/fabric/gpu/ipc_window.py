@@ -32,15 +32,15 @@ class PeerWindow:
 
     def __init__(self, fabric: Fabric, length: int, dtype: DTypeLike) -> None:
         self._fabric = fabric
-        self._own = memory.Shared(length, dtype)
-        handles = fabric.gather((self._own.handle, length))
-        self._opened = {
-            rank: memory.Opened(handle, theirs, dtype)
-            for rank, (handle, theirs) in enumerate(handles)
+        self._allocation = memory.Shared(length, dtype)
+        handles = fabric.gather((self._allocation.handle, length))
+        self._peer_mappings = {
+            rank: memory.Opened(handle, peer_length, dtype)
+            for rank, (handle, peer_length) in enumerate(handles)
             if rank != fabric.rank
         }
-        self.memory: NDArray[Any] = self._own.vector
-        self.local: NDArray[Any] = self._own.vector
+        self.memory: NDArray[Any] = self._allocation.vector
+        self.local: NDArray[Any] = self._allocation.vector
         self._scratch = Scratch(self.memory)
 
     def within_reach(self, rank: int) -> NDArray[Any] | None:
@@ -64,7 +64,11 @@ class PeerWindow:
         accumulate(1.0, values, self._vector(rank)[part], self._scratch)
 
     def _vector(self, rank: int) -> NDArray[Any]:
-        return self.memory if rank == self._fabric.rank else self._opened[rank].vector
+        return (
+            self.memory
+            if rank == self._fabric.rank
+            else self._peer_mappings[rank].vector
+        )
 
     def flush(self, rank: int) -> None:  # noqa: ARG002 (one stream serves all targets)
         cuda.finish()
@@ -76,8 +80,8 @@ class PeerWindow:
         """Unmap the other ranks' memory, then free the local memory; collective."""
         cuda.finish()
         self._fabric.barrier()
-        for opened in self._opened.values():
-            opened.close()
+        for mapping in self._peer_mappings.values():
+            mapping.close()
         self._fabric.barrier()
         self.memory = self.local = self.memory[:0].copy()
-        self._own.close()
+        self._allocation.close()

@@ -52,19 +52,21 @@ class StagedMessages:
     def __init__(self, fabric: "MpiFabric") -> None:
         self._messages: MpiMessages = fabric.messages()
         self._staging = Staging()
-        self._landings: list[Callable[[], None] | None] = []
-        self._on_their_way: set[int] = set()
+        self._pending_copies: list[Callable[[], None] | None] = []
+        self._buffers_in_flight: set[int] = set()
 
     def send(self, values: NDArray[Any], rank: int) -> None:
         if not on_gpu(values):
             self._messages.send(values, rank)
             return
         host = self._staging[values]
-        if host.ctypes.data in self._on_their_way:  # already staged for another rank
+        if (
+            host.ctypes.data in self._buffers_in_flight
+        ):  # already staged for another rank
             for part in memory.chunks(values):
                 self._messages.send(host[part], rank)
             return
-        self._on_their_way.add(host.ctypes.data)
+        self._buffers_in_flight.add(host.ctypes.data)
         for part in memory.arriving(values, host):
             self._messages.send(host[part], rank)
 
@@ -73,23 +75,23 @@ class StagedMessages:
     def receive(self, out: NDArray[Any], rank: int) -> None:
         if not on_gpu(out):
             self._messages.receive(out, rank)
-            self._landings.append(None)
+            self._pending_copies.append(None)
             return
         host = self._staging[out]
         for part in memory.chunks(out):
             self._messages.receive(host[part], rank)
-            self._landings.append(_landing(host[part], out[part]))
+            self._pending_copies.append(_landing(host[part], out[part]))
 
     def arrive(self) -> None:
-        landings, self._landings = self._landings, []
-        self._messages.arrive(landings)
-        if any(landings):
+        callbacks, self._pending_copies = self._pending_copies, []
+        self._messages.arrive(callbacks)
+        if any(callbacks):
             cuda.finish()
 
     def wait(self) -> None:
         self.arrive()
         self._messages.wait()
-        self._on_their_way.clear()
+        self._buffers_in_flight.clear()
 
     def take(self, out: NDArray[Any]) -> tuple[int, int]:
         return self._messages.take(out)
@@ -117,14 +119,14 @@ class MappedWindow:
         self._mapped = memory.Mapped(window.memory)
         self.local: NDArray[Any] = self._mapped.view
         self._staging = Staging()
-        self._landings: dict[tuple[int, int], list[Pair]] = {}
-        self._going: dict[int, set[int]] = {}  # buffer -> ranks that still read it
+        self._pending_copies: dict[tuple[int, int], list[Pair]] = {}
+        self._readers: dict[int, set[int]] = {}  # buffer -> ranks that still read it
 
     def within_reach(self, rank: int) -> NDArray[Any] | None:
         return self._window.within_reach(rank)
 
     def get(self, rank: int, part: slice, out: NDArray[Any]) -> None:
-        self._window.get(rank, part, self._landing_of(out, rank))
+        self._window.get(rank, part, self._receive_buffer(out, rank))
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
         if not on_gpu(out):
@@ -133,23 +135,23 @@ class MappedWindow:
         return partial(self.flush, rank)
 
     def fetch(self, rank: int, part: slice, out: NDArray[Any]) -> None:
-        self._window.fetch(rank, part, self._landing_of(out, rank))
+        self._window.fetch(rank, part, self._receive_buffer(out, rank))
 
     def put(self, values: NDArray[Any], rank: int, part: slice) -> None:
-        self._start(self._window.put, values, rank, part)
+        self._start_write(self._window.put, values, rank, part)
 
     def accumulate(self, values: NDArray[Any], rank: int, part: slice) -> None:
-        self._start(self._window.accumulate, values, rank, part)
+        self._start_write(self._window.accumulate, values, rank, part)
 
-    def _landing_of(self, out: NDArray[Any], rank: int) -> NDArray[Any]:
+    def _receive_buffer(self, out: NDArray[Any], rank: int) -> NDArray[Any]:
         """Return the host buffer that receives for `out`; `flush` copies it over."""
         if not on_gpu(out):
             return out
         host = self._staging[out]
-        self._landings.setdefault((get_ident(), rank), []).append((host, out))
+        self._pending_copies.setdefault((get_ident(), rank), []).append((host, out))
         return host
 
-    def _start(
+    def _start_write(
         self,
         operation: Callable[[NDArray[Any], int, slice], None],
         values: NDArray[Any],
@@ -165,18 +167,18 @@ class MappedWindow:
             operation(values, rank, part)
             return
         host = self._staging[values]
-        readers = self._going.setdefault(address(host), set())
-        there = memory.chunks(values) if readers else memory.arriving(values, host)
+        readers = self._readers.setdefault(address(host), set())
+        chunks = memory.chunks(values) if readers else memory.arriving(values, host)
         readers.add(rank)
-        for chunk in there:
+        for chunk in chunks:
             target = slice(part.start + chunk.start, part.start + chunk.stop)
             operation(host[chunk], rank, target)
 
     def flush(self, rank: int) -> None:
         self._window.flush(rank)
-        for readers in list(self._going.values()):
+        for readers in list(self._readers.values()):
             readers.discard(rank)
-        for host, out in self._landings.pop((get_ident(), rank), ()):
+        for host, out in self._pending_copies.pop((get_ident(), rank), ()):
             arrays.copy(host, out)
 
     def sync(self) -> None:

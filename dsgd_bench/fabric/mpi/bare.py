@@ -23,10 +23,10 @@ POLL_SECONDS = 1e-3
 class Block:
     """A block of the model to average, as NumPy views and MPI buffer specifications."""
 
-    ours: Array
-    theirs: Array
-    put: tuple[Array, MPI.Datatype]
-    got: tuple[Array, MPI.Datatype]
+    local: Array
+    remote: Array
+    put_buffer: tuple[Array, MPI.Datatype]
+    get_buffer: tuple[Array, MPI.Datatype]
     target: tuple[int, int, MPI.Datatype]
 
 
@@ -81,12 +81,12 @@ class BarePair:
         self.memory[:] = x
         np.asarray(self._locks.tomemory())[:] = 0
         self._scratch = np.empty_like(x)
-        self._whole = self.blocks(x.nbytes)
+        self._single_block = self.blocks(x.nbytes)
         word = MPI.Datatype.fromcode("l")
-        self._found = np.zeros(1, np.int64)
-        self._free = (np.zeros(1, np.int64), 1, word)
-        self._mine = (np.full(1, self._rank + 1, np.int64), 1, word)
-        self._answer = (self._found, 1, word)
+        self._previous = np.zeros(1, np.int64)
+        self._unlocked = (np.zeros(1, np.int64), 1, word)
+        self._locked = (np.full(1, self._rank + 1, np.int64), 1, word)
+        self._result = (self._previous, 1, word)
         comm.Barrier()
         self._models.Lock_all(MPI.MODE_NOCHECK)
         self._locks.Lock_all(MPI.MODE_NOCHECK)
@@ -94,15 +94,17 @@ class BarePair:
 
     def blocks(self, nbytes: int) -> list[Block]:
         """Split the model into blocks of at most `nbytes`, for `average`."""
-        size, kind = self.memory.size, self._type
+        size, datatype = self.memory.size, self._type
         length = max(1, nbytes // self.memory.itemsize)
-        found = []
+        blocks = []
         for start in range(0, size, length):
-            ours = self.memory[start : start + length]
-            theirs = self._scratch[: ours.size]
-            place = (start, ours.size, kind)
-            found.append(Block(ours, theirs, (ours, kind), (theirs, kind), place))
-        return found
+            local = self.memory[start : start + length]
+            remote = self._scratch[: local.size]
+            target = (start, local.size, datatype)
+            blocks.append(
+                Block(local, remote, (local, datatype), (remote, datatype), target)
+            )
+        return blocks
 
     def average(self, blocks: list[Block]) -> None:
         """Set x_0, x_1 <- (x_0 + x_1) / 2 with RMA, holding the locks of both ranks."""
@@ -111,12 +113,12 @@ class BarePair:
         self._lock(1)
         models.Sync()
         for block in blocks:
-            ours, theirs = block.ours, block.theirs
-            models.Get(block.got, neighbor, block.target)
+            local, remote = block.local, block.remote
+            models.Get(block.get_buffer, neighbor, block.target)
             models.Flush(neighbor)
-            np.add(theirs, ours, out=ours)
-            np.multiply(ours, 0.5, out=ours)
-            models.Put(block.put, neighbor, block.target)
+            np.add(remote, local, out=local)
+            np.multiply(local, 0.5, out=local)
+            models.Put(block.put_buffer, neighbor, block.target)
         models.Flush(neighbor)
         models.Sync()
         self._unlock(1)
@@ -124,7 +126,7 @@ class BarePair:
 
     def step(self, g: Array, out: Array, lr: float) -> None:
         """Average in one block, then set x <- x - lr g under lock and copy to `out`."""
-        self.average(self._whole)
+        self.average(self._single_block)
         self._lock(self._rank)
         self._models.Sync()
         np.multiply(g, lr, out=self._scratch)
@@ -134,15 +136,15 @@ class BarePair:
         self._unlock(self._rank)
 
     def _lock(self, rank: int) -> None:
-        locks, words = self._locks, (self._mine, self._free, self._answer)
+        locks, words = self._locks, (self._locked, self._unlocked, self._result)
         locks.Compare_and_swap(*words, rank)
         locks.Flush(rank)
-        while self._found[0]:
+        while self._previous[0]:
             locks.Compare_and_swap(*words, rank)
             locks.Flush(rank)
 
     def _unlock(self, rank: int) -> None:
-        self._locks.Compare_and_swap(self._free, self._mine, self._answer, rank)
+        self._locks.Compare_and_swap(self._unlocked, self._locked, self._result, rank)
         self._locks.Flush(rank)
 
     def close(self) -> None:

@@ -26,19 +26,19 @@ class BareTraffic:
         check_count(nbytes // 4)
         self._comm = comm
         self._next, self._last = (comm.rank + 1) % comm.size, comm.size - 1
-        self._before = (comm.rank - 1) % comm.size
+        self._previous = (comm.rank - 1) % comm.size
         # write the buffers once so that their pages are allocated
-        self._out = np.full(nbytes // 4, 0.0, np.float32)
-        self._into = [np.full_like(self._out, 0.0) for _ in range(2)]
-        self._window = MPI.Win.Allocate(self._out.nbytes, 4, comm=comm)
+        self._send_buffer = np.full(nbytes // 4, 0.0, np.float32)
+        self._receive_buffers = [np.full_like(self._send_buffer, 0.0) for _ in range(2)]
+        self._window = MPI.Win.Allocate(self._send_buffer.nbytes, 4, comm=comm)
         np.asarray(self._window.tomemory())[:] = 0
         comm.Barrier()
         self._window.Lock_all(MPI.MODE_NOCHECK)
 
-    def calls(self, form: str) -> Callable[[], None]:
-        """Return the collective function that runs the pattern named `form`."""
-        found: Callable[[], None] = getattr(self, "_" + form.replace("-", "_"))
-        return found
+    def calls(self, pattern: str) -> Callable[[], None]:
+        """Return the collective function that runs the pattern named `pattern`."""
+        function: Callable[[], None] = getattr(self, "_" + pattern.replace("-", "_"))
+        return function
 
     def _message(self) -> None:
         if self._comm.rank < 2:
@@ -50,43 +50,44 @@ class BareTraffic:
             self._send([other], [other])
 
     def _ring(self) -> None:
-        self._send([self._next], [self._before])
+        self._send([self._next], [self._previous])
 
     def _neighbors(self) -> None:
-        both = sorted({self._next, self._before})
-        self._send(both, both)
+        neighbors = sorted({self._next, self._previous})
+        self._send(neighbors, neighbors)
 
     def _send(self, targets: Sequence[int], sources: Sequence[int]) -> None:
-        comm, buffers = self._comm, self._into
+        comm, buffers = self._comm, self._receive_buffers
         requests = [
-            comm.Irecv(into, rank) for into, rank in zip(buffers, sources, strict=False)
+            comm.Irecv(buffer, rank)
+            for buffer, rank in zip(buffers, sources, strict=False)
         ]
-        requests += [comm.Isend(self._out, rank) for rank in targets]
+        requests += [comm.Isend(self._send_buffer, rank) for rank in targets]
         MPI.Request.Waitall(requests)
 
     def _put(self) -> None:
-        self._window.Put(self._out, self._next)
+        self._window.Put(self._send_buffer, self._next)
         self._window.Flush(self._next)
 
     def _get(self) -> None:
-        self._window.Get(self._into[0], self._next)
+        self._window.Get(self._receive_buffers[0], self._next)
         self._window.Flush(self._next)
 
     def _all_reduce(self) -> None:
-        self._comm.Allreduce(MPI.IN_PLACE, self._out, op=MPI.SUM)
+        self._comm.Allreduce(MPI.IN_PLACE, self._send_buffer, op=MPI.SUM)
 
     def _server(self) -> None:
         """Send to the last rank, which receives with double buffering."""
         comm = self._comm
         if comm.rank != self._last:
-            comm.Send(self._out, self._last)
+            comm.Send(self._send_buffer, self._last)
             return
-        coming: list[MPI.Request] = []
+        pending: list[MPI.Request] = []
         for rank in range(self._last):
-            if len(coming) > 1:
-                coming.pop(0).Wait()
-            coming.append(comm.Irecv(self._into[rank % 2], rank))
-        MPI.Request.Waitall(coming)
+            if len(pending) > 1:
+                pending.pop(0).Wait()
+            pending.append(comm.Irecv(self._receive_buffers[rank % 2], rank))
+        MPI.Request.Waitall(pending)
 
     def close(self) -> None:
         """Free the window; collective."""
@@ -96,7 +97,7 @@ class BareTraffic:
 
 def measure(
     fabric: Communicator,
-    forms: Sequence[str],
+    patterns: Sequence[str],
     nbytes: int,
     *,
     iterations: int,
@@ -109,7 +110,7 @@ def measure(
     ----------
     fabric : Communicator
         This rank's communicator, with at least two ranks.
-    forms : sequence of str
+    patterns : sequence of str
         Keys of `dsgd_bench.fabric.traffic.FORMS`.
     nbytes : int
         Model size in bytes.
@@ -124,22 +125,22 @@ def measure(
         The slowest rank's time for each sample, in seconds; identical on all ranks.
     """
     traffic = BareTraffic(fabric.comm, nbytes)
-    found: dict[str, list[float]] = {form: [] for form in forms}
+    samples: dict[str, list[float]] = {pattern: [] for pattern in patterns}
     stream = rng.generator(0, "order")  # the same on all ranks
-    took, spent = np.zeros(len(forms)), 0.0
-    for number in range(iterations + warm_up):
-        if number > warm_up and spent > enough:
+    durations, elapsed = np.zeros(len(patterns)), 0.0
+    for iteration in range(iterations + warm_up):
+        if iteration > warm_up and elapsed > enough:
             break
-        for k in stream.permutation(len(forms)):
-            call = traffic.calls(forms[k])
+        for k in stream.permutation(len(patterns)):
+            call = traffic.calls(patterns[k])
             fabric.barrier()
             started = fabric.now()
             call()
-            took[k] = fabric.now() - started
-        fabric.comm.Allreduce(MPI.IN_PLACE, took, op=MPI.MAX)
-        spent += took.sum()
-        if number >= warm_up:
-            for form, seconds in zip(forms, took.tolist(), strict=True):
-                found[form].append(seconds)
+            durations[k] = fabric.now() - started
+        fabric.comm.Allreduce(MPI.IN_PLACE, durations, op=MPI.MAX)
+        elapsed += durations.sum()
+        if iteration >= warm_up:
+            for pattern, seconds in zip(patterns, durations.tolist(), strict=True):
+                samples[pattern].append(seconds)
     traffic.close()
-    return found
+    return samples

@@ -74,9 +74,9 @@ class Communicator:
         self.comm = comm.Dup()
         self.rank, self.size = self.comm.rank, self.comm.size
         self.beats = 0
-        self.node_cores, self.crowded = self._cores()
+        self.node_cores, self.crowded = self._count_cores()
         node = self.comm.Split_type(MPI.COMM_TYPE_SHARED)
-        self.near = self._near(node)
+        self.near = self._shared_memory_ranks(node)
         self.node_ranks = node.size
         node.Free()
 
@@ -95,23 +95,28 @@ class Communicator:
             return True
         path = environment.libmpi()
         library = ctypes.CDLL(path) if path else None
-        ask = getattr(library, "MPIX_Query_cuda_support", lambda: 0)
-        return bool(ask())
+        query = getattr(library, "MPIX_Query_cuda_support", lambda: 0)
+        return bool(query())
 
-    def _cores(self) -> tuple[float, bool]:
+    def _count_cores(self) -> tuple[float, bool]:
         """Return this machine's usable cores and whether they are oversubscribed.
 
         A machine is identified by its running kernel, because containers on one machine
         have different host names.
         """
-        own = identity.kernel(), placement.cpus(), cgroups.quotas()
-        here = [one for one in self.comm.allgather(own) if one[0] == own[0]]
-        allowed, quotas = [one[1] for one in here], [one[2] for one in here]
+        local = identity.kernel(), placement.cpus(), cgroups.quotas()
+        same_machine = [
+            entry for entry in self.comm.allgather(local) if entry[0] == local[0]
+        ]
+        allowed, quotas = (
+            [entry[1] for entry in same_machine],
+            [entry[2] for entry in same_machine],
+        )
         shared = placement.crowded(allowed, quotas=quotas)
         emulated = placement.SHARED_CORES in os.environ
         return placement.usable(allowed, quotas), bool(shared) or emulated
 
-    def _near(self, node: MPI.Comm) -> frozenset[int]:
+    def _shared_memory_ranks(self, node: MPI.Comm) -> frozenset[int]:
         """Return the ranks on this node, whose windows are in shared memory.
 
         With Intel MPI, return all ranks. This avoids its request-based RMA operations,
@@ -119,9 +124,9 @@ class Communicator:
         """
         if "Intel" in self.library:
             return frozenset(range(self.size))
-        numbers = list(range(node.size))
+        node_ranks = list(range(node.size))
         return frozenset(
-            MPI.Group.Translate_ranks(node.group, numbers, self.comm.group)
+            MPI.Group.Translate_ranks(node.group, node_ranks, self.comm.group)
         )
 
     def pause(self, seconds: float) -> None:
@@ -183,9 +188,9 @@ class Communicator:
 
     def _poll(self, done: Callable[[], bool]) -> None:
         """Poll `done`, first yielding the core and then sleeping with back-off."""
-        began = self.now()
+        started = self.now()
         while not done():
-            waited = self.now() - began
+            waited = self.now() - started
             if waited < YIELD_SECONDS:
                 os.sched_yield()
             else:

@@ -134,10 +134,10 @@ class MpiFabric(Communicator):
     def sum(self, x: Array) -> None:
         """Replace `x` by its sum over all ranks, without updating the ledger."""
         check_count(x.size)
-        self._begin_together(x.nbytes)
+        self._barrier_if_large(x.nbytes)
         self.comm.Allreduce(MPI.IN_PLACE, x, op=MPI.SUM)
 
-    def _begin_together(self, nbytes: int) -> None:
+    def _barrier_if_large(self, nbytes: int) -> None:
         """Synchronize the ranks before a large inter-node collective.
 
         Otherwise a late rank finds the links occupied by the others' transfers. Without
@@ -154,19 +154,19 @@ class MpiFabric(Communicator):
         """
         entered = self.now()
         check_count(values.size // self.size)
-        self._begin_together(values.nbytes)
+        self._barrier_if_large(values.nbytes)
         self.comm.Alltoall(values, out)
-        self._met_others(values.nbytes, entered)
+        self._record_block_collective(values.nbytes, entered)
 
     def all_gather(self, values: NDArray[Any]) -> None:
         """Gather every rank's block of `values` on all ranks, in place."""
         entered = self.now()
         check_count(values.size // self.size)
-        self._begin_together(values.nbytes)
+        self._barrier_if_large(values.nbytes)
         self.comm.Allgather(MPI.IN_PLACE, values)
-        self._met_others(values.nbytes, entered)
+        self._record_block_collective(values.nbytes, entered)
 
-    def _met_others(self, nbytes: int, entered: float) -> None:
+    def _record_block_collective(self, nbytes: int, entered: float) -> None:
         """Record a collective that sent one block of `nbytes` to each other rank."""
         others = self.size - 1
         self.met(nbytes // self.size * others, entered, others)
@@ -234,11 +234,11 @@ class MpiFabric(Communicator):
         mpi4py's ``allgather`` busy-waits on oversubscribed cores. Even after a sleeping
         barrier, it took 1.7 times as long as this method with 24 ranks on 2 cores.
         """
-        own = np.frombuffer(pickle.dumps(value), np.uint8)
+        pickled = np.frombuffer(pickle.dumps(value), np.uint8)
         sizes = np.zeros(self.size, np.int32)
-        self.wait(self.comm.Iallgather(np.array([own.size], np.int32), sizes))
+        self.wait(self.comm.Iallgather(np.array([pickled.size], np.int32), sizes))
         values = np.empty(sizes.sum(), np.uint8)
-        self.wait(self.comm.Iallgatherv(own, (values, sizes)))
+        self.wait(self.comm.Iallgatherv(pickled, (values, sizes)))
         parts = np.split(values, sizes.cumsum()[:-1])
         return [pickle.loads(part.data) for part in parts]
 
@@ -269,20 +269,20 @@ class MpiFabric(Communicator):
             if clocks[rank] == clocks[0]:
                 continue
             if self.rank == 0:
-                self._answer_with_clock(rank)
+                self._serve_clock_requests(rank)
             elif self.rank == rank:
-                offset = self._compare_clock()
+                offset = self._measure_clock_offset()
         self.offsets = self.gather(offset[0])
         return offset
 
-    def _answer_with_clock(self, rank: int) -> None:
+    def _serve_clock_requests(self, rank: int) -> None:
         stamp = np.zeros(1)
         for _ in range(ROUND_TRIPS):
             self.comm.Recv(stamp, rank)
             stamp[0] = self.now()
             self.comm.Send(stamp, rank)
 
-    def _compare_clock(self) -> tuple[float, float]:
+    def _measure_clock_offset(self) -> tuple[float, float]:
         stamp = np.zeros(1)
         offset, shortest = 0.0, float("inf")
         for _ in range(ROUND_TRIPS):
@@ -321,15 +321,15 @@ class MpiFabric(Communicator):
 
     def describe(self) -> dict[str, Any]:
         """Return the MPI and placement details for provenance; collective."""
-        known = self._hosts
-        here = placement.here(identity.names(known)[self.rank])
-        places = placement.arrange(self.gather(here))
+        hosts = self._hosts
+        local_placement = placement.here(identity.names(hosts)[self.rank])
+        places = placement.arrange(self.gather(local_placement))
         return {
             "mpi_library": self.library,
             "mpi_version": ".".join(map(str, MPI.Get_version())),
             "thread_level": THREAD_LEVELS[MPI.Query_thread()],
             "hosts": [place.host for place in places],
-            "clocks": identity.clocks(known),
+            "clocks": identity.clocks(hosts),
             "cores": self.node_cores,
             "oversubscribed": any(place.shares for place in places),
             "placement": msgspec.to_builtins(places),
@@ -380,14 +380,14 @@ class _Averaging:
         fabric = self._fabric
         self._entered = fabric.now()
         self._request = fabric.comm.Iallreduce(MPI.IN_PLACE, self._x, op=MPI.SUM)
-        self._began = fabric.now()
-        fabric.ledger.training.transfer += self._began - self._entered
+        self._posted = fabric.now()
+        fabric.ledger.training.transfer += self._posted - self._entered
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
     ) -> None:
         fabric = self._fabric
         waited_from = fabric.now()

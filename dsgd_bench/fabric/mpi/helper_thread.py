@@ -10,7 +10,10 @@ class HelperThread:
     def __init__(self) -> None:
         self._work: Callable[[], None] | None = None
         self._error: BaseException | None = None
-        self._begin, self._ended = threading.Semaphore(0), threading.Semaphore(0)
+        self._task_ready, self._task_done = (
+            threading.Semaphore(0),
+            threading.Semaphore(0),
+        )
         self._thread: threading.Thread | None = None
 
     def start(self, work: Callable[[], None]) -> None:
@@ -18,21 +21,21 @@ class HelperThread:
             self._thread = threading.Thread(target=self._run, daemon=True)
             self._thread.start()
         self._work = work
-        self._begin.release()
+        self._task_ready.release()
 
     def _run(self) -> None:
         while True:
-            self._begin.acquire()
+            self._task_ready.acquire()
             if self._work is None:
                 return
             try:
                 self._work()
             except BaseException as error:  # noqa: BLE001 - raised again by `join`
                 self._error = error
-            self._ended.release()
+            self._task_done.release()
 
     def join(self) -> None:
-        self._ended.acquire()
+        self._task_done.acquire()
         self.check()
 
     def check(self) -> None:
@@ -42,6 +45,6 @@ class HelperThread:
     def close(self) -> None:
         if self._thread is not None:
             self._work = None
-            self._begin.release()
+            self._task_ready.release()
             self._thread.join()
             self._thread = None

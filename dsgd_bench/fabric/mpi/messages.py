@@ -31,18 +31,18 @@ class MpiMessages:
         check_count(out.size)
         self._receives.append(self._comm.Irecv(out, rank))
 
-    def arrive(self, landings: Sequence[Callable[[], None] | None] = ()) -> None:
+    def arrive(self, callbacks: Sequence[Callable[[], None] | None] = ()) -> None:
         """Wait for all posted receives, in order.
 
         Parameters
         ----------
-        landings : sequence of callable or None
+        callbacks : sequence of callable or None
             One callback per message, called when that message has arrived.
         """
-        for request, landing in zip_longest(self._receives, landings):
+        for request, callback in zip_longest(self._receives, callbacks):
             self._fabric.wait(request)
-            if landing is not None:
-                landing()
+            if callback is not None:
+                callback()
         self._receives.clear()
 
     def wait(self) -> None:

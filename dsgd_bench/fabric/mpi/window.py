@@ -65,7 +65,7 @@ class MpiWindow:
         Number of elements per rank, initialized to zero.
     dtype : dtype
         Element type.
-    making : callable
+    create_window : callable
         Window factory; by default the library allocates the memory.
     reach : frozenset of int
         Ranks whose memory this rank accesses directly. By default all transfers go
@@ -83,12 +83,12 @@ class MpiWindow:
         fabric: Communicator,
         length: int,
         dtype: np.dtype[Any],
-        making: Making = allocated,
+        create_window: Making = allocated,
         reach: frozenset[int] = NONE,
     ) -> None:
         self._fabric = fabric
-        self._check_room(length * dtype.itemsize)
-        self._win = making(fabric, length * dtype.itemsize, dtype.itemsize)
+        self._check_shared_memory(length * dtype.itemsize)
+        self._win = create_window(fabric, length * dtype.itemsize, dtype.itemsize)
         if self._win.model != MPI.WIN_UNIFIED:
             raise FabricError(
                 "this MPI library uses the separate RMA memory model "
@@ -96,59 +96,62 @@ class MpiWindow:
             )
         self.memory: NDArray[Any] = np.asarray(self._win.tomemory()).view(dtype)
         self.memory[:] = 0
-        self._near = {rank: mapped(self._win, rank, length, dtype) for rank in reach}
-        self.within_reach: Callable[[int], NDArray[Any] | None] = self._near.get
+        self._mapped = {rank: mapped(self._win, rank, length, dtype) for rank in reach}
+        self.within_reach: Callable[[int], NDArray[Any] | None] = self._mapped.get
         self._type = MPI.Datatype.fromcode(dtype.char)
         # These calls take about a microsecond, so an extra Python frame or mpi4py's
         # lookup of the buffer's datatype would be significant.
         self.flush: Callable[[int], None] = self._win.Flush
-        self._begun: dict[int, list[MPI.Request]] = {}
-        self._piece = PIECE // dtype.itemsize
+        self._pending: dict[int, list[MPI.Request]] = {}
+        self._chunk_length = PIECE // dtype.itemsize
         if len(fabric.near) < fabric.size:
-            self.flush = self._flush_far
+            self.flush = self._flush_requests
         self.sync: Callable[[], None] = self._win.Sync
         fabric.barrier()
         self._win.Lock_all(MPI.MODE_NOCHECK)
 
-    def _check_room(self, nbytes: int) -> None:
+    def _check_shared_memory(self, nbytes: int) -> None:
         """Reject a window too large for shared memory, which would cause SIGBUS."""
-        ranks, left = self._fabric.node_ranks, shared_memory.left()
-        if ranks > 1 and left is not None and left < ranks * nbytes:
+        ranks, available = self._fabric.node_ranks, shared_memory.left()
+        if ranks > 1 and available is not None and available < ranks * nbytes:
             raise FabricError(
                 f"the RMA windows of {ranks} ranks on one node "
-                f"{shared_memory.short_of(ranks * nbytes, left)}"
+                f"{shared_memory.short_of(ranks * nbytes, available)}"
             )
 
     def get(self, rank: int, part: slice, out: NDArray[Any]) -> None:
         self._win.Get((out, self._type), rank, self._target(part))
 
     def put(self, values: NDArray[Any], rank: int, part: slice) -> None:
-        if self._is_long(values, rank):
-            self._put_pieces(values, rank, part.start)
+        if self._needs_request(values, rank):
+            self._put_chunks(values, rank, part.start)
         else:
             self._win.Put((values, self._type), rank, self._target(part))
 
-    def _put_pieces(self, values: NDArray[Any], rank: int, place: int) -> None:
+    def _put_chunks(self, values: NDArray[Any], rank: int, offset: int) -> None:
         """Put a large vector in chunks, with two in flight; leave the last two pending.
 
         Over TCP, another rank's operations on this rank, including control words and
         acknowledgments, wait behind all data already queued for that rank. Chunking
         limits this head-of-line blocking to two chunks.
         """
-        under_way: deque[MPI.Request] = deque()
-        start, done = 0, self._fabric.now()
+        in_flight: deque[MPI.Request] = deque()
+        start, last_completion = 0, self._fabric.now()
         while start < values.size:
-            piece = values[start : start + self._piece]
-            target = (place + start, piece.size, self._type)
-            if len(under_way) == 2:
-                self._fabric.wait(under_way.popleft())
-                done, took = self._fabric.now(), self._fabric.now() - done
-                if took < PIECE_SECONDS:  # a fast network allows larger chunks
-                    self._piece *= 2
-            under_way.append(self._win.Rput((piece, self._type), rank, target))
-            start += piece.size
-        for request in under_way:
-            self._note(rank, request)
+            chunk = values[start : start + self._chunk_length]
+            target = (offset + start, chunk.size, self._type)
+            if len(in_flight) == 2:
+                self._fabric.wait(in_flight.popleft())
+                last_completion, elapsed = (
+                    self._fabric.now(),
+                    self._fabric.now() - last_completion,
+                )
+                if elapsed < PIECE_SECONDS:  # a fast network allows larger chunks
+                    self._chunk_length *= 2
+            in_flight.append(self._win.Rput((chunk, self._type), rank, target))
+            start += chunk.size
+        for request in in_flight:
+            self._track_request(rank, request)
 
     def _target(self, part: slice) -> tuple[int, int, MPI.Datatype]:
         count = part.stop - part.start
@@ -162,13 +165,13 @@ class MpiWindow:
 
     def accumulate(self, values: NDArray[Any], rank: int, part: slice) -> None:
         target = self._target(part)
-        if self._is_long(values, rank):
+        if self._needs_request(values, rank):
             request = self._win.Raccumulate((values, self._type), rank, target, MPI.SUM)
-            self._note(rank, request)
+            self._track_request(rank, request)
         else:
             self._win.Accumulate((values, self._type), rank, target, MPI.SUM)
 
-    def _is_long(self, values: NDArray[Any], rank: int) -> bool:
+    def _needs_request(self, values: NDArray[Any], rank: int) -> bool:
         """Return whether a transfer to `rank` should use request-based RMA.
 
         During a flush the library blocks this rank's other threads, and over a network
@@ -176,18 +179,18 @@ class MpiWindow:
         """
         return values.nbytes >= LONG and rank not in self._fabric.near
 
-    def _note(self, rank: int, request: MPI.Request) -> None:
-        self._begun.setdefault(rank, []).append(request)
+    def _track_request(self, rank: int, request: MPI.Request) -> None:
+        self._pending.setdefault(rank, []).append(request)
 
-    def _flush_far(self, rank: int) -> None:
+    def _flush_requests(self, rank: int) -> None:
         """Wait for the pending requests to `rank`, then flush it."""
-        for request in self._begun.pop(rank, ()):
+        for request in self._pending.pop(rank, ()):
             self._fabric.wait(request)
         self._win.Flush(rank)
 
     def free(self) -> None:
         self._win.Unlock_all()
-        self._near.clear()
+        self._mapped.clear()
         win, self._win = self._win, MPI.WIN_NULL
         self.memory = np.zeros(0, self.memory.dtype)  # no view may outlive the memory
         win.Free()
@@ -215,12 +218,12 @@ class MpiWordWindow(MpiWindow):
         self,
         fabric: Communicator,
         count: int,
-        making: Making = allocated,
+        create_window: Making = allocated,
         reach: frozenset[int] = NONE,
     ) -> None:
-        super().__init__(fabric, count, np.dtype(np.int64), making, reach)
+        super().__init__(fabric, count, np.dtype(np.int64), create_window, reach)
         self._value, self._result = np.zeros(1, np.int64), np.zeros(1, np.int64)
-        self._answer = (self._result, 1, self._type)
+        self._result_buffer = (self._result, 1, self._type)
         self._swap = self._win.Compare_and_swap
         self._buffers: dict[int, tuple[NDArray[Any], int, MPI.Datatype]] = {}
 
@@ -232,12 +235,12 @@ class MpiWordWindow(MpiWindow):
 
     def adding(self, value: int, rank: int, index: int) -> Callable[[], int | None]:
         if rank in self._fabric.near:
-            there = self.add(value, rank, index) + value
-            return lambda: there
-        change, before = np.full(1, value, np.int64), np.zeros(1, np.int64)
+            new_value = self.add(value, rank, index) + value
+            return lambda: new_value
+        increment, previous = np.full(1, value, np.int64), np.zeros(1, np.int64)
         target = self._target(slice(index, index + 1))
-        request = self._win.Rget_accumulate(change, before, rank, target, MPI.SUM)
-        return lambda: int(before[0]) + value if request.Test() else None
+        request = self._win.Rget_accumulate(increment, previous, rank, target, MPI.SUM)
+        return lambda: int(previous[0]) + value if request.Test() else None
 
     def read(self, rank: int, index: int) -> int:
         self._win.Fetch_and_op(self._value, self._result, rank, index, MPI.NO_OP)
@@ -247,12 +250,12 @@ class MpiWordWindow(MpiWindow):
     def compare_and_swap(self, old: int, new: int, rank: int, index: int) -> int:
         buffers = self._buffers
         if old not in buffers or new not in buffers:
-            self._keep(old, new)
-        self._swap(buffers[new], buffers[old], self._answer, rank, index)
+            self._cache_buffers(old, new)
+        self._swap(buffers[new], buffers[old], self._result_buffer, rank, index)
         self.flush(rank)
         return self._result.item()
 
-    def _keep(self, *values: int) -> None:
+    def _cache_buffers(self, *values: int) -> None:
         """Cache a buffer for each value; lock words take few distinct values."""
         for value in values:
             self._buffers[value] = (np.full(1, value, np.int64), 1, self._type)

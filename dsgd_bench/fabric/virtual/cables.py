@@ -49,129 +49,139 @@ class Cabling:
 
     def __init__(self, network: NetworkSpec, ranks: int) -> None:
         self._rails = network.rails
-        self._cables: dict[str, dict[str, float]] = defaultdict(dict)
-        self._nodes: dict[int, list[tuple[str, float]]] = defaultdict(list)
-        self._steps: dict[str, dict[str, int]] = {}
+        self._switch_links: dict[str, dict[str, float]] = defaultdict(dict)
+        self._node_links: dict[int, list[tuple[str, float]]] = defaultdict(list)
+        self._hops: dict[str, dict[str, int]] = {}
         for line in network.topology.cables:
-            one, other, rate = _read(line)
-            self._connect(one, other, rate or network.far.rate)
+            first, second, rate = _read(line)
+            self._connect(first, second, rate or network.far.rate)
         self.ports: list[tuple[str, float]] = []
         for node in range(-(-ranks // network.ranks_per_node)):
-            self.ports += self._ports(node, ranks, network.ranks_per_node)
-        self._check_ways()
+            self.ports += self._node_ports(node, ranks, network.ranks_per_node)
+        self._check_connectivity()
 
-    def way(self, source: int, target: int) -> list[tuple[str, str]]:
+    def path(self, source: int, target: int) -> list[tuple[str, str]]:
         """Return the switch-to-switch links on a shortest path between two NICs.
 
         Ties are broken by the target's index, as in fat-tree routing. Each of its
         mixed-radix digits selects the next hop at one switch, so that adjacent NICs are
         reached over different paths.
         """
-        (here, _), (there, _) = self.ports[source], self.ports[target]
-        steps, digits = self._steps_to(there), target
-        found = []
-        while here != there:
-            nearer = [each for each in self._cables[here] if steps[each] < steps[here]]
+        (current, _), (destination, _) = self.ports[source], self.ports[target]
+        hops, digits = self._hops_to(destination), target
+        path = []
+        while current != destination:
+            nearer = [
+                switch
+                for switch in self._switch_links[current]
+                if hops[switch] < hops[current]
+            ]
             digits, digit = divmod(digits, len(nearer))
-            found.append((here, nearer[digit]))
-            here = nearer[digit]
-        return found
+            path.append((current, nearer[digit]))
+            current = nearer[digit]
+        return path
 
-    def rate(self, cable: tuple[str, str]) -> float:
+    def rate(self, link: tuple[str, str]) -> float:
         """Return the bandwidth in bit/s of a link between two switches."""
-        return self._cables[cable[0]][cable[1]]
+        return self._switch_links[link[0]][link[1]]
 
-    def fullest(self, pairs: Iterable[tuple[int, int]]) -> list[float]:
+    def congested_per_byte(self, pairs: Iterable[tuple[int, int]]) -> list[float]:
         """Return the seconds per byte of concurrent messages between pairs of NICs.
 
         Each message is limited by the most congested switch link on its path.
         """
-        ways = [self.way(*pair) for pair in pairs]
-        count = Counter(cable for way in ways for cable in way)
-        took = {
-            cable: many * per_byte(self.rate(cable)) for cable, many in count.items()
+        paths = [self.path(*pair) for pair in pairs]
+        count = Counter(link for path in paths for link in path)
+        seconds_per_byte = {
+            link: messages * per_byte(self.rate(link))
+            for link, messages in count.items()
         }
-        return [max((took[cable] for cable in way), default=0.0) for way in ways]
+        return [
+            max((seconds_per_byte[link] for link in path), default=0.0)
+            for path in paths
+        ]
 
-    def _connect(self, one: End, other: End, rate: float) -> None:
-        match one, other:
+    def _connect(self, first: End, second: End, rate: float) -> None:
+        match first, second:
             case str(), str():
-                self._join(one, other, rate)
+                self._connect_switches(first, second, rate)
             case range(), str():
-                self._attach(one, other, rate)
+                self._attach_nodes(first, second, rate)
             case str(), range():
-                self._attach(other, one, rate)
+                self._attach_nodes(second, first, rate)
             case _:
                 raise ConfigError(
-                    f"{KEY} connects node {one[0]} directly to node {other[0]}: put a "
-                    "switch between them (switch names begin with a letter)"
+                    f"{KEY} connects node {first[0]} directly to node {second[0]}: "
+                    "put a switch between them (switch names begin with a letter)"
                 )
 
-    def _join(self, one: str, other: str, rate: float) -> None:
+    def _connect_switches(self, first: str, second: str, rate: float) -> None:
         """Connect two switches."""
-        if one == other:
-            raise ConfigError(f"{KEY} connects {one} to itself: remove this link")
-        if other in self._cables[one]:
+        if first == second:
+            raise ConfigError(f"{KEY} connects {first} to itself: remove this link")
+        if second in self._switch_links[first]:
             raise ConfigError(
-                f"{KEY} connects {one} and {other} twice: use one link with their "
+                f"{KEY} connects {first} and {second} twice: use one link with their "
                 "combined bandwidth"
             )
-        self._cables[one][other] = self._cables[other][one] = rate
+        self._switch_links[first][second] = self._switch_links[second][first] = rate
 
-    def _attach(self, nodes: range, switch: str, rate: float) -> None:
+    def _attach_nodes(self, nodes: range, switch: str, rate: float) -> None:
         """Connect each node in `nodes` to a switch."""
         for node in nodes:
-            self._nodes[node].append((switch, rate))
-            if len(self._nodes[node]) > self._rails:
+            self._node_links[node].append((switch, rate))
+            if len(self._node_links[node]) > self._rails:
                 raise ConfigError(
                     f"{KEY} gives node {node} more links than network.rails "
                     f"({self._rails}): remove a link, or increase network.rails"
                 )
 
-    def _ports(self, node: int, ranks: int, per_node: int) -> list[tuple[str, float]]:
-        found = self._nodes.get(node, [])
-        if not found:
+    def _node_ports(
+        self, node: int, ranks: int, per_node: int
+    ) -> list[tuple[str, float]]:
+        ports = self._node_links.get(node, [])
+        if not ports:
             raise ConfigError(
                 f"{KEY} has no link for node {node}, but {ranks} ranks at {per_node} "
                 f"per node need nodes 0 to {(ranks - 1) // per_node}: add a link, or "
                 "use fewer ranks"
             )
-        if len(found) < self._rails:
+        if len(ports) < self._rails:
             raise ConfigError(
-                f"{KEY} has {len(found)} of the {self._rails} links that node {node} "
+                f"{KEY} has {len(ports)} of the {self._rails} links that node {node} "
                 "needs, one per NIC (network.rails): add the missing links"
             )
-        return found
+        return ports
 
-    def _check_ways(self) -> None:
+    def _check_connectivity(self) -> None:
         """Reject disconnected NICs and dead-end switches."""
         first = self.ports[0][0]
-        reached = self._steps_to(first)
+        reached = self._hops_to(first)
         for port, (switch, _) in enumerate(self.ports):
             if switch not in reached:
                 raise ConfigError(
                     f"{KEY} has no path from node 0 on switch {first} to node "
                     f"{port // self._rails} on switch {switch}: connect these switches"
                 )
-        used = {switch for cables in self._nodes.values() for switch, _ in cables}
-        for switch, cables in self._cables.items():
-            if len(cables) == 1 and switch not in used:
+        used = {switch for links in self._node_links.values() for switch, _ in links}
+        for switch, links in self._switch_links.items():
+            if len(links) == 1 and switch not in used:
                 raise ConfigError(
                     f"{KEY} has a switch {switch} with one link and no node, so it "
                     "carries no traffic: check its name for a typo, or remove it"
                 )
 
-    def _steps_to(self, there: str) -> dict[str, int]:
-        """Return each switch's distance in hops from `there`."""
-        if there not in self._steps:
-            steps, due = {there: 0}, [there]
-            for switch in due:  # breadth-first search; the list grows in the loop
-                for each in self._cables.get(switch, ()):
-                    if each not in steps:
-                        steps[each] = steps[switch] + 1
-                        due.append(each)
-            self._steps[there] = steps
-        return self._steps[there]
+    def _hops_to(self, destination: str) -> dict[str, int]:
+        """Return each switch's distance in hops from `destination`."""
+        if destination not in self._hops:
+            hops, queue = {destination: 0}, [destination]
+            for switch in queue:  # breadth-first search; the list grows in the loop
+                for neighbor in self._switch_links.get(switch, ()):
+                    if neighbor not in hops:
+                        hops[neighbor] = hops[switch] + 1
+                        queue.append(neighbor)
+            self._hops[destination] = hops
+        return self._hops[destination]
 
 
 def _read(line: str) -> tuple[End, End, float]:
@@ -184,8 +194,8 @@ def _read(line: str) -> tuple[End, End, float]:
     """
     with suppress(ValueError):
         cells = line.replace(" ", "").split(",")
-        one, other, rate = [*cells, ""] if len(cells) == 2 else cells
-        return _end(one), _end(other), CABLE_RATE.number(rate or "0")
+        first, second, rate = [*cells, ""] if len(cells) == 2 else cells
+        return _end(first), _end(second), CABLE_RATE.number(rate or "0")
     raise ConfigError(
         f'{KEY} has the invalid entry "{line[:80]}": expected two endpoints (node '
         "numbers or switch names) and a bandwidth from "
@@ -194,7 +204,7 @@ def _read(line: str) -> tuple[End, End, float]:
     )
 
 
-def _end(word: str) -> End:
+def _end(text: str) -> End:
     """Parse one end of a link.
 
     Raises
@@ -202,12 +212,12 @@ def _end(word: str) -> End:
     ValueError
         If the node range is malformed, empty or beyond the maximum number of ranks.
     """
-    if word[:1].isalpha():
-        return user_table.label(word)
-    first, dash, last = word.partition("-")
+    if text[:1].isalpha():
+        return user_table.label(text)
+    first, dash, last = text.partition("-")
     nodes = range(
         int(NODE.number(first)), int(NODE.number(last if dash else first)) + 1
     )
     if not nodes or nodes[-1] >= MOST_RANKS:
-        raise ValueError(word)
+        raise ValueError(text)
     return nodes

@@ -16,13 +16,13 @@ class Carrier:
         self._world = world
         self._flows = Flows()
         self._waiting: dict[Flow, list[Task]] = {}
-        self._due: list[float] = []  # scheduled wake-up times of `_task`
+        self._wake_times: list[float] = []  # scheduled wake-up times of `_task`
         self._task: Task | None = None
 
     def send(self, links: Sequence[Link], size: float, at: float) -> Flow:
         """Start a flow of `size` bytes over `links`, now or later, and return it."""
         flow = self._flows.start(links, size, max(at, self._world.time))
-        self._come_back()
+        self._schedule_next_event()
         return flow
 
     def end(self, flow: Flow) -> float:
@@ -31,25 +31,25 @@ class Carrier:
             self._world.park("waits for a transfer", self._waiting.setdefault(flow, []))
         return flow.ended
 
-    def _come_back(self) -> None:
+    def _schedule_next_event(self) -> None:
         """Schedule the carrier's greenlet for the next flow event."""
         time = self._flows.next
-        if time == inf or (self._due and self._due[0] <= time):
+        if time == inf or (self._wake_times and self._wake_times[0] <= time):
             return
         if self._task is None:
-            self._task = self._world.spawn(self._carry)
-            heappush(self._due, self._world.time)
+            self._task = self._world.spawn(self._run)
+            heappush(self._wake_times, self._world.time)
             return
-        heappush(self._due, time)
-        self._world.expect(time, self._task)
+        heappush(self._wake_times, time)
+        self._world.schedule(time, self._task)
 
-    def _carry(self) -> None:
+    def _run(self) -> None:
         world = self._world
         while True:
-            heappop(self._due)
+            heappop(self._wake_times)
             for flow in self._flows.advance(world.time):
-                world.alive()
+                world.record_progress()
                 for task in self._waiting.pop(flow, ()):
                     world.wake(task)
-            self._come_back()
-            world.give_way()
+            self._schedule_next_event()
+            world.yield_to_next()

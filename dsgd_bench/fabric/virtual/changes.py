@@ -25,19 +25,19 @@ class Crowd:
         self._spec, self._seed = spec, seed
         self._draws: dict[int, rng.Draws] = {}
 
-    def spell(self, port: int, time: float) -> tuple[float, float]:
+    def available_fraction(self, port: int, time: float) -> tuple[float, float]:
         """Return the available bandwidth fraction at `time`, and when it expires."""
         length = self._spec.period
         period = int(time // length)
         if (period + 1) * length <= time:  # rounding error at a period boundary
             period += 1
-        return self._left(port, period), (period + 1) * length
+        return self._fraction_in_period(port, period), (period + 1) * length
 
-    def _left(self, port: int, period: int) -> float:
+    def _fraction_in_period(self, port: int, period: int) -> float:
         if port not in self._draws:
             self._draws[port] = rng.Draws(self._seed, "background", port)
-        crowded = self._draws[port][period] < self._spec.probability
-        return 1.0 - self._spec.share if crowded else 1.0
+        congested = self._draws[port][period] < self._spec.probability
+        return 1.0 - self._spec.share if congested else 1.0
 
 
 class Rates:
@@ -58,31 +58,37 @@ class Rates:
     """
 
     def __init__(self, lines: Sequence[str]) -> None:
-        self._moments: dict[int, list[float]] = {}
+        self._times: dict[int, list[float]] = {}
         self._rates: dict[int, list[float]] = {}
         for seconds, node, rate in sorted(map(_read, lines)):
-            self._moments.setdefault(node, []).append(seconds)
+            self._times.setdefault(node, []).append(seconds)
             self._rates.setdefault(node, [inf]).append(rate)
 
     @property
     def first(self) -> float:
         """The time of the earliest entry, or 0 if there is none."""
-        return min((each[0] for each in self._moments.values()), default=0.0)
+        return min((times[0] for times in self._times.values()), default=0.0)
 
     @property
     def last(self) -> float:
         """The time of the latest entry, or 0 if there is none."""
-        return max((each[-1] for each in self._moments.values()), default=0.0)
+        return max((times[-1] for times in self._times.values()), default=0.0)
 
-    def of(self, node: int, most: float) -> Changing | None:
-        """Return the available fraction of `most` bit/s over time; None if constant."""
-        return partial(self._spell, node, most) if node in self._moments else None
+    def for_node(self, node: int, full_bandwidth: float) -> Changing | None:
+        """Return the available fraction of `full_bandwidth` over time, if it varies."""
+        return (
+            partial(self._available_fraction, node, full_bandwidth)
+            if node in self._times
+            else None
+        )
 
-    def _spell(self, node: int, most: float, time: float) -> tuple[float, float]:
-        moments = self._moments[node]
-        k = bisect_right(moments, time)
-        until = moments[k] if k < len(moments) else inf
-        return min(1.0, self._rates[node][k] / most), until
+    def _available_fraction(
+        self, node: int, full_bandwidth: float, time: float
+    ) -> tuple[float, float]:
+        times = self._times[node]
+        index = bisect_right(times, time)
+        until = times[index] if index < len(times) else inf
+        return min(1.0, self._rates[node][index] / full_bandwidth), until
 
 
 def changes(
@@ -99,21 +105,30 @@ def changes(
     per_byte : sequence of float
         Serialization time of each port, in seconds per byte.
     """
-    crowd = Crowd(network.background, seed) if network.background.probability else None
+    background = (
+        Crowd(network.background, seed) if network.background.probability else None
+    )
     rates = Rates(network.rates)
-    found = []
+    fractions = []
     for port, seconds in enumerate(per_byte):
-        crowded = partial(crowd.spell, port) if crowd else None
-        recorded = rates.of(port // network.rails, BITS / seconds) if seconds else None
-        both = partial(_together, crowded, recorded) if crowded and recorded else None
-        found.append(both or crowded or recorded)
-    return found
+        generated = partial(background.available_fraction, port) if background else None
+        recorded = (
+            rates.for_node(port // network.rails, BITS / seconds) if seconds else None
+        )
+        combined = (
+            partial(_together, generated, recorded) if generated and recorded else None
+        )
+        fractions.append(combined or generated or recorded)
+    return fractions
 
 
-def _together(one: Changing, other: Changing, time: float) -> tuple[float, float]:
+def _together(first: Changing, second: Changing, time: float) -> tuple[float, float]:
     """Return the product of two bandwidth fractions and the earlier expiry time."""
-    (left, until), (more, end) = one(time), other(time)
-    return left * more, min(until, end)
+    (first_fraction, first_expiry), (second_fraction, second_expiry) = (
+        first(time),
+        second(time),
+    )
+    return first_fraction * second_fraction, min(first_expiry, second_expiry)
 
 
 def _read(line: str) -> tuple[float, int, float]:

@@ -73,9 +73,9 @@ class Links:
     seconds, per_byte : array of shape (size,)
         Latency and seconds per byte of each rank's NIC. The slower end determines the
         cost of an inter-node message.
-    wires : mapping of (int, int) to (float, float)
+    slow_pairs : mapping of (int, int) to (float, float)
         Extra latency and minimum seconds per byte of each slow pair of ranks.
-    cabling : Cabling, optional
+    link_graph : Cabling, optional
         Links between switches, which the messages of a round share.
     """
 
@@ -84,33 +84,45 @@ class Links:
     near: tuple[float, float]
     seconds: NDArray[np.float64]
     per_byte: NDArray[np.float64]
-    wires: Mapping[tuple[int, int], tuple[float, float]] = field(default_factory=dict)
-    cabling: Cabling | None = None
+    slow_pairs: Mapping[tuple[int, int], tuple[float, float]] = field(
+        default_factory=dict
+    )
+    link_graph: Cabling | None = None
 
     def cost(
         self, sources: NDArray[np.int64], targets: NDArray[np.int64], nbytes: float
     ) -> NDArray[np.float64]:
         """Return the durations of concurrent messages that share NIC bandwidth."""
         nodes, ports = self.nodes, self.ports
-        far = nodes[sources] != nodes[targets]
+        inter_node = nodes[sources] != nodes[targets]
         count = int(ports.max()) + 1
-        out = np.bincount(ports[sources[far]], minlength=count)[ports[sources]]
-        into = np.bincount(ports[targets[far]], minlength=count)[ports[targets]]
+        outgoing = np.bincount(ports[sources[inter_node]], minlength=count)[
+            ports[sources]
+        ]
+        incoming = np.bincount(ports[targets[inter_node]], minlength=count)[
+            ports[targets]
+        ]
         per_byte = np.maximum(
-            out * self.per_byte[sources], into * self.per_byte[targets]
+            outgoing * self.per_byte[sources], incoming * self.per_byte[targets]
         )
-        if self.cabling is not None:
+        if self.link_graph is not None:
             pairs = zip(
-                ports[sources[far]].tolist(), ports[targets[far]].tolist(), strict=True
+                ports[sources[inter_node]].tolist(),
+                ports[targets[inter_node]].tolist(),
+                strict=True,
             )
-            per_byte[far] = np.maximum(per_byte[far], self.cabling.fullest(pairs))
+            per_byte[inter_node] = np.maximum(
+                per_byte[inter_node], self.link_graph.congested_per_byte(pairs)
+            )
         seconds = np.maximum(self.seconds[sources], self.seconds[targets])
-        for (source, target), (later, slow) in self.wires.items():
-            here = (sources == source) & (targets == target)
-            seconds[here] += later
-            per_byte[here] = np.maximum(per_byte[here], slow)
+        for (source, target), (extra_latency, slow_per_byte) in self.slow_pairs.items():
+            matches = (sources == source) & (targets == target)
+            seconds[matches] += extra_latency
+            per_byte[matches] = np.maximum(per_byte[matches], slow_per_byte)
         return np.where(
-            far, seconds + nbytes * per_byte, self.near[0] + nbytes * self.near[1]
+            inter_node,
+            seconds + nbytes * per_byte,
+            self.near[0] + nbytes * self.near[1],
         )
 
     def all_pairs(self, nbytes: float) -> NDArray[np.float64]:
@@ -119,20 +131,25 @@ class Links:
         The messages are concurrent, so the most heavily loaded link sets the time.
         """
         size = len(self.nodes)
-        here = np.bincount(self.nodes)[self.nodes]
-        through = np.bincount(self.ports, weights=size - here)[self.ports]
-        per_byte = [
-            (here.max() - 1) * self.near[1],
-            (through * self.per_byte).max(),
-            *(slow for _, slow in self.wires.values()),
+        ranks_on_node = np.bincount(self.nodes)[self.nodes]
+        messages_at_port = np.bincount(self.ports, weights=size - ranks_on_node)[
+            self.ports
         ]
-        if self.cabling is not None:
-            per_byte.append(self._fullest_cable(self.cabling))
-        latency = self.seconds.max() if here.min() < size else self.near[0]
-        latency += max((later for later, _ in self.wires.values()), default=0.0)
+        per_byte = [
+            (ranks_on_node.max() - 1) * self.near[1],
+            (messages_at_port * self.per_byte).max(),
+            *(slow_per_byte for _, slow_per_byte in self.slow_pairs.values()),
+        ]
+        if self.link_graph is not None:
+            per_byte.append(self._busiest_link_per_byte(self.link_graph))
+        latency = self.seconds.max() if ranks_on_node.min() < size else self.near[0]
+        latency += max(
+            (extra_latency for extra_latency, _ in self.slow_pairs.values()),
+            default=0.0,
+        )
         return np.full(size, latency + nbytes * max(per_byte))
 
-    def _fullest_cable(self, cabling: Cabling) -> float:
+    def _busiest_link_per_byte(self, link_graph: Cabling) -> float:
         """Return the seconds per byte of the busiest switch link in an all-to-all.
 
         With many ranks, the load is extrapolated from `DISTANCES` rank offsets.
@@ -144,8 +161,10 @@ class Links:
         targets = (sources + np.repeat(distances, size)) % size
         far = self.nodes[sources] != self.nodes[targets]
         ends = self.ports[sources[far]].tolist(), self.ports[targets[far]].tolist()
-        fullest = max(cabling.fullest(zip(*ends, strict=True)), default=0.0)
-        return fullest * (size - 1) / count
+        busiest = max(
+            link_graph.congested_per_byte(zip(*ends, strict=True)), default=0.0
+        )
+        return busiest * (size - 1) / count
 
 
 def seconds(algorithm: str, nbytes: float, links: Links) -> NDArray[np.float64]:
@@ -163,37 +182,39 @@ def seconds(algorithm: str, nbytes: float, links: Links) -> NDArray[np.float64]:
     if algorithm == "at-once":
         return links.all_pairs(nbytes / len(links.nodes))
     done = np.zeros(len(links.nodes))
-    for sources, targets, share, times in ROUNDS[algorithm](len(links.nodes)):
-        cost = links.cost(sources, targets, nbytes * share)
-        for number in range(times):
+    for sources, targets, fraction, repetitions in ROUNDS[algorithm](len(links.nodes)):
+        cost = links.cost(sources, targets, nbytes * fraction)
+        for repetition in range(repetitions):
             sent = done[sources] + cost
             after = done.copy()
             after[sources] = np.maximum(after[sources], sent)  # busy until it has sent
             after[targets] = np.maximum(after[targets], sent)
-            took = after - done
+            durations = after - done
             done = after
-            if np.ptp(took) <= ROUNDING * took[0]:  # steady state: extrapolate
-                done += (times - number - 1) * took[0]
+            if (
+                np.ptp(durations) <= ROUNDING * durations[0]
+            ):  # steady state: extrapolate
+                done += (repetitions - repetition - 1) * durations[0]
                 break
     return done
 
 
 def _ring(size: int) -> Iterator[Round]:
     ranks = np.arange(size)
-    after = (ranks + 1) % size
-    yield ranks, after, 1 / size, 2 * (size - 1)
+    successors = (ranks + 1) % size
+    yield ranks, successors, 1 / size, 2 * (size - 1)
 
 
 def _half_ring(size: int) -> Iterator[Round]:
-    for sources, targets, share, times in _ring(size):
-        yield sources, targets, share, times // 2
+    for sources, targets, fraction, repetitions in _ring(size):
+        yield sources, targets, fraction, repetitions // 2
 
 
 def _bruck(size: int) -> Iterator[Round]:
-    ranks, has = np.arange(size), 1
-    while has < size:
-        yield ranks, (ranks - has) % size, min(has, size - has) / size, 1
-        has *= 2
+    ranks, gathered = np.arange(size), 1
+    while gathered < size:
+        yield ranks, (ranks - gathered) % size, min(gathered, size - gathered) / size, 1
+        gathered *= 2
 
 
 def _recursive_doubling(size: int) -> Iterator[Round]:
@@ -213,8 +234,8 @@ def _folded(size: int, exchanges: list[tuple[int, float]]) -> Iterator[Round]:
     if len(extra):
         yield extra, extra - core, 1.0, 1
     ranks = np.arange(core)
-    for distance, share in exchanges:
-        yield ranks, ranks ^ distance, share, 1
+    for distance, fraction in exchanges:
+        yield ranks, ranks ^ distance, fraction, 1
     if len(extra):
         yield extra - core, extra, 1.0, 1
 

@@ -30,34 +30,34 @@ class SharedCores:
         The network that carries the traffic.
     rank : int
         The rank that computes the gradient.
-    account : Spans
+    timers : Spans
         The timers. Lost time counts as computation, as it would in a real measurement.
     """
 
     def __init__(
-        self, world: Schedule, network: SharedInterconnect, rank: int, account: Spans
+        self, world: Schedule, network: SharedInterconnect, rank: int, timers: Spans
     ) -> None:
-        self._world, self._network, self._account = world, network, account
+        self._world, self._network, self._timers = world, network, timers
         self._node = network.nodes[rank]
         self._per_byte = per_byte(network.spec.cpu_rate) / network.spec.ranks_per_node
-        self._since = self._passed = 0.0
+        self._since = self._bytes_seen = 0.0
 
-    def _lost(self) -> float:
+    def _lost_seconds(self) -> float:
         """Return the CPU seconds lost since the previous call."""
-        since, before = self._since, self._passed
+        since, before = self._since, self._bytes_seen
         self._since = now = self._world.time
-        self._passed = self._network.passed(self._node, now)
-        wanted = (self._passed - before) * self._per_byte
-        return min(wanted, LOST_AT_MOST * (now - since))
+        self._bytes_seen = self._network.bytes_transferred(self._node, now)
+        demanded = (self._bytes_seen - before) * self._per_byte
+        return min(demanded, LOST_AT_MOST * (now - since))
 
     def __enter__(self) -> None:
-        self._lost()
+        self._lost_seconds()
 
-    def __exit__(self, kind: object, error: object, trace: object) -> None:
-        least = NEGLIGIBLE * (self._world.time - self._since)
-        while kind is None and (lost := self._lost()) > least:
+    def __exit__(self, exc_type: object, exc: object, traceback: object) -> None:
+        threshold = NEGLIGIBLE * (self._world.time - self._since)
+        while exc_type is None and (lost := self._lost_seconds()) > threshold:
             self._world.sleep(lost)
-            self._account.compute += lost
+            self._timers.compute += lost
 
 
 class Copying:

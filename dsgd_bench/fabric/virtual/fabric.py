@@ -70,7 +70,7 @@ class World(Schedule):
     ) -> None:
         super().__init__(size, network, seed)
         if isinstance(network, SharedInterconnect):
-            network.carrier = Carrier(self)
+            network.flow_driver = Carrier(self)
 
     def run(self, work: Callable[["VirtualFabric"], Any]) -> list[Any]:
         """Run ``work(fabric)`` on every rank and return the results, ordered by rank.
@@ -94,37 +94,41 @@ class VirtualFabric(VirtualRank):
         self.ledger = Ledger(self.now)
         self.ledger.traffic.scale = world.network.scale
         network = world.network
-        if isinstance(network, Interconnect) and network.prices_updates:
-            self.ledger.updating = Updating(self.ledger, self._update)
+        if isinstance(network, Interconnect) and network.models_update_cost:
+            self.ledger.updating = Updating(self.ledger, self._sleep_for_update)
             self.ledger.copying = Copying(self.ledger.updating)
-            self.ledger.coded = self._coded
+            self.ledger.coded = self._add_codec_time
         if isinstance(network, SharedInterconnect) and network.spec.cpu_rate:
-            account = self.ledger.training
-            self.ledger.computing = SharedCores(world, network, rank, account)
-        self.offsets = world.zeros
+            timers = self.ledger.training
+            self.ledger.computing = SharedCores(world, network, rank, timers)
+        self.offsets = world.clock_offsets
         self.near = frozenset({rank})  # all other ranks count as remote
         self.reach = frozenset(range(self.size) if world.network.one_node else {rank})
         self._shared: dict[int, list[Array]] = {}
         self._channels = 0
-        self._coding = 0.0  # seconds, batched: an event per block costs n^2 per step
+        self._codec_seconds = (
+            0.0  # seconds, batched: an event per block costs n^2 per step
+        )
         self.pause = world.sleep  # a zero pause still lets others run
 
     def now(self) -> float:
         """Return the virtual time in seconds."""
         return self.world.time
 
-    def _coded(self, codec: str, encoded: int, decoded: int) -> None:
+    def _add_codec_time(self, codec: str, encoded: int, decoded: int) -> None:
         """Add a codec's time to the current pass over the model."""
         network = self.world.network
         if isinstance(network, Interconnect):
-            self._coding += network.coding(codec, encoded, decoded)
+            self._codec_seconds += network.codec_seconds(codec, encoded, decoded)
 
-    def _update(self, passes: float) -> None:
+    def _sleep_for_update(self, passes: float) -> None:
         """Sleep for `passes` passes over the model plus the accumulated codec time."""
-        world, coding = self.world, self._coding
-        self._coding = 0.0
+        world, codec_seconds = self.world, self._codec_seconds
+        self._codec_seconds = 0.0
         if isinstance(world.network, Interconnect):
-            world.sleep(passes * world.network.update(self.rank, world.time) + coding)
+            world.sleep(
+                passes * world.network.update(self.rank, world.time) + codec_seconds
+            )
 
     def average(self, x: Array) -> None:
         """Average `x` over all ranks in place, with a blocking all-reduce."""
@@ -138,26 +142,28 @@ class VirtualFabric(VirtualRank):
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
         """Send block k of `values` to rank k and receive its block in `out`."""
         n = self.size
-        found = self._together("all-to-all", values.nbytes, values.reshape(n, -1))
-        out.reshape(n, -1)[:] = found[:, self.rank]
+        blocks = self._run_collective(
+            "all-to-all", values.nbytes, values.reshape(n, -1)
+        )
+        out.reshape(n, -1)[:] = blocks[:, self.rank]
 
     def all_gather(self, values: NDArray[Any]) -> None:
         """Gather every rank's block of `values` on all ranks, in place."""
         parts = values.reshape(self.size, -1)
-        parts[:] = self._together("all-gather", values.nbytes, parts[self.rank])
+        parts[:] = self._run_collective("all-gather", values.nbytes, parts[self.rank])
 
-    def _together(
-        self, kind: Collective, nbytes: int, own: NDArray[Any]
+    def _run_collective(
+        self, kind: Collective, nbytes: int, contribution: NDArray[Any]
     ) -> NDArray[Any]:
         """Run a collective and return all contributions, stacked by rank."""
-        collective = _Collective(self, kind, nbytes, own)
-        values, meeting = collective.end(), collective.meeting
-        if meeting.result is None:
-            meeting.result = np.stack([values[rank] for rank in range(self.size)])
+        collective = _Collective(self, kind, nbytes, contribution)
+        values, state = collective.end(), collective.state
+        if state.result is None:
+            state.result = np.stack([values[rank] for rank in range(self.size)])
         others = self.size - 1
         self.ledger.traffic.sent(collective.nbytes / self.size * others, others)
         self.ledger.traffic.received(collective.nbytes / self.size * others, others)
-        return cast(NDArray[Any], meeting.result)
+        return cast(NDArray[Any], state.result)
 
     def until(self, done: Callable[[], bool]) -> None:
         """Wait until other ranks' writes to shared memory make ``done()`` true."""
@@ -168,7 +174,7 @@ class VirtualFabric(VirtualRank):
         """Allocate zeros like `x`; collective if the ranks share memory."""
         if len(self.reach) == 1:
             return np.zeros_like(x)
-        parts = self._side_by_side(x.size, x.dtype)
+        parts = self._allocate_adjacent(x.size, x.dtype)
         self._shared[id(parts[self.rank])] = parts
         return parts[self.rank]
 
@@ -184,7 +190,7 @@ class VirtualFabric(VirtualRank):
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
         """Create a window with a zero vector of `length` on each rank; collective."""
-        parts = self._side_by_side(length, like.dtype)
+        parts = self._allocate_adjacent(length, like.dtype)
         network = self.world.network
         if isinstance(network, Interconnect):
             return PricedVectorWindow(self, parts, network)
@@ -192,20 +198,20 @@ class VirtualFabric(VirtualRank):
 
     def words(self, count: int) -> WordWindow:
         """Create a window with `count` control words per rank; collective."""
-        parts = self._side_by_side(count, np.int64)
+        parts = self._allocate_adjacent(count, np.int64)
         network = self.world.network
         if isinstance(network, Interconnect):
             return PricedWordWindow(self, parts, network)
         return StrictWordWindow(self, parts, network)
 
-    def _side_by_side(self, length: int, dtype: DTypeLike) -> list[NDArray[Any]]:
+    def _allocate_adjacent(self, length: int, dtype: DTypeLike) -> list[NDArray[Any]]:
         """Return a zero vector for each rank, as adjacent slices of one array."""
-        meeting = self.meet("window", length)
-        lengths = self.finish(meeting)
-        if meeting.result is None:
+        state = self.enter_collective("window", length)
+        lengths = self.finish_collective(state)
+        if state.result is None:
             ends = np.cumsum([lengths[rank] for rank in range(self.size)])
-            meeting.result = np.split(np.zeros(ends[-1], dtype), ends[:-1])
-        return cast(list[NDArray[Any]], meeting.result)
+            state.result = np.split(np.zeros(ends[-1], dtype), ends[:-1])
+        return cast(list[NDArray[Any]], state.result)
 
     def messages(self) -> "VirtualMessages":
         """Open a channel for two-sided messages; collective."""
@@ -231,11 +237,11 @@ class VirtualFabric(VirtualRank):
 
     def agree(self, value: T, rule: Callable[[list[T]], R]) -> R:
         """All-gather `value` and return `rule` applied to the list, computed once."""
-        meeting = self.meet("gather", value)
-        values = self.finish(meeting)
-        if meeting.result is None:
-            meeting.result = (rule([values[rank] for rank in range(self.size)]),)
-        return cast(R, meeting.result[0])
+        state = self.enter_collective("gather", value)
+        values = self.finish_collective(state)
+        if state.result is None:
+            state.result = (rule([values[rank] for rank in range(self.size)]),)
+        return cast(R, state.result[0])
 
     def nodes(self) -> list[str]:
         """Return the same host name for every rank."""
@@ -278,38 +284,38 @@ class _Collective:
         self._fabric, self._kind = fabric, kind
         traffic = fabric.ledger.traffic
         self.nbytes = nbytes * traffic.scale ** (traffic.growth - 1)
-        what = f"{kind} of {values.size} x {values.dtype}"
-        self.meeting = fabric.meet(what, values.copy())
-        if self.meeting.complete_at is not None and not fabric.world.strict:
-            self._depart()
+        description = f"{kind} of {values.size} x {values.dtype}"
+        self.state = fabric.enter_collective(description, values.copy())
+        if self.state.complete_at is not None and not fabric.world.strict:
+            self._start_flows()
 
-    def _price(self, entered: float) -> tuple[float, float]:
+    def _cost(self, entered: float) -> tuple[float, float]:
         """Return the serialization time and the additional latency, in seconds."""
         fabric, network = self._fabric, self._fabric.world.network
         size = self.nbytes * network.scale
         return network.collective(self._kind, size, fabric.rank, entered)
 
-    def _depart(self) -> None:
+    def _start_flows(self) -> None:
         """Start the collective's flows, once all ranks have entered."""
         fabric, network = self._fabric, self._fabric.world.network
         if fabric.size > 1 and isinstance(network, SharedInterconnect):
-            self.meeting.passage = network.start_collective(
+            self.state.passage = network.start_collective(
                 self._kind, self.nbytes * network.scale, fabric.rank, fabric.now()
             )
 
     def end(self) -> dict[int, NDArray[Any]]:
         """Wait for completion and return the contributions of all ranks."""
-        fabric, meeting = self._fabric, self.meeting
+        fabric, state = self._fabric, self.state
         entered = fabric.now()
         with fabric.world.in_call(fabric.rank):
-            complete_at = fabric.all_there(meeting)
+            complete_at = fabric.wait_for_all(state)
         seconds = latency = 0.0
         if fabric.size > 1:
-            seconds, latency = self._price(complete_at)
-            if meeting.passage is not None:
+            seconds, latency = self._cost(complete_at)
+            if state.passage is not None:
                 with fabric.world.in_call(fabric.rank):
-                    meeting.complete_at, seconds = meeting.passage.end(), 0.0
-        values = fabric.finish(meeting, seconds, latency)
+                    state.complete_at, seconds = state.passage.end(), 0.0
+        values = fabric.finish_collective(state, seconds, latency)
         if fabric.size > 1:
             fabric.ledger.met(entered, fabric.now())
         return values
@@ -330,11 +336,11 @@ class _Averaging:
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
     ) -> None:
-        if kind is not None:
+        if exc_type is not None:
             return
         fabric, x = self._fabric, self._x
         if fabric.world.strict and not np.isnan(x).all():
@@ -342,14 +348,14 @@ class _Averaging:
                 f"rank {fabric.rank} modified an array during a non-blocking "
                 "all-reduce: do not access it until the averaging block ends"
             )
-        values, meeting = self._collective.end(), self._collective.meeting
-        if meeting.result is None:
+        values, state = self._collective.end(), self._collective.state
+        if state.result is None:
             vectors = [values[rank] for rank in range(fabric.size)]
             add_up(vectors)
-            meeting.result = vectors[0]
-            meeting.result *= 1 / fabric.size
+            state.result = vectors[0]
+            state.result *= 1 / fabric.size
         if fabric.size > 1:
             fabric.ledger.traffic.sent(self._collective.nbytes)
             fabric.ledger.traffic.received(self._collective.nbytes)
         with fabric.ledger.copying:  # models scaling the sum to the mean
-            np.copyto(x, meeting.result)
+            np.copyto(x, state.result)

@@ -26,41 +26,50 @@ class Link:
     ----------
     rate : float
         Bandwidth in bytes per second.
-    crowded : float
+    contention_factor : float
         Fraction of the bandwidth that remains when several messages contend.
-    changing : callable, optional
+    available_fraction : callable, optional
         The available fraction of the bandwidth as a function of time.
     flows : dict of Flow to int
         Active flows in order of their start, each with its number of messages.
     messages : int
         Total number of messages in the active flows.
-    looked_at : float
+    next_change_at : float
         Time of the scheduled event for the next bandwidth change.
-    carried : float
+    completed_bytes : float
         Total bytes of the completed flows.
-    room, waiting : float, int
+    spare_rate, unassigned : float, int
         During allocation, the remaining bandwidth and the messages without a rate yet.
     """
 
     def __init__(
-        self, rate: float, crowded: float = 1.0, changing: Changing | None = None
+        self,
+        rate: float,
+        contention_factor: float = 1.0,
+        available_fraction: Changing | None = None,
     ) -> None:
-        self.rate, self.crowded, self.changing = rate, crowded, changing
+        self.rate, self.contention_factor, self.available_fraction = (
+            rate,
+            contention_factor,
+            available_fraction,
+        )
         self.flows: dict[Flow, int] = {}
-        self.looked_at = -inf
-        self.carried = self.room = 0.0
-        self.messages = self.waiting = 0
+        self.next_change_at = -inf
+        self.completed_bytes = self.spare_rate = 0.0
+        self.messages = self.unassigned = 0
 
     def capacity(self, messages: int) -> float:
         """Return the total bytes per second available to concurrent `messages`."""
-        return self.rate if messages < 2 else self.rate * self.crowded
+        return self.rate if messages < 2 else self.rate * self.contention_factor
 
-    def passed(self, now: float) -> float:
+    def bytes_transferred(self, now: float) -> float:
         """Return the bytes that have crossed the link up to `now`."""
-        passed = self.carried
+        total = self.completed_bytes
         for flow, count in self.flows.items():
-            passed += count * (flow.size - flow.left + flow.rate * (now - flow.since))
-        return passed
+            total += count * (
+                flow.size - flow.remaining + flow.rate * (now - flow.since)
+            )
+        return total
 
 
 class Flow:
@@ -70,24 +79,24 @@ class Flow:
     ----------
     links : dict of Link to int
         The links crossed, each with its message count. With none, the flow is instant.
-    size, left : float
+    size, remaining : float
         Bytes per message, and the bytes that remained at the time `since`.
     rate : float
         Bytes per second from the time `since`.
     ended : float
         Completion time; infinity until the flow ends.
-    number, shared : int
+    event_number, allocation_number : int
         Sequence numbers of its next event and of the allocation that set its rate.
-    then : Flow or None
+    successor : Flow or None
         The flow that starts when this one ends.
     """
 
     def __init__(self, links: dict[Link, int], size: float) -> None:
         self.links = links
-        self.size = self.left = size
+        self.size = self.remaining = size
         self.since, self.rate, self.ended = 0.0, 0.0, inf
-        self.number = self.shared = 0
-        self.then: Flow | None = None
+        self.event_number = self.allocation_number = 0
+        self.successor: Flow | None = None
 
 
 class Passage:
@@ -99,9 +108,9 @@ class Passage:
         The flows that must end.
     wait : callable
         Blocks until a flow has ended and returns its end time.
-    after : float
+    delay : float
         Seconds from the end of the last flow to the completion of the operation.
-    least : float
+    earliest : float
         Earliest possible completion time.
     """
 
@@ -109,14 +118,14 @@ class Passage:
         self,
         flows: tuple[Flow, ...],
         wait: Callable[[Flow], float],
-        after: float = 0.0,
-        least: float = 0.0,
+        delay: float = 0.0,
+        earliest: float = 0.0,
     ) -> None:
-        self.flows, self.wait, self.after, self.least = flows, wait, after, least
+        self.flows, self.wait, self.delay, self.earliest = flows, wait, delay, earliest
 
     def end(self) -> float:
         """Wait for all flows and return the operation's completion time."""
-        return max(max(map(self.wait, self.flows)) + self.after, self.least)
+        return max(max(map(self.wait, self.flows)) + self.delay, self.earliest)
 
 
 When: TypeAlias = float | Passage
@@ -133,8 +142,8 @@ class Flows:
 
     def __init__(self) -> None:
         self._events: list[tuple[float, int, Flow | Link]] = []
-        self._number = self._sharings = 0
-        self._busy = 0  # number of links with active flows
+        self._event_count = self._allocation_count = 0
+        self._busy_links = 0  # number of links with active flows
 
     @property
     def next(self) -> float:
@@ -144,7 +153,7 @@ class Flows:
     def start(self, links: Sequence[Link], size: float, at: float) -> Flow:
         """Start a flow of `size` bytes over `links` at time `at`, now or later."""
         flow = Flow(dict.fromkeys(links, 1), size)
-        self._expect(at, flow)
+        self._schedule(at, flow)
         return flow
 
     def advance(self, now: float) -> list[Flow]:
@@ -154,101 +163,109 @@ class Flows:
         while events and (time := events[0][0]) <= now:
             changed: dict[Link, int] = {}
             while events and events[0][0] <= time:
-                _, number, due = heappop(events)
-                if isinstance(due, Link):
-                    changed[due] = 0
-                elif number == due.number:  # otherwise a rate change made it obsolete
-                    changed.update(due.links)
-                    if self._started_or_over(due, time):
-                        ended.append(due)
-            self._share(changed, time)
+                _, number, subject = heappop(events)
+                if isinstance(subject, Link):
+                    changed[subject] = 0
+                elif (
+                    number == subject.event_number
+                ):  # otherwise a rate change made it obsolete
+                    changed.update(subject.links)
+                    if self._start_or_finish(subject, time):
+                        ended.append(subject)
+            self._reallocate(changed, time)
         return ended
 
-    def _expect(self, time: float, due: Flow | Link) -> None:
-        self._number += 1
-        if isinstance(due, Flow):
-            due.number = self._number
-        heappush(self._events, (time, self._number, due))
+    def _schedule(self, time: float, subject: Flow | Link) -> None:
+        self._event_count += 1
+        if isinstance(subject, Flow):
+            subject.event_number = self._event_count
+        heappush(self._events, (time, self._event_count, subject))
 
-    def _started_or_over(self, flow: Flow, now: float) -> bool:
+    def _start_or_finish(self, flow: Flow, now: float) -> bool:
         """Activate a new flow or remove an active one; return whether it ended."""
         if flow.rate == 0.0 and flow.links:
             for link, count in flow.links.items():
-                self._busy += not link.flows
+                self._busy_links += not link.flows
                 link.flows[flow] = count
                 link.messages += count
             return False
         for link, count in flow.links.items():
             del link.flows[flow]
             link.messages -= count
-            link.carried += count * flow.size
-            self._busy -= not link.flows
-        flow.left, flow.ended = 0.0, now
-        if flow.then is not None:
-            self._expect(now, flow.then)
+            link.completed_bytes += count * flow.size
+            self._busy_links -= not link.flows
+        flow.remaining, flow.ended = 0.0, now
+        if flow.successor is not None:
+            self._schedule(now, flow.successor)
         return True
 
-    def _share(self, changed: Iterable[Link], now: float) -> None:
+    def _reallocate(self, changed: Iterable[Link], now: float) -> None:
         """Recompute the rates of all flows affected by a change on these links."""
-        parts: list[tuple[float, int, Link]] = []
-        for link in _connected(changed, self._busy):
-            link.waiting = link.messages
-            link.room = link.capacity(link.messages)
-            if link.changing is not None:
-                left, until = link.changing(now)
-                link.room *= left
-                if link.looked_at != until:
-                    link.looked_at = until
-                    self._expect(until, link)
-            parts.append((link.room / link.waiting, len(parts), link))
-        self._fill(parts, now)
+        fair_shares: list[tuple[float, int, Link]] = []
+        for link in _connected(changed, self._busy_links):
+            link.unassigned = link.messages
+            link.spare_rate = link.capacity(link.messages)
+            if link.available_fraction is not None:
+                fraction, until = link.available_fraction(now)
+                link.spare_rate *= fraction
+                if link.next_change_at != until:
+                    link.next_change_at = until
+                    self._schedule(until, link)
+            fair_shares.append(
+                (link.spare_rate / link.unassigned, len(fair_shares), link)
+            )
+        self._fill_progressively(fair_shares, now)
 
-    def _fill(self, parts: list[tuple[float, int, Link]], now: float) -> None:
+    def _fill_progressively(
+        self, fair_shares: list[tuple[float, int, Link]], now: float
+    ) -> None:
         """Assign max-min fair rates by progressive filling.
 
         The link with the smallest fair share gives that rate to each of its flows.
         Their usage is subtracted from their other links, and the process repeats.
-        `parts` holds each link's fair share. Shares never decrease, so a stale heap
+        `fair_shares` has one entry per link. Shares never decrease, so a stale heap
         entry is merely examined early and then updated.
         """
-        self._sharings += 1
-        heapify(parts)
-        while parts:
-            part, k, link = parts[0]
-            if not link.waiting:
-                heappop(parts)
-            elif link.room / link.waiting > part:
-                heapreplace(parts, (link.room / link.waiting, k, link))
+        self._allocation_count += 1
+        heapify(fair_shares)
+        while fair_shares:
+            fair_share, order, link = fair_shares[0]
+            if not link.unassigned:
+                heappop(fair_shares)
+            elif link.spare_rate / link.unassigned > fair_share:
+                heapreplace(
+                    fair_shares, (link.spare_rate / link.unassigned, order, link)
+                )
             else:
                 for flow in link.flows:
-                    if flow.shared != self._sharings:
-                        self._give(flow, part, now)
+                    if flow.allocation_number != self._allocation_count:
+                        self._assign_rate(flow, fair_share, now)
 
-    def _give(self, flow: Flow, rate: float, now: float) -> None:
-        flow.shared = self._sharings
+    def _assign_rate(self, flow: Flow, rate: float, now: float) -> None:
+        flow.allocation_number = self._allocation_count
         for link, count in flow.links.items():
-            link.room -= count * rate
-            link.waiting -= count
+            link.spare_rate -= count * rate
+            link.unassigned -= count
         if rate != flow.rate:
-            flow.left -= flow.rate * (now - flow.since)
+            flow.remaining -= flow.rate * (now - flow.since)
             flow.since, flow.rate = now, rate
-            self._expect(now + max(flow.left, 0.0) / rate, flow)
+            self._schedule(now + max(flow.remaining, 0.0) / rate, flow)
 
 
-def _connected(links: Iterable[Link], busy: int) -> list[Link]:
+def _connected(links: Iterable[Link], busy_links: int) -> list[Link]:
     """Return the active links that are connected to `links` through flows.
 
-    The search stops once all `busy` links have been found, which avoids visiting
+    The search stops once all `busy_links` links have been found, which avoids visiting
     thousands of flows under all-to-all traffic.
     """
-    due = [link for link in links if link.flows]
-    found = dict.fromkeys(due)
-    left = busy - len(due)
-    while due and left:
-        for flow in due.pop().flows:
+    stack = [link for link in links if link.flows]
+    reached = dict.fromkeys(stack)
+    missing = busy_links - len(stack)
+    while stack and missing:
+        for flow in stack.pop().flows:
             for link in flow.links:
-                if link not in found:
-                    found[link] = None
-                    due.append(link)
-                    left -= 1
-    return list(found)
+                if link not in reached:
+                    reached[link] = None
+                    stack.append(link)
+                    missing -= 1
+    return list(reached)

@@ -29,11 +29,11 @@ class Letter:
         Copy of the payload, taken at send time.
     size : float
         Size on the wire in bytes.
-    announced : float
+    announced_at : float
         Time at which the target learns of the message; determines the matching order.
-    may_leave : bool
+    may_complete : bool
         Whether the send can complete, because it is eager or its receive was posted.
-    left, arrives : float or Passage, optional
+    departure, arrival : float or Passage, optional
         Departure and arrival time; None until the transfer starts.
     """
 
@@ -41,10 +41,10 @@ class Letter:
     target: int
     values: NDArray[Any]
     size: float
-    announced: float
-    may_leave: bool = False
-    left: When | None = None
-    arrives: When | None = None
+    announced_at: float
+    may_complete: bool = False
+    departure: When | None = None
+    arrival: When | None = None
     waiting: list[Task] = field(default_factory=list)
 
 
@@ -53,7 +53,7 @@ class Request:
     """A posted receive and the message that it matched."""
 
     source: int
-    letter: Letter | None = None
+    message: Letter | None = None
     waiting: list[Task] = field(default_factory=list)
 
 
@@ -66,7 +66,7 @@ class Box:
     of messages in flight and a linear search would dominate the run time.
     """
 
-    letters: dict[int, deque[tuple[float, int, Letter]]] = field(
+    messages: dict[int, deque[tuple[float, int, Letter]]] = field(
         default_factory=lambda: defaultdict(deque)
     )
     requests: dict[int, deque[tuple[int, Request]]] = field(
@@ -75,37 +75,37 @@ class Box:
     last_arrival: dict[int, float] = field(default_factory=lambda: defaultdict(float))
     count: int = 0
 
-    def put(self, letter: Letter) -> Request | None:
-        """Return the first receive that matches `letter`, or queue the message."""
+    def put(self, message: Letter) -> Request | None:
+        """Return the first receive that matches `message`, or queue the message."""
         self.count += 1
-        request: Request | None = _taken(self.requests, (letter.source, ANYBODY))
+        request: Request | None = _taken(self.requests, (message.source, ANYBODY))
         if request is None:
-            entry = (letter.announced, self.count, letter)
-            self.letters[letter.source].append(entry)
+            entry = (message.announced_at, self.count, message)
+            self.messages[message.source].append(entry)
         return request
 
-    def ask(self, request: Request) -> Letter | None:
+    def post_receive(self, request: Request) -> Letter | None:
         """Return the earliest message that matches `request`, or queue the receive."""
         self.count += 1
-        anybody = request.source == ANYBODY
-        sources = self.letters if anybody else (request.source,)
-        letter: Letter | None = _taken(self.letters, sources)
-        if letter is None:
+        any_source = request.source == ANYBODY
+        sources = self.messages if any_source else (request.source,)
+        message: Letter | None = _taken(self.messages, sources)
+        if message is None:
             self.requests[request.source].append((self.count, request))
-        return letter
+        return message
 
     def sources(self) -> list[int]:
         """Return the source rank of each unmatched message."""
-        return [source for source, waiting in self.letters.items() for _ in waiting]
+        return [source for source, waiting in self.messages.items() for _ in waiting]
 
 
-def _taken(waiting: dict[int, deque[Any]], sources: Iterable[int]) -> Any:
+def _taken(queues: dict[int, deque[Any]], sources: Iterable[int]) -> Any:
     """Pop the earliest entry from the queues of `sources`; None if all are empty."""
-    filled = [source for source in sources if source in waiting]
-    if not filled:
+    nonempty = [source for source in sources if source in queues]
+    if not nonempty:
         return None
-    source = min(filled, key=lambda source: waiting[source][0])
-    *_, found = waiting[source].popleft()
-    if not waiting[source]:
-        del waiting[source]  # empty queues for all rank pairs would exhaust memory
-    return found
+    source = min(nonempty, key=lambda source: queues[source][0])
+    *_, entry = queues[source].popleft()
+    if not queues[source]:
+        del queues[source]  # empty queues for all rank pairs would exhaust memory
+    return entry

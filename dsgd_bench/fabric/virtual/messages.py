@@ -29,11 +29,13 @@ class VirtualMessages:
 
     def __init__(self, fabric: VirtualRank, channel: int) -> None:
         self._fabric, self._world = fabric, fabric.world
-        boxes = fabric.world.boxes
-        if channel not in boxes:  # the first rank creates the mailboxes of all ranks
-            boxes[channel] = [Box() for _ in range(fabric.size)]
-        self._boxes = boxes[channel]
-        self._mine = self._boxes[fabric.rank]
+        mailboxes = fabric.world.mailboxes
+        if (
+            channel not in mailboxes
+        ):  # the first rank creates the mailboxes of all ranks
+            mailboxes[channel] = [Box() for _ in range(fabric.size)]
+        self._mailboxes = mailboxes[channel]
+        self._mailbox = self._mailboxes[fabric.rank]
         self._sends: list[tuple[Letter, NDArray[Any], bytes]] = []
         self._receives: list[tuple[Request, NDArray[Any], bytes]] = []
 
@@ -45,111 +47,117 @@ class VirtualMessages:
 
     def _send(self, values: NDArray[Any], rank: int, size: float) -> None:
         """Start sending a message that has `size` bytes on the wire."""
-        box, network = self._boxes[rank], self._world.network
-        letter = Letter(self._fabric.rank, rank, values.copy(), size, self._world.time)
-        letter.may_leave = network.keeps(size)
-        if letter.may_leave or not network.on_request:
-            self._carry(letter)
-        last = box.last_arrival  # messages from one sender are non-overtaking
-        if isinstance(letter.arrives, float):
-            letter.announced = letter.arrives = max(letter.arrives, last[letter.source])
+        mailbox, network = self._mailboxes[rank], self._world.network
+        message = Letter(self._fabric.rank, rank, values.copy(), size, self._world.time)
+        message.may_complete = network.is_eager(size)
+        if message.may_complete or not network.waits_for_receive:
+            self._start_transfer(message)
+        last_arrival = (
+            mailbox.last_arrival
+        )  # messages from one sender are non-overtaking
+        if isinstance(message.arrival, float):
+            message.announced_at = message.arrival = max(
+                message.arrival, last_arrival[message.source]
+            )
         else:
-            letter.announced = max(letter.announced, last[letter.source])
-        last[letter.source] = letter.announced
-        self._sends.append((letter, values, self._lent(values)))
-        if request := box.put(letter):
-            self._hand_over(letter, request)
+            message.announced_at = max(
+                message.announced_at, last_arrival[message.source]
+            )
+        last_arrival[message.source] = message.announced_at
+        self._sends.append((message, values, self._snapshot(values)))
+        if request := mailbox.put(message):
+            self._match(message, request)
 
-    def _carry(self, letter: Letter) -> None:
+    def _start_transfer(self, message: Letter) -> None:
         """Start a message's network transfer at the current time."""
         world, now = self._world, self._world.time
-        left, arrives = world.network.message(
-            letter.source, letter.target, letter.size, now
+        departure, arrival = world.network.message(
+            message.source, message.target, message.size, now
         )
         if world.strict:
-            left = arrives = now + world.stretched(moment(arrives) - now)
-        letter.left, letter.arrives = left, arrives
+            departure = arrival = now + world.jittered(moment(arrival) - now)
+        message.departure, message.arrival = departure, arrival
 
-    def _hand_over(self, letter: Letter, request: Request) -> None:
+    def _match(self, message: Letter, request: Request) -> None:
         """Match a message with a receive and wake the waiters on both."""
-        request.letter, letter.may_leave = letter, True
-        if letter.arrives is None:
-            self._carry(letter)
-        self._world.alive()
-        for task in (*letter.waiting, *request.waiting):
+        request.message, message.may_complete = message, True
+        if message.arrival is None:
+            self._start_transfer(message)
+        self._world.record_progress()
+        for task in (*message.waiting, *request.waiting):
             self._world.wake(task)
 
-    def _lent(self, values: NDArray[Any]) -> bytes:
+    def _snapshot(self, values: NDArray[Any]) -> bytes:
         """Return a copy of a buffer, to detect modification; empty unless strict."""
         return values.tobytes() if self._world.strict else b""
 
     def receive(self, out: NDArray[Any], rank: int) -> None:
         request = self._post(out, rank)
-        self._receives.append((request, out, self._lent(out)))
+        self._receives.append((request, out, self._snapshot(out)))
 
     def _post(self, out: NDArray[Any], rank: int) -> Request:
         if self._world.strict and out.dtype.kind == "f":
             out.fill(np.nan)
         request = Request(rank)
-        if letter := self._mine.ask(request):
-            self._hand_over(letter, request)
+        if message := self._mailbox.post_receive(request):
+            self._match(message, request)
         return request
 
     def arrive(self) -> None:
-        for request, out, lent in self._receives:
-            letter = self._letter(request)
-            if self._lent(out) != lent:
+        for request, out, snapshot in self._receives:
+            message = self._wait_for_message(request)
+            if self._snapshot(out) != snapshot:
                 raise FabricError(
                     f"rank {self._fabric.rank} modified the buffer of a receive from "
-                    f"rank {letter.source} before the receive completed"
+                    f"rank {message.source} before the receive completed"
                 )
-            if letter.values.size != out.size:
+            if message.values.size != out.size:
                 raise FabricError(
                     f"rank {self._fabric.rank} expects {out.size} elements from rank "
-                    f"{letter.source}, which sent {letter.values.size}"
+                    f"{message.source}, which sent {message.values.size}"
                 )
-            np.copyto(out, letter.values)
+            np.copyto(out, message.values)
         self._receives.clear()
 
     def wait(self) -> None:
         self.arrive()
         world = self._world
-        for letter, values, lent in self._sends:
+        for message, values, snapshot in self._sends:
             with world.in_call(self._fabric.rank):
-                while not letter.may_leave:
-                    world.park("waits for its message to be received", letter.waiting)
-                world.sleep_until(moment(letter.left))
-            if self._lent(values) != lent:
+                while not message.may_complete:
+                    world.park("waits for its message to be received", message.waiting)
+                world.sleep_until(moment(message.departure))
+            if self._snapshot(values) != snapshot:
                 raise FabricError(
                     f"rank {self._fabric.rank} modified the buffer of a send before "
                     "the send completed"
                 )
         self._sends.clear()
 
-    def _letter(self, request: Request) -> Letter:
+    def _wait_for_message(self, request: Request) -> Letter:
         """Wait until the receive is matched and its message has arrived."""
-        whose = "any rank" if request.source == ANYBODY else f"rank {request.source}"
+        sender = "any rank" if request.source == ANYBODY else f"rank {request.source}"
         with self._world.in_call(self._fabric.rank):
-            while request.letter is None:
-                self._world.park(f"waits for a message from {whose}", request.waiting)
-            self._world.sleep_until(moment(request.letter.arrives))
-        return request.letter
+            while request.message is None:
+                self._world.park(f"waits for a message from {sender}", request.waiting)
+            self._world.sleep_until(moment(request.message.arrival))
+        return request.message
 
     def take(self, out: NDArray[Any]) -> tuple[int, int]:
-        letter = self._letter(self._post(out, ANYBODY))
-        if letter.values.size > out.size:
+        message = self._wait_for_message(self._post(out, ANYBODY))
+        if message.values.size > out.size:
             raise FabricError(
                 f"rank {self._fabric.rank} has a receive buffer of {out.size} "
-                f"elements, but rank {letter.source} sent {letter.values.size}"
+                f"elements, but rank {message.source} sent {message.values.size}"
             )
-        out[: letter.values.size] = letter.values
-        return letter.source, letter.values.size
+        out[: message.values.size] = message.values
+        return message.source, message.values.size
 
     def close(self) -> None:
         self.wait()
         self._fabric.barrier()
-        if left := self._mine.sources():
+        if unreceived := self._mailbox.sources():
             raise FabricError(
                 f"rank {self._fabric.rank} closed a channel with unreceived messages "
-                f"from ranks {left}"
+                f"from ranks {unreceived}"
             )

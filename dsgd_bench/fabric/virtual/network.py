@@ -67,18 +67,18 @@ class Network:
     one_node: bool = False
 
     scale: ClassVar[float] = 1.0
-    targets_answer: ClassVar[bool] = False
-    on_request: ClassVar[bool] = False
+    needs_target_cpu: ClassVar[bool] = False
+    waits_for_receive: ClassVar[bool] = False
 
     def message(
         self, source: int, target: int, nbytes: float, now: float
     ) -> tuple[float, float]:
         """Send a message and return its departure and arrival times."""
         del source, target  # all pairs are equidistant
-        there = now + self.latency + nbytes / self.bandwidth
-        return there, there
+        arrival = now + self.latency + nbytes / self.bandwidth
+        return arrival, arrival
 
-    def keeps(self, nbytes: float) -> bool:
+    def is_eager(self, nbytes: float) -> bool:
         """Return False, since this network sends no message eagerly."""
         del nbytes
         return False
@@ -117,17 +117,19 @@ class Interconnect:
         Bytes on the wire per byte of a vector.
     nodes, ports : list of int
         The node and the NIC of each rank.
-    cabling : Cabling or None
+    link_graph : Cabling or None
         The topology, if it is given as an explicit list of links.
-    targets_answer : bool
+    needs_target_cpu : bool
         Whether RMA progress needs the target's CPU, for lack of hardware support.
-    prices_updates : bool
+    models_update_cost : bool
         Whether arithmetic on the model takes virtual time.
     """
 
     jitter = 0.0
     pieces = 1
-    on_request = False  # large messages start at the send, not at the matching receive
+    waits_for_receive = (
+        False  # large messages start at the send, not at the matching receive
+    )
     one_node = False  # direct loads and stores would bypass the cost model
 
     def __init__(
@@ -140,7 +142,7 @@ class Interconnect:
         seed: int = 0,
     ) -> None:
         self.spec, self.size = spec, size
-        self.targets_answer = spec.progress != "hardware"
+        self.needs_target_cpu = spec.progress != "hardware"
         self.scale = spec.wire_bytes / model_bytes if spec.wire_bytes else 1.0
         per_node, rails = spec.ranks_per_node, spec.rails
         self.nodes = [rank // per_node for rank in range(size)]
@@ -148,19 +150,27 @@ class Interconnect:
         links = SlowLinks(slow, self.ports)
         self._slow = links if slow is not None else None
         self._port_latency = np.array([links.port_latency(port) for port in self.ports])
-        self.cabling = Cabling(spec, size) if spec.topology.kind == "cables" else None
-        own = [per_byte(spec.far.rate)] * (self.nodes[-1] + 1) * rails
-        if self.cabling is not None:
-            own = [max(own[0], per_byte(rate)) for _, rate in self.cabling.ports]
-        slowest = [max(each, links.per_byte(port)) for port, each in enumerate(own)]
-        left = changes(spec, seed, slowest)
-        self._out = [*map(Port, slowest, left)]
-        self._in = [*map(Port, slowest, left)]
+        self.link_graph = (
+            Cabling(spec, size) if spec.topology.kind == "cables" else None
+        )
+        nic_per_byte = [per_byte(spec.far.rate)] * (self.nodes[-1] + 1) * rails
+        if self.link_graph is not None:
+            nic_per_byte = [
+                max(nic_per_byte[0], per_byte(rate))
+                for _, rate in self.link_graph.ports
+            ]
+        slowest = [
+            max(seconds, links.per_byte(port))
+            for port, seconds in enumerate(nic_per_byte)
+        ]
+        fractions = changes(spec, seed, slowest)
+        self._out = [*map(Port, slowest, fractions)]
+        self._in = [*map(Port, slowest, fractions)]
         self._near, self._far = Costs(spec.near), Costs(spec.far)
-        quiet, busy = spec.update.rate, spec.update.busy_rate or spec.update.rate
+        idle, busy = spec.update.rate, spec.update.busy_rate or spec.update.rate
         size_on_wire = model_bytes * self.scale
-        self._update = size_on_wire * per_byte(quiet), size_on_wire * per_byte(busy)
-        self.prices_updates = quiet > 0.0 or bool(spec.update.codecs)
+        self._update = size_on_wire * per_byte(idle), size_on_wire * per_byte(busy)
+        self.models_update_cost = idle > 0.0 or bool(spec.update.codecs)
         self._collectives: dict[tuple[Collective, float], Priced] = {}
 
     def message(
@@ -169,15 +179,17 @@ class Interconnect:
         """Send a message and return its departure and arrival times."""
         if self.nodes[source] == self.nodes[target]:
             near = self._near
-            there = now + near.overhead + nbytes * near.per_byte
-            return there, there + (near.latency if source != target else 0.0)
-        return self._carry(source, target, nbytes, now, now + self._far.overhead)
+            arrival = now + near.overhead + nbytes * near.per_byte
+            return arrival, arrival + (near.latency if source != target else 0.0)
+        return self._queue_at_ports(
+            source, target, nbytes, now, now + self._far.overhead
+        )
 
-    def keeps(self, nbytes: float) -> bool:
+    def is_eager(self, nbytes: float) -> bool:
         """Return whether a message of `nbytes` is sent eagerly."""
         return nbytes <= self.spec.eager
 
-    def _carry(
+    def _queue_at_ports(
         self, source: int, target: int, nbytes: float, now: float, ready: float
     ) -> tuple[float, float]:
         """Queue a message at its ports from `ready`; return departure and arrival."""
@@ -186,15 +198,15 @@ class Interconnect:
             latency += slow.latency(source, target)
         if nbytes <= CONTROL:
             return ready, ready + latency
-        out, into = self.ports[source], self.ports[target]
-        began, left = self._out[out].carry(now, ready, nbytes)
-        wire = slow.wire(source, target) if slow is not None else None
-        if wire is not None:
-            left = max(left, wire.carry(now, began, nbytes)[1])
-        _, arrived = self._in[into].carry(now, began + latency, nbytes)
-        return left, max(arrived, left + latency)
+        source_port, target_port = self.ports[source], self.ports[target]
+        started, departure = self._out[source_port].reserve(now, ready, nbytes)
+        pair_link = slow.pair_link(source, target) if slow is not None else None
+        if pair_link is not None:
+            departure = max(departure, pair_link.reserve(now, started, nbytes)[1])
+        _, arrived = self._in[target_port].reserve(now, started + latency, nbytes)
+        return departure, max(arrived, departure + latency)
 
-    def _late(self, source: int, target: int) -> float:
+    def _extra_latency(self, source: int, target: int) -> float:
         """Return the extra latency that slow links add between two ranks."""
         return self._slow.latency(source, target) if self._slow is not None else 0.0
 
@@ -223,13 +235,15 @@ class Interconnect:
         far = self._far
         done = now + far.operation(kind, nbytes)
         if nbytes <= CONTROL:
-            return done + 2 * self._late(origin, target)
-        asked = now + far.overhead
+            return done + 2 * self._extra_latency(origin, target)
+        request_at = now + far.overhead
         if kind in FETCHING:
-            asked += far.latency + self._late(origin, target)
-            return max(done, self._carry(target, origin, nbytes, now, asked)[1])
-        there = self._carry(origin, target, nbytes, now, asked)[1]
-        return max(done, there + far.latency + self._late(origin, target))
+            request_at += far.latency + self._extra_latency(origin, target)
+            return max(
+                done, self._queue_at_ports(target, origin, nbytes, now, request_at)[1]
+            )
+        arrival = self._queue_at_ports(origin, target, nbytes, now, request_at)[1]
+        return max(done, arrival + far.latency + self._extra_latency(origin, target))
 
     def exchange(self, origin: int, target: int, nbytes: float, now: float) -> When:
         """Start a pipelined pairwise average and return its completion time.
@@ -238,25 +252,27 @@ class Interconnect:
         directions use different ports, so a large model takes little longer than a
         one-way transfer, while a small one costs a get followed by a put.
         """
-        here, there = self.ports[origin], self.ports[target]
+        origin_port, target_port = self.ports[origin], self.ports[target]
         if self.nodes[origin] == self.nodes[target]:
-            came = now + self._near.operation("get", nbytes)
-            return came + self._near.operation("put", nbytes)
-        late = self._far.latency + self._late(origin, target)
-        asked = now + self._far.overhead + late
-        came = self._carry(target, origin, nbytes, now, asked)[1]
-        per_byte = max(self._in[here].per_byte, self._in[there].per_byte)
-        last = min(nbytes, BLOCK_BYTES) * per_byte
-        ready = max(asked, came - last * max(nbytes / BLOCK_BYTES - 1, 0.0))
-        put = self._carry(origin, target, nbytes, now, ready)[1]
-        least = now + self._far.operation("get", nbytes)  # measured one-way cost
-        return max(put, came + last + late, least) + late
+            fetched = now + self._near.operation("get", nbytes)
+            return fetched + self._near.operation("put", nbytes)
+        one_way = self._far.latency + self._extra_latency(origin, target)
+        request_at = now + self._far.overhead + one_way
+        fetched = self._queue_at_ports(target, origin, nbytes, now, request_at)[1]
+        per_byte = max(self._in[origin_port].per_byte, self._in[target_port].per_byte)
+        block_seconds = min(nbytes, BLOCK_BYTES) * per_byte
+        ready = max(
+            request_at, fetched - block_seconds * max(nbytes / BLOCK_BYTES - 1, 0.0)
+        )
+        written = self._queue_at_ports(origin, target, nbytes, now, ready)[1]
+        earliest = now + self._far.operation("get", nbytes)  # measured one-way cost
+        return max(written, fetched + block_seconds + one_way, earliest) + one_way
 
     def update(self, rank: int, now: float) -> float:
         """Return the duration of a pass over the model that `rank` starts `now`."""
-        return self._update[self._carries(self.nodes[rank], now)]
+        return self._update[self._is_communicating(self.nodes[rank], now)]
 
-    def coding(self, codec: str, encoded: int, decoded: int) -> float:
+    def codec_seconds(self, codec: str, encoded: int, decoded: int) -> float:
         """Return a codec's time to encode and decode the given numbers of bytes."""
         rates = self.spec.update.codecs.get(codec)
         if rates is None:
@@ -264,7 +280,7 @@ class Interconnect:
         seconds = encoded * per_byte(rates.encode) + decoded * per_byte(rates.decode)
         return seconds * self.scale
 
-    def _carries(self, node: int, now: float) -> bool:
+    def _is_communicating(self, node: int, now: float) -> bool:
         """Return whether any NIC of `node` is busy."""
         rails = self.spec.rails
         return any(
@@ -272,7 +288,7 @@ class Interconnect:
             for port in range(node * rails, node * rails + rails)
         )
 
-    def answers_in(self, target: int, now: float) -> float:
+    def time_to_next_poll(self, target: int, now: float) -> float:
         """Return the seconds until the next poll of the target's progress thread."""
         period = self.spec.poll
         if self.spec.progress != "thread" or not period:
@@ -280,9 +296,9 @@ class Interconnect:
         phase = period * target / self.size  # ranks poll out of phase with each other
         return period - (now - phase) % period
 
-    def must_answer(self, origin: int, target: int) -> bool:
+    def needs_target_progress(self, origin: int, target: int) -> bool:
         """Return whether an RMA operation needs the target's CPU."""
-        return self.targets_answer and self.nodes[origin] != self.nodes[target]
+        return self.needs_target_cpu and self.nodes[origin] != self.nodes[target]
 
     def collective(
         self, kind: Collective, nbytes: float, rank: int, now: float
@@ -296,47 +312,55 @@ class Interconnect:
         """
         if self.size == 1:
             return 0.0, 0.0
-        empty = float(self._taken(kind, 0.0, now).seconds[rank])
+        latency = float(self._fastest_algorithm(kind, 0.0, now).seconds[rank])
         if kind == "all-reduce":  # its latency is measured end to end
-            empty = max(empty, self.spec.allreduce.seconds)
-        on_links = self._on_links(kind, nbytes, rank, now)
-        return max(on_links, self._capped(kind, nbytes)), empty
+            latency = max(latency, self.spec.allreduce.seconds)
+        payload_seconds = self._payload_seconds(kind, nbytes, rank, now)
+        return max(payload_seconds, self._library_limit_seconds(kind, nbytes)), latency
 
-    def _on_links(
+    def _payload_seconds(
         self, kind: Collective, nbytes: float, rank: int, now: float
     ) -> float:
         """Return the time that the payload adds to a collective, from links alone."""
-        empty = self._taken(kind, 0.0, now).seconds[rank]
-        return float(self._taken(kind, nbytes, now).seconds[rank] - empty)
+        latency = self._fastest_algorithm(kind, 0.0, now).seconds[rank]
+        return float(self._fastest_algorithm(kind, nbytes, now).seconds[rank] - latency)
 
-    def _capped(self, kind: Collective, nbytes: float) -> float:
+    def _library_limit_seconds(self, kind: Collective, nbytes: float) -> float:
         """Return the lower bound on the payload's time set by `allreduce.rate`."""
         rate = self.spec.allreduce.rate
         return nbytes * BITS / rate if rate and kind == "all-reduce" else 0.0
 
-    def _taken(self, kind: Collective, nbytes: float, now: float) -> Priced:
+    def _fastest_algorithm(self, kind: Collective, nbytes: float, now: float) -> Priced:
         """Return the fastest algorithm and its cost; cached if bandwidth is fixed."""
         if self.spec.background.probability or self.spec.rates:
-            return self._priced(kind, nbytes, now)
+            return self._compare_algorithms(kind, nbytes, now)
         if (kind, nbytes) not in self._collectives:
-            self._collectives[kind, nbytes] = self._priced(kind, nbytes, now)
+            self._collectives[kind, nbytes] = self._compare_algorithms(
+                kind, nbytes, now
+            )
         return self._collectives[kind, nbytes]
 
-    def _priced(self, kind: Collective, nbytes: float, now: float) -> Priced:
+    def _compare_algorithms(
+        self, kind: Collective, nbytes: float, now: float
+    ) -> Priced:
         links = collective_cost.Links(
             nodes=np.array(self.nodes),
             ports=np.array(self.ports),
             near=(self._near.overhead + self._near.latency, self._near.per_byte),
             seconds=self._far.overhead + self._far.latency + self._port_latency,
-            per_byte=np.array([self._out[port].price(now) for port in self.ports]),
-            wires=self._slow_wires(),
-            cabling=self.cabling,
+            per_byte=np.array(
+                [self._out[port].per_byte_at(now) for port in self.ports]
+            ),
+            slow_pairs=self._slow_pairs(),
+            link_graph=self.link_graph,
         )
         names = collective_cost.ALGORITHMS[kind]
         if kind == "all-reduce" and self.spec.allreduce.algorithm != "auto":
             names = (self.spec.allreduce.algorithm,)
-        found = [Priced(name, self._seconds(name, nbytes, links)) for name in names]
-        return min(found, key=lambda priced: priced.seconds.max())
+        candidates = [
+            Priced(name, self._seconds(name, nbytes, links)) for name in names
+        ]
+        return min(candidates, key=lambda candidate: candidate.seconds.max())
 
     def _seconds(
         self, algorithm: str, nbytes: float, links: collective_cost.Links
@@ -344,11 +368,11 @@ class Interconnect:
         """Return each rank's time for a collective without competing traffic."""
         return collective_cost.seconds(algorithm, nbytes, links)
 
-    def _slow_wires(self) -> dict[tuple[int, int], tuple[float, float]]:
+    def _slow_pairs(self) -> dict[tuple[int, int], tuple[float, float]]:
         """Return the extra latency and seconds per byte of slow inter-node pairs."""
-        found = self._slow.wires if self._slow is not None else {}
+        pairs = self._slow.slow_pairs if self._slow is not None else {}
         nodes = self.nodes
-        return {(a, b): each for (a, b), each in found.items() if nodes[a] != nodes[b]}
+        return {(a, b): cost for (a, b), cost in pairs.items() if nodes[a] != nodes[b]}
 
 
 class Costs:
@@ -361,10 +385,10 @@ class Costs:
             kind: (cost.seconds, per_byte(cost.rate))
             for kind, cost in link.operations.items()
         }
-        self._asked = 2 * (link.latency + link.overhead)
+        self._round_trip = 2 * (link.latency + link.overhead)
         self.word = self.operation("word", WORD)
 
     def operation(self, kind: Operation, size: float) -> float:
         """Return the duration of an RMA operation without contention."""
-        seconds, per_byte = self._measured.get(kind, (self._asked, self.per_byte))
+        seconds, per_byte = self._measured.get(kind, (self._round_trip, self.per_byte))
         return seconds + size * per_byte

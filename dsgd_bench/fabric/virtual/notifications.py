@@ -16,13 +16,15 @@ class VirtualNotifications:
         self._fabric, self._world = fabric, fabric.world
         self._queue: list[tuple[float, int, int]] = []  # arrival time, source, value
         self._waiting: list[Task] = []
-        self._peers = fabric.finish(fabric.meet("notification setup", self))
+        self._peers = fabric.finish_collective(
+            fabric.enter_collective("notification setup", self)
+        )
 
     def send(self, value: int, rank: int) -> None:
         world, source = self._world, self._fabric.rank
         arrival = moment(world.network.message(source, rank, WORD, world.time)[1])
         if world.strict:
-            arrival = world.time + world.stretched(arrival - world.time)
+            arrival = world.time + world.jittered(arrival - world.time)
         peer = self._peers[rank]
         heappush(peer._queue, (arrival, source, value))
         peer._wake(peer._waiting)

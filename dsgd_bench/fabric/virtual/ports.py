@@ -16,64 +16,68 @@ class Port:
     ----------
     per_byte : float
         Serialization time in seconds per byte.
-    changing : callable, optional
+    available_fraction : callable, optional
         The available fraction of the bandwidth as a function of time.
     """
 
-    def __init__(self, per_byte: float, changing: Changing | None = None):
-        self.per_byte, self._changing = per_byte, changing
+    def __init__(self, per_byte: float, available_fraction: Changing | None = None):
+        self.per_byte, self._available_fraction = per_byte, available_fraction
         self._busy: list[tuple[float, float]] = []
 
     def is_busy(self, now: float) -> bool:
         """Return whether a transfer is in progress or already scheduled."""
         return bool(self._busy) and self._busy[-1][1] > now
 
-    def price(self, now: float) -> float:
+    def per_byte_at(self, now: float) -> float:
         """Return the seconds per byte at time `now`."""
-        if self._changing is None:
+        if self._available_fraction is None:
             return self.per_byte
-        return self.per_byte / self._changing(now)[0]
+        return self.per_byte / self._available_fraction(now)[0]
 
-    def carry(self, now: float, ready: float, size: float) -> tuple[float, float]:
+    def reserve(self, now: float, ready: float, size: float) -> tuple[float, float]:
         """Reserve the port for `size` bytes from `ready`; return start and end."""
-        busy, took = self._busy, size * self.per_byte
+        busy, duration = self._busy, size * self.per_byte
         while busy and busy[0][1] <= now:
             del busy[0]
         if not busy:  # the common case
-            end = ready + took if self._changing is None else self._end(ready, took)
+            end = (
+                ready + duration
+                if self._available_fraction is None
+                else self._end(ready, duration)
+            )
             busy.append((ready, end))
             return ready, end
-        start, place = ready, 0
-        for begin, over in busy:
-            if self._end(start, took) <= begin:
+        start, index = ready, 0
+        for busy_from, busy_until in busy:
+            if self._end(start, duration) <= busy_from:
                 break
-            start = max(start, over)
-            place += 1
-        end = self._end(start, took)
-        self._insert(place, start, end)
+            start = max(start, busy_until)
+            index += 1
+        end = self._end(start, duration)
+        self._insert(index, start, end)
         return start, end
 
-    def _end(self, start: float, took: float) -> float:
-        """Return the end of a transfer that needs `took` seconds at full bandwidth."""
-        if self._changing is None:
-            return start + took
+    def _end(self, start: float, duration: float) -> float:
+        """Return the end of a transfer that takes `duration` at full bandwidth."""
+        if self._available_fraction is None:
+            return start + duration
         while True:
-            left, until = self._changing(start)
-            if start + took / left <= until:
-                return start + took / left
-            took -= (until - start) * left
+            fraction, until = self._available_fraction(start)
+            if start + duration / fraction <= until:
+                return start + duration / fraction
+            duration -= (until - start) * fraction
             start = until
 
-    def _insert(self, place: int, start: float, end: float) -> None:
+    def _insert(self, index: int, start: float, end: float) -> None:
         """Insert a busy interval, merging it with adjacent intervals."""
         busy = self._busy
-        if place and busy[place - 1][1] == start:
-            place -= 1
-            busy[place] = (busy[place][0], end)
+        if index and busy[index - 1][1] == start:
+            index -= 1
+            busy[index] = (busy[index][0], end)
         else:
-            busy.insert(place, (start, end))
-        if place + 1 < len(busy) and busy[place + 1][0] == end:
-            busy[place] = (busy[place][0], busy.pop(place + 1)[1])
+            busy.insert(index, (start, end))
+        if index + 1 < len(busy) and busy[index + 1][0] == end:
+            busy[index] = (busy[index][0], busy.pop(index + 1)[1])
 
 
 class SlowLinks:
@@ -86,47 +90,52 @@ class SlowLinks:
         self._seconds = settings.seconds if settings else 0.0
         self._per_byte = per_byte(settings.rate) if settings else 0.0
         self._pairs: dict[frozenset[int], dict[int, Port]] = {}
-        self._ports: set[int] = set()
+        self._slow_ports: set[int] = set()
         if settings is not None:
-            self._ports = {ports[rank] for rank in settings.ranks if rank < len(ports)}
+            self._slow_ports = {
+                ports[rank] for rank in settings.ranks if rank < len(ports)
+            }
             for pair in settings.pairs:
                 ranks = frozenset(map(int, pair.split("-")))
                 self._pairs[ranks] = {rank: Port(self._per_byte) for rank in ranks}
             if not settings.ranks and not settings.pairs:
-                self._ports = set(ports)
-        self._of = ports
+                self._slow_ports = set(ports)
+        self._port_of_rank = ports
 
     @property
-    def wires(self) -> dict[tuple[int, int], tuple[float, float]]:
+    def slow_pairs(self) -> dict[tuple[int, int], tuple[float, float]]:
         """The extra latency and seconds per byte of each slow pair, per direction."""
         ends = ((a, b) for pair in self._pairs for a in pair for b in pair if a != b)
         return {
-            (a, b): (self.latency(a, b) - self._late_ports(a, b), self._per_byte)
+            (a, b): (self.latency(a, b) - self._nic_latency(a, b), self._per_byte)
             for a, b in ends
         }
 
-    def _late_ports(self, source: int, target: int) -> float:
+    def _nic_latency(self, source: int, target: int) -> float:
         """Return the extra latency due to the NICs of two ranks."""
-        ports = self._of[source], self._of[target]
+        ports = self._port_of_rank[source], self._port_of_rank[target]
         return max(map(self.port_latency, ports))
 
     def per_byte(self, port: int) -> float:
         """Return the minimum seconds per byte through a port."""
-        return self._per_byte if port in self._ports else 0.0
+        return self._per_byte if port in self._slow_ports else 0.0
 
     def port_latency(self, port: int) -> float:
         """Return the extra latency of messages through a port."""
-        return self._seconds if port in self._ports else 0.0
+        return self._seconds if port in self._slow_ports else 0.0
 
     def latency(self, source: int, target: int) -> float:
         """Return the extra latency of a message between two ranks."""
         if not self._seconds:
             return 0.0
-        slow = self._of[source] in self._ports or self._of[target] in self._ports
+        slow = (
+            self._port_of_rank[source] in self._slow_ports
+            or self._port_of_rank[target] in self._slow_ports
+        )
         slow = slow or frozenset((source, target)) in self._pairs
         return self._seconds if slow else 0.0
 
-    def wire(self, source: int, target: int) -> Port | None:
+    def pair_link(self, source: int, target: int) -> Port | None:
         """Return the link from `source` to `target` if the pair is slow, else None."""
         if not self._pairs:
             return None

@@ -32,10 +32,10 @@ class _Priced:
         local: NDArray[Any],
         remote: NDArray[Any],
         size: float,
-        done: When,
+        completion: When,
     ) -> None:
         self.kind, self.local, self.remote = kind, local, remote
-        self.size, self.done = size, done
+        self.size, self.completion = size, completion
 
 
 class PricedWindow:
@@ -63,7 +63,7 @@ class PricedWindow:
     ) -> None:
         self._fabric, self._world = fabric, fabric.world
         self._rank, self._network, self._parts = fabric.rank, network, parts
-        self._hardware = not network.targets_answer
+        self._hardware_progress = not network.needs_target_cpu
         self._scale = 1.0  # bytes on the wire per byte
         self._pending: dict[int, list[_Priced]] = {}
         self.memory = parts[fabric.rank]
@@ -84,68 +84,76 @@ class PricedWindow:
         self, kind: Kind, rank: int, remote: NDArray[Any], local: NDArray[Any]
     ) -> _Priced:
         size = local.nbytes * self._scale
-        one = _Priced(kind, local, remote, size, self._price(kind, rank, size))
-        self._pending.setdefault(rank, []).append(one)
-        return one
+        operation = _Priced(
+            kind, local, remote, size, self._completion_time(kind, rank, size)
+        )
+        self._pending.setdefault(rank, []).append(operation)
+        return operation
 
-    def _price(self, kind: Kind, rank: int, nbytes: float) -> When:
+    def _completion_time(self, kind: Kind, rank: int, nbytes: float) -> When:
         """Return the completion time of an operation that starts now, or `UNPRICED`."""
         now = self._world.time
-        if not self._hardware and self._network.must_answer(self._rank, rank):
+        if not self._hardware_progress and self._network.needs_target_progress(
+            self._rank, rank
+        ):
             busy = not self._world.in_calls[rank]
             if busy and self._network.spec.progress == "none":
                 return UNPRICED
             if busy:
-                now += self._network.answers_in(rank, now)
-        return self._charge(kind, rank, nbytes, now)
+                now += self._network.time_to_next_poll(rank, now)
+        return self._start_at(kind, rank, nbytes, now)
 
-    def _charge(self, kind: Kind, rank: int, nbytes: float, now: float) -> When:
+    def _start_at(self, kind: Kind, rank: int, nbytes: float, now: float) -> When:
         if kind == "exchange":
             return self._network.exchange(self._rank, rank, nbytes, now)
         return self._network.operation(kind, self._rank, rank, nbytes, now)
 
-    def _answered(self, kind: Kind, rank: int, nbytes: float) -> When:
+    def _wait_for_target(self, kind: Kind, rank: int, nbytes: float) -> When:
         """Wait for a busy target to call MPI; return the operation's end time."""
         self._world.await_call(self._rank, rank)
-        return self._charge(kind, rank, nbytes, self._world.time)
+        return self._start_at(kind, rank, nbytes, self._world.time)
 
     def flush(self, rank: int) -> None:
-        if not self._hardware:
-            self._world.answer(self._rank)
+        if not self._hardware_progress:
+            self._world.serve_requests(self._rank)
         self._complete(self._pending.pop(rank, ()), rank)
 
     def _complete(self, operations: Sequence[_Priced], rank: int) -> None:
-        for one in operations:
-            if one.done == UNPRICED:
-                one.done = self._answered(one.kind, rank, one.size)
-            self._wait(one.done)
-            self._world.alive()
-            if one.kind == "put":
-                one.remote[:] = one.local
-            elif one.kind == "accumulate":
-                one.remote += one.local
-            elif one.kind in FETCHING:
-                one.local[:] = one.remote
+        for operation in operations:
+            if operation.completion == UNPRICED:
+                operation.completion = self._wait_for_target(
+                    operation.kind, rank, operation.size
+                )
+            self._wait(operation.completion)
+            self._world.record_progress()
+            if operation.kind == "put":
+                operation.remote[:] = operation.local
+            elif operation.kind == "accumulate":
+                operation.remote += operation.local
+            elif operation.kind in FETCHING:
+                operation.local[:] = operation.remote
 
     def _wait(self, until: When) -> None:
         world = self._world
         if not isinstance(until, float):
             with world.in_call(self._rank):
                 until = until.end()
-        left = until - world.time
-        if left <= 0.0:
+        remaining = until - world.time
+        if remaining <= 0.0:
             return
-        if self._hardware:
-            world.sleep(left)
+        if self._hardware_progress:
+            world.sleep(remaining)
         else:
             with world.in_call(self._rank):
-                world.sleep(left)
+                world.sleep(remaining)
 
     def sync(self) -> None:
         """Do nothing, since all simulated ranks share one address space."""
 
     def free(self) -> None:
-        self._fabric.finish(self._fabric.meet("window free", None))
+        self._fabric.finish_collective(
+            self._fabric.enter_collective("window free", None)
+        )
         self.memory = np.zeros(0, self.memory.dtype)
 
 
@@ -173,14 +181,14 @@ class PricedVectorWindow(PricedWindow):
         return memory
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
-        one = self._begin("get", rank, self._parts[rank][part], out)
+        operation = self._begin("get", rank, self._parts[rank][part], out)
 
         def wait() -> None:
-            begun = self._pending.get(rank, [])
-            left = [each for each in begun if each is not one]
-            if len(left) < len(begun):  # else it was flushed
-                self._pending[rank] = left
-                self._complete([one], rank)
+            pending = self._pending.get(rank, [])
+            others = [other for other in pending if other is not operation]
+            if len(others) < len(pending):  # else it was flushed
+                self._pending[rank] = others
+                self._complete([operation], rank)
 
         return wait
 
@@ -197,76 +205,80 @@ class PricedWordWindow(PricedWindow):
         self, fabric: VirtualRank, parts: list[NDArray[Any]], network: Interconnect
     ) -> None:
         super().__init__(fabric, parts, network)
-        self._at_hand = fabric.rank if self._hardware else NO_RANK
+        self._fast_path_rank = fabric.rank if self._hardware_progress else NO_RANK
         self._id = id(parts)  # the same on all ranks
 
     def within_reach(self, rank: int) -> None:
         """Return None, so that every remote word operation incurs its cost."""
 
     def flush(self, rank: int) -> None:
-        changes = any(one.kind == "accumulate" for one in self._pending.get(rank, ()))
+        modified = any(
+            operation.kind == "accumulate" for operation in self._pending.get(rank, ())
+        )
         super().flush(rank)
-        if changes:
-            self._world.changed(self._id, rank, ANY)
+        if modified:
+            self._world.notify_word_changed(self._id, rank, ANY)
 
     def add(self, value: int, rank: int, index: int) -> int:
-        before = self.read(rank, index)
-        self._parts[rank][index] = before + value
-        self._world.changed(self._id, rank, index)
-        return before
+        previous = self.read(rank, index)
+        self._parts[rank][index] = previous + value
+        self._world.notify_word_changed(self._id, rank, index)
+        return previous
 
     def adding(self, value: int, rank: int, index: int) -> Callable[[], int | None]:
         world, words = self._world, self._parts[rank]
         words[index] += value
-        there = words.item(index)
-        world.changed(self._id, rank, index)
+        new_value = words.item(index)
+        world.notify_word_changed(self._id, rank, index)
         if rank == self._rank:
-            self._reach(rank)
-            return lambda: there
-        done = moment(self._price("word", rank, WORD))
+            self._wait_for_word(rank)
+            return lambda: new_value
+        completion = moment(self._completion_time("word", rank, WORD))
 
-        def answer() -> None:
-            nonlocal done
+        def wait_for_target() -> None:
+            nonlocal completion
             if not world.in_calls[rank]:  # the target may have just entered a call
                 waiting = world.stalled.setdefault(rank, [])
                 world.park(f"waits for RMA progress on rank {rank}", waiting)
-            done = moment(self._charge("word", rank, WORD, world.time))
+            completion = moment(self._start_at("word", rank, WORD, world.time))
 
-        if done == UNPRICED:  # the target is busy; wait without blocking this rank
-            world.spawn(answer)
-        return lambda: there if UNPRICED != done <= world.time else None
+        if (
+            completion == UNPRICED
+        ):  # the target is busy; wait without blocking this rank
+            world.spawn(wait_for_target)
+        return lambda: new_value if UNPRICED != completion <= world.time else None
 
     def read(self, rank: int, index: int) -> int:
-        if rank != self._at_hand:
-            self._reach(rank)
+        if rank != self._fast_path_rank:
+            self._wait_for_word(rank)
         return self._parts[rank].item(index)  # type: ignore[no-any-return]
 
     def compare_and_swap(self, old: int, new: int, rank: int, index: int) -> int:
-        if rank != self._at_hand:
-            self._reach(rank)
+        if rank != self._fast_path_rank:
+            self._wait_for_word(rank)
         words = self._parts[rank]
-        found: int = words.item(index)
-        if found == old:
+        previous: int = words.item(index)
+        if previous == old:
             words[index] = new
-            self._world.changed(self._id, rank, index)
+            self._world.notify_word_changed(self._id, rank, index)
         if self._pending:
             self.flush(rank)
-        return found
+        return previous
 
-    def _reach(self, rank: int) -> None:
+    def _wait_for_word(self, rank: int) -> None:
         """Wait for the duration of an operation on a word of `rank`."""
         world = self._world
-        if self._hardware:
-            left = self._network.word(self._rank, rank, world.time) - world.time
-            if left > 0.0:
-                world.sleep(left)
+        if self._hardware_progress:
+            remaining = self._network.word(self._rank, rank, world.time) - world.time
+            if remaining > 0.0:
+                world.sleep(remaining)
         elif rank == self._rank:
-            world.answer(rank)
+            world.serve_requests(rank)
         else:
-            done = self._price("word", rank, WORD)
-            if done == UNPRICED:
-                done = self._answered("word", rank, WORD)
-            self._wait(done)
+            completion = self._completion_time("word", rank, WORD)
+            if completion == UNPRICED:
+                completion = self._wait_for_target("word", rank, WORD)
+            self._wait(completion)
 
     def rest(self, rank: int, index: int, seen: int, seconds: float) -> None:
         """Wait for a word to change, as if polling it every `seconds`.

@@ -21,16 +21,16 @@ class Load:
     ----------
     messages : dict of Link to int
         Number of messages that cross each link.
-    share : float
+    fraction : float
         Fraction of the vector that each message carries, summed over the rounds.
     """
 
     messages: dict[Link, int]
-    share: float
+    fraction: float
 
     def per_byte(self) -> float:
         """Return the seconds per byte of the vector, without other traffic."""
-        return self.share * max(
+        return self.fraction * max(
             count / link.capacity(count) for link, count in self.messages.items()
         )
 
@@ -49,16 +49,16 @@ def loads(
     route : callable
         Returns the links between two ranks of different nodes.
     """
-    found: list[Load] = []
-    for sources, targets, share, times in ROUNDS[algorithm](len(nodes)):
+    round_loads: list[Load] = []
+    for sources, targets, fraction, repetitions in ROUNDS[algorithm](len(nodes)):
         messages = Counter(
             link
             for source, target in zip(sources.tolist(), targets.tolist(), strict=True)
             if nodes[source] != nodes[target]
             for link in route(source, target)
         )
-        if found and found[-1].messages == messages:
-            found[-1].share += share * times
+        if round_loads and round_loads[-1].messages == messages:
+            round_loads[-1].fraction += fraction * repetitions
         elif messages:
-            found.append(Load(dict(messages), share * times))
-    return found
+            round_loads.append(Load(dict(messages), fraction * repetitions))
+    return round_loads

@@ -38,12 +38,12 @@ of objects in reference cycles, and none of them becomes garbage before the end.
 @contextmanager
 def _rarely_collecting() -> Iterator[None]:
     """Raise the garbage collector's threshold to `RARELY` within the block."""
-    usual = gc.get_threshold()
-    gc.set_threshold(RARELY, *usual[1:])
+    previous = gc.get_threshold()
+    gc.set_threshold(RARELY, *previous[1:])
     try:
         yield
     finally:
-        gc.set_threshold(*usual)
+        gc.set_threshold(*previous)
 
 
 @dataclass
@@ -54,8 +54,8 @@ class Meeting:
     collective's flows if the network uses the flow model.
     """
 
-    what: str
-    first: int
+    description: str
+    first_rank: int
     values: dict[int, Any] = field(default_factory=dict)
     waiting: list[Task] = field(default_factory=list)
     complete_at: float | None = None
@@ -99,29 +99,29 @@ class Schedule:
         self.network = network or Network()
         self.strict = isinstance(self.network, Network)
         self.time = 0.0
-        self.zeros = [0.0] * size  # clock offsets, shared by all ranks
+        self.clock_offsets = [0.0] * size  # clock offsets, shared by all ranks
         self.in_calls = [0] * size
         self.stalled: dict[int, list[Task]] = {}
         self.resting: dict[Word, list[tuple[Task, float]]] = {}
-        self._outside = nullcontext()
-        self._answers_by_itself = self.strict or not self.network.targets_answer
+        self._no_op_context = nullcontext()
+        self._progress_is_automatic = self.strict or not self.network.needs_target_cpu
         self._random = rng.generator(seed, "schedule")
-        self._numbers: list[float] = []
+        self._random_numbers: list[float] = []
         self._hub = getcurrent()
-        self._new: Task | None = None
+        self._unstarted: Task | None = None
         self._events: list[tuple[float, float, int, Task]] = []
-        self._number = 0
+        self._sequence_number = 0
         self.events = 0
         # in events; a single rank cannot livelock
         self._spin_limit = SPIN_LIMIT * size if size > 1 else math.inf
-        self._spins_from = self._spin_limit
-        self._alive_at = 0.0
+        self._livelock_check_at = self._spin_limit
+        self._last_progress_at = 0.0
         self._longest_sleep = 0.0
         self._parked: dict[greenlet, str] = {}
         self._ranks: list[Task] = []
-        self._left: set[int] = set()
-        self.meetings: dict[int, Meeting] = {}
-        self.boxes: dict[int, list[Box]] = {}
+        self._finished: set[int] = set()
+        self.collectives: dict[int, Meeting] = {}
+        self.mailboxes: dict[int, list[Box]] = {}
         self.broken = False
 
     def run_ranks(self, work: Callable[[int], Any]) -> list[Any]:
@@ -136,8 +136,8 @@ class Schedule:
 
         def rank_main(rank: int) -> None:
             results[rank] = work(rank)
-            self._left.add(rank)
-            self.alive()
+            self._finished.add(rank)
+            self.record_progress()
 
         self._hub = getcurrent()
         self._ranks = [
@@ -148,84 +148,86 @@ class Schedule:
                 self._loop()
         except BaseException:
             self.broken = True  # context managers must now skip collective cleanup
-            for glet in self._ranks:
-                if glet:
-                    glet.throw(GreenletExit)
+            for task in self._ranks:
+                if task:
+                    task.throw(GreenletExit)
             raise
         return results
 
     def _loop(self) -> None:
-        while self._events or self._new is not None:
-            due, self._new = self._new, None
-            if due is None:
-                due = self._next()
-            due.switch()
-        if len(self._left) < self.size:
-            raise FabricError(f"deadlock: {self._what_they_do()}")
+        while self._events or self._unstarted is not None:
+            task, self._unstarted = self._unstarted, None
+            if task is None:
+                task = self._pop_next_task()
+            task.switch()
+        if len(self._finished) < self.size:
+            raise FabricError(f"deadlock: {self._describe_ranks()}")
 
-    def _next(self) -> greenlet:
+    def _pop_next_task(self) -> greenlet:
         """Advance the clock to the next event and return its greenlet."""
-        self.time, _, _, glet = heappop(self._events)
+        self.time, _, _, task = heappop(self._events)
         self.events += 1
-        if self.events > self._spins_from:
-            self._check_spinning()
-        return glet
+        if self.events > self._livelock_check_at:
+            self._check_livelock()
+        return task
 
-    def give_way(self) -> None:
+    def yield_to_next(self) -> None:
         """Switch directly to the next due greenlet; return when rescheduled."""
         if self.broken:
             raise GreenletExit  # a rank that is being terminated must not block
-        due = self._next() if self._events else self._hub
-        if due is not getcurrent():
-            if due:
-                due.switch()
+        task = self._pop_next_task() if self._events else self._hub
+        if task is not getcurrent():
+            if task:
+                task.switch()
             else:
-                self._start(due)
+                self._start(task)
 
-    def _start(self, due: Task) -> None:
+    def _start(self, task: Task) -> None:
         """Start a new greenlet from the hub.
 
         Starting it here would nest its stack on this one's, up to thousands deep.
         """
-        self._new = due
+        self._unstarted = task
         self._hub.switch()
 
-    def alive(self) -> None:
+    def record_progress(self) -> None:
         """Record that a rank made progress, which resets livelock detection."""
-        self._spins_from = self.events + self._spin_limit
-        self._alive_at = self.time
+        self._livelock_check_at = self.events + self._spin_limit
+        self._last_progress_at = self.time
 
-    def _check_spinning(self) -> None:
+    def _check_livelock(self) -> None:
         """Report a livelock if no progress was made for far longer than any sleep."""
-        if self.time - self._alive_at > PATIENCE_SLEEPS * self._longest_sleep:
-            raise FabricError(f"livelock: {self._what_they_do()}")
+        if self.time - self._last_progress_at > PATIENCE_SLEEPS * self._longest_sleep:
+            raise FabricError(f"livelock: {self._describe_ranks()}")
 
-    def _what_they_do(self) -> str:
+    def _describe_ranks(self) -> str:
         parts = []
-        for rank, glet in enumerate(self._ranks):
-            if rank in self._left:
+        for rank, task in enumerate(self._ranks):
+            if rank in self._finished:
                 parts.append(f"rank {rank} has finished")
             else:
-                doing = self._parked.get(glet, "is polling a lock or sleeping")
-                parts.append(f"rank {rank} {doing}")
-        more = len(parts) - NAMED
-        return ", ".join([*parts[:NAMED], *([f"and {more} more"] if more > 0 else [])])
+                activity = self._parked.get(task, "is polling a lock or sleeping")
+                parts.append(f"rank {rank} {activity}")
+        omitted = len(parts) - NAMED
+        return ", ".join(
+            [*parts[:NAMED], *([f"and {omitted} more"] if omitted > 0 else [])]
+        )
 
     def draw(self) -> float:
         """Return the schedule's next uniform random number in [0, 1)."""
-        return (self._numbers or self._draw_more()).pop()
+        return (self._random_numbers or self._draw_more()).pop()
 
     def _draw_more(self) -> list[float]:
         """Refill the random numbers in bulk; one draw costs as much as an event."""
         numbers: list[float] = self._random.random(256).tolist()
-        self._numbers = numbers
+        self._random_numbers = numbers
         return numbers
 
-    def expect(self, time: float, glet: Task) -> None:
+    def schedule(self, time: float, task: Task) -> None:
         """Schedule a greenlet at `time`; ties are broken randomly."""
-        self._number += 1
+        self._sequence_number += 1
         tie = self.draw()
-        heappush(self._events, (time, tie, self._number, glet))
+        heappush(self._events, (time, tie, self._sequence_number, task))
 
     def sleep(self, seconds: float) -> None:
         """Sleep for `seconds` of virtual time while other ranks run.
@@ -238,28 +240,28 @@ class Schedule:
             raise GreenletExit  # a rank that is being terminated must not block
         self.events += 1
         time, events = self.time + seconds, self._events
-        due = current = getcurrent()
+        task = current = getcurrent()
         if not events or time < events[0][0]:  # no other event is due earlier
             self.time = time
         else:
-            self._number += 1
-            tie = (self._numbers or self._draw_more()).pop()
-            mine = (time, tie, self._number, current)
-            self.time, _, _, due = heappushpop(events, mine)
-        if self.events > self._spins_from:
-            self._check_spinning()
-        if due is current:
+            self._sequence_number += 1
+            tie = (self._random_numbers or self._draw_more()).pop()
+            event = (time, tie, self._sequence_number, current)
+            self.time, _, _, task = heappushpop(events, event)
+        if self.events > self._livelock_check_at:
+            self._check_livelock()
+        if task is current:
             return
-        if due:
-            due.switch()
+        if task:
+            task.switch()
         else:
-            self._start(due)
+            self._start(task)
 
     def sleep_until(self, time: float) -> None:
         """Sleep until virtual time `time`, or just yield if it has passed."""
         self.sleep(max(0.0, time - self.time))
 
-    def stretched(self, seconds: float) -> float:
+    def jittered(self, seconds: float) -> float:
         """Return a transfer time with the network's random jitter applied."""
         if self.network.jitter:
             seconds *= 1 + self.network.jitter * self.draw()
@@ -267,38 +269,42 @@ class Schedule:
 
     def transfer(self, seconds: float) -> None:
         """Sleep for a transfer time with the network's random jitter applied."""
-        self.sleep(self.stretched(seconds))
+        self.sleep(self.jittered(seconds))
 
-    def park(self, reason: str, among: list[Task] | None = None) -> None:
-        """Block the current greenlet until woken; add it to the wait list `among`."""
-        if among is not None:
-            among.append(getcurrent())
+    def park(self, reason: str, wait_list: list[Task] | None = None) -> None:
+        """Block the current greenlet until woken; add it to `wait_list`."""
+        if wait_list is not None:
+            wait_list.append(getcurrent())
         self._parked[getcurrent()] = reason
-        self.give_way()
+        self.yield_to_next()
 
-    def wake(self, glet: Task, late: float = 0.0) -> None:
-        """Reschedule a parked greenlet after a delay of `late` seconds."""
-        if self._parked.pop(glet, None) is not None:
-            self.expect(self.time + late, glet)
+    def wake(self, task: Task, delay: float = 0.0) -> None:
+        """Reschedule a parked greenlet after a delay of `delay` seconds."""
+        if self._parked.pop(task, None) is not None:
+            self.schedule(self.time + delay, task)
 
     def rest(self, word: Word, seconds: float) -> None:
         """Block until `word` changes, as if polling it every `seconds`."""
         self.resting.setdefault(word, []).append((getcurrent(), seconds))
         self.park("waits for a lock")
 
-    def changed(self, window: int, rank: int, index: int) -> None:
+    def notify_word_changed(self, window: int, rank: int, index: int) -> None:
         """Wake the waiters on a changed word, each within its poll interval."""
-        self._spins_from = self.events + self._spin_limit  # `alive`, inlined
-        self._alive_at = self.time
+        self._livelock_check_at = (
+            self.events + self._spin_limit
+        )  # inlined `record_progress`
+        self._last_progress_at = self.time
         if self.resting:
             for task, seconds in self.resting.pop((window, rank, index), ()):
                 self.wake(task, seconds * self.draw())
 
     def in_call(self, rank: int) -> AbstractContextManager[None]:
         """Return a context in which `rank` is in an MPI call and makes RMA progress."""
-        return self._outside if self._answers_by_itself else _InCall(self, rank)
+        return (
+            self._no_op_context if self._progress_is_automatic else _InCall(self, rank)
+        )
 
-    def answer(self, rank: int) -> None:
+    def serve_requests(self, rank: int) -> None:
         """Wake the greenlets that wait for `rank` to enter an MPI call."""
         for task in self.stalled.pop(rank, ()):
             self.wake(task)
@@ -312,9 +318,9 @@ class Schedule:
 
     def spawn(self, work: Callable[[], None]) -> greenlet:
         """Create a greenlet and schedule it at the current time."""
-        glet = greenlet(work, parent=self._hub)
-        self.expect(self.time, glet)
-        return glet
+        task = greenlet(work, parent=self._hub)
+        self.schedule(self.time, task)
+        return task
 
 
 class _InCall:
@@ -325,7 +331,7 @@ class _InCall:
 
     def __enter__(self) -> None:
         self._world.in_calls[self._rank] += 1
-        self._world.answer(self._rank)
+        self._world.serve_requests(self._rank)
 
     def __exit__(self, *_: object) -> None:
         self._world.in_calls[self._rank] -= 1

@@ -29,12 +29,12 @@ from dsgd_bench.spec.trial import SlowLinksSpec
 class SharedInterconnect(Interconnect):
     """An `Interconnect` with max-min fair link sharing and the same parameters.
 
-    A `World` sets its `carrier`. Inter-node transfers return a `Passage` instead of a
-    completion time, because transfers that start later can slow them down.
+    A `World` sets its `flow_driver`. Inter-node transfers return a `Passage` instead of
+    a completion time, because transfers that start later can slow them down.
     """
 
-    on_request = True
-    carrier: Carrier
+    waits_for_receive = True
+    flow_driver: Carrier
 
     def __init__(
         self,
@@ -46,57 +46,66 @@ class SharedInterconnect(Interconnect):
         seed: int = 0,
     ) -> None:
         # the base class sees constant bandwidth; each `Link` applies its own variation
-        empty = structs.replace(spec, background=BackgroundSpec(), rates=())
-        super().__init__(empty, size, model_bytes=model_bytes, slow=slow)
-        left = changes(spec, seed, [port.per_byte for port in self._out])
-        self._outward = [*map(self._link, self._out, left)]
-        self._inward = [*map(self._link, self._in, left)]
-        self._both = [
-            Link(link.rate * spec.duplex, changing=link.changing)
+        constant = structs.replace(spec, background=BackgroundSpec(), rates=())
+        super().__init__(constant, size, model_bytes=model_bytes, slow=slow)
+        fractions = changes(spec, seed, [port.per_byte for port in self._out])
+        self._outward = [*map(self._link, self._out, fractions)]
+        self._inward = [*map(self._link, self._in, fractions)]
+        self._duplex = [
+            Link(link.rate * spec.duplex, available_fraction=link.available_fraction)
             if link and spec.duplex < 2
             else None
             for link in self._outward
         ]
         self._switches = (
             Switches(spec, len(self._out))
-            if self.cabling is None
-            else Cables(self.cabling)
+            if self.link_graph is None
+            else Cables(self.link_graph)
         )
-        self._wires: dict[tuple[int, int], Link] = {}
+        self._pair_links: dict[tuple[int, int], Link] = {}
         self._loads: dict[str, tuple[list[Load], float]] = {}
-        self._capped_until = 0.0
+        self._library_busy_until = 0.0
 
-    def _link(self, port: Port, left: Changing | None) -> Link | None:
+    def _link(self, port: Port, fraction: Changing | None) -> Link | None:
         """Return the `Link` for a port, or None if its bandwidth is unlimited."""
         if not port.per_byte:
             return None
-        return Link(1 / port.per_byte, self.spec.crowded, left)
+        return Link(1 / port.per_byte, self.spec.crowded, fraction)
 
     def route(self, source: int, target: int) -> list[Link]:
         """Return the links on the route between two ranks on different nodes."""
-        out, into = self.ports[source], self.ports[target]
-        links = self._ends(out, into)
-        wire = self._slow.wire(source, target) if self._slow is not None else None
-        if wire is not None and wire.per_byte:
+        source_port, target_port = self.ports[source], self.ports[target]
+        links = self._nic_links(source_port, target_port)
+        pair_link = (
+            self._slow.pair_link(source, target) if self._slow is not None else None
+        )
+        if pair_link is not None and pair_link.per_byte:
             links.append(
-                self._wires.setdefault((source, target), Link(1 / wire.per_byte))
+                self._pair_links.setdefault(
+                    (source, target), Link(1 / pair_link.per_byte)
+                )
             )
-        links += self._switches.between(out, into)
+        links += self._switches.route(source_port, target_port)
         return [link for link in links if link is not None]
 
-    def _ends(self, out: int, into: int) -> list[Link | None]:
+    def _nic_links(self, source_port: int, target_port: int) -> list[Link | None]:
         """Return the one-way and duplex limits at the sending and receiving NICs."""
-        both = self._both
-        return [self._outward[out], self._inward[into], both[out], both[into]]
+        duplex = self._duplex
+        return [
+            self._outward[source_port],
+            self._inward[target_port],
+            duplex[source_port],
+            duplex[target_port],
+        ]
 
-    def _carries(self, node: int, now: float) -> bool:
+    def _is_communicating(self, node: int, now: float) -> bool:
         """Return whether any NIC of `node` currently carries a flow."""
         del now
         return any(link.flows for link in self._ports_of(node))
 
-    def passed(self, node: int, now: float) -> float:
+    def bytes_transferred(self, node: int, now: float) -> float:
         """Return the total bytes sent and received so far by the NICs of `node`."""
-        return fsum(link.passed(now) for link in self._ports_of(node))
+        return fsum(link.bytes_transferred(now) for link in self._ports_of(node))
 
     def _ports_of(self, node: int) -> list[Link]:
         ports = slice(node * self.spec.rails, (node + 1) * self.spec.rails)
@@ -104,7 +113,7 @@ class SharedInterconnect(Interconnect):
         return [link for link in links if link is not None]
 
     def _send(self, source: int, target: int, nbytes: float, at: float) -> Flow:
-        return self.carrier.send(self.route(source, target), nbytes, at)
+        return self.flow_driver.send(self.route(source, target), nbytes, at)
 
     def message(
         self, source: int, target: int, nbytes: float, now: float
@@ -113,9 +122,9 @@ class SharedInterconnect(Interconnect):
         if nbytes <= CONTROL or self.nodes[source] == self.nodes[target]:
             return super().message(source, target, nbytes, now)
         flow = self._send(source, target, nbytes, now + self._far.overhead)
-        there = self._far.latency + self._late(source, target)
-        left = Passage((flow,), self.carrier.end)
-        return left, Passage((flow,), self.carrier.end, there)
+        one_way = self._far.latency + self._extra_latency(source, target)
+        departure = Passage((flow,), self.flow_driver.end)
+        return departure, Passage((flow,), self.flow_driver.end, one_way)
 
     def operation(
         self, kind: Operation, origin: int, target: int, nbytes: float, now: float
@@ -123,36 +132,40 @@ class SharedInterconnect(Interconnect):
         """Start an RMA operation and return its completion time."""
         if nbytes <= CONTROL or self.nodes[origin] == self.nodes[target]:
             return super().operation(kind, origin, target, nbytes, now)
-        far, late = self._far, self._late(origin, target)
-        least = now + far.operation(kind, nbytes)  # measured cost without contention
-        one_way = far.latency + late
-        asked = now + far.overhead
+        far, extra_latency = self._far, self._extra_latency(origin, target)
+        earliest = now + far.operation(kind, nbytes)  # measured cost without contention
+        one_way = far.latency + extra_latency
+        request_at = now + far.overhead
         if kind in FETCHING:
-            flow = self._send(target, origin, nbytes, asked + one_way)
-            return Passage((flow,), self.carrier.end, one_way, least)
-        flow = self._send(origin, target, nbytes, asked)
-        return Passage((flow,), self.carrier.end, 2 * one_way, least)
+            flow = self._send(target, origin, nbytes, request_at + one_way)
+            return Passage((flow,), self.flow_driver.end, one_way, earliest)
+        flow = self._send(origin, target, nbytes, request_at)
+        return Passage((flow,), self.flow_driver.end, 2 * one_way, earliest)
 
     def exchange(self, origin: int, target: int, nbytes: float, now: float) -> When:
         """Start a pipelined pairwise average and return its completion time."""
         if self.nodes[origin] == self.nodes[target]:
             return super().exchange(origin, target, nbytes, now)
-        one_way = self._far.latency + self._late(origin, target)
-        asked = now + self._far.overhead + one_way
+        one_way = self._far.latency + self._extra_latency(origin, target)
+        request_at = now + self._far.overhead + one_way
         block = min(nbytes, BLOCK_BYTES) / nbytes
-        alone = self._far.operation("get", nbytes)
-        came = self._send(target, origin, nbytes, asked)
-        put = self._send(origin, target, nbytes, asked + one_way + alone * block)
-        return Passage((came, put), self.carrier.end, 2 * one_way, now + alone)
+        idle_seconds = self._far.operation("get", nbytes)
+        fetch = self._send(target, origin, nbytes, request_at)
+        write_back = self._send(
+            origin, target, nbytes, request_at + one_way + idle_seconds * block
+        )
+        return Passage(
+            (fetch, write_back), self.flow_driver.end, 2 * one_way, now + idle_seconds
+        )
 
-    def _on_links(
+    def _payload_seconds(
         self, kind: Collective, nbytes: float, rank: int, now: float
     ) -> float:
         """Return the time that the payload adds to a collective on idle links."""
-        seconds = super()._on_links(kind, nbytes, rank, now)
+        seconds = super()._payload_seconds(kind, nbytes, rank, now)
         if kind == "all-to-all":  # other collectives include switch links in rounds
-            each = nbytes * self.size / len(self._out)
-            seconds = max(seconds, self._switches.between_all(each))
+            bytes_per_port = nbytes * self.size / len(self._out)
+            seconds = max(seconds, self._switches.all_to_all_seconds(bytes_per_port))
         return seconds
 
     def start_collective(
@@ -167,28 +180,34 @@ class SharedInterconnect(Interconnect):
 
         Returns None if the collective has no inter-node traffic.
         """
-        seconds = self._on_links(kind, nbytes, rank, now)
-        loads, per_byte = self._rounds(self._taken(kind, nbytes, 0.0).algorithm)
+        seconds = self._payload_seconds(kind, nbytes, rank, now)
+        loads, per_byte = self._rounds(
+            self._fastest_algorithm(kind, nbytes, 0.0).algorithm
+        )
         if not loads or not seconds:
             return None
-        flow = self.carrier.send((), 0.0, 0.0)  # an empty flow starts the first round
+        flow = self.flow_driver.send(
+            (), 0.0, 0.0
+        )  # an empty flow starts the first round
         for load in loads:
-            flow.then = Flow(load.messages, load.share * seconds / per_byte)
-            flow = flow.then
-        least = 0.0
-        if capped := self._capped(kind, nbytes):
-            least = self._capped_until = max(now, self._capped_until) + capped
-        return Passage((flow,), self.carrier.end, 0.0, least)
+            flow.successor = Flow(load.messages, load.fraction * seconds / per_byte)
+            flow = flow.successor
+        earliest = 0.0
+        if library_seconds := self._library_limit_seconds(kind, nbytes):
+            earliest = self._library_busy_until = (
+                max(now, self._library_busy_until) + library_seconds
+            )
+        return Passage((flow,), self.flow_driver.end, 0.0, earliest)
 
     def _seconds(
         self, algorithm: str, nbytes: float, links: Links
     ) -> NDArray[np.float64]:
         """Return each rank's time, bounded below by the most heavily loaded links."""
-        empty = super()._seconds(algorithm, 0.0, links)
+        latency = super()._seconds(algorithm, 0.0, links)
         if not nbytes:
-            return empty
-        least = empty + nbytes * self._rounds(algorithm)[1]
-        return np.maximum(super()._seconds(algorithm, nbytes, links), least)
+            return latency
+        lower_bound = latency + nbytes * self._rounds(algorithm)[1]
+        return np.maximum(super()._seconds(algorithm, nbytes, links), lower_bound)
 
     def _rounds(self, algorithm: str) -> tuple[list[Load], float]:
         """Return the rounds of an algorithm, and their seconds per byte of a vector."""
@@ -203,15 +222,15 @@ class SharedInterconnect(Interconnect):
     def _all_pairs(self) -> list[Load]:
         """Return the single round of an all-to-all, as load on the NICs only.
 
-        Tracing its n (n - 1) routes would be too slow, so `_on_links` accounts for the
-        links between switches instead.
+        Tracing its n (n - 1) routes would be too slow, so `_payload_seconds` accounts
+        for the links between switches instead.
         """
-        here = Counter(self.nodes)
+        ranks_on_node = Counter(self.nodes)
         messages: Counter[Link] = Counter()
         for node, port in zip(self.nodes, self.ports, strict=True):
-            for link in filter(None, self._ends(port, port)):
-                messages[link] += self.size - here[node]
-        return [Load(dict(messages), 1 / self.size)] if len(here) > 1 else []
+            for link in filter(None, self._nic_links(port, port)):
+                messages[link] += self.size - ranks_on_node[node]
+        return [Load(dict(messages), 1 / self.size)] if len(ranks_on_node) > 1 else []
 
 
 def interconnect(
@@ -223,6 +242,6 @@ def interconnect(
     seed: int = 0,
 ) -> Interconnect:
     """Create a trial's network model, with parameters as for `Interconnect`."""
-    shares = spec.model == "flows" and spec.far.rate
-    kind = SharedInterconnect if shares else Interconnect
-    return kind(spec, size, model_bytes=model_bytes, slow=slow, seed=seed)
+    uses_flows = spec.model == "flows" and spec.far.rate
+    model = SharedInterconnect if uses_flows else Interconnect
+    return model(spec, size, model_bytes=model_bytes, slow=slow, seed=seed)

@@ -20,7 +20,9 @@ class _Transfer:
     kind: str
     local: NDArray[Any]
     part: slice
-    lent: bytes  # copy of the local buffer, to detect modification before completion
+    snapshot: (
+        bytes  # copy of the local buffer, to detect modification before completion
+    )
 
 
 class StrictWindow:
@@ -81,14 +83,14 @@ class StrictWindow:
     def _complete(self, transfer: _Transfer, rank: int) -> None:
         local, remote = transfer.local, self._parts[rank][transfer.part]
         count = min(self._network.pieces, local.size)
-        lent = transfer.lent
-        for number in range(count):
+        snapshot = transfer.snapshot
+        for index in range(count):
             piece = slice(
-                local.size * number // count, local.size * (number + 1) // count
+                local.size * index // count, local.size * (index + 1) // count
             )
-            self._world.alive()
-            self._pass_time(rank, local.nbytes, 1 / count)
-            if local.tobytes() != lent:
+            self._world.record_progress()
+            self._sleep_for_transfer(rank, local.nbytes, 1 / count)
+            if local.tobytes() != snapshot:
                 raise FabricError(
                     f"rank {self._fabric.rank} modified the buffer of an RMA "
                     f"{transfer.kind} on rank {rank} before it was flushed"
@@ -99,11 +101,13 @@ class StrictWindow:
                 remote[piece] += local[piece]
             else:
                 local[piece] = remote[piece]
-                lent = local.tobytes()
+                snapshot = local.tobytes()
 
-    def _pass_time(self, rank: int, nbytes: int, share: float = 1.0) -> None:
-        """Sleep for the fraction `share` of the time of an operation on `nbytes`."""
-        self._world.transfer(share * self._seconds(rank, nbytes))
+    def _sleep_for_transfer(
+        self, rank: int, nbytes: int, fraction: float = 1.0
+    ) -> None:
+        """Sleep for the fraction `fraction` of the time of an operation on `nbytes`."""
+        self._world.transfer(fraction * self._seconds(rank, nbytes))
 
     def _seconds(self, rank: int, nbytes: int) -> float:
         """Return the duration of an operation on `nbytes`, without jitter."""
@@ -116,20 +120,22 @@ class StrictWindow:
 
     def free(self) -> None:
         self._check_open("free")
-        left = [rank for rank, transfers in self._pending.items() if transfers]
-        if left:
+        unflushed = [rank for rank, transfers in self._pending.items() if transfers]
+        if unflushed:
             raise FabricError(
                 f"rank {self._fabric.rank} freed a window with transfers to ranks "
-                f"{left} that were never flushed"
+                f"{unflushed} that were never flushed"
             )
-        self._fabric.finish(self._fabric.meet("window free", None))
+        self._fabric.finish_collective(
+            self._fabric.enter_collective("window free", None)
+        )
         self._open = False
         self.memory = np.zeros(0, self.memory.dtype)
 
-    def _check_open(self, what: str) -> None:
+    def _check_open(self, operation: str) -> None:
         if not self._open:
             raise FabricError(
-                f"rank {self._fabric.rank} used a window ({what}) after freeing it"
+                f"rank {self._fabric.rank} used a window ({operation}) after freeing it"
             )
 
 
@@ -148,10 +154,10 @@ class StrictVectorWindow(StrictWindow):
         transfer = self._pending[rank][-1]
 
         def wait() -> None:
-            begun = self._pending.get(rank, [])
-            left = [each for each in begun if each is not transfer]
-            if len(left) < len(begun):  # else it was flushed
-                self._pending[rank] = left
+            pending = self._pending.get(rank, [])
+            others = [other for other in pending if other is not transfer]
+            if len(others) < len(pending):  # else it was flushed
+                self._pending[rank] = others
                 self._complete(transfer, rank)
 
         return wait
@@ -160,52 +166,52 @@ class StrictVectorWindow(StrictWindow):
 class StrictWordWindow(StrictWindow):
     """`base.WordWindow` in virtual time, parameters as for `StrictWindow`."""
 
-    _unknown = 0  # calls to `adding` whose result has not been collected
+    _uncollected = 0  # calls to `adding` whose result has not been collected
 
     def within_reach(self, rank: int) -> None:
         """Return None, since other ranks' words are only accessible through RMA."""
 
     def add(self, value: int, rank: int, index: int) -> int:
-        before = self.read(rank, index)
+        previous = self.read(rank, index)
         self._parts[rank][index] += value
-        return before
+        return previous
 
     def adding(self, value: int, rank: int, index: int) -> Callable[[], int | None]:
         self._check_open("fetch")
         world = self._world
-        done = world.time + world.stretched(self._seconds(rank, WORD))
+        done = world.time + world.jittered(self._seconds(rank, WORD))
         self._parts[rank][index] += value
-        there = int(self._parts[rank][index])
-        self._unknown += 1
+        new_value = int(self._parts[rank][index])
+        self._uncollected += 1
 
-        def known() -> int | None:
+        def poll() -> int | None:
             if world.time < done:
                 return None
-            self._unknown -= 1
-            return there
+            self._uncollected -= 1
+            return new_value
 
-        return known
+        return poll
 
     def free(self) -> None:
-        if self._unknown:
+        if self._uncollected:
             raise FabricError(
-                f"rank {self._fabric.rank} freed a window with {self._unknown} "
+                f"rank {self._fabric.rank} freed a window with {self._uncollected} "
                 "non-blocking additions whose results were never collected"
             )
         super().free()
 
     def read(self, rank: int, index: int) -> int:
         self._check_open("fetch")
-        self._pass_time(rank, WORD)
+        self._sleep_for_transfer(rank, WORD)
         return int(self._parts[rank][index])
 
     def compare_and_swap(self, old: int, new: int, rank: int, index: int) -> int:
-        found = self.read(rank, index)
-        if found == old:
-            self._world.alive()
+        previous = self.read(rank, index)
+        if previous == old:
+            self._world.record_progress()
             self._parts[rank][index] = new
         self.flush(rank)
-        return found
+        return previous
 
     def rest(self, rank: int, index: int, seen: int, seconds: float) -> None:
         del rank, index, seen  # poll as the MPI fabric does

@@ -12,19 +12,27 @@ Cable: TypeAlias = tuple[int | str, int | str]
 """The two ends of a directed link; integers denote groups of nodes."""
 
 
-def _two_level(here: int, there: int, target: int, ways: int) -> list[Cable]:
-    del target, ways  # the only route is through the top switch
-    return [(here, "top"), ("top", there)]
+def _two_level(
+    source_group: int, target_group: int, target: int, path_count: int
+) -> list[Cable]:
+    del target, path_count  # the only route is through the top switch
+    return [(source_group, "top"), ("top", target_group)]
 
 
-def _fat_tree(here: int, there: int, target: int, ways: int) -> list[Cable]:
-    spine = f"spine {target % ways}"  # all traffic to a target uses the same spine
-    return [(here, spine), (spine, there)]
+def _fat_tree(
+    source_group: int, target_group: int, target: int, path_count: int
+) -> list[Cable]:
+    spine = (
+        f"spine {target % path_count}"  # all traffic to a target uses the same spine
+    )
+    return [(source_group, spine), (spine, target_group)]
 
 
-def _dragonfly(here: int, there: int, target: int, ways: int) -> list[Cable]:
-    del target, ways  # minimal routing uses the direct link
-    return [(here, there)]
+def _dragonfly(
+    source_group: int, target_group: int, target: int, path_count: int
+) -> list[Cable]:
+    del target, path_count  # minimal routing uses the direct link
+    return [(source_group, target_group)]
 
 
 ROUTES: dict[str, Callable[[int, int, int, int], list[Cable]]] = {
@@ -49,45 +57,45 @@ class Switches:
         spec = network.topology
         self._kind, self._group = spec.kind, spec.group * network.rails
         self._ports, groups = ports, -(-ports // self._group)
-        ways = {"fat-tree": spec.spines, "dragonfly": max(groups - 1, 1)}
-        self._ways = ways.get(spec.kind, 1)
+        path_count = {"fat-tree": spec.spines, "dragonfly": max(groups - 1, 1)}
+        self._path_count = path_count.get(spec.kind, 1)
         rate = 1 / per_byte(network.far.rate)
-        self._rate = self._group * rate / spec.oversubscription / self._ways
-        self._cables: dict[Cable, Link] = {}
+        self._rate = self._group * rate / spec.oversubscription / self._path_count
+        self._links: dict[Cable, Link] = {}
 
-    def between(self, source: int, target: int) -> list[Link]:
+    def route(self, source: int, target: int) -> list[Link]:
         """Return the switch links on the route from one NIC to another."""
-        here, there = source // self._group, target // self._group
-        if self._kind == "switch" or here == there:
+        source_group, target_group = source // self._group, target // self._group
+        if self._kind == "switch" or source_group == target_group:
             return []
-        route = ROUTES[self._kind](here, there, target, self._ways)
-        return [self._cables.setdefault(each, Link(self._rate)) for each in route]
+        route = ROUTES[self._kind](source_group, target_group, target, self._path_count)
+        return [self._links.setdefault(ends, Link(self._rate)) for ends in route]
 
-    def between_all(self, nbytes: float) -> float:
+    def all_to_all_seconds(self, nbytes: float) -> float:
         """Return the switch-link time of an all-to-all with `nbytes` per NIC."""
         if self._kind == "switch":
             return 0.0
-        beyond = 1 - self._group / max(self._ports, self._group)
-        return self._group * nbytes * beyond / (self._rate * self._ways)
+        leaving_fraction = 1 - self._group / max(self._ports, self._group)
+        return self._group * nbytes * leaving_fraction / (self._rate * self._path_count)
 
 
 class Cables:
     """An explicit list of links, with the same interface as `Switches`."""
 
-    def __init__(self, cabling: Cabling) -> None:
-        self._cabling = cabling
-        self._cables: dict[tuple[str, str], Link] = {}
+    def __init__(self, link_graph: Cabling) -> None:
+        self._link_graph = link_graph
+        self._links: dict[tuple[str, str], Link] = {}
 
-    def between(self, source: int, target: int) -> list[Link]:
+    def route(self, source: int, target: int) -> list[Link]:
         """Return the switch links on the route from one NIC to another."""
-        found = []
-        for cable in self._cabling.way(source, target):
-            if cable not in self._cables:
-                self._cables[cable] = Link(1 / per_byte(self._cabling.rate(cable)))
-            found.append(self._cables[cable])
-        return found
+        links = []
+        for ends in self._link_graph.path(source, target):
+            if ends not in self._links:
+                self._links[ends] = Link(1 / per_byte(self._link_graph.rate(ends)))
+            links.append(self._links[ends])
+        return links
 
-    def between_all(self, nbytes: float) -> float:
+    def all_to_all_seconds(self, nbytes: float) -> float:
         """Return 0, since the collective cost model already includes these links."""
         del nbytes
         return 0.0
