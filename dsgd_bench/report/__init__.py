@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Report", "Standing", "read_report", "sentinel", "write_report"]
 
-FOREIGN = "what lies there is not of a report"
+FOREIGN = "an existing file with that name is not from a report"
 
 _ANY_NUMBER = np.errstate(all="ignore")
 """Silences floating-point warnings, because damaged traces can contain infinities."""
@@ -172,8 +172,8 @@ class Report:
         if failed:
             why = "; ".join(dict.fromkeys(failed.values()))
             remarks.append(
-                f"{', '.join(failed)} cannot be written to {out} ({why}): make room"
-                " there, or name another folder with --out."
+                f"{', '.join(failed)} cannot be written to {out} ({why}): fix this,"
+                " or choose another folder with --out."
             )
         return replace(
             self,

@@ -16,8 +16,8 @@ from dsgd_bench.report.drawing import Kind, Lines, lines_of
 from dsgd_bench.report.records import Heading, Record, named
 
 CAPTION = (
-    "share of each worker's time that went to waiting and transfer, over the first run"
-    " of every point; worker 0 is on top."
+    "fraction of each worker's time spent in waiting and transfer, in the first run of"
+    " each configuration; worker 0 is at the top."
 )
 PANELS_PER_ROW = 2
 THIN, THICK, MOST = 0.02, 0.42, 1.5

@@ -4,7 +4,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from dsgd_bench.analysis.comparison import REFERENCE, Line
+from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.findings import FAILS
 from dsgd_bench.io.escape import plain
 from dsgd_bench.report import across, renderers, tables, verdict, verification
@@ -41,7 +41,7 @@ def render(studies: Sequence[Study], columns: int) -> list[str]:
         parts += [*_warnings(study, limit), *_checks(study, limit), ""]
         parts += verdicts(study, limit)
     if titles := [section.title for section in across.sections(studies)]:
-        more = f"More tables, on the page and with --verbose: {'; '.join(titles)}."
+        more = f"More tables in report.html and with --verbose: {'; '.join(titles)}."
         parts.append(paragraph(more, limit))
     return parts
 
@@ -108,7 +108,7 @@ def _columns(lines: Sequence[Line]) -> list[Column]:
     else:
         columns.append(Column("epoch [s]", "", tables.time_per_epoch))
     if any(line.reference and not line.is_reference for line in lines):
-        columns.append(Column(f"vs. {REFERENCE}", "", tables.against))
+        columns.append(Column(tables.AGAINST, "", tables.against))
     if has_target:
         columns.append(Column("reached", "", tables.reached))
         columns.append(Column("epoch [s]", "", _epoch))
@@ -153,5 +153,5 @@ def _checks(study: Study, limit: int) -> Iterator[str]:
         yield from failures
     if unmet := sum(len(answer.having(FAILS)) for answer in study.answers):
         checks = "1 check fails" if unmet == 1 else f"{unmet} checks fail"
-        text = f"Against the papers' expectations, {checks}; see --verbose."
+        text = f"Expected behavior from the papers: {checks}; see --verbose."
         yield paragraph(text, limit, "! ")

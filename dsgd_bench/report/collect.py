@@ -230,17 +230,17 @@ def _opened(folder: TrialFolder) -> Trace | DsgdError:
 def _check_owner(trace: Trace, folder: TrialFolder, name: str) -> None:
     """Reject a trace that belongs to a different trial than the folder's job file."""
     if trial_id(trace.trial) != name:
-        raise TraceError(f"it is not of the trial that {folder.job} asks for")
+        raise TraceError(f"it does not belong to the trial defined in {folder.job}")
 
 
 def _nothing(folder: Path, studies: list[Collected]) -> str:
-    another = "name a folder that dsgd-bench run has written"
+    another = "specify a results folder written by dsgd-bench run"
     if not folder.exists():
         return f"{folder} does not exist: {another}"
     unfinished = sum(len(study.unfinished) for study in studies)
     if unfinished:
         return (
-            f"no trial in {folder} has ended, {unfinished} began: wait for the study to"
-            " end, or run it again to resume"
+            f"no trial in {folder} has finished ({unfinished} started): wait for the"
+            " study to finish, or run it again to resume"
         )
     return f"{folder} has no trials: {another}"

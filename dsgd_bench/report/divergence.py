@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-LOWER_LR = "optimizer.lr, for all algorithms alike."
+LOWER_LR = "optimizer.lr for all algorithms."
 
 SPARSE_OR_SIGN = ("sign", "top", "stride")
 
@@ -30,12 +30,12 @@ def _compression_cause(settings: Mapping[str, Any]) -> str:
         )
     if "theta" in settings:
         return (
-            "Models that differ by more than algorithm.theta are driven apart: raise"
-            " it."
+            "Models that differ by more than algorithm.theta drift further apart:"
+            " increase algorithm.theta."
         )
     if settings.get("feedback") is False and codec in SPARSE_OR_SIGN:
         return (
-            f"The codec {codec} need not converge without error feedback: set"
+            f"The codec {codec} may not converge without error feedback: set"
             " algorithm.feedback = true."
         )
     return ""

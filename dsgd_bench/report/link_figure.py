@@ -17,8 +17,8 @@ from dsgd_bench.report.numbers import TIMES
 from dsgd_bench.report.records import Heading, Record, named
 
 CAPTION = (
-    "time per step beside the least that the algorithm's rule allows on such links;"
-    " dots are runs, the bar is their median."
+    "time per step and its lower bound on these links; dots are runs, and each bar is"
+    " their median."
 )
 MEASURED = looks.SPAN_COLORS["update"]
 PANELS_PER_ROW = 2
@@ -51,7 +51,7 @@ def steps_beside_bounds(lines: Sequence[Line]) -> Figure:
     ink = mpl.rcParams["text.color"]
     tick = Line2D([], [], color=ink, linestyle="", marker="|", markersize=12)
     bar = Patch(color=MEASURED)
-    names = ["measured", "bound"]
+    names = ["measured", "lower bound"]
     legend(figure, [bar, tick], names)
     return figure
 

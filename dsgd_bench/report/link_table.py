@@ -11,15 +11,17 @@ from dsgd_bench.report.numbers import NONE, TIMES, number, percent
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables import Column, Table
 
-TITLE = "Time per step beside its bound"
+TITLE = "Time per step vs. its lower bound"
 NOTES = (
     f"{SYMBOLS}.",
-    "bound: what the rule allows on such links if nothing else took time; of algorithms"
-    " that do not keep step, n over the gradients per second of all workers.",
-    "bare: the bound if links were as slow as the bare form of the same traffic found"
-    " them just before the run (dsgd-bench bench links).",
-    "counted: payload that the hosts' devices saw, over the bytes that ranks sent.",
-    "kept: gradients per second, of those where all links are equal.",
+    "lower bound: the time per step if only compute and the links took time; for"
+    " asynchronous algorithms, n divided by the total gradients per second.",
+    "raw MPI: the lower bound at the bandwidth that raw MPI calls achieved for the same"
+    " communication pattern just before the run (dsgd-bench bench links).",
+    "NIC bytes: the payload counted by the network interfaces, divided by the bytes"
+    " that the ranks sent.",
+    "throughput: gradients per second, relative to the same configuration on"
+    " homogeneous links.",
 )
 """Explanatory notes printed below the table."""
 
@@ -70,15 +72,15 @@ def table(studies: Sequence[Study]) -> Table | None:
     columns = [
         Column("links and compute", "", condition, left=True),
         Column("algorithm", "", lambda line: line.algorithm, left=True),
-        Column("bound", "formula", _formula, left=True),
-        Column("bound", "ms", lambda line: _milliseconds(bound(line))),
+        Column("lower bound", "formula", _formula, left=True),
+        Column("lower bound", "ms", lambda line: _milliseconds(bound(line))),
         Column("step", "ms", _median(per_step, _milliseconds)),
         Column("step", f"{TIMES} bound", _median(lambda row: row.over_bound, number)),
-        Column("step", f"{TIMES} bare", _median(lambda row: row.over_bare, number)),
-        Column("kept", "%", lambda line: percent(kept(line, rows))),
+        Column("step", f"{TIMES} raw MPI", _median(lambda row: row.over_bare, number)),
+        Column("throughput", "%", lambda line: percent(kept(line, rows))),
         Column(
-            "counted",
-            f"{TIMES} claimed",
+            "NIC bytes",
+            f"{TIMES} sent",
             _median(lambda row: row.traffic.counted, number),
         ),
     ]

@@ -16,9 +16,9 @@ def strange_links(evidence: Evidence) -> Iterator[str]:
     strange = sorted({plain(name) for links in found for name in links.unknown})
     if strange:
         yield (
-            f"The machine file names links of {', '.join(strange)}, where no rank of"
-            " these runs was: its lines on them are not in the bounds. Name the"
-            " hosts as in the provenance."
+            f"The machine file lists links for {', '.join(strange)}, where no rank of"
+            " these runs ran, so those entries do not affect the lower bounds. Use the"
+            " host names shown in the provenance."
         )
 
 
@@ -42,8 +42,8 @@ def short_recordings(evidence: Evidence) -> Iterator[str]:
         )
     for recording, runs in sorted(longer.items()):
         yield (
-            f"The lines of {recording.key} end at {number(recording.last)} s, and"
-            f" {len(runs)} of {len(evidence.rows)} runs went on, up to"
-            f" {number(max(runs))} s: {recording.afterwards}. If that has changed"
-            " since, let the file reach as far as the runs."
+            f"The entries of {recording.key} end at {number(recording.last)} s, but"
+            f" {len(runs)} of {len(evidence.rows)} runs lasted longer, up to"
+            f" {number(max(runs))} s: {recording.afterwards}. If this is not intended,"
+            " extend the file to cover the whole run."
         )

@@ -24,8 +24,8 @@ def no_traffic(evidence: Evidence) -> Iterator[str]:
     for name in dict.fromkeys(names):
         yield (
             f"The workers of {name} never communicate during training, yet they reach"
-            f" the target within {verdict.CONTROL_FACTOR:g} times of the best time,"
-            " with their own models or one final average. This workload does not need"
+            f" the target within {verdict.CONTROL_FACTOR:g} times the best time,"
+            " with their local models or one final average. This workload does not need"
             " communication; set a tighter target or use a harder problem."
         )
 

@@ -21,8 +21,8 @@ from dsgd_bench.report.records import Heading, Record
 from dsgd_bench.report.study import Study
 
 CAPTION = (
-    "share of the study's conditions under which an algorithm takes at most so many"
-    " times as long as the fastest one there; further up is better."
+    "performance profile: the fraction of conditions in which an algorithm is within a"
+    " given factor of the fastest one; higher is better."
 )
 
 FEWEST = 4
@@ -70,8 +70,8 @@ def share_against_ratio(ratios: Profile) -> Figure:
         look = style[name]
         axes.step(steps, shares, look.dash, where="post", color=look.color)
     axes.set(xscale="log", xlim=(1.0, end), ylim=(0.0, 1.02))
-    axes.set_xlabel(f"time over that of the fastest [{TIMES}] (log scale)")
-    axes.set_ylabel("share of the conditions")
+    axes.set_xlabel(f"time relative to the fastest algorithm [{TIMES}] (log scale)")
+    axes.set_ylabel("fraction of conditions")
     plain_log(axes.xaxis)
     legend(
         figure,

@@ -44,9 +44,9 @@ def mixed_provenance(evidence: Evidence) -> Iterator[str]:
             for name, values in sorted(mixed.items())[:4]
         )
         yield (
-            f"The runs differ in more than the study ({words}). Their times are not"
-            " comparable. Run the whole study on one machine with one library, into"
-            " one results folder each."
+            f"The runs differ in hardware or software ({words}). Their times are not"
+            " comparable. Run the whole study on one machine with one MPI library, and"
+            " use a separate results folder for each setup."
         )
 
 
@@ -61,8 +61,8 @@ def mixed_machines(evidence: Evidence) -> Iterator[str]:
         )
         yield (
             f"The runs were started with different machine files ({words}). Their times"
-            " are not comparable. Run the whole study with one of them, into a results"
-            " folder of its own."
+            " are not comparable. Run the whole study with one machine file, and use a"
+            " separate results folder for each machine file."
         )
 
 

@@ -28,15 +28,14 @@ from dsgd_bench.report.records import Heading, Record
 from dsgd_bench.report.study import Study
 
 CAPTION = (
-    "excess loss, on average over the run, against the gradients of all workers: of"
-    " their average model above, of their own models below; and how many times fewer"
-    " steps per worker, and less time, they need to the same excess. Diverging runs"
-    " are left out."
+    "excess loss, averaged over the run, against the total number of gradients, for"
+    " the average model (top) and the local models (bottom). Right: speedup in steps"
+    " per worker and in time to reach the same excess loss. Diverging runs are omitted."
 )
 Style = dict[int, dict[str, Any]]
 """Line properties for each worker count."""
 
-KINDS = {"average model": of_average, "own models": of_own}
+KINDS = {"average model": of_average, "local models": of_own}
 """The excess loss metric of each row of panels, keyed by its label."""
 
 
@@ -57,7 +56,7 @@ def excess_against_gradients(curves: Sequence[Curve]) -> Figure:
     for axes, same in zip(grid[0], columns, strict=False):
         axes.set_title(same[0].algorithm)
     for axes in grid[1, :-1]:
-        axes.set_xlabel("gradients n K")
+        axes.set_xlabel("total gradients n K")
     _speedups(grid[:, -1], columns)
     legend(figure, _legend(style))
     return figure
@@ -122,8 +121,8 @@ def _speedups(panels: Sequence[Axes], columns: Sequence[Sequence[Curve]]) -> Non
                 label=same[0].algorithm,
             )
         _logarithmic(axes)
-        axes.set_ylabel(f"speedup, {what}")
-    panels[0].set_title("to the same excess")
+        axes.set_ylabel(f"speedup in {what}")
+    panels[0].set_title("At equal excess loss")
     panels[1].set_xlabel("workers n")
     panels[0].legend(fontsize="small")
 

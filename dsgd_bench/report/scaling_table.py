@@ -17,7 +17,7 @@ from dsgd_bench.report.numbers import DASH, estimated, number
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables import Column, Table
 
-TITLE = "excess loss against the gradients of all workers"
+TITLE = "excess loss vs. total gradients"
 ALL = "all"
 """Entry in the workers column for the row with the median over all worker counts."""
 
@@ -26,9 +26,9 @@ HEADS = (
     Column("workers", "", str),
     Column("gradients", "n K", str),
     Column("slope", "average model", str),
-    Column("slope", "own models", str),
-    Column("excess", "average model", str),
-    Column("excess", "own models", str),
+    Column("slope", "local models", str),
+    Column("excess loss", "average model", str),
+    Column("excess loss", "local models", str),
     Column("speedup", "steps", str),
     Column("speedup", "time", str),
 )
@@ -50,12 +50,12 @@ def notes(study: Study) -> list[str]:
     every = curves(study.rows)
     at, base = number(target(every)), reference(every)
     return [
-        "excess: loss above the lowest one, on average over the run; shown for the most"
-        " gradients. own models: of the workers, on average.",
-        f"slope: exponent of a power law through the excess; theory: -0.5 where"
-        f" lr is c sqrt(n / K). {ALL}: median over the numbers of workers.",
-        f"speedup: steps per worker, and time, of {base.algorithm} on {base.workers}"
-        f" over these, both with an excess of the average model of {at}.",
+        "excess loss: the loss minus the minimum loss, averaged over the run; shown for"
+        " the run with the most gradients. local models: the mean over the workers.",
+        "slope: exponent of a power law fitted to the excess loss; theory predicts -0.5"
+        f" for lr = c sqrt(n / K). {ALL}: median over the worker counts.",
+        f"speedup: in steps per worker and in time, relative to {base.algorithm} with"
+        f" n = {base.workers}, to reach an excess loss of {at} with the average model.",
     ]
 
 

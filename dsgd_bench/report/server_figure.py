@@ -15,8 +15,8 @@ from dsgd_bench.report.drawing import Kind, legend
 from dsgd_bench.report.study import Study
 
 CAPTION = (
-    "gradients per second, the servers' time and traffic against workers; a ring marks"
-    " the knee, from which on the servers would be busy all the time."
+    "throughput, server idle time and server traffic against the number of workers; a"
+    " ring marks the knee, where the servers saturate."
 )
 
 Lines = dict[str, list[Load]]
@@ -45,10 +45,10 @@ def servers_against_workers(loads: Sequence[Load]) -> Figure:
         sent = [point.bytes_out / 1e6 for point in line]
         flows.plot(workers, sent, "o", markersize=11, fillstyle="none", color=color)
     _ideal(rates, lines)
-    rates.set(title="All workers together", ylabel="gradients per second [1/s]")
-    idle.set(title="Servers: waiting", ylabel="share of their time [%]")
+    rates.set(title="Total throughput", ylabel="gradients per second [1/s]")
+    idle.set(title="Server idle time", ylabel="time spent waiting [%]")
     idle.set_ylim(-3, 103)
-    flows.set(title="Each server: bytes in, and out (rings)", ylabel="rate [MB/s]")
+    flows.set(title="Per server: received, sent (rings)", ylabel="traffic [MB/s]")
     most = max(load.workers for load in loads)
     for axes in (rates, idle, flows):
         axes.set(xlabel="workers", xlim=(0, 1.06 * most))
@@ -106,7 +106,7 @@ def _legend(style: looks.Series) -> list[Line2D]:
     return [
         *handles,
         Line2D([], [], color=ink, linestyle="--", label="ideal: no waiting"),
-        Line2D([], [], color=ink, linestyle="", label="knee", **ring),
+        Line2D([], [], color=ink, linestyle="", label="knee (saturation)", **ring),
     ]
 
 

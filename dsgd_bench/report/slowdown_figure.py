@@ -15,8 +15,8 @@ from dsgd_bench.report.numbers import TIMES
 from dsgd_bench.report.records import Heading, Record, bounds, named
 
 CAPTION = (
-    "time per epoch against slowdown, over the algorithm's own time without one;"
-    " bars are confidence intervals, or ranges of fewer than 6 runs."
+    "slowdown of each algorithm (time per epoch relative to no straggler) against the"
+    " straggler's slowdown; bars are confidence intervals, or ranges below 6 runs."
 )
 
 TOLERANCE = 0.05
@@ -46,15 +46,15 @@ def epoch_against_slowdown(lines: Lines) -> Figure:
     _models(panels[0], shown, factors)
     _points(panels[0], shown, style)
     panels[0].set(xscale="log", yscale="log", title="All algorithms (log scale)")
-    panels[0].set_ylabel(f"time per epoch / without slowdown [{TIMES}]")
+    panels[0].set_ylabel(f"slowdown in time per epoch [{TIMES}]")
     plain_log(panels[0].yaxis)
     if free:
         _models(panels[1], free, factors, band=TOLERANCE)
         _points(panels[1], free, style)
-        panels[1].set(xscale="log", title="Algorithms that wait for no worker")
+        panels[1].set(xscale="log", title="Asynchronous algorithms")
         panels[1].margins(y=0.15)
     for axes in panels:
-        axes.set_xlabel(f"slowdown of the slow rank [{TIMES}] (log scale)")
+        axes.set_xlabel(f"slowdown of the straggler [{TIMES}] (log scale)")
         plain_log(axes.xaxis)
     legend(figure, _legend(panels, style))
     return figure
@@ -74,7 +74,7 @@ def _legend(panels: Sequence[Axes], style: looks.Series) -> list[Any]:
     pairs = [zip(*axes.get_legend_handles_labels(), strict=True) for axes in panels]
     named = {label: handle for pair in pairs for handle, label in pair}
     order = sorted(
-        named, key=lambda name: (name not in style, not name.startswith("model"))
+        named, key=lambda name: (name not in style, not name.startswith("predicted"))
     )
     return [named[label] for label in order]
 
@@ -89,8 +89,8 @@ def _models(
     kinds = {line.group.first.trial.keeps_step for line in lines}
     ink = mpl.rcParams["text.color"]
     for kind, name, dash in (
-        (True, "model: all wait, s", "-"),
-        (False, "model: rates add up", "--"),
+        (True, "predicted: synchronous", "-"),
+        (False, "predicted: asynchronous", "--"),
     ):
         if kind not in kinds:
             continue
@@ -105,7 +105,7 @@ def _models(
         axes.plot(factors, modeled, color=ink, linestyle=dash, linewidth=1, label=name)
         if band:
             low, high = modeled * (1 - band), modeled * (1 + band)
-            label = f"model ± {100 * band:.0f} %"
+            label = f"predicted ± {100 * band:.0f} %"
             axes.fill_between(
                 factors, low, high, color=ink, alpha=0.1, linewidth=0, label=label
             )

@@ -162,8 +162,8 @@ class Study:
 
 
 TRANSPORTS = {
-    "shared": "Ranks of one node exchanged vectors in shared memory.",
-    "mpi": "The MPI library carried all vectors, also those within a node: {}.",
+    "shared": "Ranks on the same node exchanged vectors through shared memory.",
+    "mpi": "All vectors were sent through MPI, even within a node: {}.",
 }
 """Table note for each intra-node transport."""
 

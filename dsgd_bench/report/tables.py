@@ -14,14 +14,13 @@ from dsgd_bench.analysis.summary import Group
 from dsgd_bench.report.numbers import (
     DASH,
     NONE,
-    TIMES,
     estimated,
     faster,
     number,
     percent,
 )
 
-AGAINST = f"against {REFERENCE}"
+AGAINST = f"vs. {REFERENCE}"
 """Name of the column that compares each algorithm with the reference algorithm."""
 FREE_AVERAGE = "free average"
 """Name of the column with the papers' convention of time to target."""
@@ -97,7 +96,7 @@ def results(lines: Sequence[Line]) -> Table:
         Column("epoch", "s", time_per_epoch),
         *_straggler(lines),
         Column("staleness", "mean/max", staleness),
-        Column("distance", "replicas", _median(lambda row: row.quality.distance)),
+        Column("consensus", "distance", _median(lambda row: row.quality.distance)),
         Column("sent", "kB/grad.", _kilobytes(lambda row: row.traffic.bytes_out)),
         *(Column(span, "%", _share(span)) for span in ("waiting", *BARS)),
     ]
@@ -108,12 +107,10 @@ def work(lines: Sequence[Line]) -> Table:
     """Return the second table: quality, work per rank and traffic."""
     columns = [
         *_labels(lines),
-        Column("final loss", "of the mean model", final_loss),
-        Column(
-            "accuracy", "of the mean model", _median(lambda row: row.quality.accuracy)
-        ),
-        *_present(lines, [Column(AGAINST, "points of accuracy", _points)]),
-        Column("steps per rank", f"fewest{DASH}most", steps),
+        Column("final loss", "average model", final_loss),
+        Column("accuracy", "average model", _median(lambda row: row.quality.accuracy)),
+        *_present(lines, [Column(AGAINST, "accuracy points", _points)]),
+        Column("steps per rank", f"min{DASH}max", steps),
         Column("slowest rank", "rank", _common(lambda row: row.times.worst_rank)),
         Column("most waited for", "rank", _common(lambda row: row.times.waited_for)),
         Column("blocked", "s per rank", _median(lambda row: row.times.blocked)),
@@ -132,7 +129,7 @@ def notes(table: Table, lines: Sequence[Line]) -> list[str]:
         found += _untold(lines)
     if any(column.name == FREE_AVERAGE for column in table.columns):
         found.append(
-            f"{FREE_AVERAGE}: the papers' convention, which does not charge for forming"
+            f"{FREE_AVERAGE}: the papers' convention, which excludes the time to form"
             " the average model."
         )
     if any(column.name == "staleness" for column in table.columns):
@@ -176,8 +173,8 @@ def _untold(lines: Sequence[Line]) -> list[str]:
     found = []
     if repeats := _more_repeats(lines):
         found.append(
-            f"faster?, slower?: the repeats cannot tell yet; about {repeats} more would"
-            " (study.repeats, or run --until-told)."
+            f"faster?, slower?: not statistically significant; about {repeats} more"
+            " repeats would decide (study.repeats, or run --until-told)."
         )
     if any(line.below_resolution for line in lines):
         found.append(
@@ -292,11 +289,13 @@ def _straggler(lines: Sequence[Line]) -> list[Column]:
     """Return the columns on slowdowns; none where the study has no slowdown."""
     if all(line.group.first.trial.slow_factor == 1.0 for line in lines):
         return []
-    columns = [Column("epoch", f"{TIMES} own", lambda x: estimated(x.against_baseline))]
+    columns = [Column("slowdown", "measured", lambda x: estimated(x.against_baseline))]
     if any(line.predicted for line in lines):
-        columns.append(Column("model", TIMES, lambda line: number(line.predicted)))
+        columns.append(
+            Column("slowdown", "predicted", lambda line: number(line.predicted))
+        )
     if any(line.paper for line in lines):
-        columns.append(Column("paper's", TIMES, lambda line: number(line.paper)))
+        columns.append(Column("slowdown", "paper", lambda line: number(line.paper)))
     return columns
 
 
@@ -305,7 +304,7 @@ def _any_target(lines: Sequence[Line]) -> bool:
 
 
 def _against_unit(lines: Sequence[Line]) -> str:
-    return f"{TIMES} to target" if _any_target(lines) else f"{TIMES} per epoch"
+    return "time to target" if _any_target(lines) else "time per epoch"
 
 
 def _share(span: str) -> Callable[[Line], str]:
@@ -383,7 +382,7 @@ _EXTRA = (
             lambda row: row.staleness.age_mean, lambda row: row.staleness.age_largest
         ),
     ),
-    Column("weights", f"least{DASH}most", _weights),
+    Column("push-sum weight", f"min{DASH}max", _weights),
 )
 """Optional columns, for metrics that only some runs have."""
 

@@ -16,7 +16,7 @@ DOTS = 200
 """Maximum number of dots per run. With more ranks, evenly spaced quantiles of the step
 count are drawn, including both extremes; 100,000 dots would make a 20 MB page."""
 
-CAPTION = "where the ranks' time went, and how evenly they worked; all runs together."
+CAPTION = "time breakdown and load balance of the ranks, over all runs."
 
 
 def has_data(lines: Lines) -> bool:
@@ -47,7 +47,7 @@ def where_time_went(lines: Lines) -> Figure:
         bars.annotate(head, (0.3, place), va="center", weight="bold", size=9)
     bars.set_yticks(places, [line.algorithm for line in shown])
     bars.set(xlim=(0, 100), ylim=(max(places) + 0.7, -0.6))
-    bars.set_xlabel("share of the ranks' time [%]")
+    bars.set_xlabel("fraction of the step time [%]")
     bars.tick_params(axis="y", length=0)
     bars.grid(visible=False, axis="y")
     _work_shares(dots, shown, places)
@@ -86,7 +86,7 @@ def _work_shares(axes: Axes, lines: Lines, places: Sequence[float]) -> None:
             heights = np.full(ratio.size, place)
             axes.plot(ratio, heights, "o", color=ink, alpha=0.35, markersize=5)
     axes.set(xlim=(-0.06 * most, 1.15 * most))
-    axes.set_xlabel("steps of a rank / mean [1]")
+    axes.set_xlabel("steps per rank / mean")
     axes.tick_params(axis="y", length=0)
     axes.spines["left"].set_visible(False)
 

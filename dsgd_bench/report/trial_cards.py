@@ -26,7 +26,7 @@ RULES = {
     "server": "the parameter server held the model that met the target",
     "all-reduce": "the average model met the target, and a final all-reduce formed it",
     "median-worker": "the median worker's own model met the target",
-    "free-average": "the average model met the target; forming it is not charged",
+    "free-average": "the average model met the target; the time to form it is excluded",
 }
 """Description of each rule of the time to target."""
 
@@ -115,7 +115,7 @@ def _name(line: Line, row: Row) -> str:
 def _outcome(row: Row) -> str:
     outcome = ": ".join(filter(None, (row.status, row.reason)))
     if row.reached:
-        outcome = f"at the target after {number(row.target.seconds)} s"
+        outcome = f"reached the target after {number(row.target.seconds)} s"
     return definitions.marked(outcome, [row])
 
 
@@ -140,7 +140,7 @@ def _timing(row: Row) -> tuple[tuple[str, str], ...]:
         cost = _seconds(target.all_reduce, "not measured")
         if target.all_reduce is not None:
             charged = target.rule == "all-reduce"
-            cost += ", included in the time" if charged else ", not charged"
+            cost += ", included in the time" if charged else ", not included"
         entries["Final all-reduce"] = cost
     return tuple(entries.items())
 
@@ -169,7 +169,7 @@ def _extent(staleness: Staleness) -> str:
     if not staleness.counts:
         return ""
     least, most = staleness.counts[0][0], staleness.counts[-1][0]
-    return f"from {least} to {most}, {number(staleness.mean)} on average"
+    return f"{least} to {most}, mean {number(staleness.mean)}"
 
 
 def _bars(staleness: Staleness) -> str:

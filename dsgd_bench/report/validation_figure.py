@@ -16,8 +16,8 @@ from dsgd_bench.report.records import Heading, Record, named
 from dsgd_bench.report.validation_table import pairs
 
 CAPTION = (
-    "simulated beside measured: the error of every time per epoch, and the share of"
-    " gradients that are at most so stale."
+    "simulated vs. measured: the error in time per epoch of each configuration, and"
+    " the cumulative distribution of staleness."
 )
 BANDS = (5.0, 15.0)
 """Goals for the median and the largest error of the simulator, in percent."""
@@ -47,7 +47,7 @@ def simulated_beside_measured(pairs: Sequence[Pair]) -> Figure:
         ranks = some[0].measured.group.first.trial.ranks
         axes.set_title(f"Staleness: {algorithm}, {ranks} ranks")
     if stale:
-        panels[1].set_ylabel("share of gradients at most so stale [1]")
+        panels[1].set_ylabel("cumulative fraction of gradients")
         panels[-1].legend(handles=_sides(colors), loc="lower right", fontsize=8.5)
     legend(figure, _names(look))
     return figure
@@ -83,7 +83,7 @@ def _errors(axes: Axes, pairs: Sequence[Pair], look: looks.Series) -> None:
     axes.set_xticks(list(places.values()), [str(size) for size in sizes])
     axes.grid(visible=False, axis="x")
     axes.set(
-        title="Time per epoch: simulated against measured",
+        title="Time per epoch: simulated vs. measured",
         xlabel="ranks",
         ylabel="error [%]",
         xlim=(-0.5, len(sizes) - 0.5),

@@ -12,16 +12,16 @@ from dsgd_bench.report.numbers import NONE, estimated, number
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables import Column, Table, staleness
 
-TITLE = "Simulated beside measured"
+TITLE = "Simulated vs. measured"
 NOTES = (
-    "error: simulated over measured time per epoch, less 1.",
-    "distance: Kolmogorov and Smirnov's, the largest difference between the shares of"
-    " gradients that are at most so stale; 0 if all are equal, 1 at most.",
+    "error: relative error of the simulated time per epoch, simulated / measured - 1.",
+    "KS distance: the Kolmogorov-Smirnov distance between the measured and simulated"
+    " staleness distributions, from 0 (identical) to 1.",
 )
 """Explanatory notes printed below the table."""
 STEADY = (
-    "where gradients always take the same time, ranks keep step in virtual time, and"
-    " staleness can be far off: set compute.distribution and compute.variation."
+    "with constant gradient times, simulated ranks run in lockstep and staleness can be"
+    " far off: set compute.distribution and compute.variation."
 )
 """Additional note for staleness that was simulated with constant gradient times."""
 
@@ -41,12 +41,14 @@ def table(studies: Sequence[Study]) -> Table | None:
     columns = [
         Column("algorithm", "", lambda pair: pair.measured.algorithm, left=True),
         Column("slowdown", "", _slowdown, left=True),
-        Column("epoch measured", "s", lambda pair: _epoch(pair.measured)),
-        Column("simulated", "s", lambda pair: _epoch(pair.simulated)),
+        Column("measured epoch", "s", lambda pair: _epoch(pair.measured)),
+        Column("simulated epoch", "s", lambda pair: _epoch(pair.simulated)),
         Column("error", "%", lambda pair: _percent(pair.error, "+.1f")),
-        Column("staleness measured", "mean/max", lambda p: staleness(p.measured)),
-        Column("simulated", "mean/max", lambda pair: staleness(pair.simulated)),
-        Column("distance", "0 to 1", lambda pair: number(pair.distance)),
+        Column("measured staleness", "mean/max", lambda p: staleness(p.measured)),
+        Column(
+            "simulated staleness", "mean/max", lambda pair: staleness(pair.simulated)
+        ),
+        Column("KS distance", "0 to 1", lambda pair: number(pair.distance)),
     ]
     if any(pair.case for pair in found):
         columns.insert(0, Column("case", "", lambda pair: pair.case, left=True))
@@ -67,7 +69,7 @@ def notes(studies: Sequence[Study]) -> list[str]:
     words = (worst.case, worst.measured.algorithm, _slowdown(worst))
     named = ", ".join(word for word in words if word not in ("", "none"))
     return [
-        f"error of the time per epoch over {off.count} points: median"
+        f"error in time per epoch over {off.count} configurations: median"
         f" {_percent(off.median)} %, worst {_percent(off.worst)} % ({named}).",
         *how,
     ]

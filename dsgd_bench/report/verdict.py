@@ -181,7 +181,7 @@ def note(verdicts: Sequence[Verdict]) -> str:
     if any(row.fabric == "virtual" for row in rows):
         parts.append("Times are simulated, not measured.")
     if any(row.target.rule == "free-average" for row in rows):
-        parts.append("Forming the average model is not charged, as in the papers.")
+        parts.append("As in the papers, the times exclude forming the average model.")
     return " ".join(parts)
 
 
@@ -305,7 +305,7 @@ def _speedup(winner: Line, other: Line) -> str:
         if paired and line.reference is reference.group and 0.0 < paired.value < inf:
             ratio = paired.value**power
     if ratio <= 1.0:  # the lower median need not be the faster one seed by seed
-        return "in paired runs no faster"
+        return "no faster in paired runs"
     if number(ratio) == "1.00":
         return "under 1 % faster"
     return f"{number(ratio)} {TIMES} faster"

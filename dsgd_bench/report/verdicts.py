@@ -9,7 +9,7 @@ from dsgd_bench.io.escape import plain
 from dsgd_bench.report.numbers import DASH, NONE, number
 from dsgd_bench.report.tables import Column, Table
 
-TITLE = "What the papers expect"
+TITLE = "Expected behavior from the papers"
 MARKS = {HOLDS: "+", FAILS: "!", FEW: "?", OPEN: "?"}
 """Prefix of a terminal line, by verdict."""
 WIDEST = 100
@@ -63,7 +63,7 @@ def table(answer: Answer) -> Table:
         Column("measured", unit, str),
         Column("expected", unit, str),
         Column("verdict", "", str, left=True),
-        Column("why", "", str, left=True, wide=True),
+        Column("reason", "", str, left=True, wide=True),
     )
     cells = tuple(
         (
@@ -86,7 +86,7 @@ def count(answer: Answer) -> str:
 
 
 def measured(finding: Finding, answer: Answer) -> str:
-    """Return "1.32 x own epoch, expected 0.85 to 1.41: reason", or only the reason."""
+    """Return "1.32 x, expected 0.85 to 1.41: reason", or only the reason."""
     if finding.measured is None:
         return finding.why
     unit = answer.expectation.unit
@@ -109,7 +109,7 @@ def expected(finding: Finding) -> str:
 
 def total(answers: Sequence[Answer]) -> str:
     """Return a summary of the number of findings with each verdict."""
-    words = {HOLDS: "hold", FAILS: "do not", FEW: FEW, OPEN: OPEN}
+    words = {HOLDS: "hold", FAILS: "fail", FEW: FEW, OPEN: OPEN}
     counts = {
         verdict: sum(len(answer.having(verdict)) for answer in answers)
         for verdict in words

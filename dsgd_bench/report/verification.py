@@ -13,7 +13,7 @@ WIDEST = 100
 """Maximum line width in characters, for readability."""
 HEADS = tuple(
     Column(name, "", str, left=True)
-    for name in ("trial", "check", "found", "expected", "because")
+    for name in ("trial", "check", "found", "expected", "reason")
 )
 
 
@@ -62,7 +62,7 @@ def summary(verified: Sequence[Verification]) -> str:
     if not broken:
         return f"{checks} checks of {trials}, all pass"
     wrong = sum(len(trial.failed) for trial in broken)
-    return f"{wrong} of {checks} checks fail: {len(broken)} of {trials} not valid"
+    return f"{wrong} of {checks} checks fail: {len(broken)} of {trials} invalid"
 
 
 def told(check: Check) -> str:

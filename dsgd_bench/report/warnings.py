@@ -56,7 +56,7 @@ def nameless(evidence: Evidence) -> Iterator[str]:
     for folder, reason in evidence.collected.nameless:
         yield (
             f"{folder} failed{_because(reason)}, and its {JOB} cannot be read: the"
-            " trial is counted, and in no line of the table. Run the study again."
+            " trial is counted but does not appear in the table. Run the study again."
         )
 
 
@@ -64,8 +64,8 @@ def copied(evidence: Evidence) -> Iterator[str]:
     """Warn about duplicate trial folders, which are not counted."""
     for folder in evidence.collected.copies:
         yield (
-            f"{folder} is a copy of a trial that lies beside it, and is not counted."
-            " Move it elsewhere."
+            f"{folder} duplicates another trial of this study and is not counted. Move"
+            " it out of the study folder."
         )
 
 
@@ -94,8 +94,8 @@ def diverged(evidence: Evidence) -> Iterator[str]:
     for line, rows in _with_status(evidence, "diverged"):
         advice = divergence_advice(rows[0].trial.settings)
         yield (
-            f"{_name(line)}: {_runs(rows, line)} diverged. Its time per epoch measures"
-            f" arithmetic on useless numbers. {advice}"
+            f"{_name(line)}: {_runs(rows, line)} diverged, so the time per epoch is"
+            f" not meaningful. {advice}"
         )
 
 
@@ -107,11 +107,13 @@ def unreached(evidence: Evidence) -> Iterator[str]:
         if target and not line.group.reached and not line.is_control:
             found.setdefault(target, []).append(_name(line))
     for target, names in found.items():
-        points = f"{len(names)} points" if len(names) > 1 else "one point"
+        points = f"{len(names)} configurations"
+        if len(names) == 1:
+            points = "one configuration"
         yield (
             f"No run of {points} reached the target ({target}), so there is no time to"
-            f" compare: {'; '.join(names)}. Raise study.budget, or set a target within"
-            " reach."
+            f" compare: {'; '.join(names)}. Raise study.budget, or set an easier"
+            " target."
         )
 
 
@@ -136,9 +138,9 @@ def doubtful(evidence: Evidence) -> Iterator[str]:
         most = max(row.quality.loss_error or 0.0 for row in rows)
         yield (
             f"In {len(rows)} of {len(evidence.rows)} runs the lowest loss is within"
-            f" {DOUBT:g} standard errors ({number(most)}) of the target: it is of a"
-            " sample, and on all training samples the target may be missed where it was"
-            " reached, or the other way round. Set measure.sample = 0 to be sure."
+            f" {DOUBT:g} standard errors ({number(most)}) of the target. The loss is"
+            " estimated on a sample, so evaluating all training data could change"
+            " whether the target is reached. Set measure.sample = 0 to be sure."
         )
 
 
@@ -149,9 +151,9 @@ def mixed_evaluation(evidence: Evidence) -> Iterator[str]:
     if sampled and 0.0 in errors:
         yield (
             f"{sampled} of {len(errors)} runs were evaluated on a sample, and others on"
-            " all training samples, by an earlier version or because the study says so:"
-            " their losses, and times to a target loss, differ by the sample's error."
-            " Run all with measure.sample = 0."
+            " all training data (by an earlier version, or as set in the study). Their"
+            " losses and times to target differ by the sampling error. Run all trials"
+            " with measure.sample = 0."
         )
 
 
@@ -161,9 +163,9 @@ def few_repeats(evidence: Evidence) -> Iterator[str]:
     fewest = min(runs, default=MIN_RUNS)
     if fewest < MIN_RUNS:
         yield (
-            f"With {fewest} run{'s' if fewest > 1 else ''} of a point there is no 95 %"
-            f" confidence interval of the median; it takes {MIN_RUNS}. Differences may"
-            f" be chance. Set study.repeats to {MIN_RUNS} or more."
+            f"With {fewest} run{'s' if fewest > 1 else ''} per configuration there is"
+            f" no 95 % confidence interval of the median, which needs {MIN_RUNS} runs."
+            f" Differences may be noise. Set study.repeats to {MIN_RUNS} or more."
         )
 
 
@@ -175,18 +177,18 @@ def oversubscribed(evidence: Evidence) -> Iterator[str]:
     ranks = max(row.trial.ranks for row in rows)
     where, limited = _shared_cores(rows[0]), ""
     if any(row.origin.cpu_quota for row in rows):
-        limited = " A control group allows no more: see its CPU quota."
+        limited = " The CPU quota of a control group (cgroup) sets this limit."
     if all(row.trial.factors.get("compute.mode") == "emulated" for row in rows):
         yield (
-            f"{ranks} ranks {where}: computing is emulated by sleep and so not"
-            " disturbed, but transfer and update wait for a core. Trust the times per"
-            " epoch only while those two shares are small; use a core per rank"
-            f" otherwise.{limited}"
+            f"{ranks} ranks {where}: emulated compute sleeps and is unaffected, but"
+            " transfer and update may wait for a core. Trust the times per epoch only"
+            " if those two categories are small; otherwise use one core per"
+            f" rank.{limited}"
         )
     else:
         yield (
-            f"{ranks} ranks {where}: ranks wait for each other's cores, which no"
-            " algorithm is to blame for. Use at most one rank per core, or compute ="
+            f"{ranks} ranks {where}: ranks compete for cores, which distorts the times"
+            " of all algorithms. Use at most one rank per core, or compute ="
             f' {{mode = "emulated"}}.{limited}'
         )
 
@@ -197,10 +199,10 @@ def shared_gpus(evidence: Evidence) -> Iterator[str]:
     most = max((gpu.ranks for gpu in gpus if not gpu.mps), default=1)
     if most > 1:
         yield (
-            f"{most} ranks computed on one GPU without NVIDIA's Multi-Process Service:"
-            " their kernels took turns, so a rank's compute holds time of the others."
-            " Start nvidia-cuda-mps-control -d before the ranks, or use one rank per"
-            " GPU."
+            f"{most} ranks shared one GPU without NVIDIA's Multi-Process Service: their"
+            " kernels ran in turn, so each rank's compute time includes the kernels of"
+            " other ranks. Start nvidia-cuda-mps-control -d before the ranks, or use"
+            " one rank per GPU."
         )
 
 
@@ -209,7 +211,7 @@ def _shared_cores(row: Row) -> str:
     places = row.origin.placement
     cores = row.origin.cores or row.origin.cores_allowed
     if places and not all(place.shares for place in places):
-        return f"of which {sum(place.shares for place in places)} shared cores"
+        return f"({sum(place.shares for place in places)} of them sharing cores)"
     if places and places[-1].node:
         return f"on {places[-1].node + 1} nodes, sharing cores"
     return "shared cores" if cores is None else f"on {cores:g} cores"
@@ -223,8 +225,8 @@ def known_bugs(evidence: Evidence) -> Iterator[str]:
             found[sentence] = found.get(sentence, 0) + 1
     for sentence, count in found.items():
         yield (
-            f"{count} of {len(evidence.rows)} runs could have met a known bug of their"
-            f" MPI library: {sentence}."
+            f"{count} of {len(evidence.rows)} runs may be affected by a known bug in"
+            f" their MPI library: {sentence}."
         )
 
 
@@ -238,20 +240,19 @@ def needs_help(evidence: Evidence) -> Iterator[str]:
     verdicts = [verdict for row in rows if (verdict := _active(row.progress))]
     if not verdicts:
         return
-    count = f"In {len(verdicts)} of {len(rows)} asynchronous runs a computing rank"
+    count = f"In {len(verdicts)} of {len(rows)} asynchronous runs, RMA operations"
     if any("waits" in verdict for verdict in verdicts):
         yield (
-            f"{count} did not answer one-sided operations (verdict: waits). Averagings"
-            " wait for the other's gradient, so asynchronous algorithms look slower"
-            ' than they are. Set progress = "auto" in the machine file, or use another'
-            " MPI library (dsgd-bench doctor)."
+            f"{count} made no progress while their target rank was computing (verdict:"
+            " waits). Averaging then waits for the peer's gradient, so asynchronous"
+            ' algorithms look slower than they are. Set progress = "auto" in the'
+            " machine file, or use another MPI library (dsgd-bench doctor)."
         )
     else:
         yield (
-            f"{count} answered one-sided operations only with the help of the progress"
-            " thread (verdict: with-thread). It takes time from computing on every"
-            " rank. Compare with an MPI library whose verdict is passive (dsgd-bench"
-            " doctor)."
+            f"{count} on a computing rank completed only with a progress thread"
+            " (verdict: with-thread), which takes CPU time from every rank. Compare"
+            " with an MPI library whose verdict is passive (dsgd-bench doctor)."
         )
 
 
@@ -261,11 +262,11 @@ def interrupted(evidence: Evidence) -> Iterator[str]:
     if rows:
         most = max(row.interruptions for row in rows)
         yield (
-            f"{len(rows)} of {len(evidence.rows)} runs were stopped before the end of"
-            f" their job, up to {most} times, and went on from a checkpoint. The clock"
-            " stood still meanwhile, but what was in flight arrived first, caches were"
-            " cold again, and the nodes may be others. Run them in one piece where"
-            ' times matter: when_stopped = "rerun" in the machine file.'
+            f"{len(rows)} of {len(evidence.rows)} runs were stopped at the end of a"
+            f" batch job, up to {most} times, and resumed from a checkpoint. The clock"
+            " was paused, but messages in flight were delivered first, caches were cold"
+            " afterwards, and the nodes may have changed. If times matter, set"
+            ' when_stopped = "rerun" in the machine file.'
         )
 
 
@@ -275,14 +276,14 @@ def unsaid(evidence: Evidence) -> Iterator[str]:
     for kind, known in facts.items():
         if known is None or (isinstance(known, StoredAlgorithm) and not known.complete):
             yield (
-                f"The results of {kind} do not store the facts of the algorithm or its"
-                " graph, so the checks and bounds that need them are left out. Run the"
-                " trials again in another results folder to get them."
+                f"The results of {kind} do not include the properties (Facts) of the"
+                " algorithm or its graph, so the checks and lower bounds that need them"
+                " are omitted. Run the trials again in another results folder."
             )
         elif known.unsaid:
             yield (
-                f"{kind} says nothing of its {', '.join(known.unsaid)}: what follows"
-                " from that is neither checked nor expected. Add it to its Facts."
+                f"{kind} does not declare its {', '.join(known.unsaid)}, so the checks"
+                " that depend on this are skipped. Add it to the algorithm's Facts."
             )
 
 

@@ -19,8 +19,8 @@ from dsgd_bench.report.drawing import Kind
 from dsgd_bench.report.records import Heading, Record
 
 CAPTION = (
-    "the algorithm that is first under each pair of conditions, and how many times"
-    f" sooner than {REFERENCE}: the more, the stronger the color."
+    "the fastest algorithm for each pair of settings, and its speedup vs."
+    f" {REFERENCE}; a stronger color means a larger speedup."
 )
 LETTERS = 13
 """Maximum number of characters per line of an algorithm's name in a cell."""

@@ -12,10 +12,10 @@ TITLE = "map of winners"
 
 NAMES = {
     "ranks": ("ranks", ""),
-    "compute.seconds": ("gradient", "s"),
+    "compute.seconds": ("gradient time", "s"),
     "network.far.latency": ("latency", "s"),
-    "network.far.rate": ("rate", "bit/s"),
-    "network.wire_bytes": ("model", "B"),
+    "network.far.rate": ("bandwidth", "bit/s"),
+    "network.wire_bytes": ("model size", "B"),
     "slowdown.factor": ("slowdown", TIMES),
 }
 """Display name and unit of common settings; others are shown by their study key."""
@@ -58,8 +58,8 @@ def _cell(found: WinnerMap, across: float, down: float) -> str:
 def notes(found: WinnerMap) -> list[str]:
     """Return the explanatory note printed below the table."""
     target = next(iter(found.cells.values())).lines[0].group.first.trial.target
-    goal = "at the target" if target else "through an epoch"
-    return [f"Who is {goal} first, and how many times sooner than {REFERENCE}."]
+    goal = "to the target" if target else "per epoch"
+    return [f"The fastest algorithm {goal}, and its speedup vs. {REFERENCE}."]
 
 
 def of(study: Study) -> WinnerMap | None:
@@ -82,9 +82,9 @@ def border(found: WinnerMap, place: Place) -> list[str]:
         return []
     here = zip(found.keys, place, strict=True)
     at = " and ".join(_setting(key, each) for key, each in here)
-    said = f"With {at} it is {found.cells[place].winner or NONE}"
+    said = f"With {at}, the winner is {found.cells[place].winner or NONE}"
     near = found.border(place)
     if near is None:
-        return [f"{said}; no other value of one of them on this map changes that."]
+        return [f"{said}; changing either setting on this map gives the same winner."]
     changed = _setting(near.key, near.value)
-    return [f"{said}; the nearest change is {changed}, where it is {near.winner}."]
+    return [f"{said}; it first changes at {changed}, where {near.winner} wins."]

@@ -279,15 +279,15 @@ def test_the_report_sets_steps_beside_their_bounds(folders, tmp_path):
     assert [row["algorithm"] for row in rows] == ["allreduce", "adpsgd-waitfree"] * 2
     reduce, free, slow_reduce, slow_free = rows
     # t = 20 ms, a model takes 1 ms, or 10 on the slow link; a toy step takes 22 ms
-    assert reduce["bound ms"] == "21.5"
+    assert reduce["lower bound ms"] == "21.5"
     assert reduce[f"step {TIMES} bound"] == "1.02"
-    assert reduce[f"step {TIMES} bare"] == "1.00"  # 20 + 2 ms
-    assert free[f"step {TIMES} bare"] == NONE
-    assert reduce["bound formula"] == "t + 2(n-1)/n·M/B"
-    assert slow_reduce["bound ms"] == "35.0"
+    assert reduce[f"step {TIMES} raw MPI"] == "1.00"  # 20 + 2 ms
+    assert free[f"step {TIMES} raw MPI"] == NONE
+    assert reduce["lower bound formula"] == "t + 2(n-1)/n·M/B"
+    assert slow_reduce["lower bound ms"] == "35.0"
     assert slow_reduce["step ms"] == "44.0"
-    assert free["bound ms"] == slow_free["bound ms"] == "20.0"
-    assert (free["kept %"], slow_free["kept %"]) == (NONE, "50")
+    assert free["lower bound ms"] == slow_free["lower bound ms"] == "20.0"
+    assert (free["throughput %"], slow_free["throughput %"]) == (NONE, "50")
     assert slow_free["links and compute"].startswith("20.8 Mbit/s, n2 2.08 Mbit/s")
     names = {path.name for path in found.files}
     assert "bounds.png" in names

@@ -141,7 +141,7 @@ def test_speeds_that_end_too_early_are_named(more, two_algorithms, tmp_path, cap
     (tmp_path / "speeds.csv").write_text("seconds,rank,factor\n0,0,1\n0.5,0,4\n")
     words = ["recommend", "--ranks", "4", "--slow", "speeds.csv", "--repeats", "1"]
     assert cli.main([*words, "-j", "1", *more]) == 0
-    assert "The lines of slowdown.speeds end at 0.500 s" in capsys.readouterr().out
+    assert "The entries of slowdown.speeds end at 0.500 s" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

@@ -149,7 +149,7 @@ def test_a_copy_of_a_trial_is_named_and_not_counted(tmp_path, capsys):
     assert len(read_report(folder).studies) == 2
     found = next(s for s in read_report(folder).studies if s.name == "toy")
     assert len(found.rows) == 4
-    assert sum("is a copy of a trial" in c.text for c in found.cautions) == 2
+    assert sum("duplicates another trial" in c.text for c in found.cautions) == 2
     _, out = conclude(capsys, folder, outcome_of(folder, Machine(), (0, 2, 3)))
     for line in ("trials 4", "trials_finished 3", "trials_failed 1"):
         assert f"FOM {line} count" in out.splitlines()
@@ -165,7 +165,7 @@ def test_an_error_that_is_not_utf_8_is_shown(tmp_path):
 def test_a_folder_of_trials_that_have_only_begun_says_so(tmp_path):
     (trial,) = fill(tmp_path / "toy", repeats=1)
     (trial / trial_folder.READY).unlink()
-    with pytest.raises(TraceError, match=r"no trial in .* has ended, 1 began"):
+    with pytest.raises(TraceError, match=r"no trial in .* has finished \(1 started\)"):
         read_report(tmp_path)
 
 

@@ -358,7 +358,7 @@ def written(tmp_path_factory):
 @pytest.mark.slow
 def test_the_terminal_shows_what_does_not_hold_and_why(written):
     text = written[1].terminal(columns=150)
-    after = text.split("What the papers expect")[1]
+    after = text.split("Expected behavior from the papers")[1]
     assert "adpsgd, 10x on rank 0: 1." in after
     assert "8 ranks share 2 cores" in " ".join(after.split())
     assert "? not checked: slow-network" not in after  # it applies to no run
@@ -368,7 +368,7 @@ def test_the_terminal_shows_what_does_not_hold_and_why(written):
 @pytest.mark.parametrize("name", ["report.md", "report.html"])
 def test_the_written_reports_have_a_section_on_it(written, name):
     text = (written[0] / name).read_text()
-    assert "What the papers expect" in text
+    assert "Expected behavior from the papers" in text
     assert "stragglers slow an epoch by a factor of" in text
     assert "arXiv:1710.06952, slow-worker table" in text
     assert "momentum variable" in text

@@ -185,5 +185,5 @@ def test_recordings_that_end_before_a_trial_are_named(
     late = [text for text in said if text.startswith(f"{key} has no effect before 60")]
     assert len(late) == (last == 60)
     said = [text for text in said if text not in late]
-    expected = f"{key} end at 1.50 s, and 1 of 1 runs went on"
+    expected = f"{key} end at 1.50 s, but 1 of 1 runs lasted longer"
     assert [expected in text for text in said] == [True] * short

@@ -52,7 +52,7 @@ def test_the_answer_precedes_the_evidence_and_the_caveats():
         toy.verdicts[0].sentence,
         'alt="the loss"',
         "<table>",
-        "What the papers expect",
+        "Expected behavior from the papers",
         toy.cautions[0].text,
         'alt="shares"',
     )
@@ -144,7 +144,7 @@ def timing(**fields):
 @pytest.mark.parametrize("rule", trial_cards.RULES)
 def test_a_card_explains_the_time_to_target(rule):
     _, shown = timing(rule=rule, all_reduce=2.0)
-    charge = "included in the time" if rule == "all-reduce" else "not charged"
+    charge = "included in the time" if rule == "all-reduce" else "not included"
     assert shown == {
         "Time to target": "3.00 s",
         "Rule": trial_cards.RULES[rule],
@@ -162,6 +162,6 @@ def test_a_card_of_a_miss_has_no_rule_and_no_resolution():
 
 def test_a_card_marks_the_earlier_definition():
     outcome, shown = timing(legacy=True, rule=None)
-    assert outcome == "at the target after 3.00 s (legacy)"
+    assert outcome == "reached the target after 3.00 s (legacy)"
     assert "not comparable" in shown["Rule"]
     assert "Final all-reduce" not in shown

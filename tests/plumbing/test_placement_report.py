@@ -44,13 +44,13 @@ def test_ranks_pinned_to_one_core_are_counted(tmp_path):
     pinned = places("0", "0", "2", "3")
     found = study(tmp_path, placement=pinned, oversubscribed=True)
     (text,) = said(found, "oversubscribed")
-    assert text.startswith("4 ranks of which 2 shared cores")
+    assert text.startswith("4 ranks (2 of them sharing cores)")
 
 
 def test_ranks_that_take_turns_on_a_gpu_are_counted(tmp_path):
     gpu = {"name": "some", "mps": False, "ranks": 2}
     (text,) = said(study(tmp_path / "turns", gpus=[gpu, gpu]), "shared-gpus")
-    assert text.startswith("2 ranks computed on one GPU without")
+    assert text.startswith("2 ranks shared one GPU without")
     for number, better in enumerate(({**gpu, "mps": True}, {**gpu, "ranks": 1})):
         found = study(tmp_path / str(number), gpus=[better, better])
         assert said(found, "shared-gpus") == []
@@ -59,7 +59,7 @@ def test_ranks_that_take_turns_on_a_gpu_are_counted(tmp_path):
 def test_a_known_bug_is_named_once_with_the_runs_that_could_meet_it(tmp_path):
     found = study(tmp_path, known_bugs=["some/project#1: it hangs: use another"])
     (text,) = said(found, "known-bugs")
-    assert text.startswith("1 of 1 runs could have met")
+    assert text.startswith("1 of 1 runs may be affected by")
     assert "some/project#1" in text
     assert said(study(tmp_path / "other", known_bugs=[]), "known-bugs") == []
 

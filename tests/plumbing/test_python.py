@@ -173,10 +173,10 @@ def test_folders_without_results_are_refused_in_a_sentence(tmp_path, results):
     half.mkdir()
     (half / "job.json").write_bytes((trial / "job.json").read_bytes())
     for name, said in {
-        "nowhere": "does not exist: name a folder that dsgd-bench run has written",
+        "nowhere": "does not exist: specify a results folder",
         "empty": "has no trials",
         "foreign": "has no trials",
-        "half": "has ended, 1 began",
+        "half": "has finished",
     }.items():
         with pytest.raises(db.TraceError, match=said):
             db.load(name)

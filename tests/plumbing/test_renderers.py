@@ -25,10 +25,10 @@ def tags(page: str, name: str) -> list[str]:
 
 
 def test_text_folds_the_columns_that_do_not_fit_under_their_labels():
-    wide, narrow = renderers.text(TABLE, 100), renderers.text(TABLE, 40)
+    wide, narrow = renderers.text(TABLE, 100), renderers.text(TABLE, 39)
     assert wide.count("algorithm") == 1
     assert narrow.count("algorithm") == narrow.count("because") == 2
-    assert max(map(len, narrow.splitlines())) <= 40
+    assert max(map(len, narrow.splitlines())) <= 39
     assert wide.splitlines()[4] == "", "a rule begins a block"
 
 

@@ -268,14 +268,14 @@ def test_the_table_says_what_the_repeats_tell_and_how_many_more_would(repeats):
     against = table.cells[1][place]
     notes = " ".join(tables.notes(table, lines))
     heads = [column.unit for column in tables.work(lines).columns]
-    points = tables.work(lines).cells[1][heads.index("points of accuracy")]
+    points = tables.work(lines).cells[1][heads.index("accuracy points")]
     theirs, own = (row.quality.accuracy for row in once)
     shown = f"{100 * (own - theirs):+.1f}"
     assert points == (shown if repeats == 1 else f"{shown} [{shown}, {shown}]")
     if repeats == 1:
         assert lines[1].told is Told.OPEN
         assert "faster?" in against
-        assert "about 5 more would" in notes
+        assert "about 5 more repeats would" in notes
     else:
         assert lines[1].told is Told.FASTER
         assert "?" not in against + notes

@@ -151,7 +151,7 @@ def test_failed_verification_is_printed(tmp_path, monkeypatch):
     failure = Check("steps", False, "3", "4", "the budget")
     monkeypatch.setattr("dsgd_bench.analysis.verify.CHECKS", (lambda *_: [failure],))
     text = " ".join(read_report(tmp_path).brief().split())
-    assert "1 of 1 finished trial not valid" in text
+    assert "1 of 1 finished trial invalid" in text
     assert "steps: found 3, expected 4" in text
     assert "runs of allreduce fail verification" in text
 

@@ -51,7 +51,7 @@ def test_a_card_says_how_to_repeat_the_trial_and_how_it_went(cards):
     assert again.startswith("dsgd-bench run ")
     assert again.endswith(f"{card.id}/trace.h5 --results again")
     assert timeline.startswith("dsgd-bench timeline ")
-    assert card.outcome.startswith("at the target after ")
+    assert card.outcome.startswith("reached the target after ")
     assert card.checks.endswith("checks fail")  # a toy trace lacks variables
     assert card.checks.startswith(f"{len(card.failures)} of ")
 

@@ -144,7 +144,7 @@ def test_the_report_has_table_figure_and_csv(folder, tmp_path):
     heads = [column.name for column in section.table.columns]
     for row in section.table.cells:
         assert row[heads.index("error")] == "+10.0"
-        assert (row[heads.index("distance")] == NONE) == (row[0] == "allreduce")
+        assert (row[heads.index("KS distance")] == NONE) == (row[0] == "allreduce")
     for file in ("report.md", "report.html"):
         assert validation_table.TITLE in (tmp_path / file).read_text()
     assert validation_table.TITLE in written.terminal(columns=200)

@@ -102,7 +102,7 @@ def test_few_runs_are_inconclusive():
 
 def test_lower_median_is_not_called_faster_against_the_paired_runs():
     result = only(runs("allreduce", 1.0, 2.1, 3.0), runs("adpsgd", 1.5, 2.0, 4.0))
-    assert "in paired runs no faster than allreduce (inconclusive" in result.sentence
+    assert "no faster in paired runs than allreduce (inconclusive" in result.sentence
 
 
 def test_lead_over_the_reference_does_not_cover_a_close_runner_up():

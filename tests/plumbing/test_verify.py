@@ -291,7 +291,7 @@ def test_the_report_shows_a_table_of_the_checks_that_fail(tmp_path, columns):
     finished(tmp_path, "adpsgd")
     found = report.write_report(tmp_path)
     text = " ".join(found.terminal(columns=columns).split())
-    assert "1 of 2 finished trials not valid" in text
+    assert "1 of 2 finished trials invalid" in text
     assert "! allreduce on 4 ranks" in text
     for name in ("report.md", "report.html"):
         text = (tmp_path / name).read_text()

@@ -144,7 +144,7 @@ def test_a_report_replaces_no_text_that_no_report_has_written(tmp_path, few_figu
         assert (out / name).read_text() == f"The study of {name}\n"
     (remark,) = written.remarks
     assert f"{', '.join(BEGINNINGS)} cannot be written to {out}" in remark
-    assert "(what lies there is not of a report)" in remark
+    assert "is not from a report" in remark
     assert not written.whole
     assert {path.parent.name for path in written.files} == {"figures"}
 

@@ -1,8 +1,7 @@
-// What a reader can do with the page: sort and filter tables, filter trials, follow
-// links between both, copy texts, enlarge figures. Without scripts everything is there,
-// too.
+// Interactive features of the report: sorting and filtering tables, filtering trials,
+// links between both, copy buttons and figure zoom. All content is visible without them.
 
-// A cell's number, by which columns of numbers are sorted; what has none comes last.
+// The sort key of a cell in a numeric column; cells without a number sort last.
 const numberOf = (cell) => {
   const value = parseFloat(cell.dataset.key ?? cell.textContent);
   return Number.isNaN(value) ? Infinity : value;
@@ -17,7 +16,7 @@ function sortBy(head) {
   const rows = [...table.tBodies[0].rows];
   rows.sort((a, b) => compare(a.cells[place], b.cells[place]) * (down ? -1 : 1));
   table.tBodies[0].replaceChildren(...rows);
-  table.classList.add("sorted");  // lines between blocks have no meaning any more
+  table.classList.add("sorted");  // hides the rules between blocks
   for (const other of head.parentNode.cells) other.removeAttribute("aria-sort");
   head.ariaSort = down ? "descending" : "ascending";
 }
@@ -30,12 +29,12 @@ function filterBy(field, items) {
   }
 }
 
-// A field above `place` that hides those of its items that lack a word; few need none.
-function addFilter(place, what, items) {
+// Add a search field above `place` that filters `items`, unless there are only a few.
+function addFilter(place, noun, items) {
   if (items.length < 10) return;
   const field = document.createElement("input");
   field.type = "search";
-  field.placeholder = `Filter ${what}`;
+  field.placeholder = `Filter ${noun}`;
   field.ariaLabel = field.placeholder;
   field.addEventListener("input", () => filterBy(field, items));
   place.before(field);
@@ -58,8 +57,8 @@ for (const trials of document.querySelectorAll(".trials > div")) {
   addFilter(trials, "trials", trials.querySelectorAll("details"));
 }
 
-// Show what a link leads to, a row or the trials of a point, if it is filtered out or
-// folded up; the browser then goes there.
+// Show a link's target (a row, or a configuration's trials) if it is filtered out or
+// collapsed, so that the browser can scroll to it.
 function reveal(target) {
   const list = target.closest(".scroll, .trials > div");
   if (list && (target.hidden || target.querySelector("[hidden]"))) {
@@ -80,7 +79,7 @@ for (const text of document.querySelectorAll("pre")) {
   const button = document.createElement("button");
   button.textContent = "copy";
   button.addEventListener("click", () => {
-    getSelection().selectAllChildren(text);  // where the clipboard is not ours to write
+    getSelection().selectAllChildren(text);  // fallback if clipboard access is denied
     navigator.clipboard?.writeText(text.textContent).catch(() => {});
   });
   text.after(button);
