@@ -39,20 +39,22 @@ def profile(study: Study) -> Profile:
     """Return each algorithm's time ratios in ascending order; a miss is infinite.
 
     The result is empty if the study has too few conditions or only one algorithm, or if
-    the algorithms did not run under the same number of conditions.
+    the algorithms did not run under the same conditions.
     """
     conditions: dict[tuple[str, str], list[Line]] = {}
     for line in study.lines:
         key = line.case, line.group.first.trial.slowdown
         conditions.setdefault(key, []).append(line)
     ratios: dict[str, list[float]] = {}
-    for lines in conditions.values():
+    covered: dict[str, set[tuple[str, str]]] = {}
+    for key, lines in conditions.items():
         first = min(map(seconds, lines))
         if 0.0 < first < inf:  # no ranking if the target is met at once or never
             for line in lines:
                 ratios.setdefault(line.algorithm, []).append(seconds(line) / first)
-    counts = {len(values) for values in ratios.values()}
-    if len(ratios) < 2 or len(counts) != 1 or counts.pop() < FEWEST:
+                covered.setdefault(line.algorithm, set()).add(key)
+    distinct = {frozenset(keys) for keys in covered.values()}
+    if len(ratios) < 2 or len(distinct) != 1 or len(distinct.pop()) < FEWEST:
         return {}
     return {name: sorted(values) for name, values in ratios.items()}
 

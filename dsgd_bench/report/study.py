@@ -111,7 +111,8 @@ class Study:
         """Notes on how to read the results table, and on the intra-node transport."""
         found = [row.provenance for row in self.rows if "transport" in row.provenance]
         ways = dict.fromkeys(
-            (each["transport"], each["transport_why"]) for each in found
+            (each["transport"], each.get("transport_why", "reason not recorded"))
+            for each in found
         )
         told = [TRANSPORTS[way].format(why) for way, why in ways if way in TRANSPORTS]
         return [*tables.notes(self.results, self.lines), *told]

@@ -50,3 +50,9 @@ def test_what_never_arrives_stays_below_the_others():
 )
 def test_a_table_says_it_better_where_there_is_little(tmp_path, changes):
     assert profile(study(tmp_path, **changes)) == {}
+
+
+def test_no_profile_if_algorithms_ran_under_different_conditions(tmp_path):
+    study(tmp_path, ["allreduce"], FACTORS)
+    mixed = study(tmp_path, ["adpsgd"], (*FACTORS[:3], 20.0))
+    assert profile(mixed) == {}

@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import matplotlib.image
 import pytest
@@ -391,3 +392,10 @@ def test_the_names_above_a_figure_fit_it(count):
     (legend,) = figure.legends
     assert [text.get_text() for text in legend.get_texts()] == names
     assert legend.get_window_extent().width <= figure.bbox.width
+
+
+def test_transport_note_does_not_require_a_reason(study):
+    (analyzed,) = report.read_report(study).studies
+    provenance: Any = analyzed.rows[0].provenance
+    provenance["transport"] = "mpi"
+    assert analyzed.notes[-1].endswith("reason not recorded.")
