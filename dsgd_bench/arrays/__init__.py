@@ -136,8 +136,8 @@ def axpy(a: float, x: Array, y: Array, scratch: Scratch) -> None:
     for part in blocks(y):
         ax = scratch[part]
         np.multiply(x[part], a, out=ax)
-        moved = y[part]
-        moved += ax
+        y_block = y[part]
+        y_block += ax
 
 
 def average(x: Array, y: Array) -> None:

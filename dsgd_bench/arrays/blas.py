@@ -48,7 +48,7 @@ class Blas:
     def __init__(self, kernels: Kernels, gemm: Gemm) -> None:
         self._kernels, self._gemm = kernels, gemm
         # cuBLAS reads alpha and beta from host memory, in the compute type.
-        self._factors = {char: np.array([1, 0], char) for char in "fd"}
+        self._alpha_beta = {char: np.array([1, 0], char) for char in "fd"}
 
     def matmul(self, a: Array, b: Array, out: Array, precision: str) -> None:
         """Compute ``out <- a b``; see `dsgd_bench.arrays.layers.matmul`.
@@ -58,24 +58,33 @@ class Blas:
         """
         (rows, columns), inner = out.shape, a.shape[1]
         char = out.dtype.char
-        kind, sums = (REAL_32, SUMS_32) if char == "f" else (REAL_64, SUMS_64)
-        (flip_a, lead_a), (flip_b, lead_b) = layout(a), layout(b)
-        result = kind
+        input_type, compute_type = (
+            (REAL_32, SUMS_32) if char == "f" else (REAL_64, SUMS_64)
+        )
+        (trans_a, lda), (trans_b, ldb) = layout(a), layout(b)
+        output_type = input_type
         if char == "f" and precision == "tf32":
-            sums = SUMS_32_OF_TF32
+            compute_type = SUMS_32_OF_TF32
         elif char == "f" and precision == "bfloat16":
-            kind = BFLOAT_16
-            a, b = self._rounded("a", a), self._rounded("b", b)
-        one = self._factors[char].ctypes.data
-        zero = one + out.itemsize
+            input_type = BFLOAT_16
+            a, b = self._to_bfloat16("a", a), self._to_bfloat16("b", b)
+        alpha = self._alpha_beta[char].ctypes.data
+        beta = alpha + out.itemsize
         # Compute out^T = b^T a^T, because column-major cuBLAS sees the transposes.
         self._gemm(
-            *(flip_b, flip_a, columns, rows, inner),
-            *(one, address(b), kind, lead_b, address(a), kind, lead_a),
-            *(zero, address(out), result, max(columns, 1), sums, ANY_ALGORITHM),
+            *(trans_b, trans_a, columns, rows, inner),
+            *(alpha, address(b), input_type, ldb, address(a), input_type, lda),
+            *(
+                beta,
+                address(out),
+                output_type,
+                max(columns, 1),
+                compute_type,
+                ANY_ALGORITHM,
+            ),
         )
 
-    def _rounded(self, name: str, x: Array) -> NDArray[Any]:
+    def _to_bfloat16(self, name: str, x: Array) -> NDArray[Any]:
         """Return `x` as a flat bfloat16 array, in its memory order."""
         rounded = self._kernels.scratch(f"bfloat16 {name}", x.size, np.uint16)
         self._kernels.to_bfloat16(x, rounded)

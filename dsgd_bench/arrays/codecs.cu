@@ -7,8 +7,11 @@
 using Bits = unsigned long long;
 
 // Bit pattern of |x|. It sorts in the same order as the magnitudes, with NaN last.
-__device__ Bits size_of(float x) { return __float_as_uint(x) & 0x7fffffffu; }
-__device__ Bits size_of(double x) { return __double_as_longlong(x) & 0x7fffffffffffffffll; }
+__device__ Bits magnitude_bits(float x) { return __float_as_uint(x) & 0x7fffffffu; }
+__device__ Bits magnitude_bits(double x)
+{
+    return __double_as_longlong(x) & 0x7fffffffffffffffll;
+}
 
 // --- 16-bit formats; NaN is preserved
 
@@ -16,7 +19,7 @@ __device__ Bits size_of(double x) { return __double_as_longlong(x) & 0x7ffffffff
 __device__ unsigned short bfloat16_of(float x)
 {
     const unsigned bits = __float_as_uint(x);
-    return size_of(x) > 0x7f800000u ? bits >> 16 | 0x40u : (bits + 0x8000u) >> 16;
+    return magnitude_bits(x) > 0x7f800000u ? bits >> 16 | 0x40u : (bits + 0x8000u) >> 16;
 }
 
 __device__ float from_bfloat16(unsigned bits) { return __uint_as_float(bits << 16); }
@@ -25,63 +28,66 @@ __device__ float from_bfloat16(unsigned bits) { return __uint_as_float(bits << 1
 // avoids double rounding for either element type.
 __device__ unsigned short half_of(double x)
 {
-    constexpr int lacking = 52 - 10;  // mantissa bits that are dropped
+    constexpr int dropped = 52 - 10;  // mantissa bits that are dropped
     constexpr Bits one = 1, infinity = 0x7c00, exponent = one << 52;
-    const Bits size = size_of(x), sign = __double_as_longlong(x) >> 48 & 0x8000;
-    if (size > 2047 * exponent)
+    const Bits magnitude = magnitude_bits(x), sign = __double_as_longlong(x) >> 48 & 0x8000;
+    if (magnitude > 2047 * exponent)
         return sign | infinity | 0x200;
-    if (size >= (1023 + 16) * exponent)
+    if (magnitude >= (1023 + 16) * exponent)
         return sign | infinity;
-    if (size < (1023 - 14) * exponent)  // subnormal: adding 2^28 rounds to steps of 2^-24
+    // subnormal: adding 2^28 rounds to steps of 2^-24
+    if (magnitude < (1023 - 14) * exponent)
         return sign | (__double_as_longlong(fabs(x) + (1 << 28)) & 0x7ff);
-    const Bits bits = size - (1023 - 15) * exponent, odd = bits >> lacking & 1;
-    return sign | (bits + (one << (lacking - 1)) - 1 + odd) >> lacking;
+    const Bits bits = magnitude - (1023 - 15) * exponent, odd = bits >> dropped & 1;
+    return sign | (bits + (one << (dropped - 1)) - 1 + odd) >> dropped;
 }
 
 __device__ float from_half(unsigned bits)
 {
     const unsigned exponent = bits >> 10 & 31, fraction = bits & 1023;
     const unsigned shifted = exponent == 31 ? 255 : exponent + 127 - 15;
-    const float size = exponent == 0 ? fraction / float(1 << 24)
+    const float magnitude = exponent == 0 ? fraction / float(1 << 24)
                                      : __uint_as_float(shifted << 23 | fraction << 13);
-    return bits >> 15 ? -size : size;
+    return bits >> 15 ? -magnitude : magnitude;
 }
 
 template <typename T>
-__global__ void write_bfloat16(Index n, const T* x, unsigned short* coded)
+__global__ void write_bfloat16(Index n, const T* x, unsigned short* encoded)
 {
-    for (Index i = me(); i < n; i += everybody())
-        coded[i] = bfloat16_of(x[i]);
+    for (Index i = thread_index(); i < n; i += grid_size())
+        encoded[i] = bfloat16_of(x[i]);
 }
 
 template <typename T>
-__global__ void read_bfloat16(Index n, const unsigned short* coded, T* x)
+__global__ void read_bfloat16(Index n, const unsigned short* encoded, T* x)
 {
-    for (Index i = me(); i < n; i += everybody())
-        x[i] = from_bfloat16(coded[i]);
+    for (Index i = thread_index(); i < n; i += grid_size())
+        x[i] = from_bfloat16(encoded[i]);
 }
 
-template <typename T> __global__ void write_half(Index n, const T* x, unsigned short* coded)
+template <typename T>
+__global__ void write_half(Index n, const T* x, unsigned short* encoded)
 {
-    for (Index i = me(); i < n; i += everybody())
-        coded[i] = half_of(x[i]);
+    for (Index i = thread_index(); i < n; i += grid_size())
+        encoded[i] = half_of(x[i]);
 }
 
-template <typename T> __global__ void read_half(Index n, const unsigned short* coded, T* x)
+template <typename T>
+__global__ void read_half(Index n, const unsigned short* encoded, T* x)
 {
-    for (Index i = me(); i < n; i += everybody())
-        x[i] = from_half(coded[i]);
+    for (Index i = thread_index(); i < n; i += grid_size())
+        x[i] = from_half(encoded[i]);
 }
 
 // --- sign compression: a float32 scale, then one bit per element, most significant first
 
 constexpr int scale_bytes = 4;
 
-// Write the sign bits, and sizes[part] <- sum of |x| over the part's elements.
+// Write the sign bits, and abs_sums[part] <- sum of |x| over the part's elements.
 template <typename T>
-__global__ void write_signs(Index n, const T* x, unsigned char* coded, double* sizes)
+__global__ void write_signs(Index n, const T* x, unsigned char* encoded, double* abs_sums)
 {
-    column_sums((n + 7) / 8, 1, 1, sizes, [=](Index k) {
+    column_sums((n + 7) / 8, 1, 1, abs_sums, [=](Index k) {
         double sum = 0;
         unsigned bits = 0;
         for (Index i = 8 * k; i < 8 * k + 8; ++i) {
@@ -89,27 +95,27 @@ __global__ void write_signs(Index n, const T* x, unsigned char* coded, double* s
             bits = bits << 1 | (value > 0);
             sum += fabs(value);
         }
-        coded[scale_bytes + k] = bits;
+        encoded[scale_bytes + k] = bits;
         return sum;
     });
 }
 
 // Write the mean of |x|. One thread is enough, because there are few partial sums.
-__global__ void write_scale(Index n, Index parts, const double* sizes, float* coded)
+__global__ void write_scale(Index n, Index parts, const double* abs_sums, float* encoded)
 {
     double sum = 0;
     for (Index k = 0; k < parts; ++k)
-        sum += sizes[k];
-    *coded = sum / (n > 0 ? n : 1);
+        sum += abs_sums[k];
+    *encoded = sum / (n > 0 ? n : 1);
 }
 
 // x <- scale or -scale. The arithmetic matches NumPy's, even for an infinite scale.
 template <typename T>
-__global__ void read_signs(Index n, const unsigned char* coded, T* x)
+__global__ void read_signs(Index n, const unsigned char* encoded, T* x)
 {
-    const double scale = *reinterpret_cast<const float*>(coded);
-    for (Index i = me(); i < n; i += everybody()) {
-        const int bit = coded[scale_bytes + i / 8] >> (7 - i % 8) & 1;
+    const double scale = *reinterpret_cast<const float*>(encoded);
+    for (Index i = thread_index(); i < n; i += grid_size()) {
+        const int bit = encoded[scale_bytes + i / 8] >> (7 - i % 8) & 1;
         x[i] = T(bit * (2 * scale)) - T(scale);
     }
 }
@@ -120,24 +126,24 @@ constexpr int digits = 256;
 
 // State of the radix selection of the k-th largest magnitude (the threshold). It finds
 // one 8-bit digit per pass, most significant first.
-struct Search {
-    Bits least;  // prefix of the threshold found so far
+struct RadixSelect {
+    Bits threshold;  // prefix of the threshold found so far
     Bits above;  // number of magnitudes with a larger prefix
     Bits counts[digits];  // histogram of the next digit among those with this prefix
 };
 
 template <typename T>
-__global__ void count_digits(Index n, Index shift, const T* x, Search* search)
+__global__ void count_digits(Index n, Index shift, const T* x, RadixSelect* search)
 {
     __shared__ unsigned counts[digits];
     for (int k = threadIdx.x; k < digits; k += blockDim.x)
         counts[k] = 0;
     __syncthreads();
-    const Bits begins = search->least >> shift >> 8;
-    for (Index i = me(); i < n; i += everybody()) {
-        const Bits size = size_of(x[i]) >> shift;
-        if (size >> 8 == begins)
-            atomicAdd(counts + size % digits, 1u);
+    const Bits prefix = search->threshold >> shift >> 8;
+    for (Index i = thread_index(); i < n; i += grid_size()) {
+        const Bits magnitude = magnitude_bits(x[i]) >> shift;
+        if (magnitude >> 8 == prefix)
+            atomicAdd(counts + magnitude % digits, 1u);
     }
     __syncthreads();
     for (int k = threadIdx.x; k < digits; k += blockDim.x)
@@ -147,7 +153,7 @@ __global__ void count_digits(Index n, Index shift, const T* x, Search* search)
 
 // Select the next digit of the `count`-th largest magnitude. Launch one block of `digits`
 // threads.
-__global__ void choose_digit(Index count, Index shift, Search* search)
+__global__ void choose_digit(Index count, Index shift, RadixSelect* search)
 {
     __shared__ Bits counts[digits];
     counts[threadIdx.x] = search->counts[threadIdx.x];
@@ -158,76 +164,79 @@ __global__ void choose_digit(Index count, Index shift, Search* search)
     Bits digit = digits - 1, above = search->above;
     for (; digit > 0 && above + counts[digit] < Bits(count); --digit)
         above += counts[digit];
-    search->least |= digit << shift;
+    search->threshold |= digit << shift;
     search->above = above;
 }
 
 // A tally counts magnitudes above the threshold in its low 32 bits, and magnitudes equal
 // to the threshold in its high 32 bits.
-constexpr Index equal = 1ll << 32;
+constexpr Index tie_unit = 1ll << 32;
 
-__device__ Index tally(Bits size, Bits least)
+__device__ Index tally(Bits magnitude, Bits threshold)
 {
-    return size > least ? 1 : size == least ? equal : 0;
+    return magnitude > threshold ? 1 : magnitude == threshold ? tie_unit : 0;
 }
 
 // tallies[part] <- numbers of the part's elements above and equal to the threshold
 template <typename T>
-__global__ void count_largest(Index n, const T* x, const Search* search, Index* tallies)
+__global__ void count_largest(Index n, const T* x, const RadixSelect* search,
+                              Index* tallies)
 {
-    const Bits least = search->least;
-    column_sums(n, 1, 1, tallies, [=](Index i) { return tally(size_of(x[i]), least); });
+    const Bits threshold = search->threshold;
+    column_sums(n, 1, 1, tallies, [=](Index i) {
+        return tally(magnitude_bits(x[i]), threshold);
+    });
 }
 
 // Write the `count` largest elements in index order. Ties at the threshold go to the
 // lowest indices. Grid y: the same parts as in count_largest, at most blockDim.x of them.
 // Each thread scans a contiguous range and gets its output offset from a prefix sum.
 template <typename T>
-__global__ void write_largest(Index n, Index count, const T* x, const Search* search,
-                              const Index* tallies, int* places)
+__global__ void write_largest(Index n, Index count, const T* x, const RadixSelect* search,
+                              const Index* tallies, int* indices)
 {
-    __shared__ Index before[2 * most_threads];
-    float* const values = reinterpret_cast<float*>(places + count);
-    const Bits least = search->least;
-    const Index wanted = count - search->above, threads = blockDim.x;
+    __shared__ Index offsets[2 * max_threads];
+    float* const values = reinterpret_cast<float*>(indices + count);
+    const Bits threshold = search->threshold;
+    const Index max_ties = count - search->above, threads = blockDim.x;
     const Index length = (n + gridDim.y - 1) / gridDim.y, part = blockIdx.y * length;
     const Index end = part + length < n ? part + length : n;
-    const Index row = (length + threads - 1) / threads, first = part + threadIdx.x * row;
-    const Index last = first + row < end ? first + row : end;
+    const Index span = (length + threads - 1) / threads, first = part + threadIdx.x * span;
+    const Index last = first + span < end ? first + span : end;
 
-    Index own = 0;
+    Index own_tally = 0;
     for (Index i = first; i < last; ++i)
-        own += tally(size_of(x[i]), least);
-    before[threadIdx.x] = threadIdx.x < blockIdx.y ? tallies[threadIdx.x] : 0;
-    before[threads + threadIdx.x] = own;
+        own_tally += tally(magnitude_bits(x[i]), threshold);
+    offsets[threadIdx.x] = threadIdx.x < blockIdx.y ? tallies[threadIdx.x] : 0;
+    offsets[threads + threadIdx.x] = own_tally;
     __syncthreads();
     if (threadIdx.x == 0) {
         Index sum = 0;
         for (Index k = 0; k < 2 * threads; ++k) {
-            const Index here = before[k];
-            before[k] = sum;
-            sum += here;
+            const Index value = offsets[k];
+            offsets[k] = sum;
+            sum += value;
         }
     }
     __syncthreads();
-    Index above = before[threads + threadIdx.x] % equal;
-    Index as_large = before[threads + threadIdx.x] / equal;
-    if (as_large > wanted)
-        as_large = wanted;
+    Index above = offsets[threads + threadIdx.x] % tie_unit;
+    Index ties = offsets[threads + threadIdx.x] / tie_unit;
+    if (ties > max_ties)
+        ties = max_ties;
     for (Index i = first; i < last; ++i) {
-        const Bits size = size_of(x[i]);
-        if (size < least || (size == least && as_large == wanted))
+        const Bits magnitude = magnitude_bits(x[i]);
+        if (magnitude < threshold || (magnitude == threshold && ties == max_ties))
             continue;
-        places[above + as_large] = i;
-        values[above + as_large] = x[i];
-        ++(size == least ? as_large : above);
+        indices[above + ties] = i;
+        values[above + ties] = x[i];
+        ++(magnitude == threshold ? ties : above);
     }
 }
 
 // Scatter the values to their indices. The caller has zeroed x.
-template <typename T> __global__ void read_largest(Index count, const int* places, T* x)
+template <typename T> __global__ void read_largest(Index count, const int* indices, T* x)
 {
-    const float* const values = reinterpret_cast<const float*>(places + count);
-    for (Index k = me(); k < count; k += everybody())
-        x[places[k]] = values[k];
+    const float* const values = reinterpret_cast<const float*>(indices + count);
+    for (Index k = thread_index(); k < count; k += grid_size())
+        x[indices[k]] = values[k];
 }

@@ -37,43 +37,43 @@ class Cublas:
     ----------
     stream : callable
         Returns the address of the calling thread's stream.
-    memory : callable
+    allocate : callable
         Allocates a GPU array of the given number of bytes.
     """
 
     def __init__(
-        self, stream: Callable[[], int], memory: Callable[[int], NDArray[Any]]
+        self, current_stream: Callable[[], int], allocate: Callable[[int], NDArray[Any]]
     ) -> None:
-        self._stream, self._memory = stream, memory
+        self._current_stream, self._allocate = current_stream, allocate
         self._library = ctypes.CDLL(loaded("libcublas.so"))
         self._gemm = self._library.cublasGemmEx
         self._gemm.argtypes = GEMM
-        self._own = threading.local()
+        self._local = threading.local()
 
-    def __call__(self, *words: Any) -> None:
+    def __call__(self, *arguments: Any) -> None:
         """Call ``cublasGemmEx`` with this thread's handle and the given arguments."""
-        own, stream = self._own, self._stream()
-        if getattr(own, "stream", None) != stream:
-            self._turn_to(stream)
-        _check("cublasGemmEx", self._gemm(own.handle, *words))
+        local, stream = self._local, self._current_stream()
+        if getattr(local, "stream", None) != stream:
+            self._bind_stream(stream)
+        _check("cublasGemmEx", self._gemm(local.handle, *arguments))
 
-    def _turn_to(self, stream: int) -> None:
+    def _bind_stream(self, stream: int) -> None:
         """Bind this thread's handle to `stream`, creating the handle on first use."""
-        own, library = self._own, self._library
-        if not hasattr(own, "handle"):
-            own.handle = ctypes.c_void_p()
-            made = library.cublasCreate_v2(ctypes.byref(own.handle))
-            _check("cublasCreate", made)
-            own.memory = self._memory(WORKSPACE_BYTES)
-        turned = library.cublasSetStream_v2(own.handle, ctypes.c_void_p(stream))
-        _check("cublasSetStream", turned)
-        given = library.cublasSetWorkspace_v2(
-            own.handle,
-            ctypes.c_void_p(address(own.memory)),
+        local, library = self._local, self._library
+        if not hasattr(local, "handle"):
+            local.handle = ctypes.c_void_p()
+            status = library.cublasCreate_v2(ctypes.byref(local.handle))
+            _check("cublasCreate", status)
+            local.workspace = self._allocate(WORKSPACE_BYTES)
+        status = library.cublasSetStream_v2(local.handle, ctypes.c_void_p(stream))
+        _check("cublasSetStream", status)
+        status = library.cublasSetWorkspace_v2(
+            local.handle,
+            ctypes.c_void_p(address(local.workspace)),
             ctypes.c_size_t(WORKSPACE_BYTES),
         )
-        _check("cublasSetWorkspace", given)
-        own.stream = stream
+        _check("cublasSetWorkspace", status)
+        local.stream = stream
 
 
 def loaded(name: str, maps: Path = Path("/proc/self/maps")) -> str:

@@ -77,7 +77,7 @@ class Gpu(Host):
     xp = cupy
 
     def __init__(self, local_rank: int = 0, precision: str = "float32") -> None:
-        self.number = local_rank % _count()
+        self.number = local_rank % _gpu_count()
         self.sharing = 1
         self.precision = precision
         self.use()
@@ -100,10 +100,10 @@ class Gpu(Host):
                 f"unknown precision {self.precision!r}; use one of: "
                 f"{', '.join(PRECISIONS)}"
             )
-        since = int(cupy.cuda.Device(self.number).compute_capability)
-        if self.precision != "float32" and since < BFLOAT16_SINCE:
+        capability = int(cupy.cuda.Device(self.number).compute_capability)
+        if self.precision != "float32" and capability < BFLOAT16_SINCE:
             raise ConfigError(
-                f"GPU {self.number} has compute capability {since / 10}, but "
+                f"GPU {self.number} has compute capability {capability / 10}, but "
                 f"{self.precision} needs {BFLOAT16_SINCE / 10}: use float32"
             )
 
@@ -129,7 +129,7 @@ class Gpu(Host):
             "pci": self.place,
             "memory": properties["totalGlobalMem"],
             "ranks": self.sharing,
-            "mps": _mps(),
+            "mps": _is_mps_running(),
             "cupy": cupy.__version__,
             "runtime": runtime.runtimeGetVersion(),
             "driver": runtime.driverGetVersion(),
@@ -141,14 +141,15 @@ class Gpu(Host):
         try:
             yield
         except (*SHORT_OF_MEMORY, GpuError) as error:
-            if not _is_memory(error):
+            if not _is_memory_error(error):
                 raise
             free, total = cupy.cuda.runtime.memGetInfo()
             limit = cupy.get_default_memory_pool().get_limit()
             raise GpuError(
                 f"rank {rank} ran out of memory on GPU {self.number}: {error}; "
-                f"{_gib(free)} of {_gib(total)} are free and the rank's limit is "
-                f"{_gib(limit)}: use a smaller batch or model, or fewer ranks per GPU"
+                f"{_format_gib(free)} of {_format_gib(total)} are free and the "
+                f"rank's limit is {_format_gib(limit)}: use a smaller batch or model, "
+                "or fewer ranks per GPU"
             ) from None
 
 
@@ -158,24 +159,24 @@ SHORT_OF_MEMORY = (
 )
 
 
-def _is_memory(error: Exception) -> bool:
+def _is_memory_error(error: Exception) -> bool:
     """Return whether the message of `error` mentions memory."""
     return "memory" in str(error).lower()
 
 
-def _count() -> int:
+def _gpu_count() -> int:
     """Return the number of GPUs visible to this process."""
     runtime = cupy.cuda.runtime
     try:
         return int(runtime.getDeviceCount())
     except runtime.CUDARuntimeError as error:
-        found, needed = runtime.driverGetVersion(), runtime.runtimeGetVersion()
-        if found and found < needed - needed % 1000:
+        supported, needed = runtime.driverGetVersion(), runtime.runtimeGetVersion()
+        if supported and supported < needed - needed % 1000:
             raise ConfigError(
                 f"compute.device is 'cuda', but the driver of {os.uname().nodename} "
-                f"supports CUDA up to {_version(found)} and the installed CuPy needs "
-                f"{_version(needed)}: install the CuPy build for the driver "
-                "([cuda12] or [cuda13]), or a newer driver"
+                f"supports CUDA up to {_format_version(supported)} and the installed "
+                f"CuPy needs {_format_version(needed)}: install the CuPy build for the "
+                "driver ([cuda12] or [cuda13]), or a newer driver"
             ) from None
         raise ConfigError(
             f"compute.device is 'cuda', but {os.uname().nodename} has no GPU that "
@@ -184,17 +185,17 @@ def _count() -> int:
         ) from None
 
 
-def _mps() -> bool:
+def _is_mps_running() -> bool:
     """Return whether NVIDIA MPS is running. Without it, ranks time-slice the GPU."""
     folder = os.environ.get("CUDA_MPS_PIPE_DIRECTORY", MPS_PIPE)
     return (Path(folder) / "control").exists()
 
 
-def _version(number: int) -> str:
+def _format_version(number: int) -> str:
     return f"{number // 1000}.{number % 1000 // 10}"
 
 
-def _gib(nbytes: int) -> str:
+def _format_gib(nbytes: int) -> str:
     return f"{nbytes / 2**30:.3g} GiB"
 
 
@@ -220,7 +221,7 @@ def copy(values: NDArray[Any], out: NDArray[Any]) -> None:
     finish()
 
 
-class _Slot:
+class _StagingBuffer:
     """Pinned staging buffer for a host-to-device copy.
 
     Without staging, the driver could read the caller's memory after the call returns.
@@ -228,37 +229,37 @@ class _Slot:
 
     def __init__(self, nbytes: int) -> None:
         self.memory: NDArray[np.uint8] = cupyx.empty_pinned(nbytes, np.uint8)
-        self.sent = cupy.cuda.Event(disable_timing=True)
+        self.transferred = cupy.cuda.Event(disable_timing=True)
 
 
-class _Slots(threading.local):
+class _StagingBuffers(threading.local):
     """Per-thread double buffer: one slot is filled while the other is transferred."""
 
     def __init__(self) -> None:
-        self.slots: list[_Slot] = []
+        self.buffers: list[_StagingBuffer] = []
 
-    def take(self, nbytes: int) -> _Slot:
+    def acquire(self, nbytes: int) -> _StagingBuffer:
         """Return a slot of at least `nbytes` bytes, waiting until it is free."""
-        if len(self.slots) < 2:
-            self.slots.append(_Slot(nbytes))
-            return self.slots[-1]
-        slot = self.slots.pop(0)
-        slot.sent.synchronize()
-        if slot.memory.nbytes < nbytes:
-            slot = _Slot(nbytes)
-        self.slots.append(slot)
-        return slot
+        if len(self.buffers) < 2:
+            self.buffers.append(_StagingBuffer(nbytes))
+            return self.buffers[-1]
+        buffer = self.buffers.pop(0)
+        buffer.transferred.synchronize()
+        if buffer.memory.nbytes < nbytes:
+            buffer = _StagingBuffer(nbytes)
+        self.buffers.append(buffer)
+        return buffer
 
 
-_SLOTS = _Slots()
+_STAGING_BUFFERS = _StagingBuffers()
 
 
 def load(values: NDArray[Any], out: NDArray[Any]) -> None:
     """Queue a copy of host `values` to `out`; see `dsgd_bench.arrays.load`."""
     if not values.size:
         return
-    slot = _SLOTS.take(values.nbytes)
-    staged = slot.memory[: values.nbytes].view(values.dtype)
+    buffer = _STAGING_BUFFERS.acquire(values.nbytes)
+    staged = buffer.memory[: values.nbytes].view(values.dtype)
     np.copyto(staged, values.reshape(-1))
     stream = cupy.cuda.get_current_stream()
     cupy.cuda.runtime.memcpyAsync(
@@ -268,7 +269,7 @@ def load(values: NDArray[Any], out: NDArray[Any]) -> None:
         cupy.cuda.runtime.memcpyHostToDevice,
         stream.ptr,
     )
-    slot.sent.record(stream)
+    buffer.transferred.record(stream)
 
 
 @cache
@@ -309,8 +310,8 @@ def blas() -> Blas:
 def compile_all() -> None:
     """Compile the kernels of `kernels` and initialize cuBLAS before timing starts."""
     kernels().compile_all()
-    one = cupy.ones((1, 1), "float32")
-    blas().matmul(one, one, cupy.empty_like(one), "float32")
+    ones = cupy.ones((1, 1), "float32")
+    blas().matmul(ones, ones, cupy.empty_like(ones), "float32")
     finish()
 
 
@@ -327,14 +328,18 @@ def record(work: Callable[[], None]) -> Any:
         If an operation does not support stream capture.
     """
     stream = cupy.cuda.get_current_stream()
-    unable = (NotImplementedError, RuntimeError, cupy.cuda.runtime.CUDARuntimeError)
+    capture_errors = (
+        NotImplementedError,
+        RuntimeError,
+        cupy.cuda.runtime.CUDARuntimeError,
+    )
     try:
         stream.begin_capture()
         try:
             work()
         finally:
             graph = stream.end_capture()
-    except unable as error:
+    except capture_errors as error:
         raise RecordingError(str(error)) from error
     return graph
 
@@ -359,25 +364,25 @@ class Allocations(cupy.cuda.MemoryHook):  # type: ignore[misc]
 
     def __init__(self) -> None:
         self._pool = cupy.get_default_memory_pool()
-        self._before = self._pool.used_bytes()
+        self._initial_bytes = self._pool.used_bytes()
         self.count = self.peak = 0
 
     def malloc_postprocess(self, **_: Any) -> None:
         """Record one allocation. CuPy calls this hook."""
         self.count += 1
-        self.peak = max(self.peak, self._pool.used_bytes() - self._before)
+        self.peak = max(self.peak, self._pool.used_bytes() - self._initial_bytes)
 
 
 def describe() -> dict[str, str]:
     """Return human-readable descriptions of the GPU and the CUDA versions."""
     device = cupy.cuda.Device()
-    facts = cupy.cuda.runtime.getDeviceProperties(device.id)
+    properties = cupy.cuda.runtime.getDeviceProperties(device.id)
     version = cupy.cuda.runtime.runtimeGetVersion()
     driver = cupy.cuda.runtime.driverGetVersion()
-    capability = f"{facts['major']}.{facts['minor']}"
+    capability = f"{properties['major']}.{properties['minor']}"
     return {
-        "GPU": f"{facts['name'].decode()}, compute capability {capability}, "
-        f"{facts['multiProcessorCount']} multiprocessors",
-        "CUDA": f"runtime {_version(version)}, driver for {_version(driver)}, "
-        f"CuPy {cupy.__version__}",
+        "GPU": f"{properties['name'].decode()}, compute capability {capability}, "
+        f"{properties['multiProcessorCount']} multiprocessors",
+        "CUDA": f"runtime {_format_version(version)}, "
+        f"driver for {_format_version(driver)}, CuPy {cupy.__version__}",
     }

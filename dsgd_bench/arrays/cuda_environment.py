@@ -21,8 +21,8 @@ def _cache_folder() -> str | None:
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         safe = all(
-            place.stat().st_uid == os.getuid() and not place.is_symlink()
-            for place in (folder, folder.parent)
+            path.stat().st_uid == os.getuid() and not path.is_symlink()
+            for path in (folder, folder.parent)
         )
     except OSError:
         return None
@@ -43,11 +43,12 @@ def prepare_environment() -> None:
 def check_installed() -> None:
     """Reject multiple installed CuPy packages, which overwrite each other's files."""
     names = {dist.metadata["Name"] or "" for dist in metadata.distributions()}
-    found = sorted(
+    packages = sorted(
         name for name in names if re.fullmatch(r"cupy(-cuda\d+x|-rocm.*)?", name)
     )
-    if len(found) > 1:
+    if len(packages) > 1:
         raise ConfigError(
-            f"compute.device is 'cuda', but {' and '.join(found)} are installed side "
-            f"by side and conflict: pip uninstall {' '.join(found)}, then " + INSTALL
+            f"compute.device is 'cuda', but {' and '.join(packages)} are installed "
+            f"side by side and conflict: pip uninstall {' '.join(packages)}, then "
+            + INSTALL
         )

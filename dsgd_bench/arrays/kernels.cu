@@ -20,22 +20,22 @@ template <typename T> struct alignas(16) Pack {
 // Access modes of a kernel's vectors. Write-only vectors are not loaded.
 template <typename T> struct In {
     static constexpr bool read = true, written = false;
-    const T* at;
+    const T* data;
 };
 template <typename T> struct Out {
     static constexpr bool read = false, written = true;
-    T* at;
+    T* data;
 };
 template <typename T> struct InOut {
     static constexpr bool read = true, written = true;
-    T* at;
+    T* data;
 };
 
 template <typename P, typename A> __device__ P get(A vector, Index start, Index k)
 {
     P value{};
     if constexpr (A::read)
-        value = reinterpret_cast<const P*>(vector.at + start)[k];
+        value = reinterpret_cast<const P*>(vector.data + start)[k];
     return value;
 }
 
@@ -43,20 +43,20 @@ template <typename P, typename A>
 __device__ void put(A vector, Index start, Index k, const P& value)
 {
     if constexpr (A::written)
-        reinterpret_cast<P*>(vector.at + start)[k] = value;
+        reinterpret_cast<P*>(vector.data + start)[k] = value;
 }
 
-template <typename T> __device__ int skew(const T* at)
+template <typename T> __device__ int misalignment(const T* data)
 {
-    return static_cast<int>(reinterpret_cast<unsigned long long>(at) % 16 / sizeof(T));
+    return static_cast<int>(reinterpret_cast<unsigned long long>(data) % 16 / sizeof(T));
 }
 
-__device__ Index me()
+__device__ Index thread_index()
 {
     return static_cast<Index>(blockIdx.x) * blockDim.x + threadIdx.x;
 }
 
-__device__ Index everybody()
+__device__ Index grid_size()
 {
     return static_cast<Index>(gridDim.x) * blockDim.x;
 }
@@ -65,12 +65,12 @@ __device__ Index everybody()
 // tail are processed in 16-byte packs. If the vectors have different offsets from 16-byte
 // alignment, all elements are processed as scalars.
 template <typename T, typename F, typename First, typename... Rest>
-__device__ void each(Index n, F f, First first, Rest... rest)
+__device__ void for_each(Index n, F f, First first, Rest... rest)
 {
     constexpr int width = Pack<T>::width;
-    const int off = skew(first.at);
-    const bool packed = (true && ... && (skew(rest.at) == off));
-    Index head = packed ? (width - off) % width : n;
+    const int offset = misalignment(first.data);
+    const bool packed = (true && ... && (misalignment(rest.data) == offset));
+    Index head = packed ? (width - offset) % width : n;
     if (head > n)
         head = n;
     const Index packs = (n - head) / width, tail = head + packs * width;
@@ -81,7 +81,7 @@ __device__ void each(Index n, F f, First first, Rest... rest)
             f(head + k * width + j, values.item[j]...);
         return [=](auto... vectors) { (put(vectors, head, k, values), ...); };
     };
-    for (Index k = me(); k < packs; k += everybody())
+    for (Index k = thread_index(); k < packs; k += grid_size())
         pack(k, get<Pack<T>>(first, head, k), get<Pack<T>>(rest, head, k)...)(
             first, rest...);
 
@@ -89,7 +89,7 @@ __device__ void each(Index n, F f, First first, Rest... rest)
         f(i, values...);
         return [=](auto... vectors) { (put(vectors, 0, i, values), ...); };
     };
-    for (Index k = me(); k < head + n - tail; k += everybody()) {
+    for (Index k = thread_index(); k < head + n - tail; k += grid_size()) {
         const Index i = k < head ? k : tail + k - head;
         single(i, get<T>(first, 0, i), get<T>(rest, 0, i)...)(first, rest...);
     }
@@ -99,24 +99,24 @@ __device__ void each(Index n, F f, First first, Rest... rest)
 template <typename T> __global__ void axpy(Index n, double a_, const T* x, T* y)
 {
     const T a = a_;
-    each<T>(n, [=](Index, T& y, T x) { y += a * x; }, InOut<T>{y}, In<T>{x});
+    for_each<T>(n, [=](Index, T& y, T x) { y += a * x; }, InOut<T>{y}, In<T>{x});
 }
 
 // y <- (x + y) / 2
 template <typename T> __global__ void average(Index n, const T* x, T* y)
 {
-    each<T>(n, [](Index, T& y, T x) { y = (x + y) * T(0.5); }, InOut<T>{y}, In<T>{x});
+    for_each<T>(n, [](Index, T& y, T x) { y = (x + y) * T(0.5); }, InOut<T>{y}, In<T>{x});
 }
 
 // x, y <- (x + y) / 2
 template <typename T> __global__ void average_both(Index n, T* x, T* y)
 {
-    each<T>(
+    for_each<T>(
         n, [](Index, T& x, T& y) { x = y = (x + y) * T(0.5); }, InOut<T>{x}, InOut<T>{y});
 }
 
 // SGD update of one element; see optimizer.py for the formulas.
-template <typename T> struct Rule {
+template <typename T> struct SgdRule {
     T lr, momentum, decay;
     bool nesterov;
     T scale;
@@ -141,8 +141,8 @@ template <typename T> struct Rule {
 template <typename T>
 __global__ void descend(Index n, double lr, double decay, T* x, const T* g)
 {
-    const Rule<T> rule{T(lr), T(0), T(decay), false, T(1)};
-    each<T>(n, [=](Index, T& x, T g) { rule.descend(x, g); }, InOut<T>{x}, In<T>{g});
+    const SgdRule<T> rule{T(lr), T(0), T(decay), false, T(1)};
+    for_each<T>(n, [=](Index, T& x, T g) { rule.descend(x, g); }, InOut<T>{x}, In<T>{g});
 }
 
 // u <- momentum u + d, d = scale g + decay x; x <- x - lr u, or x - lr (d + momentum u)
@@ -150,8 +150,8 @@ template <typename T>
 __global__ void update(Index n, double lr, double momentum, double decay, Index nesterov,
                        double scale, T* x, const T* g, T* u)
 {
-    const Rule<T> rule{T(lr), T(momentum), T(decay), nesterov != 0, T(scale)};
-    each<T>(
+    const SgdRule<T> rule{T(lr), T(momentum), T(decay), nesterov != 0, T(scale)};
+    for_each<T>(
         n, [=](Index, T& x, T g, T& u) { rule.update(x, g, u); }, InOut<T>{x}, In<T>{g},
         InOut<T>{u});
 }
@@ -159,13 +159,13 @@ __global__ void update(Index n, double lr, double momentum, double decay, Index 
 // Adam with bias correction; see updates.py for the formulas.
 template <typename T>
 __global__ void adam(Index n, double rate_, double root_, double beta1_, double beta2_,
-                     double epsilon_, double decay_, double keep_, double scale,
-                     T* x, const T* g, T* m, T* v)
+                     double epsilon_, double decay_, double keep_, double scale, T* x,
+                     const T* g, T* m, T* v)
 {
     const T rate = rate_, root = root_, epsilon = epsilon_, keep = keep_;
     const T beta1 = beta1_, rest1 = 1 - beta1_, beta2 = beta2_, rest2 = 1 - beta2_;
-    const Rule<T> rule{T(0), T(0), T(decay_), false, T(scale)};
-    each<T>(
+    const SgdRule<T> rule{T(0), T(0), T(decay_), false, T(scale)};
+    for_each<T>(
         n,
         [=](Index, T& x, T g, T& m, T& v) {
             const T d = rule.decayed(x, g);
@@ -180,52 +180,52 @@ __global__ void adam(Index n, double rate_, double root_, double beta1_, double 
 template <typename T> __global__ void debias(Index n, const T* x, const T* w_, T* z)
 {
     const T w = *w_;
-    each<T>(n, [=](Index, T& z, T x) { z = x / w; }, Out<T>{z}, In<T>{x});
+    for_each<T>(n, [=](Index, T& z, T x) { z = x / w; }, Out<T>{z}, In<T>{x});
 }
 
 // y <- y + a x, atomically, because other GPUs may add to y concurrently
 template <typename T> __global__ void accumulate(Index n, double a_, const T* x, T* y)
 {
     const T a = a_;
-    for (Index i = me(); i < n; i += everybody())
+    for (Index i = thread_index(); i < n; i += grid_size())
         atomicAdd_system(y + i, a * x[i]);
 }
 
-// g <- g + strength g g (x - before)
+// g <- g + strength g g (x - x_old)
 template <typename T>
-__global__ void compensate(Index n, double strength_, T* g, const T* x, const T* before)
+__global__ void compensate(Index n, double strength_, T* g, const T* x, const T* x_old)
 {
     const T strength = strength_;
-    each<T>(
-        n, [=](Index, T& g, T x, T before) { g += g * g * (x - before) * strength; },
-        InOut<T>{g}, In<T>{x}, In<T>{before});
+    for_each<T>(
+        n, [=](Index, T& g, T x, T x_old) { g += g * g * (x - x_old) * strength; },
+        InOut<T>{g}, In<T>{x}, In<T>{x_old});
 }
 
-// M <- memory M + (1 - memory) g g; g <- g + strength / sqrt(M + epsilon) g g (x - before)
+// M <- memory M + (1 - memory) g g; g <- g + strength / sqrt(M + epsilon) g g (x - x_old)
 template <typename T>
 __global__ void compensate_adaptively(Index n, double strength_, double memory_,
-                                      double epsilon_, T* g, const T* x, const T* before,
+                                      double epsilon_, T* g, const T* x, const T* x_old,
                                       T* mean_square)
 {
     const T strength = strength_, memory = memory_, rest = 1 - memory_;
     const T epsilon = epsilon_;
-    each<T>(
+    for_each<T>(
         n,
-        [=](Index, T& g, T& mean, T x, T before) {
+        [=](Index, T& g, T& mean, T x, T x_old) {
             const T square = g * g;
             mean = mean * memory + square * rest;
-            g += square / sqrt(mean + epsilon) * (x - before) * strength;
+            g += square / sqrt(mean + epsilon) * (x - x_old) * strength;
         },
-        InOut<T>{g}, InOut<T>{mean_square}, In<T>{x}, In<T>{before});
+        InOut<T>{g}, InOut<T>{mean_square}, In<T>{x}, In<T>{x_old});
 }
 
 // y <- x as bfloat16, rounded to nearest with ties to even; NaN is preserved
 __global__ void to_bfloat16(Index n, const float* x, unsigned short* y)
 {
-    for (Index i = me(); i < n; i += everybody()) {
+    for (Index i = thread_index(); i < n; i += grid_size()) {
         const unsigned bits = __float_as_uint(x[i]);
-        const bool number = (bits & 0x7fffffffu) <= 0x7f800000u;
-        y[i] = number ? (bits + 0x7fffu + (bits >> 16 & 1)) >> 16 : bits >> 16 | 0x40u;
+        const bool not_nan = (bits & 0x7fffffffu) <= 0x7f800000u;
+        y[i] = not_nan ? (bits + 0x7fffu + (bits >> 16 & 1)) >> 16 : bits >> 16 | 0x40u;
     }
 }
 
@@ -237,8 +237,8 @@ template <typename U>
 __global__ void gather(Index batch, Index width, Index samples, const U* rows,
                        const Index* indices, U* out)
 {
-    const Index warps = everybody() / 32, lane = threadIdx.x % 32;
-    for (Index k = me() / 32; k < batch; k += warps) {
+    const Index warps = grid_size() / 32, lane = threadIdx.x % 32;
+    for (Index k = thread_index() / 32; k < batch; k += warps) {
         const Index index = indices[k];
         const Index row = index < 0 ? 0 : index < samples ? index : samples - 1;
         for (Index j = blockIdx.y * 32 + lane; j < width; j += gridDim.y * 32)
@@ -251,7 +251,8 @@ template <typename T>
 __global__ void add_bias(Index n, Index columns, T* h, const T* b)
 {
     const unsigned width = columns;
-    each<T>(n, [=](Index i, T& h) { h += b[static_cast<unsigned>(i) % width]; }, InOut<T>{h});
+    for_each<T>(
+        n, [=](Index i, T& h) { h += b[static_cast<unsigned>(i) % width]; }, InOut<T>{h});
 }
 
 // h <- max(0, h + b) in each row; n < 2^32
@@ -259,7 +260,7 @@ template <typename T>
 __global__ void bias_relu(Index n, Index columns, T* h, const T* b)
 {
     const unsigned width = columns;
-    each<T>(
+    for_each<T>(
         n,
         [=](Index i, T& h) {
             const T sum = h + b[static_cast<unsigned>(i) % width];
@@ -269,7 +270,7 @@ __global__ void bias_relu(Index n, Index columns, T* h, const T* b)
 }
 
 // Maximum block size of the kernels below.
-constexpr int most_threads = 1024;
+constexpr int max_threads = 1024;
 
 // out[part, column] <- sum of f(flat index) over the part's rows. Each block handles
 // `lanes` columns (a power of two), with the rows interleaved among its threads.
@@ -277,46 +278,46 @@ constexpr int most_threads = 1024;
 template <typename T, typename F>
 __device__ void column_sums(Index rows, Index columns, int lanes, T* out, F f)
 {
-    __shared__ T sums[most_threads];
-    const int lane = threadIdx.x % lanes, turns = blockDim.x / lanes;
-    const int turn = threadIdx.x / lanes;
+    __shared__ T sums[max_threads];
+    const int lane = threadIdx.x % lanes, row_stride = blockDim.x / lanes;
+    const int first_row = threadIdx.x / lanes;
     const Index column = static_cast<Index>(blockIdx.x) * lanes + lane;
     const Index length = (rows + gridDim.y - 1) / gridDim.y;
     const Index first = blockIdx.y * length;
     const Index last = first + length < rows ? first + length : rows;
     T sum = 0;
     if (column < columns)
-        for (Index row = first + turn; row < last; row += turns)
+        for (Index row = first + first_row; row < last; row += row_stride)
             sum += f(row * columns + column);
     sums[threadIdx.x] = sum;
-    for (int half = turns / 2; half > 0; half /= 2) {
+    for (int half = row_stride / 2; half > 0; half /= 2) {
         __syncthreads();
-        if (turn < half)
+        if (first_row < half)
             sums[threadIdx.x] += sums[threadIdx.x + half * lanes];
     }
-    if (turn == 0 && column < columns)
+    if (first_row == 0 && column < columns)
         out[blockIdx.y * columns + column] = sums[lane];
 }
 
-// out[part] <- sum over the part's rows of error
+// out[part] <- sum over the part's rows of grad_out
 template <typename T>
-__global__ void bias_backward(Index rows, Index columns, Index lanes, const T* error,
+__global__ void bias_backward(Index rows, Index columns, Index lanes, const T* grad_out,
                               T* out)
 {
-    column_sums(rows, columns, lanes, out, [=](Index i) { return error[i]; });
+    column_sums(rows, columns, lanes, out, [=](Index i) { return grad_out[i]; });
 }
 
-// error <- error (h > 0); out[part] <- sum over the part's rows of error
+// grad_out <- grad_out (h > 0); out[part] <- sum over the part's rows of grad_out
 template <typename T>
-__global__ void bias_relu_backward(Index rows, Index columns, Index lanes, T* error,
+__global__ void bias_relu_backward(Index rows, Index columns, Index lanes, T* grad_out,
                                    const T* h, T* out)
 {
     column_sums(rows, columns, lanes, out, [=](Index i) {
-        return error[i] *= T(h[i] > 0);
+        return grad_out[i] *= T(h[i] > 0);
     });
 }
 
-template <typename T, typename F> __device__ T over_warp(T value, F f)
+template <typename T, typename F> __device__ T warp_reduce(T value, F f)
 {
     for (int distance = 16; distance > 0; distance /= 2)
         value = f(value, __shfl_xor_sync(0xffffffffu, value, distance));
@@ -326,12 +327,12 @@ template <typename T, typename F> __device__ T over_warp(T value, F f)
 // loss[0] <- mean of loss[1], ..., loss[n], computed by a single block
 __device__ void mean_of(Index n, double* loss)
 {
-    __shared__ double sums[most_threads];
+    __shared__ double sums[max_threads];
     double sum = 0;
     for (Index i = threadIdx.x; i < n; i += blockDim.x)
         sum += loss[1 + i];
     sums[threadIdx.x] = sum;
-    for (unsigned half = most_threads / 2; half > 0; half /= 2) {
+    for (unsigned half = max_threads / 2; half > 0; half /= 2) {
         __syncthreads();
         if (threadIdx.x < half && threadIdx.x + half < blockDim.x)
             sums[threadIdx.x] += sums[threadIdx.x + half];
@@ -351,23 +352,23 @@ __global__ void cross_entropy(Index batch, Index classes, T* scores, const Index
     const auto larger = [](T a, T b) { return a < b ? b : a; };
     const auto plus = [](T a, T b) { return a + b; };
     const int lane = threadIdx.x % 32;
-    for (Index row = me() / 32; row < batch; row += everybody() / 32) {
+    for (Index row = thread_index() / 32; row < batch; row += grid_size() / 32) {
         T* const s = scores + row * classes;
         const Index label = labels[row];
         T top = s[0];
         for (Index j = lane; j < classes; j += 32)
             top = larger(top, s[j]);
-        top = over_warp(top, larger);
-        const T right = s[label] - top;
+        top = warp_reduce(top, larger);
+        const T label_score = s[label] - top;
         __syncwarp();
         T total = 0;
         for (Index j = lane; j < classes; j += 32)
             total += s[j] = exp(s[j] - top);
-        total = over_warp(total, plus);
+        total = warp_reduce(total, plus);
         for (Index j = lane; j < classes; j += 32)
             s[j] = (s[j] / total - T(j == label)) / T(batch);
         if (lane == 0)
-            loss[1 + row] = log(total) - right;
+            loss[1 + row] = log(total) - label_score;
     }
     if (gridDim.x > 1)
         return;

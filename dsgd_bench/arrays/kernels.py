@@ -90,8 +90,8 @@ OPTIONS = ("-std=c++17", "--fmad=false")
 def expressions() -> Iterator[str]:
     """Yield the C++ name expression of each kernel instantiation."""
     for name in ON_VECTORS:
-        yield from (f"{name}<{kind}>" for kind in TYPES.values())
-    yield from (f"gather<{unit}>" for unit in UNITS.values())
+        yield from (f"{name}<{c_type}>" for c_type in TYPES.values())
+    yield from (f"gather<{word}>" for word in UNITS.values())
     yield from ("to_bfloat16", "mean_loss", "write_scale", "choose_digit")
 
 
@@ -103,7 +103,7 @@ class Kernels:
 
     Parameters
     ----------
-    function : callable
+    lookup : callable
         Returns the compiled kernel for a C++ name expression.
     empty : callable
         ``empty(size, dtype)`` returns a new vector.
@@ -111,140 +111,142 @@ class Kernels:
 
     def __init__(
         self,
-        function: Callable[[str], Launch],
+        lookup: Callable[[str], Launch],
         empty: Callable[[int, DTypeLike], NDArray[Any]],
     ) -> None:
-        self._function, self._empty = function, empty
-        self._functions: dict[str, Launch] = {}
+        self._lookup, self._empty = lookup, empty
+        self._by_expression: dict[str, Launch] = {}
         self._by_type: dict[tuple[str, str], Launch] = {}
-        self._own = threading.local()  # each thread has its own stream
+        self._local = threading.local()  # each thread has its own stream
 
     def compile_all(self) -> None:
         """Compile all kernels now, so that compilation is not timed."""
         for expression in expressions():
-            self._get(expression)
+            self._kernel(expression)
 
-    def _get(self, expression: str) -> Launch:
-        if expression not in self._functions:
-            self._functions[expression] = self._function(expression)
-        return self._functions[expression]
+    def _kernel(self, expression: str) -> Launch:
+        if expression not in self._by_expression:
+            self._by_expression[expression] = self._lookup(expression)
+        return self._by_expression[expression]
 
-    def _of(self, name: str, x: Array) -> Launch:
+    def _kernel_for(self, name: str, x: Array) -> Launch:
         """Return the kernel instantiated for the dtype of `x`."""
         key = name, x.dtype.char
-        found = self._by_type.get(key)
-        if found is None:
-            found = self._by_type[key] = self._get(f"{name}<{TYPES[key[1]]}>")
-        return found
+        kernel = self._by_type.get(key)
+        if kernel is None:
+            kernel = self._by_type[key] = self._kernel(f"{name}<{TYPES[key[1]]}>")
+        return kernel
 
-    def _each(self, name: str, x: Array, *arguments: Any) -> None:
+    def _launch_elementwise(self, name: str, x: Array, *arguments: Any) -> None:
         """Launch an elementwise kernel with one thread per `PACK` bytes of `x`."""
         n = x.size
         if n:
             blocks = min(-(-x.nbytes // (THREADS * PACK)), MOST_BLOCKS)
-            self._of(name, x)((blocks,), (THREADS,), (n, *arguments))
+            self._kernel_for(name, x)((blocks,), (THREADS,), (n, *arguments))
 
     def scratch(self, name: str, size: int, dtype: DTypeLike) -> NDArray[Any]:
         """Return a thread-local scratch buffer, reallocated only if it is too small.
 
         Outgrown buffers are kept alive, because CUDA graphs may still use them.
         """
-        kept = self._own.__dict__.setdefault("kept", {})
-        outgrown = self._own.__dict__.setdefault("outgrown", [])
-        if name not in kept or kept[name].size < size:
-            outgrown.append(kept.get(name))
-            kept[name] = self._empty(size, dtype)
-        return kept[name]  # type: ignore[no-any-return]
+        buffers = self._local.__dict__.setdefault("kept", {})
+        outgrown = self._local.__dict__.setdefault("outgrown", [])
+        if name not in buffers or buffers[name].size < size:
+            outgrown.append(buffers.get(name))
+            buffers[name] = self._empty(size, dtype)
+        return buffers[name]  # type: ignore[no-any-return]
 
     # --- vectors
 
     def axpy(self, a: float, x: Array, y: Array) -> None:
         """Compute ``y <- y + a x``; see `arrays.axpy`."""
-        self._each("axpy", y, float(a), x, y)
+        self._launch_elementwise("axpy", y, float(a), x, y)
 
     def average(self, x: Array, y: Array) -> None:
         """Compute ``y <- (x + y) / 2``; see `arrays.average`."""
-        self._each("average", y, x, y)
+        self._launch_elementwise("average", y, x, y)
 
     def average_both(self, x: Array, y: Array) -> None:
         """Compute ``x, y <- (x + y) / 2``; see `updates.average_both`."""
-        self._each("average_both", x, x, y)
+        self._launch_elementwise("average_both", x, x, y)
 
     def descend(self, x: Array, g: Array, lr: float, decay: float) -> None:
         """Compute ``x <- x - lr (g + decay x)``; see `updates.descend`."""
-        self._each("descend", x, float(lr), float(decay), x, g)
+        self._launch_elementwise("descend", x, float(lr), float(decay), x, g)
 
     def update(self, x: Array, g: Array, u: Array, rule: Rule) -> None:
         """Apply a momentum SGD step to `x`; see `updates.update`."""
-        self._each("update", x, *_scalars(rule), x, g, u)
+        self._launch_elementwise("update", x, *_rule_arguments(rule), x, g, u)
 
     def adam(self, x: Array, g: Array, m: Array, v: Array, rule: AdamRule) -> None:
         """Apply an Adam step to `x`; see `updates.adam`."""
-        self._each("adam", x, *map(float, rule), x, g, m, v)
+        self._launch_elementwise("adam", x, *map(float, rule), x, g, m, v)
 
     def debias(self, x: Array, w: Array, z: Array) -> None:
         """Compute ``z <- x / w``; see `updates.debias`."""
-        self._each("debias", z, x, w, z)
+        self._launch_elementwise("debias", z, x, w, z)
 
     def accumulate(self, a: float, x: Array, y: Array) -> None:
         """Compute ``y <- y + a x`` atomically; see `updates.accumulate`."""
-        self._each("accumulate", y, float(a), x, y)
+        self._launch_elementwise("accumulate", y, float(a), x, y)
 
-    def compensate(self, g: Array, x: Array, before: Array, strength: float) -> None:
+    def compensate(self, g: Array, x: Array, x_old: Array, strength: float) -> None:
         """Apply delay compensation to a stale gradient; see `updates.compensate`."""
-        self._each("compensate", g, float(strength), g, x, before)
+        self._launch_elementwise("compensate", g, float(strength), g, x, x_old)
 
     def compensate_adaptively(
         self,
         g: Array,
         x: Array,
-        before: Array,
+        x_old: Array,
         mean_square: Array,
-        rates: tuple[float, float, float],
+        coefficients: tuple[float, float, float],
     ) -> None:
         """Apply adaptive delay compensation; see `updates.compensate_adaptively`."""
-        scalars = map(float, rates)
-        self._each("compensate_adaptively", g, *scalars, g, x, before, mean_square)
+        scalars = map(float, coefficients)
+        self._launch_elementwise(
+            "compensate_adaptively", g, *scalars, g, x, x_old, mean_square
+        )
 
     def to_bfloat16(self, x: Array, out: NDArray[np.uint16]) -> None:
         """Round float32 to bfloat16, stored as uint16."""
         n = x.size
         if n:
             blocks = min(-(-n // THREADS), MOST_BLOCKS)
-            self._get("to_bfloat16")((blocks,), (THREADS,), (n, x, out))
+            self._kernel("to_bfloat16")((blocks,), (THREADS,), (n, x, out))
 
-    # --- codecs; `coded` uses the wire formats defined in `exchanges.codecs`
+    # --- codecs; `encoded` uses the wire formats defined in `exchanges.codecs`
 
-    def write_bfloat16(self, x: Array, coded: Bytes) -> None:
+    def write_bfloat16(self, x: Array, encoded: Bytes) -> None:
         """Encode each element as bfloat16, the upper 16 bits of a float32."""
-        self._each("write_bfloat16", x, x, coded)
+        self._launch_elementwise("write_bfloat16", x, x, encoded)
 
-    def read_bfloat16(self, coded: Bytes, out: Array) -> None:
+    def read_bfloat16(self, encoded: Bytes, out: Array) -> None:
         """Decode the output of `write_bfloat16`."""
-        self._each("read_bfloat16", out, coded, out)
+        self._launch_elementwise("read_bfloat16", out, encoded, out)
 
-    def write_half(self, x: Array, coded: Bytes) -> None:
+    def write_half(self, x: Array, encoded: Bytes) -> None:
         """Encode each element in IEEE half precision."""
-        self._each("write_half", x, x, coded)
+        self._launch_elementwise("write_half", x, x, encoded)
 
-    def read_half(self, coded: Bytes, out: Array) -> None:
+    def read_half(self, encoded: Bytes, out: Array) -> None:
         """Decode the output of `write_half`."""
-        self._each("read_half", out, coded, out)
+        self._launch_elementwise("read_half", out, encoded, out)
 
-    def write_signs(self, x: Array, coded: Bytes) -> None:
+    def write_signs(self, x: Array, encoded: Bytes) -> None:
         """Encode the mean absolute value and the sign of each element."""
         parts = min(-(-x.size // (8 * THREADS)), PARTS)
-        sizes = self.scratch("sizes", PARTS, np.float64)
+        abs_sums = self.scratch("sizes", PARTS, np.float64)
         if parts:
-            kernel = self._of("write_signs", x)
-            kernel((1, parts), (THREADS,), (x.size, x, coded, sizes))
-        self._get("write_scale")((1,), (1,), (x.size, parts, sizes, coded))
+            kernel = self._kernel_for("write_signs", x)
+            kernel((1, parts), (THREADS,), (x.size, x, encoded, abs_sums))
+        self._kernel("write_scale")((1,), (1,), (x.size, parts, abs_sums, encoded))
 
-    def read_signs(self, coded: Bytes, out: Array) -> None:
+    def read_signs(self, encoded: Bytes, out: Array) -> None:
         """Decode the output of `write_signs`."""
-        self._each("read_signs", out, coded, out)
+        self._launch_elementwise("read_signs", out, encoded, out)
 
-    def write_largest(self, x: Array, coded: Bytes, count: int) -> None:
+    def write_largest(self, x: Array, encoded: Bytes, count: int) -> None:
         """Encode the top `count` elements by magnitude: indices, then values."""
         if not count:
             return
@@ -253,20 +255,24 @@ class Kernels:
         blocks = min(-(-x.size // THREADS), COUNTING)
         for shift in reversed(range(0, 8 * x.itemsize, DIGIT)):
             arguments = (x.size, shift, x, search)
-            self._of("count_digits", x)((blocks,), (THREADS,), arguments)
-            self._get("choose_digit")((1,), (1 << DIGIT,), (count, shift, search))
+            self._kernel_for("count_digits", x)((blocks,), (THREADS,), arguments)
+            self._kernel("choose_digit")((1,), (1 << DIGIT,), (count, shift, search))
         grid = (1, min(-(-x.size // THREADS), PARTS))
         tallies = self.scratch("tallies", PARTS, np.int64)
-        self._of("count_largest", x)(grid, (THREADS,), (x.size, x, search, tallies))
-        everything = (x.size, count, x, search, tallies, coded)
-        self._of("write_largest", x)(grid, (THREADS,), everything)
+        self._kernel_for("count_largest", x)(
+            grid, (THREADS,), (x.size, x, search, tallies)
+        )
+        write_arguments = (x.size, count, x, search, tallies, encoded)
+        self._kernel_for("write_largest", x)(grid, (THREADS,), write_arguments)
 
-    def read_largest(self, coded: Bytes, out: Array, count: int) -> None:
+    def read_largest(self, encoded: Bytes, out: Array, count: int) -> None:
         """Decode the output of `write_largest`, and zero all other elements."""
         out.fill(0.0)
         if count:
             blocks = min(-(-count // THREADS), MOST_BLOCKS)
-            self._of("read_largest", out)((blocks,), (THREADS,), (count, coded, out))
+            self._kernel_for("read_largest", out)(
+                (blocks,), (THREADS,), (count, encoded, out)
+            )
 
     # --- layers
 
@@ -278,50 +284,56 @@ class Kernels:
         nbytes = out.nbytes // batch if batch else 0
         if not nbytes:
             return
-        unit = next(unit for unit in UNITS if nbytes % unit == 0)
-        unit = min(unit, _alignment(rows), _alignment(out))
-        width = nbytes // unit
+        word_bytes = next(
+            word_bytes for word_bytes in UNITS if nbytes % word_bytes == 0
+        )
+        word_bytes = min(word_bytes, _alignment(rows), _alignment(out))
+        width = nbytes // word_bytes
         grid = (
             min(-(-batch * WARP // THREADS), MOST_BLOCKS),
             min(-(-width // (4 * WARP)), MOST_BLOCKS_Y),
         )
         arguments = (batch, width, samples, rows, indices, out)
-        self._get(f"gather<{UNITS[unit]}>")(grid, (THREADS,), arguments)
+        self._kernel(f"gather<{UNITS[word_bytes]}>")(grid, (THREADS,), arguments)
 
     def add_bias(self, h: Array, b: Array) -> None:
         """Add `b` to every row; see `layers.add_bias`."""
-        self._each("add_bias", h, b.size, h, b)
+        self._launch_elementwise("add_bias", h, b.size, h, b)
 
     def bias_relu(self, h: Array, b: Array) -> None:
         """Add `b` to every row and apply ReLU; see `layers.bias_relu`."""
-        self._each("bias_relu", h, b.size, h, b)
+        self._launch_elementwise("bias_relu", h, b.size, h, b)
 
-    def bias_backward(self, error: Array, db: Array) -> None:
-        """Sum `error` over its rows into `db`; see `layers.bias_backward`."""
-        self._sum("bias_backward", error, db, error)
+    def bias_backward(self, grad_out: Array, db: Array) -> None:
+        """Sum `grad_out` over its rows into `db`; see `layers.bias_backward`."""
+        self._launch_row_sum("bias_backward", grad_out, db, grad_out)
 
-    def bias_relu_backward(self, error: Array, h: Array, db: Array) -> None:
+    def bias_relu_backward(self, grad_out: Array, h: Array, db: Array) -> None:
         """Apply the ReLU mask and sum the rows; see `layers.bias_relu_backward`."""
-        self._sum("bias_relu_backward", error, db, error, h)
+        self._launch_row_sum("bias_relu_backward", grad_out, db, grad_out, h)
 
-    def _sum(self, name: str, error: Array, db: Array, *arguments: Array) -> None:
+    def _launch_row_sum(
+        self, name: str, grad_out: Array, db: Array, *arguments: Array
+    ) -> None:
         """Launch a sum over rows, as a two-stage reduction if there are many rows."""
         columns = db.size
         if not columns:
             return
-        rows = error.size // columns
+        rows = grad_out.size // columns
         lanes = min(WARP, 1 << (columns - 1).bit_length())
         tiles = -(-columns // lanes)
-        share = THREADS // lanes * ROWS_PER_TURN
-        parts = max(1, min(rows // share, PARTS // tiles))
+        rows_per_block = THREADS // lanes * ROWS_PER_TURN
+        parts = max(1, min(rows // rows_per_block, PARTS // tiles))
         out = db
         if parts > 1:
             out = self.scratch(f"sums {db.dtype.char}", parts * columns, db.dtype)
         sizes = (rows, columns, lanes)
-        self._of(name, db)((tiles, parts), (THREADS,), (*sizes, *arguments, out))
+        self._kernel_for(name, db)(
+            (tiles, parts), (THREADS,), (*sizes, *arguments, out)
+        )
         if parts > 1:
             sizes = (parts, columns, lanes)
-            final = self._of("bias_backward", db)
+            final = self._kernel_for("bias_backward", db)
             final((tiles,), (THREADS,), (*sizes, out, db))
 
     def cross_entropy(
@@ -329,7 +341,7 @@ class Kernels:
     ) -> None:
         """Compute the loss and its gradient in place; see `layers.cross_entropy`."""
         batch, classes = scores.shape
-        kernel = self._of("cross_entropy", scores)
+        kernel = self._kernel_for("cross_entropy", scores)
         arguments = (batch, classes, scores, labels, loss)
         if batch * -(-classes // WARP) <= ONE_BLOCK:
             threads = min(max(batch, 1) * WARP, MOST_THREADS)
@@ -337,10 +349,10 @@ class Kernels:
             return
         blocks = min(-(-batch * WARP // THREADS), MOST_BLOCKS)
         kernel((max(blocks, 2),), (THREADS,), arguments)
-        self._get("mean_loss")((1,), (MOST_THREADS,), (batch, loss))
+        self._kernel("mean_loss")((1,), (MOST_THREADS,), (batch, loss))
 
 
-def _scalars(rule: Rule) -> tuple[float, float, float, int, float]:
+def _rule_arguments(rule: Rule) -> tuple[float, float, float, int, float]:
     lr, momentum, decay, nesterov, scale = rule
     return float(lr), float(momentum), float(decay), int(nesterov), float(scale)
 
@@ -352,5 +364,5 @@ def address(x: Any) -> int:
 
 def _alignment(x: NDArray[Any]) -> int:
     """Return the largest of `UNITS` that divides the address of `x`."""
-    at = address(x)
-    return next(unit for unit in UNITS if at % unit == 0)
+    pointer = address(x)
+    return next(word_bytes for word_bytes in UNITS if pointer % word_bytes == 0)

@@ -75,32 +75,32 @@ def bias_relu(h: Array, b: Array) -> None:
     np.maximum(h, 0, out=h)
 
 
-def bias_backward(error: Array, db: Array) -> None:
-    """Compute ``db <- sum over rows of error``, `db` of shape (columns,)."""
-    if on_gpu(error):
-        gpu().bias_backward(error, db)
+def bias_backward(grad_out: Array, db: Array) -> None:
+    """Compute ``db <- sum over rows of grad_out``, `db` of shape (columns,)."""
+    if on_gpu(grad_out):
+        gpu().bias_backward(grad_out, db)
         return
-    np.add.reduce(error, axis=0, out=db)
+    np.add.reduce(grad_out, axis=0, out=db)
 
 
-def bias_relu_backward(error: Array, h: Array, db: Array) -> None:
-    """Compute ``error <- error (h > 0)`` in place, ``db <- sum over rows of error``.
+def bias_relu_backward(grad_out: Array, h: Array, db: Array) -> None:
+    """Compute ``grad_out <- grad_out (h > 0)`` in place, and its row sum `db`.
 
     Parameters
     ----------
-    error : array of shape (rows, columns)
+    grad_out : array of shape (rows, columns)
         df/dh on entry, df/d(h before the bias) on return.
     h : array of shape (rows, columns)
         Output of `bias_relu`. May be overwritten.
     db : array of shape (columns,)
         df/db on return.
     """
-    if on_gpu(error):
-        gpu().bias_relu_backward(error, h, db)
+    if on_gpu(grad_out):
+        gpu().bias_relu_backward(grad_out, h, db)
         return
     # The derivative of ReLU; sign(h) takes thirty times as long.
-    error *= np.greater(h, 0, out=h)
-    np.add.reduce(error, axis=0, out=db)
+    grad_out *= np.greater(h, 0, out=h)
+    np.add.reduce(grad_out, axis=0, out=db)
 
 
 def cross_entropy(
@@ -124,10 +124,10 @@ def cross_entropy(
     rows = np.arange(len(labels))
     # Softmax is shift-invariant; subtracting the maximum prevents overflow in exp.
     scores -= scores.max(axis=1, keepdims=True)
-    right = scores[rows, labels]
+    label_scores = scores[rows, labels]
     np.exp(scores, out=scores)
     total = scores.sum(axis=1, keepdims=True)
-    losses = np.log(total[:, 0]) - right
+    losses = np.log(total[:, 0]) - label_scores
     loss[0] = np.mean(losses, dtype=np.float64)
     loss[1:] = losses
     scores /= total

@@ -41,17 +41,17 @@ SIZES = (1, 3, 5)
 
 ON_MAPS = (
     *(f"convolve<{{}}, {columns}>" for columns in (1, 2)),
-    *(f"weigh<{{}}, {size}>" for size in SIZES),
-    "fill_columns<{}>",
-    "take_statistics<{}>",
-    "normalize<{}>",
-    "take_sums<{}>",
-    "normalize_back<{}>",
+    *(f"weight_gradient<{{}}, {size}>" for size in SIZES),
+    "im2col<{}>",
+    "batch_norm_statistics<{}>",
+    "batch_norm<{}>",
+    "batch_norm_sums<{}>",
+    "batch_norm_backward<{}>",
     "pool<{}>",
-    "pool_back<{}>",
+    "pool_backward<{}>",
     "channel_sums<{}>",
-    "map_means<{}>",
-    "place_pictures<{}>",
+    "global_average<{}>",
+    "copy_augmented<{}>",
     "square_sums<{}>",
 )
 """Kernel templates that are instantiated for each of `TYPES`."""
@@ -63,7 +63,7 @@ OPTIONS = ("-std=c++17",)
 def expressions() -> Iterator[str]:
     """Yield the C++ name expression of each kernel instantiation."""
     for name in ON_MAPS:
-        yield from (name.format(kind) for kind in TYPES.values())
+        yield from (name.format(c_type) for c_type in TYPES.values())
     yield "add_penalty"
 
 
@@ -88,12 +88,12 @@ class Place:
     width: int
 
     @property
-    def all(self) -> tuple[int, ...]:
+    def arguments(self) -> tuple[int, ...]:
         """All fields, in the order of the kernel arguments."""
         return self.length, self.image, self.row, self.height, self.width
 
     @property
-    def spacing(self) -> tuple[int, ...]:
+    def strides(self) -> tuple[int, ...]:
         """Channel, image and row strides, which kernels need for their inputs."""
         return self.length, self.image, self.row
 
@@ -116,46 +116,50 @@ class MapKernels:
 
     Parameters
     ----------
-    function : callable
+    lookup : callable
         Returns the compiled kernel for a C++ name expression.
     kernels : Kernels
         Provides the sum over rows and the scratch memory for partial sums.
     """
 
-    def __init__(self, function: Callable[[str], Launch], kernels: Kernels) -> None:
-        self._function, self._kernels = function, kernels
-        self._functions: dict[str, Launch] = {}
+    def __init__(self, lookup: Callable[[str], Launch], kernels: Kernels) -> None:
+        self._lookup, self._kernels = lookup, kernels
+        self._by_expression: dict[str, Launch] = {}
 
     def compile_all(self) -> None:
         """Compile all kernels now, so that compilation is not timed."""
         for expression in expressions():
-            self._get(expression)
+            self._kernel(expression)
 
-    def _get(self, expression: str) -> Launch:
-        if expression not in self._functions:
-            self._functions[expression] = self._function(expression)
-        return self._functions[expression]
+    def _kernel(self, expression: str) -> Launch:
+        if expression not in self._by_expression:
+            self._by_expression[expression] = self._lookup(expression)
+        return self._by_expression[expression]
 
-    def _of(self, name: str, x: Array) -> Launch:
-        return self._get(name.format(TYPES[x.dtype.char]))
+    def _kernel_for(self, name: str, x: Array) -> Launch:
+        return self._kernel(name.format(TYPES[x.dtype.char]))
 
     # --- convolutions
 
     def convolve(
-        self, W: Array, source: "Maps", target: "Maps", taps: Taps, adds: bool
+        self, W: Array, source: "Maps", target: "Maps", taps: Taps, accumulate: bool
     ) -> None:
         """Compute the output of a convolution; W has shape (out, taps, in)."""
         _, _, inputs = W.shape
         strides = taps.size**2 * inputs, 1
-        self._convolve(W, source, target, taps.size, (taps.stride, 1, 1), strides, adds)
+        self._convolve(
+            W, source, target, taps.size, (taps.stride, 1, 1), strides, accumulate
+        )
 
-    def convolve_back(
-        self, W: Array, error: "Maps", back: "Maps", taps: Taps, adds: bool
+    def convolve_backward(
+        self, W: Array, grad_out: "Maps", grad_in: "Maps", taps: Taps, accumulate: bool
     ) -> None:
-        """Compute a convolution's input gradient, or accumulate it if `adds`."""
+        """Compute a convolution's input gradient, or accumulate it if `accumulate`."""
         _, _, outputs = W.shape
         strides = 1, taps.size**2 * outputs
-        self._convolve(W, error, back, taps.size, (1, taps.stride, -1), strides, adds)
+        self._convolve(
+            W, grad_out, grad_in, taps.size, (1, taps.stride, -1), strides, accumulate
+        )
 
     def _convolve(  # noqa: PLR0913, PLR0917 (mirrors the kernel's arguments)
         self,
@@ -163,57 +167,83 @@ class MapKernels:
         source: "Maps",
         target: "Maps",
         size: int,
-        how: tuple[int, int, int],
+        index_mapping: tuple[int, int, int],
         strides: tuple[int, int],
-        adds: bool,
+        accumulate: bool,
     ) -> None:
         inputs, outputs = len(source.flat), len(target.flat)
-        columns = 2 if target.place.length >= MANY else 1
+        columns = 2 if target.layout.length >= MANY else 1
         grid = (
-            -(-target.place.length // (CONVOLVING * columns)),
+            -(-target.layout.length // (CONVOLVING * columns)),
             -(-outputs // MAPS_TOGETHER),
         )
-        sizes = (size, inputs, outputs, *source.place.spacing, *target.place.all)
-        arguments = (*sizes, *how, *strides, int(adds), W, source.flat, target.flat)
-        self._of(f"convolve<{{}}, {columns}>", W)(grid, (CONVOLVING,), arguments)
+        sizes = (
+            size,
+            inputs,
+            outputs,
+            *source.layout.strides,
+            *target.layout.arguments,
+        )
+        arguments = (
+            *sizes,
+            *index_mapping,
+            *strides,
+            int(accumulate),
+            W,
+            source.flat,
+            target.flat,
+        )
+        self._kernel_for(f"convolve<{{}}, {columns}>", W)(
+            grid, (CONVOLVING,), arguments
+        )
 
-    def weigh(self, source: "Maps", error: "Maps", taps: Taps, dW: Array) -> None:
+    def weight_gradient(
+        self, source: "Maps", grad_out: "Maps", taps: Taps, dW: Array
+    ) -> None:
         """Compute a convolution's weight gradient, shape (out, taps, in)."""
         outputs, _, inputs = dW.shape
-        place = error.place
+        layout = grad_out.layout
         tiles = -(-outputs // TILE) * -(-inputs // TILE)
-        pieces = -(-place.length // 32)
+        pieces = -(-layout.length // 32)
         parts = max(1, min(pieces // 4, WEIGHING_BLOCKS // tiles))
         rows = parts * GROUPS
         size = rows * dW.size
-        kept = self._kernels.scratch(f"weights {dW.dtype.char}", size, dW.dtype)
-        sizes = (inputs, outputs, *source.place.spacing, *place.all, taps.stride)
-        arguments = (*sizes, source.flat, error.flat, kept)
+        buffer = self._kernels.scratch(f"weights {dW.dtype.char}", size, dW.dtype)
+        sizes = (
+            inputs,
+            outputs,
+            *source.layout.strides,
+            *layout.arguments,
+            taps.stride,
+        )
+        arguments = (*sizes, source.flat, grad_out.flat, buffer)
         grid = (tiles, parts)
-        self._of(f"weigh<{{}}, {taps.size}>", dW)(grid, (THREADS,), arguments)
-        partial = kept[:size].reshape(rows, dW.size)
+        self._kernel_for(f"weight_gradient<{{}}, {taps.size}>", dW)(
+            grid, (THREADS,), arguments
+        )
+        partial = buffer[:size].reshape(rows, dW.size)
         self._kernels.bias_backward(partial, dW.reshape(dW.size))
 
-    def fill_columns(self, maps: "Maps", size: int, columns: Array) -> None:
+    def im2col(self, maps: "Maps", size: int, columns: Array) -> None:
         """Write the im2col matrix, of shape (taps * channels, elements)."""
         channels, length = maps.flat.shape
         grid = (-(-length // THREADS), size**2 * channels)
-        arguments = (size, channels, length, maps.place.row, maps.flat, columns)
-        self._of("fill_columns<{}>", columns)(grid, (THREADS,), arguments)
+        arguments = (size, channels, length, maps.layout.row, maps.flat, columns)
+        self._kernel_for("im2col<{}>", columns)(grid, (THREADS,), arguments)
 
     # --- batch normalization
 
-    def _slices(self, maps: "Maps") -> tuple[int, int]:
-        slices = min(MOST_SLICES, -(-maps.place.length // SLICE))
+    def _slice_grid(self, maps: "Maps") -> tuple[int, int]:
+        slices = min(MOST_SLICES, -(-maps.layout.length // SLICE))
         return slices, len(maps.flat)
 
-    def _parts(self, maps: "Maps", numbers: int) -> Array:
-        slices, channels = self._slices(maps)
+    def _partial_sums(self, maps: "Maps", values_per_slice: int) -> Array:
+        slices, channels = self._slice_grid(maps)
         char = maps.flat.dtype.char
-        size = slices * channels * numbers
+        size = slices * channels * values_per_slice
         return self._kernels.scratch(f"statistics {char}", size, maps.flat.dtype)
 
-    def normalize(  # noqa: PLR0913 (mirrors the kernel's arguments)
+    def batch_norm(  # noqa: PLR0913 (mirrors the kernel's arguments)
         self,
         values: "Maps",
         out: "Maps",
@@ -221,26 +251,28 @@ class MapKernels:
         statistics: tuple[Array, Array],
         *,
         eps: float,
-        learned: bool,
+        training: bool,
         shortcut: tuple["Maps", int] | None,
     ) -> None:
-        """Apply batch norm, shortcut and ReLU, with batch statistics if `learned`."""
-        grid, place = self._slices(values), values.place
-        parts = self._parts(values, 3)
-        if learned:
-            arguments = (*place.all, values.flat, parts)
-            self._of("take_statistics<{}>", parts)(grid, (THREADS,), arguments)
-        before, stride = shortcut or (values, 0)
-        given = (len(before.flat), *before.place.spacing)
-        sizes = (*place.all, int(learned), stride, *given, float(eps))
-        arrays = (values.flat, parts, *weights, before.flat, *statistics, out.flat)
-        self._of("normalize<{}>", parts)(grid, (THREADS,), (*sizes, *arrays))
+        """Apply batch norm, shortcut and ReLU, with batch statistics if `training`."""
+        grid, layout = self._slice_grid(values), values.layout
+        parts = self._partial_sums(values, 3)
+        if training:
+            arguments = (*layout.arguments, values.flat, parts)
+            self._kernel_for("batch_norm_statistics<{}>", parts)(
+                grid, (THREADS,), arguments
+            )
+        residual, stride = shortcut or (values, 0)
+        residual_sizes = (len(residual.flat), *residual.layout.strides)
+        sizes = (*layout.arguments, int(training), stride, *residual_sizes, float(eps))
+        arrays = (values.flat, parts, *weights, residual.flat, *statistics, out.flat)
+        self._kernel_for("batch_norm<{}>", parts)(grid, (THREADS,), (*sizes, *arrays))
 
-    def normalize_back(  # noqa: PLR0913 (mirrors the kernel's arguments)
+    def batch_norm_backward(  # noqa: PLR0913 (mirrors the kernel's arguments)
         self,
         values: "Maps",
         out: "Maps",
-        error: "Maps",
+        grad_out: "Maps",
         statistics: tuple[Array, Array],
         gamma: Array,
         gradients: tuple[Array, Array],
@@ -248,71 +280,79 @@ class MapKernels:
         eps: float,
     ) -> None:
         """Compute the gradients of gamma and beta, of the shortcut and the input."""
-        grid, place = self._slices(values), values.place
-        parts = self._parts(values, 2)
-        maps = values.flat, out.flat, error.flat
+        grid, layout = self._slice_grid(values), values.layout
+        parts = self._partial_sums(values, 2)
+        maps = values.flat, out.flat, grad_out.flat
         mean, variance = statistics
-        arguments = (place.length, *maps, mean, parts)
-        self._of("take_sums<{}>", parts)(grid, (THREADS,), arguments)
-        sizes = (*place.all, place.pixels, float(eps))
+        arguments = (layout.length, *maps, mean, parts)
+        self._kernel_for("batch_norm_sums<{}>", parts)(grid, (THREADS,), arguments)
+        sizes = (*layout.arguments, layout.pixels, float(eps))
         arrays = (*maps, mean, variance, parts, gamma, *gradients)
-        self._of("normalize_back<{}>", parts)(grid, (THREADS,), (*sizes, *arrays))
+        self._kernel_for("batch_norm_backward<{}>", parts)(
+            grid, (THREADS,), (*sizes, *arrays)
+        )
 
     # --- pooling
 
     def pool(self, values: "Maps", out: "Maps", b: Array, *, average: bool) -> None:
         """Apply 2 x 2 pooling, bias and ReLU."""
-        sizes = (int(average), *values.place.spacing, *out.place.all)
-        self._of("pool<{}>", b)(
-            _everywhere(out), (THREADS,), (*sizes, values.flat, b, out.flat)
+        sizes = (int(average), *values.layout.strides, *out.layout.arguments)
+        self._kernel_for("pool<{}>", b)(
+            _elementwise_grid(out), (THREADS,), (*sizes, values.flat, b, out.flat)
         )
 
-    def pool_back(
-        self, values: "Maps", out: "Maps", error: "Maps", db: Array, *, average: bool
+    def pool_backward(
+        self, values: "Maps", out: "Maps", grad_out: "Maps", db: Array, *, average: bool
     ) -> None:
         """Compute the bias gradient, and overwrite `values` with its gradient."""
-        sizes = (int(average), *values.place.spacing, *out.place.all)
-        arrays = (values.flat, out.flat, error.flat)
-        self._of("pool_back<{}>", db)(_everywhere(out), (THREADS,), (*sizes, *arrays))
-        arguments = (out.place.length, error.flat, db)
-        self._of("channel_sums<{}>", db)((len(db),), (THREADS,), arguments)
+        sizes = (int(average), *values.layout.strides, *out.layout.arguments)
+        arrays = (values.flat, out.flat, grad_out.flat)
+        self._kernel_for("pool_backward<{}>", db)(
+            _elementwise_grid(out), (THREADS,), (*sizes, *arrays)
+        )
+        arguments = (out.layout.length, grad_out.flat, db)
+        self._kernel_for("channel_sums<{}>", db)((len(db),), (THREADS,), arguments)
 
-    def map_means(self, maps: "Maps", rows: Array) -> None:
+    def global_average(self, maps: "Maps", rows: Array) -> None:
         """Compute the global average of each feature map, one row per image."""
-        place, (count, channels) = maps.place, rows.shape
-        pixels = place.height * place.width
-        sizes = (count, channels, place.length, place.image, pixels)
+        layout, (count, channels) = maps.layout, rows.shape
+        pixels = layout.height * layout.width
+        sizes = (count, channels, layout.length, layout.image, pixels)
         # These feature maps are small, so one warp per map is enough.
-        self._of("map_means<{}>", rows)(
+        self._kernel_for("global_average<{}>", rows)(
             (count, channels), (32,), (*sizes, maps.flat, rows)
         )
 
     # --- image augmentation and L2 regularization
 
-    def place_pictures(
-        self, rows: Array, moves: NDArray[np.int64], maps: "Maps"
+    def copy_augmented(
+        self, rows: Array, transforms: NDArray[np.int64], maps: "Maps"
     ) -> None:
-        """Copy images into feature maps, applying the shifts and flips in `moves`."""
-        sizes = (len(rows), len(maps.flat), *maps.place.all)
-        arguments = (*sizes, rows, moves, maps.flat)
-        self._of("place_pictures<{}>", rows)(_everywhere(maps), (THREADS,), arguments)
+        """Copy images into feature maps, shifted and flipped by `transforms`."""
+        sizes = (len(rows), len(maps.flat), *maps.layout.arguments)
+        arguments = (*sizes, rows, transforms, maps.flat)
+        self._kernel_for("copy_augmented<{}>", rows)(
+            _elementwise_grid(maps), (THREADS,), arguments
+        )
 
-    def penalize(self, c: float, x: Array, loss: NDArray[np.float64]) -> None:
+    def add_l2_penalty(self, c: float, x: Array, loss: NDArray[np.float64]) -> None:
         """Add ``c / 2 ||x||^2`` to the loss."""
         blocks = max(1, min(THREADS, x.size // (4 * THREADS)))
         parts = self._kernels.scratch("squares", THREADS, np.float64)
-        self._of("square_sums<{}>", x)((blocks,), (THREADS,), (x.size, x, parts))
+        self._kernel_for("square_sums<{}>", x)(
+            (blocks,), (THREADS,), (x.size, x, parts)
+        )
         arguments = (blocks, 0.5 * float(c), parts, loss)
-        self._get("add_penalty")((1,), (THREADS,), arguments)
+        self._kernel("add_penalty")((1,), (THREADS,), arguments)
 
 
 class Maps:
     """The feature map attributes that kernels use; see `problems.layers.Maps`."""
 
     flat: Array
-    place: Place
+    layout: Place
 
 
-def _everywhere(maps: Maps) -> tuple[int, int]:
+def _elementwise_grid(maps: Maps) -> tuple[int, int]:
     """Return a grid with one thread per element of `maps`."""
-    return -(-maps.place.length // THREADS), len(maps.flat)
+    return -(-maps.layout.length // THREADS), len(maps.flat)

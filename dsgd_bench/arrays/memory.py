@@ -130,7 +130,7 @@ class Opened:
 
 
 def _view(
-    where: int, length: int, dtype: np.dtype[Any], owner: object = None
+    start_address: int, length: int, dtype: np.dtype[Any], owner: object = None
 ) -> NDArray[Any]:
     """Return the vector at an address that CuPy did not allocate.
 
@@ -138,6 +138,6 @@ def _view(
     CuPy would attribute a peer's memory to the peer, and its ufuncs would warn.
     """
     nbytes = max(1, length) * dtype.itemsize
-    memory = cupy.cuda.UnownedMemory(where, nbytes, owner, runtime.getDevice())
+    memory = cupy.cuda.UnownedMemory(start_address, nbytes, owner, runtime.getDevice())
     pointer = cupy.cuda.MemoryPointer(memory, 0)
     return cupy.ndarray(length, dtype, pointer)  # type: ignore[no-any-return]

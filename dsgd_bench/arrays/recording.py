@@ -29,13 +29,13 @@ class Recorder:
 
     def __init__(self, device: Host, *, enabled: bool = True) -> None:
         self._enabled = enabled and device.kind == "cuda"
-        self._recorded: OrderedDict[tuple[Hashable, int, int], Any] = OrderedDict()
-        self._warm: set[Hashable] = set()
+        self._graphs: OrderedDict[tuple[Hashable, int, int], Any] = OrderedDict()
+        self._warmed_up: set[Hashable] = set()
 
     @property
     def recordings(self) -> int:
         """Number of cached graphs."""
-        return len(self._recorded)
+        return len(self._graphs)
 
     def __call__(
         self, name: Hashable, x: Array, out: Array, work: Callable[[], None]
@@ -53,17 +53,17 @@ class Recorder:
             Launches kernels on this thread's stream. It must not allocate, copy to the
             host or synchronize.
         """
-        if not self._enabled or name not in self._warm:
+        if not self._enabled or name not in self._warmed_up:
             work()
-            self._warm.add(name)
+            self._warmed_up.add(name)
             return
         from dsgd_bench.arrays import cuda
         from dsgd_bench.arrays.kernels import address
 
         key = (name, address(x), address(out))
-        if key not in self._recorded:
+        if key not in self._graphs:
             try:
-                self._recorded[key] = cuda.record(work)
+                self._graphs[key] = cuda.record(work)
             except cuda.RecordingError as error:
                 self._enabled = False
                 printing.complain(
@@ -72,7 +72,7 @@ class Recorder:
                 )
                 work()
                 return
-            if len(self._recorded) > KEPT:
-                self._recorded.popitem(last=False)
-        self._recorded.move_to_end(key)
-        cuda.replay(self._recorded[key])
+            if len(self._graphs) > KEPT:
+                self._graphs.popitem(last=False)
+        self._graphs.move_to_end(key)
+        cuda.replay(self._graphs[key])

@@ -60,7 +60,7 @@ class Draws:
     def __init__(
         self, seed: int, purpose: str, rank: int, sample: Sample = _uniform
     ) -> None:
-        self._address = (seed, purpose, rank)
+        self._stream_key = (seed, purpose, rank)
         self._sample = sample
         self._block = -1
         self._numbers = array("d")  # a list of floats takes four times the memory
@@ -68,7 +68,7 @@ class Draws:
     def __getitem__(self, step: int) -> float:
         block, offset = divmod(step, BLOCK)
         if block != self._block:
-            seed, purpose, rank = self._address
+            seed, purpose, rank = self._stream_key
             stream = generator(seed, purpose, rank, block)
             self._numbers = array("d", self._sample(stream, BLOCK).tobytes())
             self._block = block

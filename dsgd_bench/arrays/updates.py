@@ -68,7 +68,10 @@ def update(x: Array, g: Array, u: Array, rule: Rule, scratch: Pair) -> None:
         return
     lr, momentum, decay, nesterov, scale = rule
     for part in blocks(x):
-        step, gradient = scratch.step[part], _decayed(x, g, part, decay, scale, scratch)
+        step, gradient = (
+            scratch.step[part],
+            _decayed_gradient(x, g, part, decay, scale, scratch),
+        )
         velocity = u[part]  # u <- mu u + gradient
         velocity *= momentum
         velocity += gradient
@@ -81,7 +84,7 @@ def update(x: Array, g: Array, u: Array, rule: Rule, scratch: Pair) -> None:
         x[part] -= step
 
 
-def _decayed(
+def _decayed_gradient(
     x: Array, g: Array, part: slice, decay: float, scale: float, scratch: Pair
 ) -> Array:
     """Return a block of ``scale g + decay x``; the caller may reuse `scratch.step`."""
@@ -114,7 +117,10 @@ def adam(x: Array, g: Array, m: Array, v: Array, rule: AdamRule, scratch: Pair) 
         return
     rate, root, beta1, beta2, epsilon, decay, keep, scale = rule
     for part in blocks(x):
-        step, gradient = scratch.step[part], _decayed(x, g, part, decay, scale, scratch)
+        step, gradient = (
+            scratch.step[part],
+            _decayed_gradient(x, g, part, decay, scale, scratch),
+        )
         mean, square = m[part], v[part]
         np.multiply(gradient, 1 - beta1, out=step)
         mean *= beta1
@@ -170,60 +176,60 @@ EPSILON = 1e-7
 
 
 def compensate(
-    g: Array, x: Array, before: Array, strength: float, scratch: Pair
+    g: Array, x: Array, x_old: Array, strength: float, scratch: Pair
 ) -> None:
-    """Apply elementwise delay compensation, ``g <- g + strength g g (x - before)``."""
+    """Apply elementwise delay compensation, ``g <- g + strength g g (x - x_old)``."""
     if on_gpu(g):
-        gpu().compensate(g, x, before, strength)
+        gpu().compensate(g, x, x_old, strength)
         return
     for part in blocks(g):
-        change, moved = scratch.step[part], scratch.decayed[part]
-        np.multiply(g[part], g[part], out=change)
-        np.subtract(x[part], before[part], out=moved)
-        change *= moved
-        change *= strength
-        g[part] += change
+        correction, drift = scratch.step[part], scratch.decayed[part]
+        np.multiply(g[part], g[part], out=correction)
+        np.subtract(x[part], x_old[part], out=drift)
+        correction *= drift
+        correction *= strength
+        g[part] += correction
 
 
 def compensate_adaptively(
     g: Array,
     x: Array,
-    before: Array,
+    x_old: Array,
     mean_square: Array,
-    rates: tuple[float, float],
+    coefficients: tuple[float, float],
     scratch: Pair,
 ) -> None:
     """Apply `compensate` in place with the strength ``strength / sqrt(M + EPSILON)``.
 
     Parameters
     ----------
-    g, x, before : arrays of shape (dim,)
+    g, x, x_old : arrays of shape (dim,)
         Stale gradient, current model, and the model at which `g` was computed.
     mean_square : array of shape (dim,)
         The moving average M, first updated as ``M <- memory M + (1 - memory) g g``.
-    rates : (float, float)
+    coefficients : (float, float)
         The coefficients ``strength`` and ``memory``.
     scratch : Pair
         Scratch blocks created for `g`.
     """
     if on_gpu(g):
-        gpu().compensate_adaptively(g, x, before, mean_square, (*rates, EPSILON))
+        gpu().compensate_adaptively(g, x, x_old, mean_square, (*coefficients, EPSILON))
         return
-    strength, memory = rates
+    strength, memory = coefficients
     for part in blocks(g):
-        change, rate = scratch.step[part], scratch.decayed[part]
-        np.multiply(g[part], g[part], out=change)
+        correction, work = scratch.step[part], scratch.decayed[part]
+        np.multiply(g[part], g[part], out=correction)
         mean = mean_square[part]
         mean *= memory
-        np.multiply(change, 1 - memory, out=rate)
-        mean += rate
-        np.add(mean, EPSILON, out=rate)
-        np.sqrt(rate, out=rate)
-        change /= rate
-        np.subtract(x[part], before[part], out=rate)
-        change *= rate
-        change *= strength
-        g[part] += change
+        np.multiply(correction, 1 - memory, out=work)
+        mean += work
+        np.add(mean, EPSILON, out=work)
+        np.sqrt(work, out=work)
+        correction /= work
+        np.subtract(x[part], x_old[part], out=work)
+        correction *= work
+        correction *= strength
+        g[part] += correction
 
 
 def add_up(vectors: Sequence[Array]) -> None:
@@ -233,8 +239,8 @@ def add_up(vectors: Sequence[Array]) -> None:
     instead of n. The sum of n equal vectors is exact if n is a power of two.
     """
     while len(vectors) > 1:
-        for one, other in zip(vectors[::2], vectors[1::2], strict=False):
-            np.add(one, other, out=one)
+        for left, right in zip(vectors[::2], vectors[1::2], strict=False):
+            np.add(left, right, out=left)
         vectors = vectors[::2]
 
 

@@ -52,11 +52,11 @@ EXAMPLES = (
 
 def usage(base: str) -> str:
     """Return the syntax of a graph name, with its arguments in upper case."""
-    words = base
+    syntax = base
     for parameter in list(_signature(base).parameters.values())[1:]:
-        word = f":{parameter.name.upper()}"
-        words += f"[{word}]" if parameter.default != parameter.empty else word
-    return words
+        argument = f":{parameter.name.upper()}"
+        syntax += f"[{argument}]" if parameter.default != parameter.empty else argument
+    return syntax
 
 
 def make(name: str, size: int) -> Graph:
@@ -67,29 +67,32 @@ def make(name: str, size: int) -> Graph:
     ConfigError
         If the graph is unknown or invalid, or does not support `size` ranks.
     """
-    base, *words = name.split(":")
+    base, *arguments = name.split(":")
     if base not in GRAPHS:
         from difflib import get_close_matches  # lazy import keeps rank start-up fast
 
-        near = get_close_matches(base, GRAPHS, n=1)
-        meant = f" (did you mean '{near[0]}'?)" if near else ""
+        matches = get_close_matches(base, GRAPHS, n=1)
+        suggestion = f" (did you mean '{matches[0]}'?)" if matches else ""
         raise ConfigError(
-            f"graph '{name}'{meant} does not exist: choose one of {', '.join(GRAPHS)}"
+            f"graph '{name}'{suggestion} does not exist: choose one of "
+            f"{', '.join(GRAPHS)}"
         )
     try:
-        _signature(base).bind(size, *words)
+        _signature(base).bind(size, *arguments)
     except TypeError:
-        words = [""]
-    if "" in words or (base == "file" and not words):
+        arguments = [""]
+    if "" in arguments or (base == "file" and not arguments):
         raise ConfigError(
             f"graph '{name}' is incomplete or has too many arguments: "
             f"write {usage(base)}"
         )
     try:
         if base != "file" and not own_code.is_known(base):
-            return _built(name, size)  # connected by construction
-        arguments = input_files.located([":".join(words)] if base == "file" else words)
-        graph = replace(GRAPHS[base](size, *arguments), name=name)
+            return _build_cached(name, size)  # connected by construction
+        resolved = input_files.located(
+            [":".join(arguments)] if base == "file" else arguments
+        )
+        graph = replace(GRAPHS[base](size, *resolved), name=name)
     except ConfigError as error:
         raise ConfigError(f"graph '{name}' {error}") from None
     graph.check_reached()
@@ -102,7 +105,7 @@ def _signature(base: str) -> inspect.Signature:
 
 
 @lru_cache(maxsize=8)
-def _built(name: str, size: int) -> Graph:
+def _build_cached(name: str, size: int) -> Graph:
     """Build a built-in graph, cached so that all ranks of a process share it."""
-    base, *words = name.split(":")
-    return replace(GRAPHS[base](size, *words), name=name)
+    base, *arguments = name.split(":")
+    return replace(GRAPHS[base](size, *arguments), name=name)

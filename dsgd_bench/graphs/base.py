@@ -46,8 +46,8 @@ class Others(Sequence[int]):
     def __getitem__(self, index: int | slice) -> int | tuple[int, ...]:
         if isinstance(index, slice):
             return tuple(self)[index]
-        place = range(self._size - 1)[index]
-        return place if place < self._rank else place + 1
+        position = range(self._size - 1)[index]
+        return position if position < self._rank else position + 1
 
     def __eq__(self, other: object) -> bool:
         if isinstance(other, Others):
@@ -119,17 +119,17 @@ class Graph:
 
     @cached_property
     def _sources(self) -> tuple[Edges, ...]:
-        found: list[Edges] = []
+        reversed_phases: list[Edges] = []
         for phase in self.phases:
             if isinstance(phase[0], Others):
-                found.append(phase)  # a complete graph is its own reverse
+                reversed_phases.append(phase)  # a complete graph is its own reverse
                 continue
             senders: list[list[int]] = [[] for _ in phase]
             for rank, targets in enumerate(phase):
                 for target in targets:
                     senders[target].append(rank)
-            found.append(tuple(map(tuple, senders)))
-        return tuple(found)
+            reversed_phases.append(tuple(map(tuple, senders)))
+        return tuple(reversed_phases)
 
     def targets(self, rank: int, step: int = 0) -> Sequence[int]:
         """Return the sorted ranks that `rank` sends to in `step`."""
@@ -161,15 +161,15 @@ class Graph:
 
     @cached_property
     def _weights(self) -> tuple[Matrix, ...]:
-        found = []
+        matrices = []
         for step in range(self.period):
             w = np.zeros((self.size, self.size))
             for i in range(self.size):
                 row = self.weights_of(i, step)
                 w[i, list(row)] = list(row.values())
             w.flags.writeable = False
-            found.append(w)
-        return tuple(found)
+            matrices.append(w)
+        return tuple(matrices)
 
     def weights_of(self, rank: int, step: int = 0) -> dict[int, float]:
         """Return row `rank` of `weights` as a sparse mapping from rank to weight.
@@ -187,11 +187,13 @@ class Graph:
                 "symmetric weights: use an undirected graph such as 'ring'"
             )
         phase = self.phases[step % self.period]
-        near = phase[rank]
+        neighbors = phase[rank]
         if self.averages:
-            row = dict(zip(near, self.averages[step % self.period][rank], strict=True))
+            row = dict(
+                zip(neighbors, self.averages[step % self.period][rank], strict=True)
+            )
         else:
-            row = {j: 1 / (1 + max(len(near), len(phase[j]))) for j in near}
+            row = {j: 1 / (1 + max(len(neighbors), len(phase[j]))) for j in neighbors}
         return {**row, rank: 1 - sum(row.values())}
 
     def shares(self, step: int = 0) -> Matrix:
@@ -205,15 +207,15 @@ class Graph:
 
     @cached_property
     def _shares(self) -> tuple[Matrix, ...]:
-        found = []
+        matrices = []
         for step in range(self.period):
             p = np.zeros((self.size, self.size))
             for j in range(self.size):
                 sent = self.sent_by(j, step)
                 p[list(sent), j] = list(sent.values())
             p.flags.writeable = False
-            found.append(p)
-        return tuple(found)
+            matrices.append(p)
+        return tuple(matrices)
 
     def sent_by(self, rank: int, step: int = 0) -> dict[int, float]:
         """Return column `rank` of `shares` as a sparse mapping from rank to weight."""
@@ -239,34 +241,34 @@ class Graph:
             sent = [self.sent_by(0, step) for step in range(self.period)]
             return 1 - spectrum.of_waves(sent, self.grid)
         symmetric = not (self.directed or self.changing)
-        found = None
+        modulus = None
         if self.size >= ITERATED:
-            cycle = [self._entries(step) for step in range(self.period)]
-            found = spectrum.by_iteration(cycle, self.size, symmetric=symmetric)
-        if found is None:
+            cycle = [self._coo_entries(step) for step in range(self.period)]
+            modulus = spectrum.by_iteration(cycle, self.size, symmetric=symmetric)
+        if modulus is None:
             steps = self._shares if self.directed else self._weights
             product = reduce(lambda product, p: p @ product, steps)
             if np.ptp(product, axis=1).max() < spectrum.ROUNDING:
                 return 1.0
-            found = spectrum.of_matrix(product, symmetric=symmetric)
-        if found < spectrum.ROUNDING:
+            modulus = spectrum.of_matrix(product, symmetric=symmetric)
+        if modulus < spectrum.ROUNDING:
             return 1.0  # the root below would amplify rounding error
-        return float(1 - found ** (1 / self.period))
+        return float(1 - modulus ** (1 / self.period))
 
-    def _entries(self, step: int) -> spectrum.Entries:
+    def _coo_entries(self, step: int) -> spectrum.Entries:
         """Return the mixing matrix of a step in coordinate (COO) format."""
         phase, ranks = self.phases[step], np.arange(self.size)
         degrees = np.array([len(targets) for targets in phase])
         senders = np.repeat(ranks, degrees)
         targets = np.fromiter(chain.from_iterable(phase), np.intp, len(senders))
-        given = self.averages[step] if self.averages else self.portions
-        if given:
-            sent = np.fromiter(chain.from_iterable(given), float, len(senders))
+        explicit = self.averages[step] if self.averages else self.portions
+        if explicit:
+            sent = np.fromiter(chain.from_iterable(explicit), float, len(senders))
         else:
-            most = degrees[senders]
+            degree = degrees[senders]
             if not self.directed:
-                most = np.maximum(most, degrees[targets])
-            sent = 1 / (1 + most)
+                degree = np.maximum(degree, degrees[targets])
+            sent = 1 / (1 + degree)
         kept = 1 - np.bincount(senders, sent, minlength=self.size)
         rows, columns = np.append(targets, ranks), np.append(senders, ranks)
         values = np.append(sent, kept)
@@ -282,20 +284,24 @@ class Graph:
         ConfigError
             If it is not. The message names the first pair of ranks without a path.
         """
-        heard = self._walk(self.phases[0])
-        hears = self._walk(self._sources[0])
-        if len(hears) < self.size:
-            raise ConfigError(self._cut(min(set(range(self.size)) - hears), 0))
-        if len(heard) < self.size:
-            raise ConfigError(self._cut(0, min(set(range(self.size)) - heard)))
+        reached_from_root = self._reachable_from_root(self.phases[0])
+        reaching_root = self._reachable_from_root(self._sources[0])
+        if len(reaching_root) < self.size:
+            raise ConfigError(
+                self._no_path_message(min(set(range(self.size)) - reaching_root), 0)
+            )
+        if len(reached_from_root) < self.size:
+            raise ConfigError(
+                self._no_path_message(0, min(set(range(self.size)) - reached_from_root))
+            )
 
-    def _walk(self, edges: Edges) -> set[int]:
+    def _reachable_from_root(self, edges: Edges) -> set[int]:
         """Return the ranks reachable from rank 0 along `edges`, including rank 0."""
-        found, edge = {0}, {0}
-        while edge:
-            edge = {other for rank in edge for other in edges[rank]} - found
-            found |= edge
-        return found
+        reached, frontier = {0}, {0}
+        while frontier:
+            frontier = {other for rank in frontier for other in edges[rank]} - reached
+            reached |= frontier
+        return reached
 
     def reach(self) -> int:
         """Return the dissemination time: steps for every rank to reach all others.
@@ -314,25 +320,27 @@ class Graph:
         return max(self._reach_from(start) for start in range(self.period))
 
     def _reach_from(self, start: int) -> int:
-        everybody = (1 << self.size) - 1
-        known = [1 << rank for rank in range(self.size)]  # bitsets of ranks heard from
+        all_ranks = (1 << self.size) - 1
+        reached_by = [
+            1 << rank for rank in range(self.size)
+        ]  # bitsets of ranks heard from
         steps = idle = 0
-        while any(news != everybody for news in known):
+        while any(bitset != all_ranks for bitset in reached_by):
             sources = self._sources[(start + steps) % self.period]
-            before = known
-            known = [
-                reduce(or_, (before[source] for source in near), own)
-                for near, own in zip(sources, before, strict=True)
+            previous = reached_by
+            reached_by = [
+                reduce(or_, (previous[source] for source in in_neighbors), bitset)
+                for in_neighbors, bitset in zip(sources, previous, strict=True)
             ]
-            idle = idle + 1 if known == before else 0
+            idle = idle + 1 if reached_by == previous else 0
             if idle == self.period:
                 pairs = ((i, j) for j in range(self.size) for i in range(self.size))
-                i, j = next((i, j) for i, j in pairs if not known[j] >> i & 1)
-                raise ConfigError(self._cut(i, j))
+                i, j = next((i, j) for i, j in pairs if not reached_by[j] >> i & 1)
+                raise ConfigError(self._no_path_message(i, j))
             steps += 1
         return steps
 
-    def _cut(self, i: int, j: int) -> str:
+    def _no_path_message(self, i: int, j: int) -> str:
         return (
             f"graph '{self.name}' over {self.size} ranks has no path from rank {i} to "
             f"rank {j}: add edges until every rank can reach every other"

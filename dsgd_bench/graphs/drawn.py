@@ -56,10 +56,10 @@ def random_regular(size: int, degree: str, seed: str = "0") -> Graph:
         raise ConfigError(
             f"needs more than {d} ranks, not {size}: use degree {size - 1} or less"
         )
-    least = min(2, size - 1)
-    if d < least:
+    min_degree = min(2, size - 1)
+    if d < min_degree:
         raise ConfigError(
-            f"cannot connect {size} ranks: use a degree from {least} to {size - 1}"
+            f"cannot connect {size} ranks: use a degree from {min_degree} to {size - 1}"
         )
     if d * size % 2:
         raise ConfigError(
@@ -67,17 +67,17 @@ def random_regular(size: int, degree: str, seed: str = "0") -> Graph:
             f"{d - 1} or {d + 1}"
         )
     # A 2-regular graph is a union of cycles; one sample in sqrt(size) is connected.
-    rounds = isqrt(size) if d == least else 1
+    rounds = isqrt(size) if d == min_degree else 1
     count_edges(d * size // 2, size, MOST_TRIES // (SWAPS_PER_EDGE * rounds))
     rng = generator(whole(seed, "seed"), f"graph random-regular:{d}", step=size)
     edges = [(r, (r + hop) % size) for hop in range(1, d // 2 + 1) for r in range(size)]
     if d % 2:
         edges += [(rank, rank + size // 2) for rank in range(size // 2)]
     while True:
-        _swap(edges, size, rng)
-        near = _edges(size, edges)
-        if _connected(near):
-            return Graph("", (near,))
+        _swap_edges(edges, size, rng)
+        adjacency = _adjacency_lists(size, edges)
+        if _is_connected(adjacency):
+            return Graph("", (adjacency,))
 
 
 def one_peer_random(size: int, steps: str = "16", seed: str = "0") -> Graph:
@@ -93,20 +93,20 @@ def one_peer_random(size: int, steps: str = "16", seed: str = "0") -> Graph:
     rng = generator(whole(seed, "seed"), "graph one-peer-random", step=size)
     if size == 1:
         return Graph("", (((),),))
-    graph = Graph("", tuple(_pairs(size, rng) for _ in range(length)))
-    if not length or not _connected(graph.neighbors):
+    graph = Graph("", tuple(_random_matching(size, rng) for _ in range(length)))
+    if not length or not _is_connected(graph.neighbors):
         raise ConfigError(
             f"does not connect {size} ranks: use more than {length} steps"
         )
     return graph
 
 
-def _pairs(size: int, rng: np.random.Generator) -> Edges:
+def _random_matching(size: int, rng: np.random.Generator) -> Edges:
     """Return a random matching; one rank is unmatched if `size` is odd."""
     order = rng.permutation(size).tolist()
     peers: list[tuple[int, ...]] = [()] * size
-    for one, other in zip(order[::2], order[1::2], strict=False):
-        peers[one], peers[other] = (other,), (one,)
+    for i, j in zip(order[::2], order[1::2], strict=False):
+        peers[i], peers[j] = (j,), (i,)
     return tuple(peers)
 
 
@@ -128,31 +128,31 @@ def epidemic(size: int, peers: str = "1", steps: str = "16", seed: str = "0") ->
     rng = generator(whole(seed, "seed"), f"graph epidemic:{p}", step=size)
     if size == 1:
         return Graph("", (((),),))
-    few = f"does not connect {size} ranks: use more than {length} steps"
+    too_few_steps = f"does not connect {size} ranks: use more than {length} steps"
     if not length:
-        raise ConfigError(few)
-    graph = Graph("", tuple(_targets(size, p, rng) for _ in range(length)))
+        raise ConfigError(too_few_steps)
+    graph = Graph("", tuple(_sample_targets(size, p, rng) for _ in range(length)))
     try:
         Graph("", (graph.neighbors,)).check_reached()
     except ConfigError:
-        raise ConfigError(few) from None
+        raise ConfigError(too_few_steps) from None
     return graph
 
 
-def _targets(size: int, peers: int, rng: np.random.Generator) -> Edges:
+def _sample_targets(size: int, peers: int, rng: np.random.Generator) -> Edges:
     """Sample `peers` distinct other ranks for each rank.
 
     This is R. Floyd's sampling algorithm, vectorized over the ranks. Each draw extends
     the range by one value, which is used instead if the draw is a duplicate.
     """
-    drawn = np.empty((size, peers), np.intp)
+    targets = np.empty((size, peers), np.intp)
     for k, last in enumerate(range(size - 1 - peers, size - 1)):
         numbers = rng.integers(last + 1, size=size)
-        there = (drawn[:, :k] == numbers[:, None]).any(axis=1)
-        drawn[:, k] = np.where(there, last, numbers)
-    drawn += drawn >= np.arange(size)[:, None]  # skip each rank's own index
-    drawn.sort(axis=1)
-    return tuple(map(tuple, drawn.tolist()))
+        duplicate = (targets[:, :k] == numbers[:, None]).any(axis=1)
+        targets[:, k] = np.where(duplicate, last, numbers)
+    targets += targets >= np.arange(size)[:, None]  # skip each rank's own index
+    targets.sort(axis=1)
+    return tuple(map(tuple, targets.tolist()))
 
 
 def erdos_renyi(size: int, probability: str, seed: str = "0") -> Graph:
@@ -185,12 +185,12 @@ def erdos_renyi(size: int, probability: str, seed: str = "0") -> Graph:
         return Graph("", (((),),))
     draws = min(DRAWS, MOST_DRAWN // pairs)
     for _ in range(draws):
-        low, high = _drawn_pairs(rng, size, p)
+        low, high = _sample_edges(rng, size, p)
         if len(np.union1d(low, high)) < size:
             continue
-        near = _sorted_edges(size, low, high)
-        if _connected(near):
-            return Graph("", (near,))
+        adjacency = _adjacency_from_arrays(size, low, high)
+        if _is_connected(adjacency):
+            return Graph("", (adjacency,))
     raise ConfigError(
         f"was disconnected in all {draws} draws over {size} ranks: use a probability "
         "of "
@@ -198,62 +198,62 @@ def erdos_renyi(size: int, probability: str, seed: str = "0") -> Graph:
     )
 
 
-def _drawn_pairs(rng: np.random.Generator, size: int, p: float) -> tuple[Ranks, Ranks]:
+def _sample_edges(rng: np.random.Generator, size: int, p: float) -> tuple[Ranks, Ranks]:
     """Sample each pair of ranks with probability `p` and return the endpoints."""
     # offset of each rank's row, in the order of np.triu_indices
-    begins = np.cumsum([0, *range(size - 1, 0, -1)])
-    pairs = int(begins[-1])
-    found = [np.empty(0, np.intp)]
+    offsets = np.cumsum([0, *range(size - 1, 0, -1)])
+    pairs = int(offsets[-1])
+    selected = [np.empty(0, np.intp)]
     for start in range(0, pairs, PIECE):
         count = min(PIECE, pairs - start)
-        found.append(start + np.flatnonzero(rng.random(count) < p))
-    places = np.concatenate(found)
-    low = np.searchsorted(begins, places, side="right") - 1
-    return low, places - begins[low] + low + 1
+        selected.append(start + np.flatnonzero(rng.random(count) < p))
+    pair_indices = np.concatenate(selected)
+    low = np.searchsorted(offsets, pair_indices, side="right") - 1
+    return low, pair_indices - offsets[low] + low + 1
 
 
-def _swap(edges: list[Edge], size: int, rng: np.random.Generator) -> None:
+def _swap_edges(edges: list[Edge], size: int, rng: np.random.Generator) -> None:
     """Apply random degree-preserving edge swaps in place."""
-    there = {_numbered(*edge, size) for edge in edges}
+    existing = {_edge_key(*edge, size) for edge in edges}
     tries = SWAPS_PER_EDGE * len(edges)
     pairs = rng.integers(len(edges), size=(tries, 2)).tolist()
-    for (k, m), turned in zip(pairs, (rng.random(tries) < 0.5).tolist(), strict=True):
+    for (k, m), flipped in zip(pairs, (rng.random(tries) < 0.5).tolist(), strict=True):
         a, b = edges[k]
-        c, d = reversed(edges[m]) if turned else edges[m]
+        c, d = reversed(edges[m]) if flipped else edges[m]
         if a == d or c == b:
             continue
-        one, other = _numbered(a, d, size), _numbered(c, b, size)
-        if one == other or one in there or other in there:
+        first_key, second_key = _edge_key(a, d, size), _edge_key(c, b, size)
+        if first_key == second_key or first_key in existing or second_key in existing:
             continue
-        there -= {_numbered(a, b, size), _numbered(c, d, size)}
-        there |= {one, other}
+        existing -= {_edge_key(a, b, size), _edge_key(c, d, size)}
+        existing |= {first_key, second_key}
         edges[k], edges[m] = (a, d), (c, b)
 
 
-def _numbered(one: int, other: int, size: int) -> int:
+def _edge_key(i: int, j: int, size: int) -> int:
     """Return an integer key for an undirected edge."""
-    return one * size + other if one < other else other * size + one
+    return i * size + j if i < j else j * size + i
 
 
-def _edges(size: int, edges: Iterable[Edge]) -> Edges:
-    near: list[set[int]] = [set() for _ in range(size)]
+def _adjacency_lists(size: int, edges: Iterable[Edge]) -> Edges:
+    adjacency: list[set[int]] = [set() for _ in range(size)]
     for i, j in edges:
-        near[i].add(j)
-        near[j].add(i)
-    return tuple(tuple(sorted(ranks)) for ranks in near)
+        adjacency[i].add(j)
+        adjacency[j].add(i)
+    return tuple(tuple(sorted(ranks)) for ranks in adjacency)
 
 
-def _sorted_edges(size: int, low: Ranks, high: Ranks) -> Edges:
-    """Return adjacency lists like `_edges`, vectorized for distinct edges."""
+def _adjacency_from_arrays(size: int, low: Ranks, high: Ranks) -> Edges:
+    """Return adjacency lists like `_adjacency_lists`, vectorized for distinct edges."""
     ends, others = np.append(low, high), np.append(high, low)
     others = others[np.lexsort((others, ends))]
-    begins = np.cumsum(np.bincount(ends, minlength=size))[:-1]
-    return tuple(tuple(part.tolist()) for part in np.split(others, begins))
+    offsets = np.cumsum(np.bincount(ends, minlength=size))[:-1]
+    return tuple(tuple(part.tolist()) for part in np.split(others, offsets))
 
 
-def _connected(near: Edges) -> bool:
-    found, edge = {0}, {0}
-    while edge:
-        edge = {j for i in edge for j in near[i]} - found
-        found |= edge
-    return len(found) == len(near)
+def _is_connected(adjacency: Edges) -> bool:
+    reached, frontier = {0}, {0}
+    while frontier:
+        frontier = {j for i in frontier for j in adjacency[i]} - reached
+        reached |= frontier
+    return len(reached) == len(adjacency)

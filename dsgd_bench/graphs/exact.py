@@ -60,35 +60,35 @@ def one_peer_exact(size: int, peers: str = "1") -> Graph:
     return Graph("", phases, averages=weights)
 
 
-def averaging(sets: Ranks, most: int) -> list[Step]:
-    """Return steps that average every set exactly, in groups of up to `most` ranks."""
+def averaging(sets: Ranks, max_group: int) -> list[Step]:
+    """Return steps that average every set exactly, in groups of up to `max_group`."""
     size = sets.shape[1]
     if size == 1:
         return []
-    for members in range(min(most, size), 1, -1):
+    for members in range(min(max_group, size), 1, -1):
         if size % members == 0:
             groups = sets.reshape(-1, members)
             smaller = sets.reshape(len(sets), -1, members).swapaxes(1, 2)
-            before = averaging(smaller.reshape(-1, size // members), most)
-            return [*before, in_groups(groups)]
+            earlier = averaging(smaller.reshape(-1, size // members), max_group)
+            return [*earlier, in_groups(groups)]
     blocks, rest = [], sets
     while rest.size:
-        block, rest = split(rest, most)
-        blocks.append(averaging(block.reshape(len(sets), -1), most))
-    return [*at_once(blocks), *joining(sets, most)]
+        block, rest = split(rest, max_group)
+        blocks.append(averaging(block.reshape(len(sets), -1), max_group))
+    return [*at_once(blocks), *joining(sets, max_group)]
 
 
-def joining(sets: Ranks, most: int) -> list[Step]:
+def joining(sets: Ranks, max_group: int) -> list[Step]:
     """Return steps that finish averaging each set, once its blocks are averaged."""
-    parts, rest = split(sets, most)
+    sub_blocks, rest = split(sets, max_group)
     if not rest.size:
         return []
-    power, weight = parts.shape[2], parts.shape[2] / sets.shape[1]
-    here = parts[:, :, : rest.shape[1]]
-    there = np.broadcast_to(rest[:, np.newaxis], here.shape)
-    exchange = [(here, there, weight), (there, here, weight)]
-    again = averaging(parts.reshape(-1, power), most)
-    return [exchange, *at_once([again, joining(rest, most)])]
+    power, weight = sub_blocks.shape[2], sub_blocks.shape[2] / sets.shape[1]
+    block_ranks = sub_blocks[:, :, : rest.shape[1]]
+    rest_ranks = np.broadcast_to(rest[:, np.newaxis], block_ranks.shape)
+    exchange = [(block_ranks, rest_ranks, weight), (rest_ranks, block_ranks, weight)]
+    reaverage = averaging(sub_blocks.reshape(-1, power), max_group)
+    return [exchange, *at_once([reaverage, joining(rest, max_group)])]
 
 
 def split(sets: Ranks, base: int) -> tuple[Ranks, Ranks]:
@@ -111,21 +111,23 @@ def in_groups(groups: Ranks) -> Step:
     ]
 
 
-def at_once(several: Sequence[list[Step]]) -> list[Step]:
+def at_once(schedules: Sequence[list[Step]]) -> list[Step]:
     """Merge the step sequences of disjoint rank sets so that they run in parallel."""
-    return [[*chain(*steps)] for steps in zip_longest(*several, fillvalue=[])]
+    return [[*chain(*steps)] for steps in zip_longest(*schedules, fillvalue=[])]
 
 
 def by_rank(step: Step, size: int) -> tuple[Others, Weights]:
     """Convert a step to each rank's sorted neighbors and their weights."""
-    ranks = np.concatenate([here.ravel() for here, _, _ in step])
-    others = np.concatenate([there.ravel() for _, there, _ in step])
-    weights = np.concatenate([np.full(here.size, weight) for here, _, weight in step])
+    ranks = np.concatenate([senders.ravel() for senders, _, _ in step])
+    others = np.concatenate([peers.ravel() for _, peers, _ in step])
+    weights = np.concatenate(
+        [np.full(senders.size, weight) for senders, _, weight in step]
+    )
     order = np.lexsort((others, ranks))
     ends = np.cumsum(np.bincount(ranks, minlength=size)).tolist()
-    near, by = others[order].tolist(), weights[order].tolist()
+    neighbors, sorted_weights = others[order].tolist(), weights[order].tolist()
     rows = list(pairwise([0, *ends]))
     return (
-        tuple(tuple(near[start:end]) for start, end in rows),
-        tuple(tuple(by[start:end]) for start, end in rows),
+        tuple(tuple(neighbors[start:end]) for start, end in rows),
+        tuple(tuple(sorted_weights[start:end]) for start, end in rows),
     )

@@ -62,59 +62,61 @@ def file(size: int, *path: str) -> Graph:
     lines = user_text.read_export(Path(name), limit=LARGEST_FILE).splitlines()
     declared = [line.strip(' ",;\t').lower() == UNDIRECTED for line in lines]
     lines = ["" if flag else line for line, flag in zip(lines, declared, strict=True)]
-    edges = _edges(lines, name)
+    edges = _read_edges(lines, name)
     if not edges and size > 1:
         raise ConfigError("has no edges: write one per line, such as '0 1'")
-    listed = _Listed([{} for _ in range(size)], [0.0] * size)
+    edge_list = _EdgeList([{} for _ in range(size)], [0.0] * size)
     for edge in edges:
-        _add_record(listed, edge, name)
-    if any(declared) or _implies_undirected(listed, edges):
+        _add_record(edge_list, edge, name)
+    if any(declared) or _implies_undirected(edge_list, edges):
         for edge in edges:
             sender, target, share = edge.cells
-            if int(sender) not in listed.rows[int(target)]:
-                _add_record(listed, edge._replace(cells=[target, sender, share]), name)
-    rows = [sorted(row.items()) for row in listed.rows]
+            if int(sender) not in edge_list.rows[int(target)]:
+                _add_record(
+                    edge_list, edge._replace(cells=[target, sender, share]), name
+                )
+    rows = [sorted(row.items()) for row in edge_list.rows]
     targets = tuple(tuple(target for target, _ in row) for row in rows)
     shares = tuple(tuple(s for _, s in row if s is not None) for row in rows)
     return Graph("", (targets,), shares if any(shares) else None)
 
 
-def _edges(lines: list[str], name: str) -> list[Record]:
+def _read_edges(lines: list[str], name: str) -> list[Record]:
     """Return the rows of an edge list, with or without a header."""
     if lines:
         lines = [PANDAS_HEADERS.get(lines[0], lines[0]), *lines[1:]]
     header = user_table.find_header(lines, EDGES)
     # A comment such as "# to from" does not reorder the columns.
     if header is None or lines[header.at].lstrip().startswith("#"):
-        found = list(_without_header(lines, name))
+        records = list(_parse_headerless(lines, name))
     else:
-        found = user_table.records(lines, header, EDGES)
-    edges = list(user_table.normalize(found, EDGES))
+        records = user_table.records(lines, header, EDGES)
+    edges = list(user_table.normalize(records, EDGES))
     if len(edges) > 1 and all(float(edge.cells[2] or 0) == 1 for edge in edges):
         # All weights are 1: an unweighted graph exported from its adjacency matrix.
         return [edge._replace(cells=[*edge.cells[:2], ""]) for edge in edges]
     return edges
 
 
-def _without_header(lines: Sequence[str], name: str) -> Iterator[Record]:
+def _parse_headerless(lines: Sequence[str], name: str) -> Iterator[Record]:
     for number, line in enumerate(lines, start=1):
-        text = _without_comment(line)
+        text = _strip_comment(line)
         if user_table.is_blank(text) or text.lower().startswith("sep="):
             continue
         ends, brace, attributes = text.partition("{")
-        cells = user_table.split(ends.strip(), _separator(ends))
+        cells = user_table.split(ends.strip(), _detect_separator(ends))
         while cells and not cells[-1]:
             cells.pop()
         if brace:
-            cells.append(_weight(brace + attributes))
-        numbers = all(is_number(cell) or cell[:1] == "#" for cell in cells if cell)
-        if not (numbers and 2 <= len(cells) <= 3):
-            fix = "is not an edge: write FROM TO or FROM TO SHARE, as numbers"
-            raise _wrong(name, Record(number, text, cells), fix)
+            cells.append(_parse_weight(brace + attributes))
+        all_numeric = all(is_number(cell) or cell[:1] == "#" for cell in cells if cell)
+        if not (all_numeric and 2 <= len(cells) <= 3):
+            problem = "is not an edge: write FROM TO or FROM TO SHARE, as numbers"
+            raise _line_error(name, Record(number, text, cells), problem)
         yield Record(number, text, [*cells, ""][:3])
 
 
-def _without_comment(line: str) -> str:
+def _strip_comment(line: str) -> str:
     """Strip a comment from a line, but keep spreadsheet errors such as ``#N/A``."""
     start = line.find("#", line.rfind("}") + 1 if "{" in line.partition("#")[0] else 0)
     if start < 0:
@@ -122,11 +124,11 @@ def _without_comment(line: str) -> str:
     before, comment = line[:start].strip(), line[start:]
     word = comment.replace(",", " ").replace(";", " ").split()[0].rstrip('"')
     in_cell = before.endswith((",", ";")) or not before
-    is_row = in_cell and not user_table.is_comment(comment, _separator(comment))
+    is_row = in_cell and not user_table.is_comment(comment, _detect_separator(comment))
     return line.strip() if is_row or word in ERROR_VALUES else before
 
 
-def _separator(text: str) -> str:
+def _detect_separator(text: str) -> str:
     """Detect a row's separator; a comma counts only if it ends the first cell."""
     if ";" in text:
         return ";"
@@ -134,7 +136,7 @@ def _separator(text: str) -> str:
     return "," if "," in first or second.startswith(",") else " "
 
 
-def _weight(attributes: str) -> str:
+def _parse_weight(attributes: str) -> str:
     """Return the weight in a networkx attribute dict, or the text if malformed."""
     if attributes == "{}":
         return ""
@@ -160,15 +162,15 @@ def _weight(attributes: str) -> str:
 
 
 @dataclass
-class _Listed:
-    """The edges parsed so far; `given` is the sum of each rank's outgoing shares."""
+class _EdgeList:
+    """The edges parsed so far; `share_sums` totals each rank's outgoing shares."""
 
     rows: list[Row]
-    given: list[float]
-    shared: bool | None = None
+    share_sums: list[float]
+    has_shares: bool | None = None
 
 
-def _implies_undirected(listed: _Listed, edges: Sequence[Record]) -> bool:
+def _implies_undirected(edge_list: _EdgeList, edges: Sequence[Record]) -> bool:
     """Return whether the edges come from an undirected networkx graph.
 
     networkx lists each undirected edge once, oriented so that the result is acyclic. A
@@ -179,12 +181,12 @@ def _implies_undirected(listed: _Listed, edges: Sequence[Record]) -> bool:
     ConfigError
         If the edges are acyclic but the file is not in networkx's default format.
     """
-    incoming = [0] * len(listed.rows)
+    incoming = [0] * len(edge_list.rows)
     for edge in edges:
         incoming[int(edge.cells[1])] += 1
     ordered = [rank for rank, count in enumerate(incoming) if not count]
     for rank in ordered:  # a topological sort, which extends the list
-        for target in listed.rows[rank]:
+        for target in edge_list.rows[rank]:
             incoming[target] -= 1
             if not incoming[target]:
                 ordered.append(target)
@@ -200,23 +202,23 @@ def _implies_undirected(listed: _Listed, edges: Sequence[Record]) -> bool:
     )
 
 
-def _wrong(name: str, edge: Record, problem: str) -> ConfigError:
+def _line_error(name: str, edge: Record, problem: str) -> ConfigError:
     text = " ".join(edge.text.split())[:SHOWN]
     return ConfigError(f"is invalid at {name}:{edge.line}: '{text}' {problem}")
 
 
-def _add_record(listed: _Listed, edge: Record, name: str) -> None:
+def _add_record(edge_list: _EdgeList, edge: Record, name: str) -> None:
     sender, target, share = edge.cells
     try:
-        _add(listed, int(float(sender)), int(float(target)), share)
+        _add_edge(edge_list, int(float(sender)), int(float(target)), share)
     except ConfigError as error:
-        raise _wrong(name, edge, str(error)) from None
+        raise _line_error(name, edge, str(error)) from None
 
 
-def _add(listed: _Listed, sender: int, target: int, cell: str) -> None:
+def _add_edge(edge_list: _EdgeList, sender: int, target: int, cell: str) -> None:
     """Validate and add an edge; the caller prefixes errors with the offending line."""
     share = float(cell) if cell else None
-    last = len(listed.rows) - 1
+    last = len(edge_list.rows) - 1
     for rank in (sender, target):
         if not 0 <= rank <= last:
             raise ConfigError(f"names rank {rank:g}: use ranks from 0 to {last}")
@@ -224,18 +226,18 @@ def _add(listed: _Listed, sender: int, target: int, cell: str) -> None:
         raise ConfigError(
             "is a self-loop: remove it, since a rank keeps the share it does not send"
         )
-    if target in listed.rows[sender]:
+    if target in edge_list.rows[sender]:
         raise ConfigError("is a duplicate edge: remove it")
     if share is not None and not 0 < share < 1:
         raise ConfigError("has an invalid share: use a value above 0 and below 1")
-    if listed.shared not in (None, share is not None):
+    if edge_list.has_shares not in (None, share is not None):
         raise ConfigError(
             "differs from the lines above: give a share to every edge or to none"
         )
-    listed.shared = share is not None
-    listed.rows[sender][target] = share
-    listed.given[sender] += share or 0.0
-    if listed.given[sender] >= 1:
+    edge_list.has_shares = share is not None
+    edge_list.rows[sender][target] = share
+    edge_list.share_sums[sender] += share or 0.0
+    if edge_list.share_sums[sender] >= 1:
         raise ConfigError(
             f"leaves no share for rank {sender}: its shares must sum to less than 1"
         )

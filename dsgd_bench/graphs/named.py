@@ -35,33 +35,33 @@ def from_hops(size: int, *phases: Iterable[int]) -> Graph:
     return Graph("", rows, grid=(size,))
 
 
-def whole(word: str, what: str) -> int:
-    """Parse a non-negative integer; `what` names it in the error message.
+def whole(text: str, argument: str) -> int:
+    """Parse a non-negative integer; `argument` names it in the error message.
 
     Raises
     ------
     ConfigError
-        If `word` is not such an integer, or has more than `DIGITS` digits.
+        If `text` is not such an integer, or has more than `DIGITS` digits.
     """
-    if not (word.isascii() and word.isdigit() and len(word) <= DIGITS):
+    if not (text.isascii() and text.isdigit() and len(text) <= DIGITS):
         raise ConfigError(
-            f"has {what} '{word[:40]}': use a non-negative integer of at most "
+            f"has {argument} '{text[:40]}': use a non-negative integer of at most "
             f"{DIGITS} digits"
         )
-    return int(word)
+    return int(text)
 
 
-def count_edges(edges: int, size: int, most: int = MOST_EDGES) -> None:
+def count_edges(edges: int, size: int, limit: int = MOST_EDGES) -> None:
     """Check the number of edges of a graph before building it.
 
     Raises
     ------
     ConfigError
-        If `edges` exceeds `most`.
+        If `edges` exceeds `limit`.
     """
-    if edges > most:
+    if edges > limit:
         raise ConfigError(
-            f"has about {edges:,} edges over {size} ranks, and the limit is {most:,}: "
+            f"has about {edges:,} edges over {size} ranks, and the limit is {limit:,}: "
             "use fewer ranks, or a graph with fewer neighbors"
         )
 
@@ -85,23 +85,23 @@ def torus(size: int, shape: str = "") -> Graph:
     rows = max(r for r in range(1, isqrt(size) + 1) if size % r == 0)
     columns = size // rows
     if shape:
-        words = shape.split("x")
-        if len(words) != 2:
+        sizes = shape.split("x")
+        if len(sizes) != 2:
             raise ConfigError(f"has shape '{shape}': write ROWSxCOLUMNS, such as 2x4")
-        asked = whole(words[0], "rows"), whole(words[1], "columns")
-        if asked[0] * asked[1] != size:
+        requested = whole(sizes[0], "rows"), whole(sizes[1], "columns")
+        if requested[0] * requested[1] != size:
             raise ConfigError(
-                f"has {asked[0] * asked[1]} ranks, not {size}: use a shape with "
-                f"{size} ranks, such as {rows}x{columns}, or omit the shape"
+                f"has {requested[0] * requested[1]} ranks, not {size}: use a shape "
+                f"with {size} ranks, such as {rows}x{columns}, or omit the shape"
             )
-        rows, columns = asked
-    near = []
+        rows, columns = requested
+    adjacency = []
     for rank in range(size):
         row, column = divmod(rank, columns)
         vertical = {(row + hop) % rows * columns + column for hop in (-1, 1)}
-        across = {row * columns + (column + hop) % columns for hop in (-1, 1)}
-        near.append(tuple(sorted((vertical | across) - {rank})))
-    return Graph("", (tuple(near),), grid=(rows, columns))
+        horizontal = {row * columns + (column + hop) % columns for hop in (-1, 1)}
+        adjacency.append(tuple(sorted((vertical | horizontal) - {rank})))
+    return Graph("", (tuple(adjacency),), grid=(rows, columns))
 
 
 def hypercube(size: int) -> Graph:
@@ -119,8 +119,8 @@ def hypercube(size: int) -> Graph:
             f"{2 * below}, or graph 'torus'"
         )
     bits = [1 << k for k in range(size.bit_length() - 1)]
-    near = tuple(tuple(sorted(rank ^ bit for bit in bits)) for rank in range(size))
-    return Graph("", (near,), grid=(2,) * len(bits) or (1,))
+    adjacency = tuple(tuple(sorted(rank ^ bit for bit in bits)) for rank in range(size))
+    return Graph("", (adjacency,), grid=(2,) * len(bits) or (1,))
 
 
 def complete(size: int) -> Graph:
@@ -173,7 +173,7 @@ def bipartite_exponential(size: int) -> Graph:
     ConfigError
         If `size` is odd and greater than 1, as the graph would not be bipartite.
     """
-    hops = _between_sides(size)
+    hops = _bipartite_hops(size)
     return from_hops(size, hops + [-hop for hop in hops])
 
 
@@ -188,17 +188,19 @@ def one_peer_bipartite(size: int) -> Graph:
     ConfigError
         If `size` is odd and greater than 1, as one rank would have no peer.
     """
-    hops = _between_sides(size)
-    different = dict.fromkeys(hop % size for hop in (*hops, *(-hop for hop in hops)))
+    hops = _bipartite_hops(size)
+    distinct_hops = dict.fromkeys(
+        hop % size for hop in (*hops, *(-hop for hop in hops))
+    )
     phases = tuple(
         tuple(((rank + (-hop if rank % 2 else hop)) % size,) for rank in range(size))
-        for hop in different
+        for hop in distinct_hops
     )
     count_edges(size * len(phases), size)
     return Graph("", phases if size > 1 else (((),),))
 
 
-def _between_sides(size: int) -> list[int]:
+def _bipartite_hops(size: int) -> list[int]:
     """Return the offsets 1, 3, 5, 9, ... up to `size` / 2."""
     if size > 1 and size % 2:
         raise ConfigError(

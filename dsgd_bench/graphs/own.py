@@ -33,11 +33,17 @@ def adopted(name: str, build: Any) -> Callable[..., Graph]:
             "ranks"
         )
 
-    def graph(size: int, *words: str) -> Graph:
+    def graph(size: int, *arguments: str) -> Graph:
         try:
-            with seeded(0):  # also covers `_of`, where a generator's body runs
-                made = build(size, *words)
-                return made if isinstance(made, Graph) else _of(made, size)
+            with seeded(
+                0
+            ):  # also covers `_graph_from_targets`, where a generator's body runs
+                result = build(size, *arguments)
+                return (
+                    result
+                    if isinstance(result, Graph)
+                    else _graph_from_targets(result, size)
+                )
         except ConfigError:
             raise
         except Exception as error:  # plug-in code can raise anything
@@ -48,7 +54,7 @@ def adopted(name: str, build: Any) -> Callable[..., Graph]:
     return graph
 
 
-def _of(targets: Any, size: int) -> Graph:
+def _graph_from_targets(targets: Any, size: int) -> Graph:
     """Validate one list of out-neighbors per rank and return it as a `Graph`."""
     try:
         rows = [sorted({int(target) for target in row}) for row in targets]

@@ -27,25 +27,25 @@ CLOSE = 1e-6
 """Residual norm below which an eigenvalue counts as converged."""
 
 
-def of_waves(sent: Sequence[Mapping[int, float]], grid: tuple[int, ...]) -> float:
+def of_waves(columns: Sequence[Mapping[int, float]], grid: tuple[int, ...]) -> float:
     """Return the per-step second largest eigenvalue modulus of a grid graph, by FFT.
 
     Parameters
     ----------
-    sent : sequence of mappings
+    columns : sequence of mappings
         For each step of the period, rank 0's column of the mixing matrix.
     grid : tuple of int
         Shape of the periodic grid, with rank 0 at the origin.
     """
-    waves = np.ones(grid, complex)
-    for shares in sent:
+    eigenvalues = np.ones(grid, complex)
+    for weights in columns:
         column = np.zeros(grid)
-        column.flat[list(shares)] = list(shares.values())
-        waves = waves * np.fft.fftn(column)
-    if np.ptp(np.fft.ifftn(waves).real) < ROUNDING:
+        column.flat[list(weights)] = list(weights.values())
+        eigenvalues = eigenvalues * np.fft.fftn(column)
+    if np.ptp(np.fft.ifftn(eigenvalues).real) < ROUNDING:
         return 0.0  # the root below would amplify rounding error
-    moduli = np.sort(np.abs(waves), axis=None)
-    return float(moduli[-2] ** (1 / len(sent)))
+    moduli = np.sort(np.abs(eigenvalues), axis=None)
+    return float(moduli[-2] ** (1 / len(columns)))
 
 
 def by_iteration(
@@ -71,31 +71,31 @@ def by_iteration(
     """
     eigen = np.linalg.eigh if symmetric else np.linalg.eig
     basis = np.empty((STEPS[-1] + 1, size))
-    small = np.zeros((STEPS[-1] + 1, STEPS[-1]))
+    hessenberg = np.zeros((STEPS[-1] + 1, STEPS[-1]))
     start = np.random.Generator(np.random.Philox(key=0)).standard_normal(size)
     start -= start.mean()
     basis[0] = start / np.linalg.norm(start)
     for k in range(STEPS[-1]):
-        new: Vector = basis[k]
+        vector: Vector = basis[k]
         for rows, columns, values in cycle:
-            sums = np.bincount(rows, values * new[columns], minlength=size)
-            new = sums - sums.mean()
+            sums = np.bincount(rows, values * vector[columns], minlength=size)
+            vector = sums - sums.mean()
         for _ in range(2):  # reorthogonalize to remove rounding error
-            parts = basis[: k + 1] @ new
-            new -= parts @ basis[: k + 1]
-            small[: k + 1, k] += parts
-        small[k + 1, k] = norm = float(np.linalg.norm(new))
-        ended = norm < ROUNDING
-        if ended or k + 1 in STEPS:
-            found, vectors = eigen(small[: k + 1, : k + 1])
-            largest = int(np.argmax(np.abs(found)))
-            if ended or norm * abs(vectors[-1, largest]) < CLOSE:
-                return float(np.abs(found[largest]))
-        basis[k + 1] = new / norm
+            projections = basis[: k + 1] @ vector
+            vector -= projections @ basis[: k + 1]
+            hessenberg[: k + 1, k] += projections
+        hessenberg[k + 1, k] = norm = float(np.linalg.norm(vector))
+        breakdown = norm < ROUNDING
+        if breakdown or k + 1 in STEPS:
+            eigenvalues, vectors = eigen(hessenberg[: k + 1, : k + 1])
+            largest = int(np.argmax(np.abs(eigenvalues)))
+            if breakdown or norm * abs(vectors[-1, largest]) < CLOSE:
+                return float(np.abs(eigenvalues[largest]))
+        basis[k + 1] = vector / norm
     return None
 
 
 def of_matrix(matrix: Matrix, *, symmetric: bool) -> float:
     """Return the second largest eigenvalue modulus of a dense matrix."""
-    found = np.linalg.eigvalsh(matrix) if symmetric else np.linalg.eigvals(matrix)
-    return float(np.sort(np.abs(found))[-2])
+    eigenvalues = np.linalg.eigvalsh(matrix) if symmetric else np.linalg.eigvals(matrix)
+    return float(np.sort(np.abs(eigenvalues))[-2])

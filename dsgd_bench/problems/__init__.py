@@ -47,7 +47,7 @@ def settings(kind: str) -> Keys:
         For an unknown kind.
     """
     if kind not in PROBLEMS:
-        raise ConfigError(f"problem.kind is {kind!r}{_use(kind, PROBLEMS)}")
+        raise ConfigError(f"problem.kind is {kind!r}{_suggestion(kind, PROBLEMS)}")
     return dict(_settings_of(PROBLEMS[kind]))
 
 
@@ -78,17 +78,18 @@ def make(spec: ProblemSpec, seed: int, *, device: Host = HOST) -> Problem:
     for name in spec.settings:
         if name not in known:
             raise ConfigError(
-                f"problem {spec.kind!r} has no setting {name!r}{_use(name, known)}"
+                f"problem {spec.kind!r} has no setting {name!r}"
+                f"{_suggestion(name, known)}"
             )
     return PROBLEMS[spec.kind](
         **input_files.located(spec.settings), dtype=spec.dtype, seed=seed, device=device
     )
 
 
-def _use(name: str, known: Mapping[str, object]) -> str:
+def _suggestion(name: str, known: Mapping[str, object]) -> str:
     """Return the end of an error message: the closest match and the valid names."""
     from difflib import get_close_matches  # ranks never need it
 
-    near = get_close_matches(name, known, n=1)
-    meant = f" (did you mean {near[0]!r}?)" if near else ""
-    return f"{meant}; use one of: {', '.join(known)}"
+    matches = get_close_matches(name, known, n=1)
+    hint = f" (did you mean {matches[0]!r}?)" if matches else ""
+    return f"{hint}; use one of: {', '.join(known)}"

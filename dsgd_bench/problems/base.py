@@ -176,17 +176,17 @@ def dtype_of(name: str) -> np.dtype[Any]:
 def fits(nbytes: int, **settings: int) -> None:
     """Raise `ConfigError`, naming `settings`, if `nbytes` exceeds `LARGEST`."""
     if nbytes > LARGEST:
-        said = ", ".join(f"{name} = {value}" for name, value in settings.items())
+        listing = ", ".join(f"{name} = {value}" for name, value in settings.items())
         raise ConfigError(
-            f"problem settings {said} need {nbytes / 2**30:.3g} GiB of data on "
+            f"problem settings {listing} need {nbytes / 2**30:.3g} GiB of data on "
             f"every rank, and the limit is {LARGEST / 2**30:.3g} GiB: lower one of them"
         )
 
 
-def at_least(least: float, **settings: float) -> None:
-    """Raise `ConfigError` for the first setting that is below `least`, or NaN."""
+def at_least(minimum: float, **settings: float) -> None:
+    """Raise `ConfigError` for the first setting that is below `minimum`, or NaN."""
     for name, value in settings.items():
-        if not value >= least:
+        if not value >= minimum:
             raise ConfigError(
-                f"problem setting {name} is {value!r}; it must be at least {least}"
+                f"problem setting {name} is {value!r}; it must be at least {minimum}"
             )

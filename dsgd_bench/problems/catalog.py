@@ -98,15 +98,15 @@ class DataSet:
         return folder / self.name
 
     def where(self, folder: Path) -> Path:
-        """Return the folder that has the files: `place`, or else the one in `SHARED`.
+        """Return the subfolder of `folder`, or else of `SHARED`, that has the files.
 
-        If neither has any of the files, return `place`.
+        If neither has any of the files, return the subfolder of `folder`.
         """
         places = (self.place(folder), self.place(SHARED))
-        return next(filter(self._is_begun, places), places[0])
+        return next(filter(self._has_any_file, places), places[0])
 
-    def _is_begun(self, place: Path) -> bool:
-        return any(_lies(place, file) for file in (*self.packed, *self.files))
+    def _has_any_file(self, directory: Path) -> bool:
+        return any(_locate(directory, file) for file in (*self.packed, *self.files))
 
     def by_hand(self, folder: Path) -> str:
         """Return instructions for downloading the data set manually."""
@@ -139,7 +139,7 @@ def read(data_set: DataSet, folder: Path) -> tuple[Parts, Parts]:
         If a file is missing, differs from the published file, or cannot be read.
     """
     try:
-        return data_set.parse(_contents(data_set, data_set.where(folder)))
+        return data_set.parse(_read_contents(data_set, data_set.where(folder)))
     except FormatError as error:
         raise ConfigError(
             f"{error}; run `dsgd-bench data fetch {data_set.name} --folder {folder}`, "
@@ -149,8 +149,8 @@ def read(data_set: DataSet, folder: Path) -> tuple[Parts, Parts]:
 
 def is_begun(data_set: DataSet, folder: Path) -> bool:
     """Return whether at least one file of a data set exists."""
-    place = data_set.where(folder)
-    return any(_lies(place, file) for file in (*data_set.packed, *data_set.files))
+    directory = data_set.where(folder)
+    return any(_locate(directory, file) for file in (*data_set.packed, *data_set.files))
 
 
 def is_intact(data_set: DataSet, folder: Path) -> bool:
@@ -161,46 +161,52 @@ def is_intact(data_set: DataSet, folder: Path) -> bool:
         return False
 
 
-def _contents(data_set: DataSet, place: Path) -> dict[str, bytes]:
+def _read_contents(data_set: DataSet, directory: Path) -> dict[str, bytes]:
     """Return the file contents by name, read from archives or from extracted files."""
-    found: dict[str, bytes] = {}
-    unpacked = {file.name: file.nbytes + SPARE for file in data_set.files}
+    contents: dict[str, bytes] = {}
+    size_limits = {file.name: file.nbytes + SPARE for file in data_set.files}
     for file in data_set.packed:
-        if path := _lies(place, file):
-            content = _content(path, sum(unpacked.values()))
+        if path := _locate(directory, file):
+            content = _read_file(path, sum(size_limits.values()))
             try:
-                inner = formats.unpack(content, str(path), unpacked)
+                extracted = formats.unpack(content, str(path), size_limits)
             except FormatError:
-                _check(content, file, str(path))  # a checksum error is more informative
+                _check_md5(
+                    content, file, str(path)
+                )  # a checksum error is more informative
                 raise
             if _md5(content) != file.md5:  # possibly recompressed: check the contents
-                _check_inner(data_set, path, inner)
-            found |= inner
+                _check_extracted(data_set, path, extracted)
+            contents |= extracted
     for file in data_set.files:
-        if file.name in found:
+        if file.name in contents:
             continue
-        path = _lies(place, file)
+        path = _locate(directory, file)
         if path is None:
-            raise FormatError(f"{place} has no {file.name}, compressed or extracted")
-        found[file.name] = _content(path, file.nbytes + SPARE)
-        _check(found[file.name], file, str(path))
-    return found
+            raise FormatError(
+                f"{directory} has no {file.name}, compressed or extracted"
+            )
+        contents[file.name] = _read_file(path, file.nbytes + SPARE)
+        _check_md5(contents[file.name], file, str(path))
+    return contents
 
 
-def _check_inner(data_set: DataSet, path: Path, inner: Mapping[str, bytes]) -> None:
+def _check_extracted(
+    data_set: DataSet, path: Path, extracted: Mapping[str, bytes]
+) -> None:
     """Raise `FormatError` if a file in an archive has the wrong checksum."""
     for file in data_set.files:
-        if file.name in inner:
-            _check(inner[file.name], file, f"{file.name} in {path}")
+        if file.name in extracted:
+            _check_md5(extracted[file.name], file, f"{file.name} in {path}")
 
 
-def _lies(place: Path, file: File) -> Path | None:
-    """Return the path of a file in `place` or its `CIFAR_FOLDER`, or None."""
-    paths = (place / file.name, place / CIFAR_FOLDER / file.name)
+def _locate(directory: Path, file: File) -> Path | None:
+    """Return the path of a file in `directory` or its `CIFAR_FOLDER`, or None."""
+    paths = (directory / file.name, directory / CIFAR_FOLDER / file.name)
     return next(filter(user_text.is_there, paths), None)
 
 
-def _content(path: Path, limit: int) -> bytes:
+def _read_file(path: Path, limit: int) -> bytes:
     """Return the content of a file of at most `limit` bytes."""
     try:
         return files.read_bytes(path, limit=limit)
@@ -208,7 +214,7 @@ def _content(path: Path, limit: int) -> bytes:
         raise FormatError(f"{path} cannot be read ({error.strerror})") from error
 
 
-def _check(content: bytes, file: File, name: str) -> None:
+def _check_md5(content: bytes, file: File, name: str) -> None:
     """Raise `FormatError` if `content` does not have the published checksum."""
     if (md5 := _md5(content)) != file.md5:
         raise FormatError(
@@ -223,13 +229,13 @@ def _md5(content: bytes) -> str:
 
 def _idx_parts(contents: Mapping[str, bytes]) -> tuple[Parts, Parts]:
     items = [(name, contents[name]) for name in IDX_NAMES]
-    training, held = formats.idx_images(*items[:2]), formats.idx_images(*items[2:])
-    if training[0].shape[1] != held[0].shape[1]:
+    training, held_out = formats.idx_images(*items[:2]), formats.idx_images(*items[2:])
+    if training[0].shape[1] != held_out[0].shape[1]:
         raise FormatError(
-            f"{IDX_NAMES[2]} has images of {held[0].shape[1]} pixels, expected "
+            f"{IDX_NAMES[2]} has images of {held_out[0].shape[1]} pixels, expected "
             f"{training[0].shape[1]} as in {IDX_NAMES[0]}"
         )
-    return [training], [held]
+    return [training], [held_out]
 
 
 def _cifar_parts(contents: Mapping[str, bytes]) -> tuple[Parts, Parts]:

@@ -96,7 +96,7 @@ class Classifier:
         self.dtype = dtype_of(setup.dtype)
         device = setup.device
         self._data, self._device, self._precision = data, device, device.precision
-        self._inputs, self._labels = _there(data.inputs, data.labels, device)
+        self._inputs, self._labels = _to_device(data.inputs, data.labels, device)
         self.samples = len(data.inputs)
         self.held: int | None = len(data.held_inputs)
         self.data_bytes = data.nbytes
@@ -104,11 +104,16 @@ class Classifier:
         self.optimum: float | None = None
         self._seed = setup.seed
         self._regularization = setup.regularization
-        self._first = self._batch(1, HOST).network  # weights are drawn on the host
-        self.dimension, self.shapes = self._first.dimension, self._first.shapes
+        self._template_network = self._build_batch(
+            1, HOST
+        ).network  # weights are drawn on the host
+        self.dimension, self.shapes = (
+            self._template_network.dimension,
+            self._template_network.shapes,
+        )
         self._scratch = Scratch(device.xp.empty(self.dimension, self.dtype))
         self._batches: dict[int, Batch] = {}
-        self._record = Recorder(device, enabled=setup.recorded)
+        self._run_captured = Recorder(device, enabled=setup.recorded)
 
     def build(self, builder: Builder) -> Network:
         """Build the network for one batch size."""
@@ -121,12 +126,12 @@ class Classifier:
         """
         if count > SMALL:
             return self.work_bytes(SMALL) * count // SMALL
-        return self._batch(count, HOST).builder.nbytes
+        return self._build_batch(count, HOST).builder.nbytes
 
     def initial(self) -> Array:
         """Return the initial model, identical on every rank, as a new array."""
         x: Array = np.zeros(self.dimension, self.dtype)
-        self._first.initialize(x, rng.generator(self._seed, "initial"))
+        self._template_network.initialize(x, rng.generator(self._seed, "initial"))
         return self._device.put(x)
 
     def gradient(
@@ -139,46 +144,50 @@ class Classifier:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
         count = len(indices)
         if count not in self._batches:
-            self._batches[count] = self._batch(count)
+            self._batches[count] = self._build_batch(count)
         batch = self._batches[count]
-        self._load(batch, indices)
+        self._load_indices(batch, indices)
         if ready is None:
-            self._record(count, x, out, partial(self._gradient, batch, x, out))
+            self._run_captured(count, x, out, partial(self._gradient, batch, x, out))
         else:
-            self._gradient_in_parts(batch, x, out, ready)
+            self._gradient_by_layer(batch, x, out, ready)
         return float(batch.network.loss[0]) + self._penalty_on_host(x)
 
     def _gradient(self, batch: Batch, x: Array, out: Array) -> None:
         """Compute the loss and gradient of a batch whose indices are loaded."""
-        self._begin(batch, x)
+        self._forward_and_loss(batch, x)
         network = batch.network
         network.backward(x, out)
         self._regularize(x, out, network, slice(0, self.dimension))
 
-    def _gradient_in_parts(
+    def _gradient_by_layer(
         self, batch: Batch, x: Array, out: Array, ready: Ready
     ) -> None:
         """Compute the gradient layer by layer, with one CUDA graph per layer."""
         network, count = batch.network, len(batch.indices)
-        self._record((count, "forward"), x, out, partial(self._begin, batch, x))
-        for number, unit in enumerate(reversed(network.units)):
-            work = partial(self._backward, network, unit, x, out)
-            self._record((count, number), x, out, work)
-            if unit.part.stop > unit.part.start:
+        self._run_captured(
+            (count, "forward"), x, out, partial(self._forward_and_loss, batch, x)
+        )
+        for index, layer in enumerate(reversed(network.layers)):
+            work = partial(self._backward_layer, network, layer, x, out)
+            self._run_captured((count, index), x, out, work)
+            if layer.part.stop > layer.part.start:
                 arrays.finish(out)  # the slice is final; the wait counts as compute
-                ready(unit.part)
+                ready(layer.part)
 
-    def _begin(self, batch: Batch, x: Array) -> None:
+    def _forward_and_loss(self, batch: Batch, x: Array) -> None:
         """Compute the loss and its gradient with respect to the logits."""
-        self._fetch(batch)
+        self._gather_batch(batch)
         batch.network.forward(x)
         batch.network.compute_loss()
 
-    def _backward(self, network: Network, unit: Unit, x: Array, out: Array) -> None:
+    def _backward_layer(
+        self, network: Network, layer: Unit, x: Array, out: Array
+    ) -> None:
         """Compute the final gradient of one layer, including regularization."""
-        unit.backward(x, out)
-        if unit.part.stop > unit.part.start:
-            self._regularize(x, out, network, unit.part)
+        layer.backward(x, out)
+        if layer.part.stop > layer.part.start:
+            self._regularize(x, out, network, layer.part)
 
     def _regularize(self, x: Array, out: Array, network: Network, part: slice) -> None:
         """Add the L2 gradient to a slice and, on a GPU, the L2 term to the loss."""
@@ -186,7 +195,7 @@ class Classifier:
         if c > 0:
             axpy(c, x[part], out[part], self._scratch)  # out <- out + c x
             if arrays.on_gpu(x):
-                on_maps().penalize(c, x[part], network.loss)
+                on_maps().add_l2_penalty(c, x[part], network.loss)
 
     def _penalty_on_host(self, x: Array) -> float:
         return 0.0 if arrays.on_gpu(x) else self._penalty(x)
@@ -195,15 +204,15 @@ class Classifier:
         c = self._regularization
         return 0.5 * c * float(np.dot(x, x)) if c > 0 else 0.0
 
-    def _batch(self, count: int, device: Host | None = None) -> Batch:
+    def _build_batch(self, count: int, device: Host | None = None) -> Batch:
         builder = Builder(count, device or self._device, self.dtype, self._precision)
         return Batch(self.build(builder), builder)
 
-    def _load(self, batch: Batch, indices: NDArray[np.intp]) -> None:
+    def _load_indices(self, batch: Batch, indices: NDArray[np.intp]) -> None:
         """Copy the sample indices to the network's device."""
         arrays.load(np.asarray(indices, np.int64), batch.indices)
 
-    def _fetch(self, batch: Batch) -> None:
+    def _gather_batch(self, batch: Batch) -> None:
         """Fill the network's inputs and labels."""
         inputs = cast(Array, batch.network.inputs)
         gather(self._inputs, batch.indices, inputs)
@@ -214,23 +223,25 @@ class Classifier:
         """Compute each model's training loss and held-out accuracy; see `Problem`."""
         data, networks = self._data, dict[int, Network]()
         training = self._inputs, self._labels
-        some = drawn(self.samples, sample, self._seed)
-        if some is not None:
-            training = _there(data.inputs[some], data.labels[some], self._device)
+        subsample = drawn(self.samples, sample, self._seed)
+        if subsample is not None:
+            training = _to_device(
+                data.inputs[subsample], data.labels[subsample], self._device
+            )
         losses = np.empty((len(models), len(training[0])))
         correct = np.zeros(len(models), np.int64)
-        for k, part, network in self._forward(models, training, networks):
+        for k, part, network in self._forward_in_chunks(models, training, networks):
             network.compute_loss()
             loss = arrays.host(network.loss)[1:].reshape(part.stop - part.start, -1)
             losses[k, part] = loss.mean(axis=1)  # a sample may have several labels
-        held = _there(data.held_inputs, data.held_labels, self._device)
-        for k, _, network in self._forward(models, held, networks):
+        held_out = _to_device(data.held_inputs, data.held_labels, self._device)
+        for k, _, network in self._forward_in_chunks(models, held_out, networks):
             correct[k] += int((network.scores.argmax(axis=1) == network.labels).sum())
         penalties = [self._penalty(x) for x in models]
         accuracies = (correct / data.held_labels.size).tolist()
         return estimated(losses, self.samples, penalties, accuracies)
 
-    def _forward(
+    def _forward_in_chunks(
         self,
         models: Sequence[Array],
         samples: tuple[Array, NDArray[np.int64]],
@@ -245,24 +256,24 @@ class Classifier:
             part = slice(start, min(start + self.chunk, len(inputs)))
             count = part.stop - start
             if count not in networks:
-                networks[count] = self._network(count)
+                networks[count] = self._evaluation_network(count)
             network = networks[count]
-            self._enter(network, inputs[part])
+            self._set_inputs(network, inputs[part])
             network.labels[...] = labels[part].reshape(-1)
             for k, x in enumerate(models):
                 network.forward(x)
                 yield k, part, network
 
-    def _network(self, count: int) -> Network:
+    def _evaluation_network(self, count: int) -> Network:
         """Return a network that evaluates `count` samples at a time."""
-        return self._batch(count).network
+        return self._build_batch(count).network
 
-    def _enter(self, network: Network, rows: Array) -> None:
+    def _set_inputs(self, network: Network, rows: Array) -> None:
         """Copy samples into the network's input buffer."""
         cast(Array, network.inputs)[...] = rows
 
 
-def _there(
+def _to_device(
     inputs: Array, labels: NDArray[np.int64], device: Host
 ) -> tuple[Array, NDArray[np.int64]]:
     """Return the samples on `device`, without a copy if it is the host."""

@@ -27,10 +27,10 @@ class Pictures(Batch):
 
     def __init__(self, network: Network, builder: Builder, features: int) -> None:
         super().__init__(network, builder)
-        xp, moves = builder.device.xp, (3, builder.count)
+        xp, shape = builder.device.xp, (3, builder.count)
         self.rows = builder.rows(features)
-        self.drawn: NDArray[np.int64] = np.zeros(moves, np.int64)
-        self.moves: NDArray[np.int64] = xp.zeros(moves, np.int64)
+        self.host_transforms: NDArray[np.int64] = np.zeros(shape, np.int64)
+        self.transforms: NDArray[np.int64] = xp.zeros(shape, np.int64)
 
     @property
     def inputs(self) -> Maps:
@@ -66,13 +66,13 @@ class Convolutional(Classifier):
     def __init__(
         self, data: str, folder: str, size: Size, augmentation: bool, setup: Setup
     ) -> None:
-        found, self._shape = pictures.load(
+        images, self._shape = pictures.load(
             data, size, seed=setup.seed, dtype=dtype_of(setup.dtype), folder=folder
         )
-        self._classes = found.classes
+        self._classes = images.classes
         self._augmented = augmentation
         self._statistics: list[tuple[Array, Array]] = []
-        super().__init__(found, setup)
+        super().__init__(images, setup)
 
     def gradient(
         self,
@@ -82,7 +82,7 @@ class Convolutional(Classifier):
         ready: Ready | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
-        with team().alone():
+        with team().single_threaded_blas():
             return super().gradient(x, indices, out, ready)
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
@@ -91,56 +91,56 @@ class Convolutional(Classifier):
         Models are evaluated one at a time. Each needs its own batch normalization
         statistics, and compute dominates, so reusing cached images would gain nothing.
         """
-        found: list[Evaluation] = []
-        with team().alone():
+        evaluations: list[Evaluation] = []
+        with team().single_threaded_blas():
             for x in models:
-                self._take_statistics(x)
-                found += super().evaluate([x], sample)
-        return found
+                self._estimate_statistics(x)
+                evaluations += super().evaluate([x], sample)
+        return evaluations
 
-    def _batch(self, count: int, device: Host | None = None) -> Pictures:
+    def _build_batch(self, count: int, device: Host | None = None) -> Pictures:
         builder = Builder(count, device or self._device, self.dtype, self._precision)
         return Pictures(self.build(builder), builder, self._data.inputs.shape[1])
 
-    def _load(self, batch: Batch, indices: NDArray[np.intp]) -> None:
-        super()._load(batch, indices)
+    def _load_indices(self, batch: Batch, indices: NDArray[np.intp]) -> None:
+        super()._load_indices(batch, indices)
         if self._augmented:
             batch = cast(Pictures, batch)
-            pictures.draw_moves(self._seed, indices, batch.drawn)
-            arrays.load(batch.drawn, batch.moves)
+            pictures.draw_moves(self._seed, indices, batch.host_transforms)
+            arrays.load(batch.host_transforms, batch.transforms)
 
-    def _fetch(self, batch: Batch) -> None:
+    def _gather_batch(self, batch: Batch) -> None:
         batch = cast(Pictures, batch)
         gather(self._inputs, batch.indices, batch.rows)
         gather(self._labels, batch.indices, batch.network.labels)
         if not self._augmented:
             pictures.place(batch.rows, batch.inputs.pixels)
         elif arrays.on_gpu(batch.rows):
-            on_maps().place_pictures(batch.rows, batch.moves, batch.inputs)
+            on_maps().copy_augmented(batch.rows, batch.transforms, batch.inputs)
         else:
-            pictures.place(batch.rows, batch.inputs.pixels, batch.moves)
+            pictures.place(batch.rows, batch.inputs.pixels, batch.transforms)
 
-    def _enter(self, network: Network, rows: Array) -> None:
+    def _set_inputs(self, network: Network, rows: Array) -> None:
         pictures.place(rows, cast(Maps, network.inputs).pixels)
 
     @np.errstate(over="ignore", invalid="ignore")
-    def _take_statistics(self, x: Array) -> None:
+    def _estimate_statistics(self, x: Array) -> None:
         """Estimate the batch normalization statistics at `x` from training data.
 
         The mean is the average of the batch means. The variance is computed over all
         the images together, as if they formed one batch.
         """
-        if not _normalizations(self._first):
+        if not _batch_norms(self._template_network):
             return
         count = min(self.chunk, self.samples)
-        network = self._batch(count).network
-        layers = _normalizations(network)
+        network = self._build_batch(count).network
+        layers = _batch_norms(network)
         self._statistics = [
             (np.zeros_like(layer.mean), np.zeros_like(layer.mean)) for layer in layers
         ]
         starts = range(0, min(STATISTICS * count, self.samples - count + 1), count)
         for start in starts:
-            self._enter(network, self._inputs[start : start + count])
+            self._set_inputs(network, self._inputs[start : start + count])
             network.forward(x)
             for layer, (mean, square) in zip(layers, self._statistics, strict=True):
                 np.add(mean, layer.mean, out=mean)
@@ -150,16 +150,16 @@ class Convolutional(Classifier):
             np.divide(square, len(starts), out=square)
             np.subtract(square, mean**2, out=square)
 
-    def _network(self, count: int) -> Network:
-        """Return a network that uses the statistics from `_take_statistics`."""
-        network = super()._network(count)
-        layers = _normalizations(network)
+    def _evaluation_network(self, count: int) -> Network:
+        """Return a network that uses the statistics from `_estimate_statistics`."""
+        network = super()._evaluation_network(count)
+        layers = _batch_norms(network)
         for layer, (mean, variance) in zip(layers, self._statistics, strict=True):
             layer.mean[...] = mean
             layer.variance[...] = variance
-            layer.learned = False
+            layer.training = False
         return network
 
 
-def _normalizations(network: Network) -> list[Normalization]:
-    return [unit for unit in network.units if isinstance(unit, Normalization)]
+def _batch_norms(network: Network) -> list[Normalization]:
+    return [layer for layer in network.layers if isinstance(layer, Normalization)]

@@ -71,8 +71,8 @@ class Data:
     @property
     def nbytes(self) -> int:
         """Total size of all inputs and labels in bytes."""
-        held = self.held_inputs.nbytes + self.held_labels.nbytes
-        return self.inputs.nbytes + self.labels.nbytes + held
+        held_out = self.held_inputs.nbytes + self.held_labels.nbytes
+        return self.inputs.nbytes + self.labels.nbytes + held_out
 
 
 def load(
@@ -147,15 +147,19 @@ def published(name: str, folder: Path, dtype: np.dtype[Any]) -> Data:
     ConfigError
         If a file is missing, differs from the published file, or cannot be read.
     """
-    training, held = catalog.read(catalog.find(name), folder)
-    return Data(*_scaled(training, dtype), *_scaled(held, dtype), formats.CLASSES)
+    training, held_out = catalog.read(catalog.find(name), folder)
+    return Data(
+        *_scale_pixels(training, dtype),
+        *_scale_pixels(held_out, dtype),
+        formats.CLASSES,
+    )
 
 
-def _scaled(
+def _scale_pixels(
     parts: catalog.Parts, dtype: np.dtype[Any]
 ) -> tuple[Array, NDArray[np.int64]]:
     """Concatenate the parts into read-only pixels, divided by 255, and labels."""
-    labels = np.concatenate([some for _, some in parts]).astype(np.int64)
+    labels = np.concatenate([part_labels for _, part_labels in parts]).astype(np.int64)
     inputs: Array = np.empty((len(labels), parts[0][0].shape[1]), dtype)
     start = 0
     for pixels, _ in parts:
@@ -188,8 +192,13 @@ def _cached_libsvm(path: Path, dtype: np.dtype[Any], _version: tuple[int, ...]) 
             f"{error}; problem setting file must name a data set in LIBSVM format"
         ) from error
     order = rng.generator(0, "held out").permutation(len(rows))
-    held, n = order[: len(rows) // HELD or 1], order[len(rows) // HELD or 1 :]
-    return Data(rows[n], labels[n], rows[held], labels[held], classes)
+    held_out, training = (
+        order[: len(rows) // HELD or 1],
+        order[len(rows) // HELD or 1 :],
+    )
+    return Data(
+        rows[training], labels[training], rows[held_out], labels[held_out], classes
+    )
 
 
 def digits(dtype: np.dtype[Any]) -> Data:

@@ -19,7 +19,7 @@ Watch = Callable[[File], Any]
 """Callback that returns a pooch-compatible progress bar for a file's download."""
 
 
-def fetch(data_set: DataSet, folder: Path, watch: Watch) -> None:
+def fetch(data_set: DataSet, folder: Path, make_progress_bar: Watch) -> None:
     """Download and verify the missing or corrupt files of a data set.
 
     A file gets its final name only after it has arrived completely with the right
@@ -31,7 +31,7 @@ def fetch(data_set: DataSet, folder: Path, watch: Watch) -> None:
         Data set to download.
     folder : Path
         Data folder, created if necessary.
-    watch : callable
+    make_progress_bar : callable
         Called for each file that is checked or downloaded; see `Watch`.
 
     Raises
@@ -42,7 +42,7 @@ def fetch(data_set: DataSet, folder: Path, watch: Watch) -> None:
     """
     if catalog.is_intact(data_set, folder):
         return
-    pooch = _pooch(data_set, folder)
+    pooch = _import_pooch(data_set, folder)
     for file in data_set.packed:
         try:
             pooch.retrieve(
@@ -51,19 +51,19 @@ def fetch(data_set: DataSet, folder: Path, watch: Watch) -> None:
                 fname=file.name,
                 path=data_set.place(folder),
                 downloader=pooch.HTTPDownloader(
-                    progressbar=watch(file), chunk_size=CHUNK
+                    progressbar=make_progress_bar(file), chunk_size=CHUNK
                 ),
             )
         except (OSError, ValueError) as error:  # requests' errors are OSError
             raise ConfigError(
                 f"{data_set.url}{file.name} could not be downloaded "
-                f"({_cause(error)}); fix the cause and retry, or, on a machine with "
-                f"network access, {data_set.by_hand(folder)}"
+                f"({_root_cause(error)}); fix the cause and retry, or, on a machine "
+                f"with network access, {data_set.by_hand(folder)}"
             ) from error
     catalog.read(data_set, folder)
 
 
-def _pooch(data_set: DataSet, folder: Path) -> Any:
+def _import_pooch(data_set: DataSet, folder: Path) -> Any:
     try:
         import pooch
     except ImportError as error:
@@ -75,7 +75,7 @@ def _pooch(data_set: DataSet, folder: Path) -> Any:
     return pooch
 
 
-def _cause(error: BaseException) -> str:
+def _root_cause(error: BaseException) -> str:
     """Return the message of the root cause, which requests wraps three times."""
     while error.__context__ is not None:
         error = error.__context__

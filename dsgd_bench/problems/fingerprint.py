@@ -44,15 +44,17 @@ def fingerprint(problem: Problem, batch: int) -> Fingerprint:
     return parts
 
 
-def first_difference(one: Fingerprint, other: Fingerprint) -> str:
+def first_difference(left: Fingerprint, right: Fingerprint) -> str:
     """Return the name of the first part that differs, or an empty string."""
-    return next((part for part in one if not _close(one[part], other[part])), "")
+    return next(
+        (part for part in left if not _summaries_match(left[part], right[part])), ""
+    )
 
 
-def _close(ones: list[list[float]], others: list[list[float]]) -> bool:
-    return len(ones) == len(others) and all(
-        np.allclose(one, other, rtol=0, atol=RELATIVE_TOLERANCE * one[0])
-        for one, other in zip(ones, others, strict=True)
+def _summaries_match(lefts: list[list[float]], rights: list[list[float]]) -> bool:
+    return len(lefts) == len(rights) and all(
+        np.allclose(left, right, rtol=0, atol=RELATIVE_TOLERANCE * left[0])
+        for left, right in zip(lefts, rights, strict=True)
     )
 
 
@@ -74,7 +76,7 @@ def _data_summaries(problem: Own, batch: int) -> list[list[float]]:
     """
     before = _attribute_summaries(problem)
     first, second = (_gradient_summaries(problem, batch) for _ in range(2))
-    if _close(first, second):
+    if _summaries_match(first, second):
         return first
     if problem.has_evaluate:  # it may have scratch arrays, too
         problem.evaluate([problem.initial()])

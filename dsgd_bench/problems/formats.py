@@ -47,7 +47,9 @@ class FormatError(Exception):
     """A data file is invalid. The message names the file and the mismatch."""
 
 
-def unpack(content: bytes, name: str, wanted: Mapping[str, int]) -> dict[str, bytes]:
+def unpack(
+    content: bytes, name: str, size_limits: Mapping[str, int]
+) -> dict[str, bytes]:
     """Extract an archive in memory and return the contents by base name.
 
     Parameters
@@ -56,7 +58,7 @@ def unpack(content: bytes, name: str, wanted: Mapping[str, int]) -> dict[str, by
         Content of the archive.
     name : str
         File name of the archive, ending in ``.tar.gz`` or ``.gz``.
-    wanted : mapping
+    size_limits : mapping
         Maximum number of bytes to extract for each expected file name.
 
     Raises
@@ -64,18 +66,18 @@ def unpack(content: bytes, name: str, wanted: Mapping[str, int]) -> dict[str, by
     FormatError
         If the archive is truncated or its format does not match its name.
     """
-    found: dict[str, bytes] = {}
+    contents: dict[str, bytes] = {}
     try:
         if not name.endswith(".tar.gz"):
-            inner = PurePosixPath(name).name.removesuffix(".gz")
+            base_name = PurePosixPath(name).name.removesuffix(".gz")
             with gzip.GzipFile(fileobj=io.BytesIO(content)) as file:
-                return {inner: file.read(wanted.get(inner, 0))}
+                return {base_name: file.read(size_limits.get(base_name, 0))}
         with tarfile.open(fileobj=io.BytesIO(content), mode="r:gz") as archive:
             for member in filter(tarfile.TarInfo.isfile, archive):
-                inner = PurePosixPath(member.name).name
-                if inner in wanted and (part := archive.extractfile(member)):
-                    found[inner] = part.read(wanted[inner])
-        return found
+                base_name = PurePosixPath(member.name).name
+                if base_name in size_limits and (part := archive.extractfile(member)):
+                    contents[base_name] = part.read(size_limits[base_name])
+        return contents
     except (OSError, EOFError, zlib.error, tarfile.TarError) as error:
         raise FormatError(f"{name} cannot be unpacked ({error})") from error
 
@@ -178,7 +180,7 @@ def libsvm(path: Path, dtype: np.dtype[Any]) -> tuple[Array, NDArray[np.int64], 
         If the file is missing, is not in LIBSVM format, has fewer than two classes,
         or would take more than `DENSE_LIMIT` bytes.
     """
-    rows, labels = _sparse(path, dtype)
+    rows, labels = _read_sparse(path, dtype)
     samples, features = rows.shape
     nbytes = samples * features * dtype.itemsize
     if nbytes > DENSE_LIMIT:
@@ -198,7 +200,7 @@ def libsvm(path: Path, dtype: np.dtype[Any]) -> tuple[Array, NDArray[np.int64], 
     return rows.toarray(), classes.astype(np.int64), len(names)
 
 
-def _sparse(path: Path, dtype: np.dtype[Any]) -> Any:
+def _read_sparse(path: Path, dtype: np.dtype[Any]) -> Any:
     """Return the rows of a LIBSVM file as a SciPy sparse matrix, and the labels."""
     try:
         from sklearn.datasets import load_svmlight_file
@@ -231,16 +233,16 @@ def _sparse(path: Path, dtype: np.dtype[Any]) -> Any:
     except (OverflowError, ValueError) as error:
         too_long = "integer string conversion" in str(error)  # thousands of digits
         if too_long or isinstance(error, OverflowError):
-            raise FormatError(f"{path} has {_overflow(lines)}") from error
+            raise FormatError(f"{path} has {_describe_overflow(lines)}") from error
         cause = lines.explain(error) if lines else error
         raise FormatError(f"{path} cannot be read as LIBSVM ({cause})") from error
 
 
-def _overflow(lines: "Lines | None") -> str:
+def _describe_overflow(lines: "Lines | None") -> str:
     """Describe the number that overflowed in the most recently read LIBSVM line."""
     number, line = (lines.number, lines.line) if lines else (0, b"")
-    for word in line.partition(b"#")[0].split()[1:]:
-        index = word.partition(b":")[0].decode("ascii", errors="replace")
+    for token in line.partition(b"#")[0].split()[1:]:
+        index = token.partition(b":")[0].decode("ascii", errors="replace")
         if len(index) > DIGITS or (index.isdecimal() and int(index) > LARGEST_INDEX):
             return (
                 f"the index {index[:DIGITS]}{'...' * (len(index) > DIGITS)} at line "

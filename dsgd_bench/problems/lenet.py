@@ -98,25 +98,32 @@ class LeNet(Convolutional):
     def build(self, builder: Builder) -> Network:
         """Build the network for one batch size."""
         inputs = builder.maps(Shape(*self._shape, pad=SIZE // 2))
-        one = PooledConvolution(builder, inputs, MAPS[0], size=SIZE, kind=self._pooling)
-        two = PooledConvolution(
-            builder, one.out, MAPS[1], size=SIZE, back=one.error, kind=self._pooling
+        conv1 = PooledConvolution(
+            builder, inputs, MAPS[0], size=SIZE, kind=self._pooling
         )
-        shape = two.out.shape
+        conv2 = PooledConvolution(
+            builder,
+            conv1.out,
+            MAPS[1],
+            size=SIZE,
+            grad_in=conv1.grad_out,
+            kind=self._pooling,
+        )
+        shape = conv2.out.shape
         widths = [shape.channels * shape.pixels, *WIDTHS, self._classes]
         rows = [builder.rows(width) for width in widths]
-        errors = [*(builder.rows(width) for width in widths[:-1]), rows[-1]]
-        flat = Flattening(two.out, two.error, rows[0], errors[0])
-        units: list[Unit] = [one, two, flat]
+        grads = [*(builder.rows(width) for width in widths[:-1]), rows[-1]]
+        flat = Flattening(conv2.out, conv2.grad_out, rows[0], grads[0])
+        layers: list[Unit] = [conv1, conv2, flat]
         for k, (n, m) in enumerate(itertools.pairwise(widths)):
             dense = Dense(
                 rows[k],
                 rows[k + 1],
                 builder.part((n, m), (m,)),
-                error=errors[k + 1],
-                back=errors[k],
+                grad_out=grads[k + 1],
+                grad_in=grads[k],
                 relu=k < len(WIDTHS),
                 precision=builder.precision,
             )
-            units.append(dense)
-        return Network(builder, units, inputs, rows[-1])
+            layers.append(dense)
+        return Network(builder, layers, inputs, rows[-1])

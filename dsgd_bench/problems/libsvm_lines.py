@@ -72,6 +72,8 @@ class Lines(io.RawIOBase):
 def _check_text(head: bytes) -> None:
     if kind := file_types.describe(head):
         raise NotTextError(kind)
-    wide = next((name for mark, name in user_text.MARKS if head.startswith(mark)), "")
-    if wide:
-        raise NotTextError(f"is {wide}: save it as UTF-8")
+    encoding = next(
+        (name for mark, name in user_text.MARKS if head.startswith(mark)), ""
+    )
+    if encoding:
+        raise NotTextError(f"is {encoding}: save it as UTF-8")

@@ -85,8 +85,8 @@ class Logistic:
         self.dtype = dtype_of(dtype)
         classes = 2 if data == "generated" else Size.classes
         size = Size(samples, features, classes)
-        found = load(data, size, seed=seed, dtype=self.dtype, file=file)
-        self._data = _two_classes(found, file)
+        dataset = load(data, size, seed=seed, dtype=self.dtype, file=file)
+        self._data = _binarize_labels(dataset, file)
         self._signs: Array = (2 * self._data.labels - 1).astype(self.dtype)
         self.samples, features = self._data.inputs.shape
         self.held: int | None = len(self._data.held_inputs)
@@ -97,9 +97,9 @@ class Logistic:
         self.shapes = ((self.dimension,),)
         self._regularization, self._seed = regularization, seed
         self._device = device
-        self._there = self._data.inputs, self._signs
+        self._device_data = self._data.inputs, self._signs
         if device.kind != "cpu":
-            self._there = device.put(self._data.inputs), device.put(self._signs)
+            self._device_data = device.put(self._data.inputs), device.put(self._signs)
         self._scratch = Scratch(device.xp.empty(self.dimension, self.dtype))
         self._workspaces: dict[int, _Workspace] = {}
 
@@ -115,24 +115,24 @@ class Logistic:
         ready: Ready | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
-        work = self._workspace(len(indices))
-        arrays.load(np.asarray(indices, np.int64), work.indices)
-        gather(self._there[0], work.indices, work.inputs)
-        gather(self._there[1], work.indices, work.signs)
-        z = work.margins
-        np.matmul(work.inputs, x[:-1], out=z)
+        workspace = self._workspace(len(indices))
+        arrays.load(np.asarray(indices, np.int64), workspace.indices)
+        gather(self._device_data[0], workspace.indices, workspace.inputs)
+        gather(self._device_data[1], workspace.indices, workspace.signs)
+        z = workspace.margins
+        np.matmul(workspace.inputs, x[:-1], out=z)
         z += x[-1]
-        z *= work.signs
-        np.negative(z, out=work.losses)
-        np.logaddexp(0, work.losses, out=work.losses)
-        loss = float(work.losses.mean(dtype=np.float64))
+        z *= workspace.signs
+        np.negative(z, out=workspace.losses)
+        np.logaddexp(0, workspace.losses, out=workspace.losses)
+        loss = float(workspace.losses.mean(dtype=np.float64))
         # df/dscore = -y sigmoid(-z), and log sigmoid(-z) = -log(1 + exp(z))
         np.logaddexp(0, z, out=z)
         np.negative(z, out=z)
         np.exp(z, out=z)
-        z *= work.signs
+        z *= workspace.signs
         z /= -len(z)
-        np.matmul(z, work.inputs, out=out[:-1])
+        np.matmul(z, workspace.inputs, out=out[:-1])
         out[-1] = z.sum()
         if self._regularization > 0:
             axpy(self._regularization, x, out, self._scratch)  # out <- out + c x
@@ -145,18 +145,18 @@ class Logistic:
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
         """Compute each model's training loss and held-out accuracy; see `Problem`."""
         data, inputs, signs = self._data, self._data.inputs, self._signs
-        some = drawn(self.samples, sample, self._seed)
-        if some is not None:
-            inputs, signs = inputs[some], signs[some]
+        subsample = drawn(self.samples, sample, self._seed)
+        if subsample is not None:
+            inputs, signs = inputs[subsample], signs[subsample]
         losses = np.empty((len(models), len(inputs)))
-        right = np.empty((len(models), len(data.held_labels)), bool)
+        correct = np.empty((len(models), len(data.held_labels)), bool)
         on_host = [host(x) for x in models]
         for k, part, scores in _scores(on_host, inputs):
             np.logaddexp(0, -signs[part] * scores, out=losses[k, part])
         for k, part, scores in _scores(on_host, data.held_inputs):
-            right[k, part] = (scores > 0) == data.held_labels[part]
+            correct[k, part] = (scores > 0) == data.held_labels[part]
         penalties = [self._penalty(x) for x in on_host]
-        return estimated(losses, self.samples, penalties, right.mean(axis=1).tolist())
+        return estimated(losses, self.samples, penalties, correct.mean(axis=1).tolist())
 
     def _penalty(self, x: Array) -> float:
         return 0.5 * self._regularization * float(np.dot(x, x))
@@ -182,7 +182,7 @@ def _scores(
             yield k, part, inputs[part] @ x[:-1] + x[-1]
 
 
-def _two_classes(data: Data, file: str) -> Data:
+def _binarize_labels(data: Data, file: str) -> Data:
     """Return data with labels 0 and 1, reducing built-in labels to their parity."""
     if data.classes == 2:
         return data

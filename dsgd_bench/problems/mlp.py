@@ -75,18 +75,18 @@ class MLP(Classifier):
             at_least(1, hidden=width)
         setup = Setup(regularization, seed, dtype, device, recorded)
         size = Size(samples, features, classes)
-        found = load(
+        dataset = load(
             data, size, seed=seed, dtype=dtype_of(dtype), folder=folder, file=file
         )
-        self._widths = [found.inputs.shape[1], *hidden, found.classes]
-        super().__init__(found, setup)
+        self._widths = [dataset.inputs.shape[1], *hidden, dataset.classes]
+        super().__init__(dataset, setup)
 
     def build(self, builder: Builder) -> Network:
         """Build the network for one batch size."""
         values = [builder.rows(width) for width in self._widths]
         last = len(values) - 1
-        errors = {k: builder.rows(self._widths[k]) for k in range(1, last)}
-        errors[last] = values[last]  # the logits are overwritten by their gradient
+        grads = {k: builder.rows(self._widths[k]) for k in range(1, last)}
+        grads[last] = values[last]  # the logits are overwritten by their gradient
         layers = []
         for k, (n, m) in enumerate(
             zip(self._widths[:-1], self._widths[1:], strict=True)
@@ -95,8 +95,8 @@ class MLP(Classifier):
                 values[k],
                 values[k + 1],
                 builder.part((n, m), (m,)),
-                error=errors[k + 1],
-                back=errors.get(k),  # the input gradient is not needed
+                grad_out=grads[k + 1],
+                grad_in=grads.get(k),  # the input gradient is not needed
                 relu=k + 2 < len(self._widths),
                 precision=builder.precision,
             )

@@ -42,7 +42,7 @@ def adopted(name: str, build: Any) -> Callable[..., Problem]:
             "definition: write a class with samples, dimension and "
             "gradient(x, indices, out)"
         )
-    wanted = inspect.signature(build).parameters.keys() & {"seed", "dtype"}
+    declared = inspect.signature(build).parameters.keys() & {"seed", "dtype"}
 
     @wraps(build)
     def problem(*, seed: int, dtype: str, device: Host = HOST, **settings: Any) -> Own:
@@ -50,10 +50,10 @@ def adopted(name: str, build: Any) -> Callable[..., Problem]:
             raise ConfigError(
                 f"problem {name} runs only on the CPU: remove compute.device"
             )
-        given = {"seed": seed, "dtype": dtype}
+        available = {"seed": seed, "dtype": dtype}
         with seeded(seed), user_errors(f"problem {name}"):
-            made = build(**settings, **{key: given[key] for key in wanted})
-            return Own(name, made, dtype_of(dtype))
+            instance = build(**settings, **{key: available[key] for key in declared})
+            return Own(name, instance, dtype_of(dtype))
 
     return problem
 
@@ -78,7 +78,7 @@ class Own:
     ----------
     name : str
         Name used in error messages.
-    made : object
+    instance : object
         Must have the integers ``samples`` and ``dimension``, and a method
         ``gradient(x, indices, out)`` that writes the mean gradient of a mini-batch and
         returns its mean loss. Optional members are ``initial()``, ``labels``,
@@ -92,16 +92,16 @@ class Own:
         If an attribute is missing or has the wrong type.
     """
 
-    def __init__(self, name: str, made: Any, dtype: np.dtype[Any]) -> None:
-        for wanted in ("samples", "dimension", "gradient"):
-            if not hasattr(made, wanted):
+    def __init__(self, name: str, instance: Any, dtype: np.dtype[Any]) -> None:
+        for attribute in ("samples", "dimension", "gradient"):
+            if not hasattr(instance, attribute):
                 raise ConfigError(
-                    f"problem {name} has no {wanted}: define samples, dimension and "
+                    f"problem {name} has no {attribute}: define samples, dimension and "
                     "gradient(x, indices, out)"
                 )
-        self.name, self._made, self.dtype = name, made, dtype
-        self.samples = self._count("samples", "training samples")
-        self.dimension = self._count("dimension", "model parameters")
+        self.name, self._instance, self.dtype = name, instance, dtype
+        self.samples = self._read_count("samples", "training samples")
+        self.dimension = self._read_count("dimension", "model parameters")
         self.shapes = ((self.dimension,),)
         self.held: int | None = None
         self.data_bytes = sum(
@@ -109,43 +109,43 @@ class Own:
             for value in self.attributes().values()
             if isinstance(getattr(value, "nbytes", None), int)
         )
-        self.optimum = self._optimum()
-        self.has_evaluate = hasattr(made, "evaluate")
+        self.optimum = self._read_optimum()
+        self.has_evaluate = hasattr(instance, "evaluate")
         # computed once: a random start would otherwise differ from call to call
-        self._initial = self._first_model()
+        self._initial = self._read_initial_model()
 
     def attributes(self) -> dict[str, Any]:
         """Return the instance attributes of the user's object, including its slots."""
-        slots = inspect.getmembers(type(self._made), inspect.ismemberdescriptor)
-        in_slots = {name: getattr(self._made, name, None) for name, _ in slots}
-        return in_slots | getattr(self._made, "__dict__", {})
+        slots = inspect.getmembers(type(self._instance), inspect.ismemberdescriptor)
+        in_slots = {name: getattr(self._instance, name, None) for name, _ in slots}
+        return in_slots | getattr(self._instance, "__dict__", {})
 
     def _error(self, subject: str, value: object, remedy: str) -> ConfigError:
         return ConfigError(
             f"problem {self.name}: {subject} {_describe(value)}: {remedy}"
         )
 
-    def _count(self, attribute: str, counted: str) -> int:
-        value = getattr(self._made, attribute)
+    def _read_count(self, attribute: str, noun: str) -> int:
+        value = getattr(self._instance, attribute)
         number = _as_number(value)
         if number is None or number < 1 or not number.is_integer():
-            remedy = f"set it to the number of {counted}, a positive integer"
+            remedy = f"set it to the number of {noun}, a positive integer"
             raise self._error(f"{attribute} is", value, remedy)
         return int(number)
 
-    def _optimum(self) -> float | None:
-        value = getattr(self._made, "optimum", None)
+    def _read_optimum(self) -> float | None:
+        value = getattr(self._instance, "optimum", None)
         number = _as_number(value)
         if value is not None and (number is None or not np.isfinite(number)):
             remedy = "set it to the lowest loss, a finite number, or to None"
             raise self._error("optimum is", value, remedy)
         return number
 
-    def _first_model(self) -> Array:
-        if not hasattr(self._made, "initial"):
+    def _read_initial_model(self) -> Array:
+        if not hasattr(self._instance, "initial"):
             return np.zeros(self.dimension, self.dtype)
         with user_errors(f"problem {self.name}: initial()"):
-            initial = self._made.initial
+            initial = self._instance.initial
             value = initial() if callable(initial) else initial
         with suppress(TypeError, ValueError, RuntimeError):
             model: Array = np.array(value, self.dtype)
@@ -161,7 +161,7 @@ class Own:
         Converted on first use: only non-IID sharding needs classes, and an attribute
         of this name may otherwise hold anything, such as regression targets.
         """
-        value = getattr(self._made, "labels", None)
+        value = getattr(self._instance, "labels", None)
         if value is None:
             return None
         with suppress(TypeError, ValueError):
@@ -183,7 +183,7 @@ class Own:
         ready: Ready | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
-        returned = self._made.gradient(x, indices, out)
+        returned = self._instance.gradient(x, indices, out)
         loss = None if returned is out else _as_number(returned)
         if loss is None:
             remedy = "write the gradient into out[:] and return the mean loss, a number"
@@ -195,15 +195,15 @@ class Own:
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
         """Call the plug-in's ``evaluate``, or else average the loss of all samples."""
         del sample  # always exact
-        return [self._evaluation(x) for x in models]
+        return [self._evaluate_model(x) for x in models]
 
-    def _evaluation(self, x: Array) -> Evaluation:
+    def _evaluate_model(self, x: Array) -> Evaluation:
         if self.has_evaluate:
-            return self._as_evaluation(self._made.evaluate(x))
+            return self._as_evaluation(self._instance.evaluate(x))
         out, total = np.empty_like(x), 0.0
         for start in range(0, self.samples, CHUNK):
-            some = np.arange(start, min(start + CHUNK, self.samples))
-            total += len(some) * self.gradient(x, some, out)
+            indices = np.arange(start, min(start + CHUNK, self.samples))
+            total += len(indices) * self.gradient(x, indices, out)
         return Evaluation(total / self.samples, np.nan)
 
     def _as_evaluation(self, returned: Any) -> Evaluation:

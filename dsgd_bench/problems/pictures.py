@@ -64,8 +64,8 @@ def load(
         )
     if name == "generated":
         return generated(size, SHAPES[name], seed=seed, dtype=dtype), SHAPES[name]
-    found = data.load(name, size, seed=seed, dtype=dtype, folder=folder)
-    return found, SHAPES[name]
+    images = data.load(name, size, seed=seed, dtype=dtype, folder=folder)
+    return images, SHAPES[name]
 
 
 def generated(
@@ -83,14 +83,14 @@ def generated(
     count = size.samples + max(1, size.samples // 5)
     nbytes = (count + size.classes) * math.prod(shape) * dtype.itemsize
     fits(nbytes, samples=size.samples, classes=size.classes)
-    squares = (size.classes, channels, height // TILE, width // TILE)
-    patterns = random.standard_normal(squares, dtype=np.float32)
+    tiles = (size.classes, channels, height // TILE, width // TILE)
+    patterns = random.standard_normal(tiles, dtype=np.float32)
     patterns = patterns.repeat(TILE, axis=2).repeat(TILE, axis=3) * CONTRAST
     labels = random.integers(size.classes, size=count)
-    moves = random.integers(0, (height, width), size=(count, 2))
+    shifts = random.integers(0, (height, width), size=(count, 2))
     inputs = random.standard_normal((count, *shape), dtype=np.float32)
-    for k, move in enumerate(moves):
-        inputs[k] += np.roll(patterns[labels[k]], tuple(move), axis=(1, 2))
+    for k, shift in enumerate(shifts):
+        inputs[k] += np.roll(patterns[labels[k]], tuple(shift), axis=(1, 2))
     rows = inputs.reshape(count, -1).astype(dtype, copy=False)
     n = size.samples
     return Data(rows[:n], labels[:n], rows[n:], labels[n:], size.classes)
@@ -112,13 +112,15 @@ def draw_moves(seed: int, indices: NDArray[np.intp], out: NDArray[np.int64]) -> 
         Output of shape (3, batch): the vertical and horizontal shifts, from -`CROP` to
         `CROP`, and the flip flags, 0 or 1.
     """
-    address = zlib.crc32(indices.tobytes())
-    random = rng.generator(seed, "crops", address)
+    batch_key = zlib.crc32(indices.tobytes())
+    random = rng.generator(seed, "crops", batch_key)
     out[:2] = random.integers(-CROP, CROP + 1, size=(2, len(indices)))
     out[2] = random.integers(2, size=len(indices))
 
 
-def place(rows: Array, pixels: Array, moved: NDArray[np.int64] | None = None) -> None:
+def place(
+    rows: Array, pixels: Array, transforms: NDArray[np.int64] | None = None
+) -> None:
     """Copy flat images into feature maps, with optional augmentation on the host.
 
     Parameters
@@ -127,23 +129,23 @@ def place(rows: Array, pixels: Array, moved: NDArray[np.int64] | None = None) ->
         Input images.
     pixels : array of shape (channels, batch, height, width)
         Output feature maps.
-    moved : array of shape (3, batch), optional
+    transforms : array of shape (3, batch), optional
         Shifts and flips from `draw_moves`. Shifted images are padded with zeros.
     """
     channels, batch, height, width = pixels.shape
-    pictures = rows.reshape(batch, channels, height, width)
-    if moved is None:
-        pixels[...] = pictures.transpose(1, 0, 2, 3)
+    images = rows.reshape(batch, channels, height, width)
+    if transforms is None:
+        pixels[...] = images.transpose(1, 0, 2, 3)
         return
     pixels[...] = 0
-    for k, (dy, dx, mirrored) in enumerate(moved.T.tolist()):
-        picture = pictures[k, :, :, ::-1] if mirrored else pictures[k]
+    for k, (dy, dx, flipped) in enumerate(transforms.T.tolist()):
+        image = images[k, :, :, ::-1] if flipped else images[k]
         to_y, from_y = _overlap(dy, height)
         to_x, from_x = _overlap(dx, width)
-        pixels[:, k, to_y, to_x] = picture[:, from_y, from_x]
+        pixels[:, k, to_y, to_x] = image[:, from_y, from_x]
 
 
-def _overlap(move: int, size: int) -> tuple[slice, slice]:
+def _overlap(shift: int, size: int) -> tuple[slice, slice]:
     """Return the destination and source slices of a shift on an axis of `size`."""
-    start, end = max(0, move), min(size, size + move)
-    return slice(start, end), slice(start - move, end - move)
+    start, end = max(0, shift), min(size, size + shift)
+    return slice(start, end), slice(start - shift, end - shift)

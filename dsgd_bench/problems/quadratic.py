@@ -78,17 +78,17 @@ class Quadratic:
         self.held: int | None = None
         self.labels: NDArray[np.int64] | None = None
         random = rng.generator(seed, "data")
-        middle = random.standard_normal(dimension).astype(self.dtype)
+        center_mean = random.standard_normal(dimension).astype(self.dtype)
         self._centers = random.standard_normal((samples, dimension), self.dtype.type)
         self.data_bytes = self._centers.nbytes
         self._centers *= spread
-        self._centers += middle
+        self._centers += center_mean
         h = np.geomspace(1.0, 1.0 / conditioning, dimension)
         self._h: Array = h.astype(self.dtype)
         self._mean: NDArray[np.float64] = self._centers.mean(axis=0, dtype=np.float64)
         variance = self._centers.var(axis=0, dtype=np.float64)
-        self._lowest = 0.5 * float(self._h @ variance)
-        self.optimum: float | None = self._lowest
+        self._min_loss = 0.5 * float(self._h @ variance)
+        self.optimum: float | None = self._min_loss
         self._device = device
         if device.kind != "cpu":
             self._centers, self._h = device.put(self._centers), device.put(self._h)
@@ -110,15 +110,15 @@ class Quadratic:
         ready: Ready | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
-        work = self._workspace(len(indices))
+        workspace = self._workspace(len(indices))
         if self._device.kind != "cpu":
-            load(np.asarray(indices, np.int64), work.indices)
-            indices = work.indices
-        offsets, mean = work.offsets, work.mean
+            load(np.asarray(indices, np.int64), workspace.indices)
+            indices = workspace.indices
+        offsets, mean = workspace.offsets, workspace.mean
         gather(self._centers, indices, offsets)
         np.subtract(x, offsets, out=offsets)
-        alone = len(offsets) == 1  # common in simulations with many workers
-        if alone:
+        single_sample = len(offsets) == 1  # common in simulations with many workers
+        if single_sample:
             np.multiply(offsets[0], self._h, out=out)
             loss = offsets[0] @ out
         else:
@@ -157,7 +157,7 @@ class Quadratic:
         h = host(self._h)
         excesses = (0.5 * float(h @ np.square(host(x) - self._mean)) for x in models)
         return [
-            Evaluation(loss=self._lowest + excess, accuracy=float("nan"))
+            Evaluation(loss=self._min_loss + excess, accuracy=float("nan"))
             for excess in excesses
         ]
 

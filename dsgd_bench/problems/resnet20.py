@@ -99,28 +99,28 @@ class ResNet20(Convolutional):
         inputs = builder.maps(Shape(*self._shape))
         first = Shape(STAGES[0], *self._shape[1:])
         stage = _Stage(builder, first)
-        out = stage.layer(inputs, back=None, error=stage.outer)
+        out = stage.add_layer(inputs, grad_in=None, grad_out=stage.grad_output)
         for channels in STAGES:
-            for number in range(BLOCKS):
-                if number == 0 and channels != STAGES[0]:
+            for index in range(BLOCKS):
+                if index == 0 and channels != STAGES[0]:
                     stage = stage.next(channels)
-                    out = stage.block(out, 2)
+                    out = stage.add_block(out, 2)
                 else:
-                    out = stage.block(out, 1)
-        rows, row_errors = builder.rows(channels), builder.rows(channels)
+                    out = stage.add_block(out, 1)
+        rows, grad_rows = builder.rows(channels), builder.rows(channels)
         scores = builder.rows(self._classes)
-        units = stage.units
-        units.append(GlobalAverage(out, stage.outer, rows, row_errors))
+        layers = stage.layers
+        layers.append(GlobalAverage(out, stage.grad_output, rows, grad_rows))
         dense = Dense(
             rows,
             scores,
             builder.part((channels, self._classes), (self._classes,)),
-            error=scores,
-            back=row_errors,
+            grad_out=scores,
+            grad_in=grad_rows,
             precision=builder.precision,
         )
-        units.append(dense)
-        return Network(builder, units, inputs, scores)
+        layers.append(dense)
+        return Network(builder, layers, inputs, scores)
 
 
 class _Stage:
@@ -128,17 +128,17 @@ class _Stage:
 
     Attributes
     ----------
-    outer, inner : Maps
+    grad_output, grad_hidden : Maps
         Gradient buffers for a block's output and for its intermediate activation.
         All blocks of the stage reuse them.
     """
 
     def __init__(
-        self, builder: Builder, shape: Shape, before: "_Stage | None" = None
+        self, builder: Builder, shape: Shape, previous: "_Stage | None" = None
     ) -> None:
-        self._builder, self._shape, self._before = builder, shape, before
-        self.units: list[Unit] = before.units if before else []
-        self.outer, self.inner = builder.maps(shape), builder.maps(shape)
+        self._builder, self._shape, self._previous = builder, shape, previous
+        self.layers: list[Unit] = previous.layers if previous else []
+        self.grad_output, self.grad_hidden = builder.maps(shape), builder.maps(shape)
 
     def next(self, channels: int) -> "_Stage":
         """Return the next stage, with `channels` feature maps at half resolution."""
@@ -147,26 +147,32 @@ class _Stage:
         halved = replace(shape, channels=channels, height=height, width=width)
         return _Stage(self._builder, halved, self)
 
-    def block(self, source: Maps, stride: int) -> Maps:
+    def add_block(self, source: Maps, stride: int) -> Maps:
         """Add a residual block and return its output."""
-        back = self.outer
-        if stride > 1 and self._before:
-            back = self._before.outer
-        inside = self.layer(source, back=back, error=self.inner, stride=stride)
-        shortcut = Shortcut(source, back, stride)
-        return self.layer(
-            inside, back=self.inner, error=self.outer, shortcut=shortcut, adds=False
+        grad_in = self.grad_output
+        if stride > 1 and self._previous:
+            grad_in = self._previous.grad_output
+        hidden = self.add_layer(
+            source, grad_in=grad_in, grad_out=self.grad_hidden, stride=stride
+        )
+        shortcut = Shortcut(source, grad_in, stride)
+        return self.add_layer(
+            hidden,
+            grad_in=self.grad_hidden,
+            grad_out=self.grad_output,
+            shortcut=shortcut,
+            accumulate=False,
         )
 
-    def layer(
+    def add_layer(
         self,
         source: Maps,
         *,
-        back: Maps | None,
-        error: Maps,
+        grad_in: Maps | None,
+        grad_out: Maps,
         stride: int = 1,
         shortcut: Shortcut | None = None,
-        adds: bool = True,
+        accumulate: bool = True,
     ) -> Maps:
         """Add convolution, batch normalization and ReLU, and return the output."""
         builder, channels = self._builder, self._shape.channels
@@ -178,21 +184,21 @@ class _Stage:
                 source,
                 values,
                 part,
-                builder.room,
+                builder.scratch,
                 stride=stride,
-                back=back,
+                grad_in=grad_in,
             )
         else:
             convolution = Convolution(
                 source,
                 values,
                 part,
-                builder.room,
-                back=back,
-                adds=adds,
+                builder.scratch,
+                grad_in=grad_in,
+                accumulate=accumulate,
                 precision=builder.precision,
             )
-        scale = builder.part((channels,), (channels,))
-        normalization = Normalization(values, out, error, scale, shortcut)
-        self.units += [convolution, normalization]
+        norm_part = builder.part((channels,), (channels,))
+        normalization = Normalization(values, out, grad_out, norm_part, shortcut)
+        self.layers += [convolution, normalization]
         return out

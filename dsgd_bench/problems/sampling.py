@@ -16,14 +16,14 @@ from dsgd_bench.problems.base import Evaluation
 Losses = NDArray[np.float64]
 
 
-def drawn(samples: int, most: int, seed: int) -> NDArray[np.int64] | None:
+def drawn(samples: int, subsample_size: int, seed: int) -> NDArray[np.int64] | None:
     """Return the indices of the training subsample on which losses are computed.
 
     Parameters
     ----------
     samples : int
         Size of the training set.
-    most : int
+    subsample_size : int
         Number of samples to draw without replacement, or 0 for all.
     seed : int
         Seed of the problem.
@@ -31,12 +31,12 @@ def drawn(samples: int, most: int, seed: int) -> NDArray[np.int64] | None:
     Returns
     -------
     NDArray[numpy.int64] or None
-        Sorted indices, shape (most,), or None if the full training set is used.
+        Sorted indices, shape (subsample_size,), or None for the full training set.
     """
-    if most == 0 or most >= samples:
+    if subsample_size == 0 or subsample_size >= samples:
         return None
     order = rng.generator(seed, "evaluation").permutation(samples)
-    return np.sort(order[:most]).astype(np.int64)
+    return np.sort(order[:subsample_size]).astype(np.int64)
 
 
 @np.errstate(over="ignore", invalid="ignore")

@@ -72,33 +72,41 @@ class Batches:
         alpha: float = 1.0,
         seed: int = 0,
     ) -> None:
-        _check(problem, ranks, batch, shards_by, alpha)
+        _check_settings(problem, ranks, batch, shards_by, alpha)
         self.rounds = max(1, problem.samples // (ranks * batch))
         self._batch = batch
         self._seed = seed
         self._epoch = -1
         self._order: Indices = np.empty(0, np.intp)
         self._shard: Indices | None = None  # all samples
-        samples, self._dealt, self._part = problem.samples, ranks, rank
+        samples, self._batches_per_round, self._position_in_round = (
+            problem.samples,
+            ranks,
+            rank,
+        )
         if shards_by == "dirichlet" and problem.labels is not None:
             labels = np.ascontiguousarray(problem.labels, np.int64).tobytes()
-            self._shard = _shards(labels, ranks, alpha, seed)[rank]
-            samples, self._dealt, self._part = len(self._shard), 1, 0
+            self._shard = _cached_shards(labels, ranks, alpha, seed)[rank]
+            samples, self._batches_per_round, self._position_in_round = (
+                len(self._shard),
+                1,
+                0,
+            )
         self._samples, self._rank = samples, rank
-        self._own_rounds = max(1, samples // (self._dealt * batch))
+        self._rounds_per_pass = max(1, samples // (self._batches_per_round * batch))
 
     def indices(self, step: int) -> Indices:
         """Return the sample indices of a step as a read-only view, shape (batch,)."""
-        epoch, k = divmod(step, self._own_rounds)
+        epoch, k = divmod(step, self._rounds_per_pass)
         if epoch != self._epoch:
-            self._order = self._shuffled(epoch)
+            self._order = self._shuffle(epoch)
             self._epoch = epoch
-        start = (k * self._dealt + self._part) * self._batch
+        start = (k * self._batches_per_round + self._position_in_round) * self._batch
         return self._order[start : start + self._batch]
 
-    def _shuffled(self, epoch: int) -> Indices:
+    def _shuffle(self, epoch: int) -> Indices:
         if self._shard is None:
-            return _common_order(self._samples, self._seed, epoch)
+            return _shared_permutation(self._samples, self._seed, epoch)
         random = rng.generator(self._seed, "batches", self._rank, epoch)
         order = random.permutation(self._shard)
         if len(order) < self._batch:
@@ -108,7 +116,7 @@ class Batches:
 
 
 @lru_cache(maxsize=4)  # shared by thousands of simulated ranks in one process
-def _common_order(samples: int, seed: int, epoch: int) -> Indices:
+def _shared_permutation(samples: int, seed: int, epoch: int) -> Indices:
     """Return the read-only permutation of all samples for one epoch."""
     order = rng.generator(seed, "batches", 0, epoch).permutation(samples)
     order.setflags(write=False)
@@ -116,7 +124,7 @@ def _common_order(samples: int, seed: int, epoch: int) -> Indices:
 
 
 @lru_cache(maxsize=1)  # shared by all simulated ranks
-def _shards(labels: bytes, ranks: int, alpha: float, seed: int) -> list[Indices]:
+def _cached_shards(labels: bytes, ranks: int, alpha: float, seed: int) -> list[Indices]:
     random = rng.generator(seed, "shards")
     return dirichlet(np.frombuffer(labels, np.int64), ranks, alpha, random)
 
@@ -152,23 +160,25 @@ def dirichlet(
     shards: list[list[int]] = [[] for _ in range(ranks)]
     for label in np.unique(labels):
         members = random.permutation(np.flatnonzero(labels == label))
-        shares = random.dirichlet(np.full(ranks, alpha))
-        inner = np.rint(np.cumsum(shares)[:-1] * len(members)).astype(int).tolist()
+        proportions = random.dirichlet(np.full(ranks, alpha))
+        boundaries = (
+            np.rint(np.cumsum(proportions)[:-1] * len(members)).astype(int).tolist()
+        )
         for shard, (start, end) in zip(
-            shards, pairwise([0, *inner, len(members)]), strict=True
+            shards, pairwise([0, *boundaries, len(members)]), strict=True
         ):
             shard.extend(members[start:end].tolist())
     largest = [(-len(shard), rank) for rank, shard in enumerate(shards)]
     heapify(largest)  # a linear search for each empty shard would take minutes
     for shard in shards:
         if not shard:
-            length, giver = largest[0]
-            shard.append(shards[giver].pop())
-            heapreplace(largest, (length + 1, giver))
+            length, donor = largest[0]
+            shard.append(shards[donor].pop())
+            heapreplace(largest, (length + 1, donor))
     return [np.sort(np.array(shard, np.intp)) for shard in shards]
 
 
-def _check(
+def _check_settings(
     problem: Problem, ranks: int, batch: int, shards_by: str, alpha: float
 ) -> None:
     if shards_by not in SHARDS:
@@ -178,12 +188,12 @@ def _check(
     if batch < 1:
         raise ConfigError(f"problem.batch is {batch}; it must be at least 1")
     if shards_by == "even" and ranks * batch > problem.samples:
-        most = problem.samples // ranks
-        lower = f"lower the batch to at most {most}, or " if most else ""
+        max_batch = problem.samples // ranks
+        batch_hint = f"lower the batch to at most {max_batch}, or " if max_batch else ""
         raise ConfigError(
             f"{ranks} ranks with problem.batch = {batch} need {ranks * batch} samples "
-            f"per round, but the problem has {problem.samples}; {lower}use fewer ranks "
-            "or more samples"
+            f"per round, but the problem has {problem.samples}; {batch_hint}use "
+            "fewer ranks or more samples"
         )
     if shards_by == "even":
         return

@@ -44,7 +44,7 @@ def load(file: str, length: int) -> Data:
     ConfigError
         If the text is missing or too short.
     """
-    content = (_read(Path(file)) if file else _documentation()).encode()
+    content = (_read(Path(file)) if file else _python_documentation()).encode()
     count = (len(content) - 1) // length
     if count < 2:
         raise ConfigError(
@@ -52,12 +52,14 @@ def load(file: str, length: int) -> Data:
             f"{len(content)} bytes, fewer than two sequences plus one byte: lower "
             "length, or set file to a longer text"
         )
-    found, symbols = np.unique(np.frombuffer(content, np.uint8), return_inverse=True)
-    text: Any = symbols.astype(np.uint8)
+    vocabulary, tokens = np.unique(
+        np.frombuffer(content, np.uint8), return_inverse=True
+    )
+    text: Any = tokens.astype(np.uint8)
     inputs = text[: count * length].reshape(count, length)
     labels = text[1 : count * length + 1].reshape(count, length)
     n = count - max(1, count // HELD)
-    return Data(inputs[:n], labels[:n], inputs[n:], labels[n:], len(found))
+    return Data(inputs[:n], labels[:n], inputs[n:], labels[n:], len(vocabulary))
 
 
 def chapters(samples: int) -> NDArray[np.int64]:
@@ -72,7 +74,7 @@ def _read(path: Path) -> str:
         raise ConfigError(f"problem setting file is {path}, which {error}") from None
 
 
-def _documentation() -> str:
+def _python_documentation() -> str:
     """Return the text of the ``help()`` topics, which varies by Python version."""
     try:
         from pydoc_data.topics import topics

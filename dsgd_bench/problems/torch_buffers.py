@@ -32,7 +32,7 @@ class Buffers:
         self._module = module
         norms = {name: m for name, m in module.named_modules() if _is_norm(m)}
         self.norms = list(norms.values())
-        self._of_norms = {
+        self._norm_buffers = {
             name for prefix, m in norms.items() for name, _ in m.named_buffers(prefix)
         }
         self.statistics: set[str] = set()
@@ -49,15 +49,16 @@ class Buffers:
         train(0)
         first = self._save()
         train(1)
-        updated = self._differing(first) - self._of_norms
+        updated = self._changed_since(first) - self._norm_buffers
         if updated:
             second = self._save(updated)
             self._load({name: first[name] for name in updated})
             train(2)
-            self.statistics = self._differing(second)
+            self.statistics = self._changed_since(second)
             self._counters = updated - self.statistics
         self._initial = {
-            name: initial.get(name, first[name]) for name in updated | self._of_norms
+            name: initial.get(name, first[name])
+            for name in updated | self._norm_buffers
         }
         self._load(self._initial)
 
@@ -66,8 +67,10 @@ class Buffers:
         """Restore the buffers on exit, so that changes do not affect later training."""
         saved = self._save(self._initial)
         # Non-finite buffers of a diverged run would corrupt its earlier snapshots.
-        spoiled = [name for name, value in saved.items() if not value.isfinite().all()]
-        self._load({name: self._initial[name] for name in spoiled})
+        non_finite = [
+            name for name, value in saved.items() if not value.isfinite().all()
+        ]
+        self._load({name: self._initial[name] for name in non_finite})
         try:
             yield
         finally:
@@ -110,7 +113,7 @@ class Buffers:
             if name in snapshot and snapshot[name].shape == buffer.shape:
                 buffer.data.copy_(snapshot[name])
 
-    def _differing(self, snapshot: Snapshot) -> set[str]:
+    def _changed_since(self, snapshot: Snapshot) -> set[str]:
         return {
             name
             for name, buffer in self._module.named_buffers()

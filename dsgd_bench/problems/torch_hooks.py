@@ -98,7 +98,7 @@ class BackwardPass:
         if not self._hooked:
             for index, parameter in enumerate(self._views.parameters):
                 if parameter.requires_grad:
-                    hook = partial(self._accumulated, index)
+                    hook = partial(self._on_accumulated, index)
                     parameter.register_post_accumulate_grad_hook(hook)
             self._hooked = True
         self._versions.clear()
@@ -110,12 +110,12 @@ class BackwardPass:
             self._ready = None
         for index, version in self._versions.items():
             if self._views.gradient(index)._version != version:
-                self._changed_late(index)
+                self._handle_late_change(index)
         while self._unreported - 1 in self._events:
             self._events[self._unreported - 1].synchronize()
             self._report_next(ready)
 
-    def _accumulated(self, index: int, _: torch.Tensor) -> None:
+    def _on_accumulated(self, index: int, _: torch.Tensor) -> None:
         """Record a parameter's gradient, and report those that are next in order."""
         if self._ready is None or index >= self._unreported:
             return
@@ -131,7 +131,7 @@ class BackwardPass:
         self._unreported -= 1
         ready(self._views.slices[self._unreported])
 
-    def _changed_late(self, index: int) -> None:
+    def _handle_late_change(self, index: int) -> None:
         """Handle a gradient that changed after its hook, unlike in calibration."""
         self._overlap = False
         self._events.clear()

@@ -67,7 +67,7 @@ def torch_module(  # noqa: PLR0913 (every setting is an argument)
         If PyTorch is missing, the module cannot be built or used, or the settings or
         data are invalid as in `dsgd_bench.problems.mlp`.
     """
-    element = dtype_of(dtype)
+    numpy_dtype = dtype_of(dtype)
     try:
         from dsgd_bench.problems import torch_problem
     except (ImportError, OSError) as error:  # OSError: a shared library is missing
@@ -78,14 +78,16 @@ def torch_module(  # noqa: PLR0913 (every setting is an argument)
     size = Size(samples, features, classes)
     if data == "text":
         check_effect(data, size, folder, file="")
-        loaded = text.load(file, length)
+        dataset = text.load(file, length)
     elif length != LENGTH:
         raise ConfigError(
             "problem setting length applies only to text data: remove it, or set "
             "data = 'text'"
         )
     else:
-        loaded = load(data, size, seed=seed, dtype=element, folder=folder, file=file)
+        dataset = load(
+            data, size, seed=seed, dtype=numpy_dtype, folder=folder, file=file
+        )
     return torch_problem.TorchProblem(
-        module, loaded, shape=shape, seed=seed, dtype=element, device=device
+        module, dataset, shape=shape, seed=seed, dtype=numpy_dtype, device=device
     )

@@ -88,24 +88,24 @@ class Views:
         for parameter in self.parameters:
             start, end = end, end + parameter.numel()
             self.slices.append(slice(start, end))
-        self._kept: OrderedDict[int, Flat] = OrderedDict()
+        self._cache: OrderedDict[int, Flat] = OrderedDict()
         self._model: Flat | None = None
         self._gradient: Flat | None = None
         self._gradient_parts: list[torch.Tensor] = []
         self._gradient_views: list[torch.Tensor] = []
 
-    def use(self, x: Array) -> list[torch.Tensor]:
+    def bind_model(self, x: Array) -> list[torch.Tensor]:
         """Bind the parameters to `x`, and return their views of it."""
-        model = self._of(x)
+        model = self._views_of(x)
         if model is not self._model:
             for parameter, part in zip(self.parameters, model.parts, strict=True):
                 parameter.data = part
             self._model = model
         return model.parts
 
-    def collect(self, out: Array) -> None:
+    def bind_gradient(self, out: Array) -> None:
         """Zero `out` and make backward passes accumulate their gradients in it."""
-        gradient = self._of(out)
+        gradient = self._views_of(out)
         if gradient is not self._gradient:
             # `.data` gives each part a version counter of its own, and keeps the cached
             # views intact if a module assigns to `.grad.data`.
@@ -135,24 +135,24 @@ class Views:
             parameter.grad = part
         return part
 
-    def _of(self, x: Array) -> Flat:
-        where = address(x)
-        if where in self._kept:
-            self._kept.move_to_end(where)
-            return self._kept[where]
+    def _views_of(self, x: Array) -> Flat:
+        key = address(x)
+        if key in self._cache:
+            self._cache.move_to_end(key)
+            return self._cache[key]
         whole = shared(x)
         parts = [
             whole[part].view(shape)
             for part, shape in zip(self.slices, self._shapes, strict=True)
         ]
-        self._kept[where] = Flat(whole, parts)
-        if len(self._kept) > KEPT:
-            self._kept.popitem(last=False)
-        return self._kept[where]
+        self._cache[key] = Flat(whole, parts)
+        if len(self._cache) > KEPT:
+            self._cache.popitem(last=False)
+        return self._cache[key]
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Clear the view cache, which releases all vectors except the bound ones."""
-        self._kept.clear()
+        self._cache.clear()
         self._model = self._gradient = None
 
 
@@ -171,7 +171,7 @@ class Place:
     """
 
     def __init__(self, device: Host) -> None:
-        self._host = device
+        self._compute_device = device
         self.device = torch.device("cpu")
         if device.kind == "cuda":
             self.device = torch.device("cuda", device.number)  # type: ignore[attr-defined]
@@ -181,14 +181,14 @@ class Place:
 
     def _limit_memory(self) -> None:
         """Apply CuPy's memory limit to PyTorch, since the GPU may be shared."""
-        limit = self._host.xp.get_default_memory_pool().get_limit()
+        limit = self._compute_device.xp.get_default_memory_pool().get_limit()
         if limit:
-            _, total = self._host.xp.cuda.runtime.memGetInfo()
-            share = min(1.0, limit / total)
-            torch.cuda.set_per_process_memory_fraction(share, self.device)
+            _, total = self._compute_device.xp.cuda.runtime.memGetInfo()
+            fraction = min(1.0, limit / total)
+            torch.cuda.set_per_process_memory_fraction(fraction, self.device)
 
     @contextmanager
-    def working(self) -> Iterator[None]:
+    def on_stream(self) -> Iterator[None]:
         """Order the PyTorch work in this context after this thread's queued GPU work.
 
         The context does not synchronize, so it must end by reading a value from the
@@ -203,14 +203,16 @@ class Place:
             yield
             return
         self._event.record()
-        runtime = self._host.xp.cuda.runtime
+        runtime = self._compute_device.xp.cuda.runtime
         runtime.streamWaitEvent(self._stream.cuda_stream, self._event.ptr)
         try:
             with torch.cuda.stream(self._stream):
                 yield
         except torch.cuda.OutOfMemoryError as error:
-            said = ". ".join(str(error).split(". ")[:2])  # omit the memory statistics
-            raise GpuError(f"PyTorch reports: {said}") from None
+            message = ". ".join(
+                str(error).split(". ")[:2]
+            )  # omit the memory statistics
+            raise GpuError(f"PyTorch reports: {message}") from None
 
     def seed(self, value: int) -> None:
         """Seed PyTorch's random number generators, which dropout uses, for example."""
@@ -218,7 +220,7 @@ class Place:
         if self.device.type == "cuda":
             torch.cuda.default_generators[self.device.index].manual_seed(value)
 
-    def staging(self, count: int) -> torch.Tensor:
+    def index_buffer(self, count: int) -> torch.Tensor:
         """Allocate a host buffer for `count` indices, pinned if a GPU is used."""
         pinned = self.device.type == "cuda"
         return torch.empty(count, dtype=torch.int64, pin_memory=pinned)

@@ -61,7 +61,7 @@ class ParameterGuard:
         )
 
     @contextmanager
-    def using(self, x: Array, *, isolated: bool = False) -> Iterator[None]:
+    def bound_to(self, x: Array, *, isolated: bool = False) -> Iterator[None]:
         """Bind the module's parameters to the model `x` within this context.
 
         With `isolated`, the module works on a copy that is then compared with `x`.
@@ -73,7 +73,7 @@ class ParameterGuard:
         ConfigError
             If the block changed, replaced, added or unfroze a parameter.
         """
-        parameters, parts = self._views.parameters, self._views.use(x)
+        parameters, parts = self._views.parameters, self._views.bind_model(x)
         copies = self._scratch
         if isolated:
             copies = {index: torch.empty_like(part) for index, part in enumerate(parts)}
@@ -90,9 +90,9 @@ class ParameterGuard:
                     if written and index in copies:
                         self._scratch[index] = copies[index]
                 elif written:
-                    raise self._modified(index)
+                    raise self._modified_error(index)
         except BaseException:
-            self._views.forget()  # the next block binds every parameter again
+            self._views.clear_cache()  # the next block binds every parameter again
             raise
 
     def _compare(self, index: int, part: torch.Tensor) -> None:
@@ -100,10 +100,10 @@ class ParameterGuard:
         parameter = self._views.parameters[index]
         same = parameter.dtype == part.dtype and torch.equal(parameter, part)
         if not same and part.isfinite().all():  # divergence is reported as such
-            raise self._modified(index)
+            raise self._modified_error(index)
         parameter.data = part
 
-    def _modified(self, index: int) -> ConfigError:
+    def _modified_error(self, index: int) -> ConfigError:
         return self.error(
             self.names[index],
             "is modified by the module, but only the algorithm may change the model; "
@@ -120,12 +120,12 @@ class ParameterGuard:
                     "is replaced while the module runs, so it would not be trained; "
                     "keep the Parameter and compute with a tensor derived from it",
                 )
-        outside = self._frozen
+        untrained = self._frozen
         if search:
             trained = {id(parameter) for parameter in self._views.parameters}
             named = self._module.named_parameters()
-            outside = {name: p for name, p in named if id(p) not in trained}
-        for name, parameter in outside.items():
+            untrained = {name: p for name, p in named if id(p) not in trained}
+        for name, parameter in untrained.items():
             added = name not in self._frozen and parameter.requires_grad
             if added or (parameter.requires_grad and parameter.grad is not None):
                 raise self.error(

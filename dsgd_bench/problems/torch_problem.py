@@ -65,11 +65,11 @@ PROBE_STEP = 1e-3
 
 @dataclass(frozen=True)
 class _Workspace:
-    """Buffers for one batch size. `seen` is a NumPy view of `positions`."""
+    """Buffers for one batch size. `host_indices` is a NumPy view of `index_tensor`."""
 
-    seen: NDArray[np.int64]
-    positions: torch.Tensor
-    moved: torch.Tensor
+    host_indices: NDArray[np.int64]
+    index_tensor: torch.Tensor
+    device_indices: torch.Tensor
     inputs: torch.Tensor
     labels: torch.Tensor
 
@@ -121,11 +121,11 @@ class TorchProblem:
         self._setting, self._classes = module, data.classes
         self._seed = seed
         self._device = device
-        self._place = Place(device)
-        self._rounds = device.precision == "bfloat16"
-        _keep_precision(device.precision)
+        self._context = Place(device)
+        self._autocast = device.precision == "bfloat16"
+        _configure_precision(device.precision)
         self._module = torch_source.made(module, self._shape, data.classes, seed)
-        self._module.to(self._place.device, _torch_dtype(dtype)).train()
+        self._module.to(self._context.device, _torch_dtype(dtype)).train()
         trained = [p for p in self._module.parameters() if p.requires_grad]
         self._views = Views(trained)
         self._guard = ParameterGuard(self._module, self._views, module)
@@ -133,26 +133,26 @@ class TorchProblem:
         self.dimension = self._views.slices[-1].stop
         self.shapes = [tuple(parameter.shape) for parameter in trained]
         flat = torch.cat([p.detach().reshape(-1).cpu() for p in trained])
-        self._start: Array = flat.numpy()
-        self._inputs, self._labels = self._moved(data.inputs, data.labels)
-        self._held = self._moved(data.held_inputs, data.held_labels)
+        self._initial_model: Array = flat.numpy()
+        self._inputs, self._labels = self._to_device(data.inputs, data.labels)
+        self._held_out = self._to_device(data.held_inputs, data.held_labels)
         self.held: int | None = len(data.held_inputs)
         self._workspaces: dict[int, _Workspace] = {}
         self._uses_global_generators = False
         self._probe_batch = PROBE_BATCHES[0]
         self._probe()
 
-    def _moved(
+    def _to_device(
         self, inputs: Array, labels: NDArray[np.int64]
     ) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the samples on the module's device, without a copy on the host."""
-        place = self._place.device
+        torch_device = self._context.device
         samples = shared(inputs).view(len(inputs), *self._shape)
-        return samples.to(place), shared(labels).to(place)
+        return samples.to(torch_device), shared(labels).to(torch_device)
 
     def initial(self) -> Array:
         """Return the initial model, identical on every rank, as a new array."""
-        return self._device.put(self._start)
+        return self._device.put(self._initial_model)
 
     def gradient(
         self,
@@ -165,31 +165,43 @@ class TorchProblem:
 
         `ready` is called in this thread.
         """
-        with self._place.working():
-            work = self._workspace(len(indices))
-            np.copyto(work.seen, indices)
-            self._seed_draws(self._seed << 32 | zlib.crc32(work.seen.data))
-            if work.moved is not work.positions:
-                work.moved.copy_(work.positions, non_blocking=True)
-            torch.index_select(self._inputs, 0, work.moved, out=work.inputs)
-            torch.index_select(self._labels, 0, work.moved, out=work.labels)
-            with self._guard.using(x):
-                self._views.collect(out)
-                loss = cross_entropy(*_rows(self._scores(work.inputs), work.labels))
+        with self._context.on_stream():
+            workspace = self._workspace(len(indices))
+            np.copyto(workspace.host_indices, indices)
+            self._seed_generators(
+                self._seed << 32 | zlib.crc32(workspace.host_indices.data)
+            )
+            if workspace.device_indices is not workspace.index_tensor:
+                workspace.device_indices.copy_(
+                    workspace.index_tensor, non_blocking=True
+                )
+            torch.index_select(
+                self._inputs, 0, workspace.device_indices, out=workspace.inputs
+            )
+            torch.index_select(
+                self._labels, 0, workspace.device_indices, out=workspace.labels
+            )
+            with self._guard.bound_to(x):
+                self._views.bind_gradient(out)
+                loss = cross_entropy(
+                    *_flatten_for_loss(self._logits(workspace.inputs), workspace.labels)
+                )
                 self._backward.run(loss, ready)
             return float(loss.item())  # item() synchronizes the GPU stream
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
         """Compute each model's training loss and held-out accuracy; see `Problem`."""
         training = self._inputs, self._labels
-        some = drawn(self.samples, sample, self._seed)
-        if some is not None:
-            positions = shared(some).to(self._inputs.device)
-            training = self._inputs[positions], self._labels[positions]
-        found = [self._evaluate(x, training) for x in models]
-        losses = np.array([losses for losses, _ in found])
+        subsample = drawn(self.samples, sample, self._seed)
+        if subsample is not None:
+            index_tensor = shared(subsample).to(self._inputs.device)
+            training = self._inputs[index_tensor], self._labels[index_tensor]
+        results = [self._evaluate(x, training) for x in models]
+        losses = np.array([losses for losses, _ in results])
         penalties = [0.0] * len(models)
-        return estimated(losses, self.samples, penalties, [right for _, right in found])
+        return estimated(
+            losses, self.samples, penalties, [accuracy for _, accuracy in results]
+        )
 
     def _evaluate(
         self, x: Array, training: tuple[torch.Tensor, torch.Tensor]
@@ -197,35 +209,35 @@ class TorchProblem:
         """Return the losses of training samples, and the held-out accuracy."""
         if on_gpu(x) != (self._device.kind == "cuda"):
             x = self._device.put(x)
-        self._views.forget()
+        self._views.clear_cache()
         with (
-            self._place.working(),
+            self._context.on_stream(),
             self._buffers.preserved(),
-            self._guard.using(x, isolated=True),
+            self._guard.bound_to(x, isolated=True),
             self._evaluation_mode(),
         ):
             losses = [
-                cross_entropy(*_rows(scores, right), reduction="none")
+                cross_entropy(*_flatten_for_loss(logits, targets), reduction="none")
                 .double()
-                .view(len(right), -1)
+                .view(len(targets), -1)
                 .mean(1)
                 .cpu()
-                for scores, right in self._chunks(*training)
+                for logits, targets in self._logits_in_chunks(*training)
             ]
             correct = sum(
-                int((scores.argmax(-1) == right).sum().item())
-                for scores, right in self._chunks(*self._held)
+                int((logits.argmax(-1) == targets).sum().item())
+                for logits, targets in self._logits_in_chunks(*self._held_out)
             )
-        self._views.forget()
-        return torch.cat(losses).numpy(), correct / self._held[1].numel()
+        self._views.clear_cache()
+        return torch.cat(losses).numpy(), correct / self._held_out[1].numel()
 
     @contextmanager
     def _evaluation_mode(self) -> Iterator[None]:
         """Enter evaluation mode, with buffers re-estimated for the bound model."""
-        self._seed_draws(self._seed)
+        self._seed_generators(self._seed)
         with self._buffers.counters_preserved():
             # This pass lets the guard detect writes that happen only in training mode.
-            self._scores(self._batch(self._probe_batch)[0])
+            self._logits(self._random_batch(self._probe_batch)[0])
             with torch.no_grad():
                 self._estimate_buffers()
         self._module.eval()
@@ -235,39 +247,41 @@ class TorchProblem:
         finally:
             self._module.train()
 
-    def _seed_draws(self, seed: int) -> None:
+    def _seed_generators(self, seed: int) -> None:
         """Seed the random number generators that the module uses."""
-        self._place.seed(seed & SEED_BITS)
+        self._context.seed(seed & SEED_BITS)
         if self._uses_global_generators:
             random.seed(seed)
             np.random.seed(divmod(seed & SEED_BITS, 2**32))  # noqa: NPY002
 
-    def _batch(self, size: int, number: int = 0) -> tuple[torch.Tensor, torch.Tensor]:
+    def _random_batch(
+        self, size: int, number: int = 0
+    ) -> tuple[torch.Tensor, torch.Tensor]:
         """Return a copy of a random batch that depends only on the arguments."""
         indices = np.random.default_rng(number).integers(self.samples, size=size)
-        positions = shared(indices).to(self._inputs.device)
-        return self._inputs[positions], self._labels[positions]
+        index_tensor = shared(indices).to(self._inputs.device)
+        return self._inputs[index_tensor], self._labels[index_tensor]
 
-    def _scores(self, inputs: torch.Tensor) -> torch.Tensor:
+    def _logits(self, inputs: torch.Tensor) -> torch.Tensor:
         """Return the module's output for `inputs`, in the model's element type."""
-        inputs = _numbers(inputs)
-        if self._rounds:
+        inputs = _widen_tokens(inputs)
+        if self._autocast:
             with torch.autocast(inputs.device.type, torch.bfloat16):
-                scores = self._module(inputs)
+                logits = self._module(inputs)
         else:
-            scores = self._module(inputs)
-        self._check_scores(scores, len(inputs))
-        return scores.to(_torch_dtype(self.dtype))
+            logits = self._module(inputs)
+        self._check_logits(logits, len(inputs))
+        return logits.to(_torch_dtype(self.dtype))
 
-    def _check_scores(self, scores: object, samples: int) -> None:
+    def _check_logits(self, logits: object, samples: int) -> None:
         """Reject an output that is not one tensor with a score for every class."""
         labels = (samples, *self._labels.shape[1:])
-        if isinstance(scores, torch.Tensor):
-            if scores.shape[:-1] == labels and scores.shape[-1] >= self._classes:
+        if isinstance(logits, torch.Tensor):
+            if logits.shape[:-1] == labels and logits.shape[-1] >= self._classes:
                 return
-            output = f"shape {tuple(scores.shape)}"
+            output = f"shape {tuple(logits.shape)}"
         else:
-            output = f"type {type(scores).__name__}"
+            output = f"type {type(logits).__name__}"
         mode = "training" if self._module.training else "evaluation"
         raise ConfigError(
             f"problem setting module = {self._setting!r} returns {output} for "
@@ -276,37 +290,40 @@ class TorchProblem:
             "auxiliary outputs"
         )
 
-    def _chunks(
+    def _logits_in_chunks(
         self, inputs: torch.Tensor, labels: torch.Tensor
     ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         """Yield logits and labels for `CHUNK` samples at a time."""
         chunks = zip(inputs.split(CHUNK), labels.split(CHUNK), strict=True)
-        for some, right in chunks:
-            yield self._scores(some.clone()), right  # a module may work in place
+        for chunk, targets in chunks:
+            yield self._logits(chunk.clone()), targets  # a module may work in place
 
     def _estimate_buffers(self) -> None:
         """Adapt running statistics to the bound model, using training samples."""
         if self._buffers.statistics:
             for number in range(SETTLING_PASSES):
                 size = max(SETTLING_BATCH, self._probe_batch)
-                self._scores(self._batch(size, number)[0])
+                self._logits(self._random_batch(size, number)[0])
         if not self._buffers.norms:
             return
-        self._seed_draws(self._seed)
+        self._seed_generators(self._seed)
         # Use a strided subsample, because files may be sorted by class.
         step = -(-self.samples // ESTIMATED)
-        some = self._inputs[::step]
+        subsample = self._inputs[::step]
         with self._buffers.averaging():
-            for chunk in some.tensor_split(-(-len(some) // CHUNK)):
-                self._scores(chunk.clone())
+            for chunk in subsample.tensor_split(-(-len(subsample) // CHUNK)):
+                self._logits(chunk.clone())
 
     def _workspace(self, batch: int) -> _Workspace:
         if batch not in self._workspaces:
-            place, positions = self._place.device, self._place.staging(batch)
+            torch_device, index_tensor = (
+                self._context.device,
+                self._context.index_buffer(batch),
+            )
             self._workspaces[batch] = _Workspace(
-                seen=positions.numpy(),
-                positions=positions,
-                moved=positions.to(place),
+                host_indices=index_tensor.numpy(),
+                index_tensor=index_tensor,
+                device_indices=index_tensor.to(torch_device),
                 inputs=self._inputs.new_empty((batch, *self._shape)),
                 labels=self._labels.new_empty((batch, *self._labels.shape[1:])),
             )
@@ -316,24 +333,24 @@ class TorchProblem:
         """Try the module in both modes, and reject it if it cannot be trained."""
         originals = [parameter.data for parameter in self._views.parameters]
         generators = _global_generator_states()
-        scores = self._probe_evaluation()
+        logits = self._probe_evaluation()
         self._buffers = Buffers(self._module)
-        with self._place.working():
+        with self._context.on_stream():
             self._buffers.classify(self._probe_training)
-        with self._place.working(), self._buffers.preserved():
-            if scores.isfinite().all():
+        with self._context.on_stream(), self._buffers.preserved():
+            if logits.isfinite().all():
                 self._reject_stale_views(originals)
         self._uses_global_generators = generators != _global_generator_states()
-        self._views.forget()
+        self._views.clear_cache()
 
     def _probe_evaluation(self) -> torch.Tensor:
         """Return the initial model's scores for two samples, on the host."""
         x = self.initial()
-        with self._place.working(), self._guard.using(x, isolated=True):
+        with self._context.on_stream(), self._guard.bound_to(x, isolated=True):
             self._module.eval()
             try:
                 with torch.no_grad():
-                    scores = self._scores(self._inputs[:2].clone()).cpu()
+                    logits = self._logits(self._inputs[:2].clone()).cpu()
             except DsgdError:
                 raise
             except Exception as error:  # it is the user's code
@@ -343,11 +360,11 @@ class TorchProblem:
                     "setting shape to the module's input shape"
                 ) from error
             self._module.train()
-        return scores
+        return logits
 
     def _probe_training(self, number: int) -> None:
         """Compute a gradient at the initial model or, after the first call, near it."""
-        start = self._start
+        start = self._initial_model
         if number:
             step = np.random.default_rng(number).random(start.size, start.dtype)
             start = start + 2 * PROBE_STEP * (step - 0.5)
@@ -356,10 +373,12 @@ class TorchProblem:
         for size in PROBE_BATCHES[PROBE_BATCHES.index(self._probe_batch) :]:
             self._probe_batch = size
             try:
-                with self._place.working(), self._guard.using(x, isolated=True):
-                    self._views.collect(out)
-                    inputs, labels = self._batch(size, number)
-                    loss = cross_entropy(*_rows(self._scores(inputs), labels))
+                with self._context.on_stream(), self._guard.bound_to(x, isolated=True):
+                    self._views.bind_gradient(out)
+                    inputs, labels = self._random_batch(size, number)
+                    loss = cross_entropy(
+                        *_flatten_for_loss(self._logits(inputs), labels)
+                    )
                     self._backward.calibrate(loss)
             except DsgdError:
                 raise
@@ -378,26 +397,26 @@ class TorchProblem:
 
         Such a view, in a buffer or any attribute, would never see an update.
         """
-        if not self._reads(originals):
+        if not self._output_depends_on(originals):
             return
         for name, original in zip(self._guard.names, originals, strict=True):
-            if self._reads([original]):
+            if self._output_depends_on([original]):
                 raise self._guard.error(
                     name,
                     "is used through a view that was taken when the module was "
                     "created and would not be updated; take the view in forward",
                 )
 
-    def _reads(self, tensors: list[torch.Tensor]) -> bool:
+    def _output_depends_on(self, tensors: list[torch.Tensor]) -> bool:
         """Return whether NaN in `tensors` reaches the module's output."""
-        with self._place.working():
+        with self._context.on_stream():
             values = [tensor.clone() for tensor in tensors]
             for tensor in tensors:
                 tensor.fill_(torch.nan)
         try:
             return bool(self._probe_evaluation().isnan().any())
         finally:
-            with self._place.working():
+            with self._context.on_stream():
                 for tensor, value in zip(tensors, values, strict=True):
                     tensor.copy_(value)
 
@@ -408,16 +427,16 @@ def _global_generator_states() -> tuple[object, ...]:
     return random.getstate(), np.asarray(key).tobytes(), position
 
 
-def _numbers(inputs: torch.Tensor) -> torch.Tensor:
+def _widen_tokens(inputs: torch.Tensor) -> torch.Tensor:
     """Convert byte tokens to int64, and return floating-point inputs unchanged."""
     return inputs if inputs.is_floating_point() else inputs.long()
 
 
-def _rows(
-    scores: torch.Tensor, labels: torch.Tensor
+def _flatten_for_loss(
+    logits: torch.Tensor, labels: torch.Tensor
 ) -> tuple[torch.Tensor, torch.Tensor]:
     """Flatten the logits to one row per label, and the labels to an int64 vector."""
-    return scores.flatten(0, -2), labels.flatten().long()
+    return logits.flatten(0, -2), labels.flatten().long()
 
 
 def _checked_shape(shape: tuple[int, ...], features: int) -> tuple[int, ...]:
@@ -436,7 +455,7 @@ def _torch_dtype(dtype: np.dtype[Any]) -> torch.dtype:
     return torch.float64 if dtype == np.float64 else torch.float32
 
 
-def _keep_precision(precision: str) -> None:
+def _configure_precision(precision: str) -> None:
     """Select deterministic cuDNN and the TF32 mode; the module may override both."""
     torch.backends.cudnn.deterministic = True
     allow_tf32(precision == "tf32")

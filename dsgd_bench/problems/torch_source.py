@@ -34,20 +34,20 @@ def made(name: str, shape: tuple[int, ...], classes: int, seed: int) -> torch.nn
         return a module with real-valued parameters of one dtype on one device.
     """
     build = found(name)
-    wanted = {"shape": shape, "classes": classes}
-    named = inspect.signature(build).parameters
+    available = {"shape": shape, "classes": classes}
+    declared = inspect.signature(build).parameters
     random.seed(seed)  # a module may draw from any of the three
     np.random.seed(seed % 2**32)  # noqa: NPY002
     torch.manual_seed(seed)
     try:
-        module = build(**{key: wanted[key] for key in wanted if key in named})
+        module = build(**{key: available[key] for key in available if key in declared})
     except Exception as error:  # it is the user's code
         raise ConfigError(
             f"problem setting module = {name!r} failed with {own_code.said(error)}; "
             "it must be callable with no arguments other than shape and classes, "
             "which are passed if it declares them"
         ) from error
-    _check(module, name)
+    _check_module(module, name)
     return module
 
 
@@ -76,7 +76,7 @@ def found(name: str) -> Callable[..., Any]:
     return build  # type: ignore[no-any-return]
 
 
-def _check(module: Any, name: str) -> None:
+def _check_module(module: Any, name: str) -> None:
     """Reject a module whose parameters cannot form one real vector on one device."""
     if not isinstance(module, torch.nn.Module):
         raise ConfigError(
@@ -108,10 +108,10 @@ def _check(module: Any, name: str) -> None:
                 "the model vector is real-valued: store the real and imaginary parts "
                 "as two parameters"
             )
-    for what in ("dtype", "device"):
-        several = sorted({str(getattr(p, what)) for p in trained.values()})
-        if len(several) > 1:
+    for attribute in ("dtype", "device"):
+        distinct = sorted({str(getattr(p, attribute)) for p in trained.values()})
+        if len(distinct) > 1:
             raise ConfigError(
                 f"problem setting module = {name!r} has parameters of more than one "
-                f"{what}: {', '.join(several)}; use the same {what} for all"
+                f"{attribute}: {', '.join(distinct)}; use the same {attribute} for all"
             )

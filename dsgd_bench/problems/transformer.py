@@ -87,20 +87,20 @@ class Transformer(Classifier):
                 f"heads = {heads}"
             )
         self._length, self._width = length, width
-        self._heads, self._layers = heads, layers
-        found = text.load(file, length)
-        self._symbols = found.classes
-        super().__init__(found, Setup(0.0, seed, dtype, device, recorded=False))
+        self._heads, self._depth = heads, layers
+        corpus = text.load(file, length)
+        self._vocabulary_size = corpus.classes
+        super().__init__(corpus, Setup(0.0, seed, dtype, device, recorded=False))
         self.labels = text.chapters(self.samples)
-        self.data_bytes = found.nbytes // 2 + self.labels.nbytes  # labels alias inputs
+        self.data_bytes = corpus.nbytes // 2 + self.labels.nbytes  # labels alias inputs
 
     def build(self, builder: Builder) -> Network:
         """Build the network for one batch size."""
-        return _Blocks(builder, self._length, self._width, self._heads).network(
-            self._layers, self._symbols
-        )
+        return _TransformerBuilder(
+            builder, self._length, self._width, self._heads
+        ).network(self._depth, self._vocabulary_size)
 
-    def _fetch(self, batch: Batch) -> None:
+    def _gather_batch(self, batch: Batch) -> None:
         """Fill the inputs and labels, converting the stored bytes to int64."""
         inputs = cast(NDArray[np.int64], batch.network.inputs)
         labels = batch.network.labels.reshape(inputs.shape)
@@ -109,7 +109,7 @@ class Transformer(Classifier):
             labels[row] = self._labels[sample]
 
 
-class _Blocks:
+class _TransformerBuilder:
     """Builder for the transformer layers around one residual stream.
 
     Each layer keeps its own activations, but the gradient buffers are shared.
@@ -118,66 +118,93 @@ class _Blocks:
     def __init__(self, builder: Builder, length: int, width: int, heads: int) -> None:
         self._builder, self._length = builder, length
         self._width, self._heads = width, heads
-        self._stream, self._back, self._added = (self._rows(width) for _ in range(3))
-        self._error, self._mixed_error = self._rows(width), self._rows(width)
-        self._heads_error = self._rows(3 * width)
-        self._wide_error = self._rows(WIDENED * width)
+        self._stream, self._grad_stream, self._block_output = (
+            self._rows(width) for _ in range(3)
+        )
+        self._grad_normalized, self._grad_attended = (
+            self._rows(width),
+            self._rows(width),
+        )
+        self._grad_qkv = self._rows(3 * width)
+        self._grad_hidden = self._rows(WIDENED * width)
         shape = builder.count, heads, length, length
-        self._slopes = self._rows(heads * length).reshape(shape)
-        self.units: list[Unit] = []
+        self._grad_weights = self._rows(heads * length).reshape(shape)
+        self.layers: list[Unit] = []
 
-    def network(self, layers: int, symbols: int) -> Network:
-        """Return a network with `layers` layers between embedding and logits."""
-        texts = np.zeros((self._builder.count, self._length), np.int64)
-        stream = self._stream, self._back
-        self.units.append(Embedding(self._builder, texts, symbols, *stream))
-        for _ in range(layers):
-            self._attention()
-            self._fully_connected()
-        scores = self._rows(symbols)
-        self._dense(self._normalized(last=True), scores, scores, self._error)
-        return Network(self._builder, self.units, texts, scores)
+    def network(self, depth: int, vocabulary_size: int) -> Network:
+        """Return a network with `depth` layers between embedding and logits."""
+        sequences = np.zeros((self._builder.count, self._length), np.int64)
+        stream = self._stream, self._grad_stream
+        self.layers.append(
+            Embedding(self._builder, sequences, vocabulary_size, *stream)
+        )
+        for _ in range(depth):
+            self._add_attention()
+            self._add_feed_forward()
+        scores = self._rows(vocabulary_size)
+        self._add_dense(
+            self._add_norm(last=True), scores, scores, self._grad_normalized
+        )
+        return Network(self._builder, self.layers, sequences, scores)
 
-    def _attention(self) -> None:
-        heads, mixed = self._rows(3 * self._width), self._rows(self._width)
-        self._dense(self._normalized(), heads, self._heads_error, self._error)
+    def _add_attention(self) -> None:
+        qkv, attended = self._rows(3 * self._width), self._rows(self._width)
+        self._add_dense(self._add_norm(), qkv, self._grad_qkv, self._grad_normalized)
         attention = Attention(
             self._builder,
-            heads,
-            mixed,
+            qkv,
+            attended,
             self._heads,
-            slopes=self._slopes,
-            error=self._mixed_error,
-            back=self._heads_error,
+            grad_weights=self._grad_weights,
+            grad_out=self._grad_attended,
+            grad_in=self._grad_qkv,
         )
-        self.units.append(attention)
-        self._dense(mixed, self._added, self._back, self._mixed_error)
+        self.layers.append(attention)
+        self._add_dense(
+            attended, self._block_output, self._grad_stream, self._grad_attended
+        )
 
-    def _fully_connected(self) -> None:
-        wide = self._rows(WIDENED * self._width)
-        self._dense(self._normalized(), wide, self._wide_error, self._error, relu=True)
-        self._dense(wide, self._added, self._back, self._wide_error)
+    def _add_feed_forward(self) -> None:
+        hidden = self._rows(WIDENED * self._width)
+        self._add_dense(
+            self._add_norm(),
+            hidden,
+            self._grad_hidden,
+            self._grad_normalized,
+            relu=True,
+        )
+        self._add_dense(
+            hidden, self._block_output, self._grad_stream, self._grad_hidden
+        )
 
-    def _normalized(self, *, last: bool = False) -> Array:
+    def _add_norm(self, *, last: bool = False) -> Array:
         """Append a residual addition and layer normalization; return the output."""
         out = self._rows(self._width)
         norm = StreamNorm(
             self._stream,
             out,
-            error=self._error,
-            back=self._back,
-            added=self._added if len(self.units) > 1 else None,
+            grad_out=self._grad_normalized,
+            grad_in=self._grad_stream,
+            block_output=self._block_output if len(self.layers) > 1 else None,
             last=last,
         )
-        self.units.append(norm)
+        self.layers.append(norm)
         return out
 
-    def _dense(
-        self, rows: Array, out: Array, error: Array, back: Array, *, relu: bool = False
+    def _add_dense(
+        self,
+        rows: Array,
+        out: Array,
+        grad_out: Array,
+        grad_in: Array,
+        *,
+        relu: bool = False,
     ) -> None:
         n, m = rows.shape[1], out.shape[1]
         part = self._builder.part((n, m), (m,))
-        self.units.append(Dense(rows, out, part, error=error, back=back, relu=relu))
+        self.layers.append(
+            Dense(rows, out, part, grad_out=grad_out, grad_in=grad_in, relu=relu)
+        )
 
     def _rows(self, columns: int) -> Array:
         """Allocate one row for each position of each sequence in the batch."""

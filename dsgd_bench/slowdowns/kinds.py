@@ -149,8 +149,8 @@ class Transient(Kind):
 
     def slowest(self, ranks: int) -> float:
         """Return the expected maximum, from the probability that any rank is slow."""
-        some = 1.0 - (1.0 - self.spec.probability) ** ranks
-        return 1.0 + (self.spec.factor - 1.0) * some
+        any_slow = 1.0 - (1.0 - self.spec.probability) ** ranks
+        return 1.0 + (self.spec.factor - 1.0) * any_slow
 
     def factor(self, u: float) -> float:
         """Return the factor with `probability`, else 1."""
@@ -177,8 +177,8 @@ class HeavyTailed(Kind):
         The cap leaves no simple closed form, so this averages the factor at `QUANTILES`
         quantiles of the maximum of `ranks` uniform variables.
         """
-        middles = ((i + 0.5) / QUANTILES for i in range(QUANTILES))
-        return sum(self.factor(q ** (1.0 / ranks)) for q in middles) / QUANTILES
+        midpoints = ((i + 0.5) / QUANTILES for i in range(QUANTILES))
+        return sum(self.factor(q ** (1.0 / ranks)) for q in midpoints) / QUANTILES
 
     def factor(self, u: float) -> float:
         """Return the factor for ``U = 1 - u``."""
@@ -189,27 +189,27 @@ class HeavyTailed(Kind):
         return min(1.0 + (self.spec.factor - 1.0) * float(tail), LONGEST)
 
 
-def _adopted(name: str, found: Any) -> type[Kind]:
+def _adapt_plugin(name: str, plugin: Any) -> type[Kind]:
     """Return a plug-in slowdown as a `Kind` subclass, wrapping a plain function."""
-    if isinstance(found, type) and issubclass(found, Kind):
-        return found
-    if isinstance(found, type) or not callable(found):
+    if isinstance(plugin, type) and issubclass(plugin, Kind):
+        return plugin
+    if isinstance(plugin, type) or not callable(plugin):
         raise ConfigError(
             f"{own_code.place_of(name)}: {name.partition('@')[0]} is not a slowdown: "
             "write a function of a uniform random number and the factor, or a "
             "subclass of Kind"
         )
 
-    class Own(Kind):
+    class FunctionSlowdown(Kind):
         def factor(self, u: float) -> float:
-            return min(max(float(found(u, self.spec.factor)), 1.0), LONGEST)
+            return min(max(float(plugin(u, self.spec.factor)), 1.0), LONGEST)
 
         longest = LONGEST
         slows = True
         constant = None
 
-    Own.__doc__ = found.__doc__
-    return Own
+    FunctionSlowdown.__doc__ = plugin.__doc__
+    return FunctionSlowdown
 
 
 KINDS = Offers[type[Kind]](
@@ -221,7 +221,7 @@ KINDS = Offers[type[Kind]](
         "heavy-tailed": "kinds.HeavyTailed",
         "recorded": "recorded.Recorded",
     },
-    _adopted,
+    _adapt_plugin,
 )
 """Registry of the values of ``slowdown.kind``."""
 

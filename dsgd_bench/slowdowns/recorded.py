@@ -31,10 +31,10 @@ class Recorded(Kind):
 
     def __init__(self, spec: SlowdownSpec) -> None:
         super().__init__(spec)
-        self._moments: dict[int, list[float]] = {}
+        self._times: dict[int, list[float]] = {}
         self._factors: dict[int, list[float]] = {}
-        for seconds, rank, factor in sorted(map(_read, spec.speeds)):
-            self._moments.setdefault(rank, []).append(seconds)
+        for seconds, rank, factor in sorted(map(_parse_entry, spec.speeds)):
+            self._times.setdefault(rank, []).append(seconds)
             self._factors.setdefault(rank, [1.0]).append(factor)
 
     @property
@@ -45,15 +45,15 @@ class Recorded(Kind):
     @property
     def longest(self) -> float:
         """The largest factor that a step can have."""
-        return max((max(each) for each in self._factors.values()), default=1.0)
+        return max((max(series) for series in self._factors.values()), default=1.0)
 
     @property
     def first(self) -> float:
         """The time at which a rank first becomes slow, or 0 if none does."""
         slow = (
-            moment
-            for rank, moments in self._moments.items()
-            for moment, factor in zip(moments, self._factors[rank][1:], strict=True)
+            time
+            for rank, times in self._times.items()
+            for time, factor in zip(times, self._factors[rank][1:], strict=True)
             if factor > 1.0
         )
         return min(slow, default=0.0)
@@ -61,7 +61,7 @@ class Recorded(Kind):
     @property
     def last(self) -> float:
         """The time of the latest entry, or 0 if there is none."""
-        return max((each[-1] for each in self._moments.values()), default=0.0)
+        return max((series[-1] for series in self._times.values()), default=0.0)
 
     @property
     def missing(self) -> str:
@@ -71,7 +71,7 @@ class Recorded(Kind):
     @property
     def named(self) -> tuple[int, ...]:
         """The ranks that are slow at any time."""
-        slow = (rank for rank, each in self._factors.items() if max(each) > 1.0)
+        slow = (rank for rank, series in self._factors.items() if max(series) > 1.0)
         return tuple(sorted(slow))
 
     @property
@@ -92,11 +92,11 @@ class Recorded(Kind):
     def at(self, u: float, rank: int, seconds: float) -> float:
         """Return the factor of `rank` at time `seconds`."""
         del u
-        moments = self._moments.get(rank, [])
-        return self._factors[rank][bisect_right(moments, seconds)] if moments else 1.0
+        times = self._times.get(rank, [])
+        return self._factors[rank][bisect_right(times, seconds)] if times else 1.0
 
 
-def _read(line: str) -> tuple[float, int, float]:
+def _parse_entry(line: str) -> tuple[float, int, float]:
     """Parse a line of the form "seconds,rank,factor".
 
     Raises
@@ -106,8 +106,8 @@ def _read(line: str) -> tuple[float, int, float]:
     """
     with suppress(ValueError):
         seconds, rank, factor = line.split(",")
-        moment = ANY_SECONDS.number(seconds)
-        return moment, int(RANK.number(rank)), FACTOR.number(factor)
+        time = ANY_SECONDS.number(seconds)
+        return time, int(RANK.number(rank)), FACTOR.number(factor)
     raise ConfigError(
         f'slowdown.speeds has "{line[:40]}": write seconds, a rank and a factor '
         f'from 1 to {MOST:g}, such as "60,3,4" (rank 3 is 4 times slower after 60 s)'

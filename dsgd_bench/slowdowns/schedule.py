@@ -28,8 +28,8 @@ class Slowdown:
     """
 
     def __init__(self, spec: SlowdownSpec, *, seed: int, rank: int) -> None:
-        chosen = not spec.ranks or rank in spec.ranks
-        self._kind = kind_of(spec) if chosen else NoSlowdown(spec)
+        is_straggler = not spec.ranks or rank in spec.ranks
+        self._kind = kind_of(spec) if is_straggler else NoSlowdown(spec)
         self._draws, self._rank = rng.Draws(seed, "slowdown", rank), rank
 
     def factor(self, step: int, seconds: float | None = None) -> float:

@@ -61,19 +61,19 @@ def slopes(value: Callable[[], float], array: np.ndarray) -> np.ndarray:
 
 
 def check(
-    unit: Unit,
+    layer: Unit,
     x: np.ndarray,
     source: np.ndarray,
     output: np.ndarray,
     *,
     lend: Callable[[np.ndarray], None],
-    back: np.ndarray | None,
+    grad_in: np.ndarray | None,
     restore: Callable[[], None] = lambda: None,
 ) -> None:
     """Compare `backward` with finite differences of `forward`.
 
     `source` and `output` are views of the layer's input and output, without padding.
-    `lend` stores the output gradient where the layer reads it. `back`, if given, is
+    `lend` stores the output gradient where the layer reads it. `grad_in`, if given, is
     where the layer writes the gradient of `source`. `restore` resets the inputs that
     `forward` overwrites.
     """
@@ -81,69 +81,76 @@ def check(
 
     def value() -> float:
         restore()
-        unit.forward(x)
+        layer.forward(x)
         return float(np.sum(slope * output))
 
     by_weights, by_source = slopes(value, x), slopes(value, source)
     value()
     lend(slope)
     g = np.full_like(x, np.nan)
-    unit.backward(x, g)
+    layer.backward(x, g)
     np.testing.assert_allclose(g, by_weights, rtol=0, atol=SLOPE)
-    if back is not None:
-        np.testing.assert_allclose(back, by_source, rtol=0, atol=SLOPE)
+    if grad_in is not None:
+        np.testing.assert_allclose(grad_in, by_source, rtol=0, atol=SLOPE)
 
 
 @pytest.mark.parametrize("size", [1, 3, 5])
 @pytest.mark.parametrize(("height", "width"), [(4, 4), (3, 5), (1, 1)])
-@pytest.mark.parametrize("adds", [False, True])
-def test_a_convolution(size: int, height: int, width: int, adds: bool) -> None:
+@pytest.mark.parametrize("accumulate", [False, True])
+def test_a_convolution(size: int, height: int, width: int, accumulate: bool) -> None:
     bench = Bench()
-    source, target, back = (bench.maps(c, height, width, 2) for c in (2, 3, 2))
+    source, target, grad_in = (bench.maps(c, height, width, 2) for c in (2, 3, 2))
     part = bench.build.part((3, size**2 * 2))
-    room = bench.build.room
-    unit = Convolution(source, target, part, room, size=size, back=back, adds=adds)
+    scratch = bench.build.scratch
+    layer = Convolution(
+        source, target, part, scratch, size=size, grad_in=grad_in, accumulate=accumulate
+    )
     bench.fill(source)
     x = bench.random.standard_normal(part.stop)
 
     def lend(slope: np.ndarray) -> None:
         target.flat[...] = 0
         target.pixels[...] = slope
-        back.flat[...] = 1.0
+        grad_in.flat[...] = 1.0
 
-    if adds:
+    if accumulate:
         before = lend
 
         def lend(slope: np.ndarray) -> None:
             before(slope)
-            back.pixels[...] = 0.0
+            grad_in.pixels[...] = 0.0
 
-    check(unit, x, source.pixels, target.pixels, lend=lend, back=back.pixels)
+    check(layer, x, source.pixels, target.pixels, lend=lend, grad_in=grad_in.pixels)
 
 
 def test_a_convolution_adds_to_what_is_there() -> None:
     bench = Bench()
-    source, target, back = (bench.maps(2, 3, 3) for _ in range(3))
-    units = [
+    source, target, grad_in = (bench.maps(2, 3, 3) for _ in range(3))
+    layers = [
         Convolution(
-            source, target, slice(0, 36), bench.build.room, back=back, adds=adds
+            source,
+            target,
+            slice(0, 36),
+            bench.build.scratch,
+            grad_in=grad_in,
+            accumulate=accumulate,
         )
-        for adds in (False, True)
+        for accumulate in (False, True)
     ]
     bench.fill(source)
     x, g = bench.random.standard_normal(36), np.empty(36)
     bench.fill(target)
-    units[0].backward(x, g)
-    alone = back.pixels.copy()
-    back.flat[...] = 5.0
-    units[1].backward(x, g)
-    np.testing.assert_allclose(back.pixels, alone + 5.0, rtol=1e-14)
+    layers[0].backward(x, g)
+    alone = grad_in.pixels.copy()
+    grad_in.flat[...] = 5.0
+    layers[1].backward(x, g)
+    np.testing.assert_allclose(grad_in.pixels, alone + 5.0, rtol=1e-14)
 
 
 def test_a_convolution_that_nobody_wants_an_input_gradient_of() -> None:
     bench = Bench()
     source, target = bench.maps(2, 3, 4), bench.maps(3, 3, 4)
-    unit = Convolution(source, target, slice(0, 54), bench.build.room)
+    layer = Convolution(source, target, slice(0, 54), bench.build.scratch)
     bench.fill(source)
     x = bench.random.standard_normal(54)
 
@@ -151,7 +158,7 @@ def test_a_convolution_that_nobody_wants_an_input_gradient_of() -> None:
         target.flat[...] = 0
         target.pixels[...] = slope
 
-    check(unit, x, source.pixels, target.pixels, lend=lend, back=None)
+    check(layer, x, source.pixels, target.pixels, lend=lend, grad_in=None)
 
 
 @pytest.mark.parametrize("size", [3, 5])
@@ -160,29 +167,29 @@ def test_a_convolution_of_every_second_pixel(
     size: int, height: int, width: int
 ) -> None:
     bench = Bench()
-    source, back = bench.maps(2, height, width, 2), bench.maps(2, height, width, 2)
+    source, grad_in = bench.maps(2, height, width, 2), bench.maps(2, height, width, 2)
     target = bench.maps(3, -(-height // 2), -(-width // 2), 1)
-    part, room = bench.build.part((3, size**2 * 2)), bench.build.room
-    unit = StridedConvolution(
-        source, target, part, room, stride=2, size=size, back=back
+    part, scratch = bench.build.part((3, size**2 * 2)), bench.build.scratch
+    layer = StridedConvolution(
+        source, target, part, scratch, stride=2, size=size, grad_in=grad_in
     )
     bench.fill(source)
     x = bench.random.standard_normal(part.stop)
 
     def lend(slope: np.ndarray) -> None:
         target.pixels[...] = slope
-        back.flat[...] = 0
+        grad_in.flat[...] = 0
 
-    check(unit, x, source.pixels, target.pixels, lend=lend, back=back.pixels)
+    check(layer, x, source.pixels, target.pixels, lend=lend, grad_in=grad_in.pixels)
 
 
 def test_a_convolution_is_the_sum_of_its_formula() -> None:
     bench = Bench()
     source, target = bench.maps(2, 4, 5), bench.maps(3, 4, 5)
-    unit = Convolution(source, target, slice(0, 54), bench.build.room)
+    layer = Convolution(source, target, slice(0, 54), bench.build.scratch)
     bench.fill(source)
     x = bench.random.standard_normal(54)
-    unit.forward(x)
+    layer.forward(x)
     W = x.reshape(3, 3, 3, 2)
     expected = np.zeros_like(target.pixels)
     for o, c, n, y, z, dy, dx in np.ndindex(3, 2, 3, 4, 5, 3, 3):
@@ -197,16 +204,16 @@ def test_a_convolution_is_the_sum_of_its_formula() -> None:
 @pytest.mark.parametrize("shortcut", ["none", "identity", "half the size"])
 def test_batch_normalization(shortcut: str) -> None:
     bench = Bench(seed=3)
-    values, out, error = (bench.maps(4, 2, 3) for _ in range(3))
-    before, back = error, error
+    values, out, grad_out = (bench.maps(4, 2, 3) for _ in range(3))
+    before, grad_in = grad_out, grad_out
     way = None
     if shortcut == "identity":
         before = bench.maps(4, 2, 3)
-        way = Shortcut(before, error)
+        way = Shortcut(before, grad_out)
     elif shortcut == "half the size":
-        before, back = bench.maps(3, 4, 5), bench.maps(3, 4, 5)
-        way = Shortcut(before, back, 2)
-    unit = Normalization(values, out, error, slice(0, 8), way)
+        before, grad_in = bench.maps(3, 4, 5), bench.maps(3, 4, 5)
+        way = Shortcut(before, grad_in, 2)
+    layer = Normalization(values, out, grad_out, slice(0, 8), way)
     given = bench.maps(4, 2, 3)
     bench.fill(given)
     bench.fill(before)
@@ -217,27 +224,27 @@ def test_batch_normalization(shortcut: str) -> None:
         values.pixels[...] = given.pixels
 
     def lend(slope: np.ndarray) -> None:
-        error.flat[...] = 77.0
-        error.pixels[...] = slope
+        grad_out.flat[...] = 77.0
+        grad_out.pixels[...] = slope
 
     check(
-        unit,
+        layer,
         x,
         given.pixels,
         out.pixels,
         lend=lend,
-        back=values.pixels,
+        grad_in=values.pixels,
         restore=restore,
     )
     edges = values.flat.sum() - values.pixels.sum()
     assert edges == pytest.approx(0.0, abs=1e-12)
     if way is None:
         return
-    found = back.pixels.copy()
+    found = grad_in.pixels.copy()
 
     def value() -> float:
         restore()
-        unit.forward(x)
+        layer.forward(x)
         return float(np.sum(slope * out.pixels))
 
     slope = np.random.default_rng(9).standard_normal(out.pixels.shape)
@@ -248,16 +255,16 @@ def test_batch_normalization(shortcut: str) -> None:
 def test_statistics_are_exact_far_from_zero() -> None:
     """The variance is computed around the mean, which avoids cancellation."""
     builder = Builder(8, HOST, np.dtype(np.float32))
-    values, out, error = (builder.maps(Shape(2, 16, 16)) for _ in range(3))
-    unit = Normalization(values, out, error, slice(0, 4))
+    values, out, grad_out = (builder.maps(Shape(2, 16, 16)) for _ in range(3))
+    layer = Normalization(values, out, grad_out, slice(0, 4))
     random = np.random.default_rng(0)
     given = (1000 + random.standard_normal(values.pixels.shape)).astype(np.float32)
     values.pixels[...] = given
-    unit.forward(np.array([1, 1, 0, 0], np.float32))
+    layer.forward(np.array([1, 1, 0, 0], np.float32))
     exact = given.astype(np.float64)
-    np.testing.assert_allclose(unit.mean, exact.mean(axis=(1, 2, 3)), rtol=1e-6)
+    np.testing.assert_allclose(layer.mean, exact.mean(axis=(1, 2, 3)), rtol=1e-6)
     # rounding error of values near 1000 in single precision: 3e-5 of the deviation
-    np.testing.assert_allclose(unit.variance, exact.var(axis=(1, 2, 3)), rtol=1e-4)
+    np.testing.assert_allclose(layer.variance, exact.var(axis=(1, 2, 3)), rtol=1e-4)
 
 
 @pytest.mark.parametrize("kind", ["max", "average"])
@@ -267,15 +274,17 @@ def test_a_pooled_convolution(
     kind: Literal["max", "average"], size: int, height: int, width: int
 ) -> None:
     bench = Bench()
-    source, back = (bench.maps(2, height, width, 2) for _ in range(2))
-    unit = PooledConvolution(bench.build, source, 3, size=size, back=back, kind=kind)
+    source, grad_in = (bench.maps(2, height, width, 2) for _ in range(2))
+    layer = PooledConvolution(
+        bench.build, source, 3, size=size, grad_in=grad_in, kind=kind
+    )
     bench.fill(source)
-    x = bench.random.standard_normal(unit.part.stop)
+    x = bench.random.standard_normal(layer.part.stop)
 
     def lend(slope: np.ndarray) -> None:
-        unit.error.pixels[...] = slope
+        layer.grad_out.pixels[...] = slope
 
-    check(unit, x, source.pixels, unit.out.pixels, lend=lend, back=back.pixels)
+    check(layer, x, source.pixels, layer.out.pixels, lend=lend, grad_in=grad_in.pixels)
 
 
 @pytest.mark.parametrize("size", [1, 3, 5])
@@ -285,7 +294,7 @@ def test_a_pooled_convolution_is_a_convolution_that_is_pooled(size: int) -> None
     pooled = PooledConvolution(bench.build, source, 3, size=size)
     bench.fill(source)
     x = bench.random.standard_normal(pooled.part.stop)
-    plain = Convolution(source, target, slice(0, -3), bench.build.room, size=size)
+    plain = Convolution(source, target, slice(0, -3), bench.build.scratch, size=size)
     plain.forward(x)
     largest = target.pixels.reshape(3, 3, 2, 2, 3, 2).max(axis=(3, 5))
     expected = np.maximum(largest + x[-3:, None, None, None], 0)
@@ -295,45 +304,47 @@ def test_a_pooled_convolution_is_a_convolution_that_is_pooled(size: int) -> None
 
 def test_of_equal_pixels_the_first_takes_the_gradient() -> None:
     bench = Bench(count=1)
-    source, back = bench.maps(1, 2, 2), bench.maps(1, 2, 2)
-    unit = PooledConvolution(bench.build, source, 1, size=1, back=back)
+    source, grad_in = bench.maps(1, 2, 2), bench.maps(1, 2, 2)
+    layer = PooledConvolution(bench.build, source, 1, size=1, grad_in=grad_in)
     source.pixels[...] = 2.0
-    unit.error.pixels[...] = 3.0
+    layer.grad_out.pixels[...] = 3.0
     x, g = np.ones(2), np.empty(2)
-    unit.forward(x)
-    unit.backward(x, g)
-    assert back.pixels.ravel().tolist() == [3, 0, 0, 0]
+    layer.forward(x)
+    layer.backward(x, g)
+    assert grad_in.pixels.ravel().tolist() == [3, 0, 0, 0]
     assert g.tolist() == [6, 3]
 
 
 @pytest.mark.parametrize("relu", [False, True])
 def test_a_fully_connected_layer(relu: bool) -> None:
     bench = Bench()
-    rows, out, error, back = (bench.build.rows(width) for width in (4, 5, 5, 4))
-    unit = Dense(rows, out, slice(0, 25), error=error, back=back, relu=relu)
+    rows, out, grad_out, grad_in = (bench.build.rows(width) for width in (4, 5, 5, 4))
+    layer = Dense(
+        rows, out, slice(0, 25), grad_out=grad_out, grad_in=grad_in, relu=relu
+    )
     rows[...] = bench.random.standard_normal(rows.shape)
     x = bench.random.standard_normal(25)
 
     def lend(slope: np.ndarray) -> None:
-        error[...] = slope
+        grad_out[...] = slope
 
-    check(unit, x, rows, out, lend=lend, back=back)
+    check(layer, x, rows, out, lend=lend, grad_in=grad_in)
 
 
-@pytest.mark.parametrize("layer", [Flattening, GlobalAverage])
-def test_maps_become_rows(layer: type[Flattening] | type[GlobalAverage]) -> None:
+@pytest.mark.parametrize("layer_type", [Flattening, GlobalAverage])
+def test_maps_become_rows(layer_type: type[Flattening] | type[GlobalAverage]) -> None:
     bench = Bench()
-    values, error = bench.maps(2, 3, 4), bench.maps(2, 3, 4)
-    width = 24 if layer is Flattening else 2
+    values, grad_in = bench.maps(2, 3, 4), bench.maps(2, 3, 4)
+    width = 24 if layer_type is Flattening else 2
     rows, row_errors = bench.build.rows(width), bench.build.rows(width)
-    unit = layer(values, error, rows, row_errors)
+    layer = layer_type(values, grad_in, rows, row_errors)
     bench.fill(values)
 
     def lend(slope: np.ndarray) -> None:
         row_errors[...] = slope
 
     x = np.empty(0)
-    check(unit, x, values.pixels, rows, lend=lend, back=error.pixels)
+    check(layer, x, values.pixels, rows, lend=lend, grad_in=grad_in.pixels)
 
 
 def test_a_model_has_no_gaps_between_its_layers() -> None:

@@ -1,8 +1,8 @@
-// The words of CUDA C++ that the kernels use, for a compiler of the host.
+// Host emulation of the CUDA C++ features that the kernels use.
 //
-// Blocks run one after the other; the threads of a block are fibers, so a barrier that
-// not all of them reach is an error here, where a GPU would hang or go on. Threads run in
-// ascending or descending order between two barriers: what depends on it shows.
+// Blocks run sequentially, and each thread of a block is a fiber. A barrier that some
+// threads do not reach is reported as an error, where a GPU would hang or continue. Between
+// barriers, threads run in ascending or descending order, which exposes data races.
 
 #include <setjmp.h>
 #include <ucontext.h>
@@ -33,7 +33,7 @@ using std::fabs;
 using std::log;
 using std::sqrt;
 
-template <typename To, typename From> To same_bits(From x)
+template <typename To, typename From> To bit_cast(From x)
 {
     static_assert(sizeof(To) == sizeof(From));
     To y;
@@ -41,32 +41,35 @@ template <typename To, typename From> To same_bits(From x)
     return y;
 }
 
-inline unsigned __float_as_uint(float x) { return same_bits<unsigned>(x); }
-inline float __uint_as_float(unsigned x) { return same_bits<float>(x); }
-inline long long __double_as_longlong(double x) { return same_bits<long long>(x); }
+inline unsigned __float_as_uint(float x) { return bit_cast<unsigned>(x); }
+inline float __uint_as_float(unsigned x) { return bit_cast<float>(x); }
+inline long long __double_as_longlong(double x) { return bit_cast<long long>(x); }
 
-template <typename T> T atomicAdd(T* at, T value)
+template <typename T> T atomicAdd(T* address, T value)
 {
-    const T before = *at;
-    *at += value;
-    return before;
+    const T old = *address;
+    *address += value;
+    return old;
 }
-template <typename T> T atomicAdd_system(T* at, T value) { return atomicAdd(at, value); }
+template <typename T> T atomicAdd_system(T* address, T value)
+{
+    return atomicAdd(address, value);
+}
 
 // --- fibers
 
 enum class State { ready, at_warp, at_block, done };
 
-// It runs one body after the other. The system is called only to start it: swapcontext
-// would call it at every switch, which took most of the time.
+// One CUDA thread, reused for every launch. It switches with _setjmp and _longjmp, because
+// swapcontext makes a system call at every switch, which would dominate the run time.
 struct Fiber {
     ucontext_t start;
-    jmp_buf place;  // where it waits
-    bool begun = false;
+    jmp_buf resume_point;
+    bool started = false;
     State state;
     unsigned number;
     std::vector<char> stack = std::vector<char>(1 << 16);
-    double kept[2];  // for the others of its warp, in turn
+    double shuffle_values[2];  // double buffer, read by the other lanes of the warp
     unsigned shuffles;
 };
 
@@ -78,7 +81,7 @@ static std::function<void()> body;
 static void wait(State state)
 {
     running->state = state;
-    if (!_setjmp(running->place))
+    if (!_setjmp(running->resume_point))
         _longjmp(scheduler, 1);
 }
 
@@ -87,10 +90,10 @@ inline void __syncwarp() { wait(State::at_warp); }
 
 template <typename T> T __shfl_xor_sync(unsigned, T value, int distance)
 {
-    const unsigned turn = running->shuffles++ % 2;
-    running->kept[turn] = value;
-    __syncwarp();  // none comes to the next but one before all have read this
-    return static_cast<T>(fibers[running->number ^ distance].kept[turn]);
+    const unsigned slot = running->shuffles++ % 2;
+    running->shuffle_values[slot] = value;
+    __syncwarp();  // all lanes read this slot before any lane reuses it
+    return static_cast<T>(fibers[running->number ^ distance].shuffle_values[slot]);
 }
 
 static void run_fiber()
@@ -101,13 +104,13 @@ static void run_fiber()
     }
 }
 
-static void begin(Fiber& fiber)
+static void start_fiber(Fiber& fiber)
 {
     getcontext(&fiber.start);
     fiber.start.uc_stack.ss_sp = fiber.stack.data();
     fiber.start.uc_stack.ss_size = fiber.stack.size();
     makecontext(&fiber.start, run_fiber, 0);
-    fiber.begun = true;
+    fiber.started = true;
     setcontext(&fiber.start);
 }
 
@@ -117,19 +120,19 @@ static void resume(Fiber& fiber)
     threadIdx.x = fiber.number;
     if (_setjmp(scheduler))
         return;
-    if (fiber.begun)
-        _longjmp(fiber.place, 1);
-    begin(fiber);
+    if (fiber.started)
+        _longjmp(fiber.resume_point, 1);
+    start_fiber(fiber);
 }
 
-// Let those of [first, last) go on if all that still run wait there.
-static void release(unsigned first, unsigned last, State there)
+// Release fibers [first, last) if all unfinished ones are waiting at `barrier`.
+static void release(unsigned first, unsigned last, State barrier)
 {
     for (unsigned k = first; k < last; ++k)
-        if (fibers[k].state != there && fibers[k].state != State::done)
+        if (fibers[k].state != barrier && fibers[k].state != State::done)
             return;
     for (unsigned k = first; k < last; ++k)
-        if (fibers[k].state == there)
+        if (fibers[k].state == barrier)
             fibers[k].state = State::ready;
 }
 
@@ -142,13 +145,13 @@ static void run_block(bool ascending)
         fiber.number = k;
         fiber.shuffles = 0;
     }
-    for (bool moved = true; moved;) {
-        moved = false;
+    for (bool progress = true; progress;) {
+        progress = false;
         for (unsigned k = 0; k < threads; ++k) {
             Fiber& fiber = fibers[ascending ? k : threads - 1 - k];
             if (fiber.state == State::ready) {
                 resume(fiber);
-                moved = true;
+                progress = true;
             }
         }
         for (unsigned k = 0; k < threads; k += 32)
@@ -158,7 +161,7 @@ static void run_block(bool ascending)
     for (unsigned k = 0; k < threads; ++k)
         if (fibers[k].state != State::done) {
             for (Fiber& fiber : fibers)
-                fiber.begun = false;  // those that wait are left there
+                fiber.started = false;  // abandon the waiting fibers
             throw std::runtime_error("not all threads reach the same barrier");
         }
 }
@@ -169,7 +172,7 @@ void call(void (*kernel)(P...), void** arguments, std::index_sequence<K...>)
     kernel(*static_cast<std::decay_t<P>*>(arguments[K])...);
 }
 
-// Run a kernel; return what went wrong, or nothing.
+// Run a kernel; return an error message, or nullptr on success.
 template <typename... P>
 const char* launch(void (*kernel)(P...), const unsigned* grid, unsigned threads,
                    bool ascending, void** arguments)
@@ -182,9 +185,9 @@ const char* launch(void (*kernel)(P...), const unsigned* grid, unsigned threads,
             for (blockIdx.x = 0; blockIdx.x < gridDim.x; ++blockIdx.x)
                 run_block(ascending);
     } catch (const std::exception& error) {
-        static std::string said;
-        said = error.what();
-        return said.c_str();
+        static std::string message;
+        message = error.what();
+        return message.c_str();
     }
     return nullptr;
 }

@@ -22,36 +22,38 @@ NO_WEIGHTS = slice(0, 0)
 class Embedding:
     """Token and position embeddings; see `Unit` for the methods.
 
-    Formula   h = E[symbol] + P[position]
-    Model     (E, P), of shape (symbols, width) and (positions, width)
+    Formula   h = E[token] + P[position]
+    Model     (E, P), of shape (vocabulary size, width) and (positions, width)
     Start     normal with variance 1 / width
 
     Parameters
     ----------
     builder : Builder
         Allocates the layer's buffers and its slice of the model.
-    texts : NDArray[numpy.int64]
-        Input tokens, shape (texts, positions).
-    symbols : int
+    sequences : NDArray[numpy.int64]
+        Input tokens, shape (sequences, positions).
+    vocabulary_size : int
         Vocabulary size.
-    out, error : array of shape (texts * positions, width)
+    out, grad_out : array of shape (sequences * positions, width)
         The residual stream, which this layer initializes, and its gradient.
     """
 
     def __init__(
         self,
         builder: Builder,
-        texts: NDArray[np.int64],
-        symbols: int,
+        sequences: NDArray[np.int64],
+        vocabulary_size: int,
         out: Array,
-        error: Array,
+        grad_out: Array,
     ) -> None:
-        length, width = texts.shape[1], out.shape[1]
-        self.part = builder.part((symbols, width), (length, width))
-        self._symbols, self._out, self._error = texts.reshape(-1), out, error
-        self._shape, self._split = (-1, length, width), symbols * width
-        self._unit: Array = np.eye(symbols, dtype=builder.dtype)
-        self._hot = builder.rows(length * symbols).reshape(-1, symbols)
+        length, width = sequences.shape[1], out.shape[1]
+        self.part = builder.part((vocabulary_size, width), (length, width))
+        self._tokens, self._out, self._grad_out = sequences.reshape(-1), out, grad_out
+        self._shape, self._split = (-1, length, width), vocabulary_size * width
+        self._identity: Array = np.eye(vocabulary_size, dtype=builder.dtype)
+        self._one_hot = builder.rows(length * vocabulary_size).reshape(
+            -1, vocabulary_size
+        )
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
         """Draw the initial embeddings."""
@@ -61,24 +63,24 @@ class Embedding:
     def forward(self, x: Array) -> None:
         """Write the embeddings into the residual stream."""
         part, (_, length, width) = x[self.part], self._shape
-        gather(part[: self._split].reshape(-1, width), self._symbols, self._out)
-        texts = self._out.reshape(self._shape)
-        texts += part[self._split :].reshape(length, width)
+        gather(part[: self._split].reshape(-1, width), self._tokens, self._out)
+        sequences = self._out.reshape(self._shape)
+        sequences += part[self._split :].reshape(length, width)
 
     def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002
         """Sum the stream's gradient by token and by position."""
         part, (_, length, width) = g[self.part], self._shape
         # Multiplying by a one-hot matrix is faster than numpy.add.at.
-        gather(self._unit, self._symbols, self._hot)
-        matmul(self._hot.T, self._error, part[: self._split].reshape(-1, width))
+        gather(self._identity, self._tokens, self._one_hot)
+        matmul(self._one_hot.T, self._grad_out, part[: self._split].reshape(-1, width))
         positions = part[self._split :].reshape(length, width)
-        np.add.reduce(self._error.reshape(self._shape), axis=0, out=positions)
+        np.add.reduce(self._grad_out.reshape(self._shape), axis=0, out=positions)
 
 
 class StreamNorm:
     """Residual addition followed by layer normalization.
 
-    Formula   h <- h + added;  out = (h - mean of the row) / sqrt(variance + epsilon)
+    Formula   h <- h + block_output;  out = (h - row mean) / sqrt(variance + epsilon)
 
     There is no learned scale or shift (D. Groeneveld et al., "OLMo: Accelerating the
     science of language models", 2024), because the next layer's weights can absorb
@@ -89,15 +91,15 @@ class StreamNorm:
     stream, out : arrays of shape (rows, width)
         The residual stream, updated in place, and the normalized output. `backward`
         overwrites `out`.
-    error : array, like `out`
+    grad_out : array, like `out`
         Gradient of `out`. Overwritten by `backward`.
-    back : array, like `stream`
+    grad_in : array, like `stream`
         Gradient of the stream.
-    added : array, like `stream`, optional
+    block_output : array, like `stream`, optional
         Output of the previous block.
     last : bool
         Whether this is the last layer that reads the stream. If so, `backward`
-        overwrites `back`; otherwise it accumulates into it.
+        overwrites `grad_in`; otherwise it accumulates into it.
     """
 
     part = NO_WEIGHTS
@@ -107,13 +109,13 @@ class StreamNorm:
         stream: Array,
         out: Array,
         *,
-        error: Array,
-        back: Array,
-        added: Array | None = None,
+        grad_out: Array,
+        grad_in: Array,
+        block_output: Array | None = None,
         last: bool = False,
     ) -> None:
-        self._stream, self._out, self._added = stream, out, added
-        self._error, self._back, self._last = error, back, last
+        self._stream, self._out, self._block_output = stream, out, block_output
+        self._grad_out, self._grad_in, self._last = grad_out, grad_in, last
         self._scales, self._means = np.empty((2, len(out), 1), out.dtype)
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
@@ -122,8 +124,8 @@ class StreamNorm:
     def forward(self, x: Array) -> None:  # noqa: ARG002
         """Update the residual stream and write its normalized rows to `out`."""
         h, out, scales = self._stream, self._out, self._scales
-        if self._added is not None:
-            h += self._added
+        if self._block_output is not None:
+            h += self._block_output
         np.subtract(h, self._mean(h), out=out)
         np.einsum("ij,ij->i", out, out, out=scales[:, 0])
         scales /= out.shape[1]
@@ -135,19 +137,19 @@ class StreamNorm:
     def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002
         """Compute the input gradient (e - mean(e) - out mean(e out)) / std.
 
-        Here e is `error`, the gradient of `out`.
+        Here e is `grad_out`, the gradient of `out`.
         """
-        out, error, means = self._out, self._error, self._means
-        error -= self._mean(error)
-        np.einsum("ij,ij->i", error, out, out=means[:, 0])
+        out, grad_out, means = self._out, self._grad_out, self._means
+        grad_out -= self._mean(grad_out)
+        np.einsum("ij,ij->i", grad_out, out, out=means[:, 0])
         means /= out.shape[1]
         out *= means
-        error -= out
-        error *= self._scales
+        grad_out -= out
+        grad_out *= self._scales
         if self._last:
-            self._back[...] = error
+            self._grad_in[...] = grad_out
         else:
-            np.add(self._back, error, out=self._back)
+            np.add(self._grad_in, grad_out, out=self._grad_in)
 
     def _mean(self, rows: Array) -> Array:
         """Return the mean of each row in a reused buffer."""
@@ -167,15 +169,15 @@ class Attention:
     ----------
     builder : Builder
         Allocates the layer's buffers.
-    rows : array of shape (texts * positions, 3 * width)
+    rows : array of shape (sequences * positions, 3 * width)
         Q, K and V concatenated along the columns, each ordered by head.
-    out : array of shape (texts * positions, width)
+    out : array of shape (sequences * positions, width)
         Output, with the heads concatenated.
     heads : int
         Number of heads. Must divide the width.
-    slopes : array of shape (texts, heads, positions, positions)
+    grad_weights : array of shape (sequences, heads, positions, positions)
         Scratch buffer for the backward pass, which layers may share.
-    error, back : arrays, like `out` and `rows`
+    grad_out, grad_in : arrays, like `out` and `rows`
         Gradient of `out`, and output buffer for the gradient of `rows`.
     """
 
@@ -188,19 +190,21 @@ class Attention:
         out: Array,
         heads: int,
         *,
-        slopes: Array,
-        error: Array,
-        back: Array,
+        grad_weights: Array,
+        grad_out: Array,
+        grad_in: Array,
     ) -> None:
-        length = slopes.shape[-1]
-        self._inputs = _by_head(rows, length, 3, heads)
-        self._back = _by_head(back, length, 3, heads)
-        (self._out,) = _by_head(out, length, 1, heads)
-        (self._error,) = _by_head(error, length, 1, heads)
-        self._weights = builder.rows(slopes[0].size).reshape(slopes.shape)
-        self._slopes = slopes
-        self._sums: Array = np.empty((*slopes.shape[:-1], 1), out.dtype)
-        self._later: Array = np.triu(np.full((length, length), -np.inf, out.dtype), 1)
+        length = grad_weights.shape[-1]
+        self._inputs = _split_heads(rows, length, 3, heads)
+        self._grad_in = _split_heads(grad_in, length, 3, heads)
+        (self._out,) = _split_heads(out, length, 1, heads)
+        (self._grad_out,) = _split_heads(grad_out, length, 1, heads)
+        self._weights = builder.rows(grad_weights[0].size).reshape(grad_weights.shape)
+        self._grad_weights = grad_weights
+        self._sums: Array = np.empty((*grad_weights.shape[:-1], 1), out.dtype)
+        self._causal_mask: Array = np.triu(
+            np.full((length, length), -np.inf, out.dtype), 1
+        )
         self._scale = self._out.shape[-1] ** -0.5
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
@@ -211,7 +215,7 @@ class Attention:
         (q, k, v), weights, sums = self._inputs, self._weights, self._sums
         np.matmul(q, k.swapaxes(-1, -2), out=weights)
         weights *= self._scale
-        weights += self._later
+        weights += self._causal_mask
         # Softmax is shift-invariant; subtracting the maximum prevents overflow in exp.
         weights -= np.maximum.reduce(weights, axis=-1, keepdims=True, out=sums)
         np.exp(weights, out=weights)
@@ -220,21 +224,25 @@ class Attention:
 
     def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002
         """Compute the gradients of Q, K and V from the output gradient."""
-        (q, k, v), (dq, dk, dv) = self._inputs, self._back
-        weights, slopes, error = self._weights, self._slopes, self._error
-        np.matmul(weights.swapaxes(-1, -2), error, out=dv)
-        np.matmul(error, v.swapaxes(-1, -2), out=slopes)
-        # The row sums of weights * slopes equal the row sums of output * error.
-        np.einsum("bhts,bhts->bht", self._out, error, out=self._sums[..., 0])
-        slopes -= self._sums
-        slopes *= weights
-        slopes *= self._scale
-        np.matmul(slopes, k, out=dq)
-        np.matmul(slopes.swapaxes(-1, -2), q, out=dk)
+        (q, k, v), (dq, dk, dv) = self._inputs, self._grad_in
+        weights, grad_weights, grad_out = (
+            self._weights,
+            self._grad_weights,
+            self._grad_out,
+        )
+        np.matmul(weights.swapaxes(-1, -2), grad_out, out=dv)
+        np.matmul(grad_out, v.swapaxes(-1, -2), out=grad_weights)
+        # The row sums of weights * grad_weights equal those of out * grad_out.
+        np.einsum("bhts,bhts->bht", self._out, grad_out, out=self._sums[..., 0])
+        grad_weights -= self._sums
+        grad_weights *= weights
+        grad_weights *= self._scale
+        np.matmul(grad_weights, k, out=dq)
+        np.matmul(grad_weights.swapaxes(-1, -2), q, out=dk)
 
 
-def _by_head(rows: Array, length: int, parts: int, heads: int) -> Array:
-    """Return a view of shape (parts, texts, heads, positions, head size)."""
+def _split_heads(rows: Array, length: int, parts: int, heads: int) -> Array:
+    """Return a view of shape (parts, sequences, heads, positions, head size)."""
     return rows.reshape(
         -1, length, parts, heads, rows.shape[1] // parts // heads
     ).transpose(2, 0, 3, 1, 4)

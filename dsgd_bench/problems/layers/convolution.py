@@ -50,15 +50,15 @@ class Convolution:
         Input and output, with the same spatial layout.
     part : slice
         Slice of the model that holds the weights.
-    room : Room
+    scratch : Room
         Scratch memory for the im2col columns.
     size : int
         Kernel height and width. Must be odd.
-    back : Maps, optional
+    grad_in : Maps, optional
         Output for the gradient of `source`, with the same shape, or None if it is not
         needed. Its padding is left undefined.
-    adds : bool
-        Whether the gradient is accumulated into `back` instead of overwriting it.
+    accumulate : bool
+        Whether the gradient is accumulated into `grad_in` instead of overwriting it.
     precision : str
         Precision of GPU matrix products; see `dsgd_bench.arrays.layers.matmul`.
     """
@@ -68,50 +68,54 @@ class Convolution:
         source: Maps,
         target: Maps,
         part: slice,
-        room: Room,
+        scratch: Room,
         *,
         size: int = 3,
-        back: Maps | None = None,
-        adds: bool = False,
+        grad_in: Maps | None = None,
+        accumulate: bool = False,
         precision: str = "float32",
     ) -> None:
         self.part = part
-        self._source, self._target, self._room = source, target, room
-        self._back, self._adds, self._precision = back, adds, precision
+        self._source, self._target, self._scratch = source, target, scratch
+        self._grad_in, self._accumulate, self._precision = (
+            grad_in,
+            accumulate,
+            precision,
+        )
         self._size = size
         self._c_in, self._c_out = source.shape.channels, target.shape.channels
         taps, like = size * size, source.flat
         self._shape = (self._c_out, taps, self._c_in)
-        self._how, self._on_gpu = Taps(size), on_gpu(like)
+        self._window, self._on_gpu = Taps(size), on_gpu(like)
         self._flipped: Array = np.empty_like(like, shape=self._shape[::-1])
-        rows = taps * (self._c_out if back else self._c_in)
-        columns = self._c_in if back else self._c_out
+        rows = taps * (self._c_out if grad_in else self._c_in)
+        columns = self._c_in if grad_in else self._c_out
         self._reserve()
-        shape = len(self._shares), rows, columns
+        shape = len(self._thread_work), rows, columns
         self._products: Array = np.empty_like(like, shape=shape)
         self._sums: Array = np.zeros_like(self._products)
 
     def _reserve(self) -> None:
         """Split the work into pieces, assign them to threads, and reserve scratch."""
-        source, item = self._source, self._source.flat.itemsize
-        rows = self._size**2 * max(self._c_in, self._c_out if self._back else 0)
+        source, itemsize = self._source, self._source.flat.itemsize
+        rows = self._size**2 * max(self._c_in, self._c_out if self._grad_in else 0)
         if self._on_gpu:
-            self._shares: list[Sequence[Piece]] = [[]]
+            self._thread_work: list[Sequence[Piece]] = [[]]
             self._elements = (rows + self._c_in) * source.length
             if self._precision != "float32":  # the float32 kernel needs no im2col
-                self._room.reserve((self._elements,))
+                self._scratch.reserve((self._elements,))
             return
         height, _, length = source.rows.shape
-        parts = -(-rows * length * item // PIECE_BYTES)
-        together = -(-length // parts)
+        parts = -(-rows * length * itemsize // PIECE_BYTES)
+        piece_length = -(-length // parts)
         pieces = [
-            (y, slice(start, min(start + together, length)))
+            (y, slice(start, min(start + piece_length, length)))
             for y in range(height)
-            for start in range(0, length, together)
+            for start in range(0, length, piece_length)
         ]
-        self._shares = team().deal(pieces)
-        self._elements = (rows + self._c_in) * together  # for one thread
-        self._room.reserve((len(self._shares), self._elements))
+        self._thread_work = team().split(pieces)
+        self._elements = (rows + self._c_in) * piece_length  # for one thread
+        self._scratch.reserve((len(self._thread_work), self._elements))
 
     @property
     def fan_in(self) -> int:
@@ -129,7 +133,7 @@ class Convolution:
         if self._on_gpu:
             self._forward_on_gpu(W)
             return
-        team().share(partial(self._forward, W), self._shares)
+        team().run_parallel(partial(self._forward, W), self._thread_work)
 
     def _forward(self, W: Array, thread: int, pieces: Sequence[Piece]) -> None:
         for y, part in pieces:
@@ -139,7 +143,7 @@ class Convolution:
     def _forward_on_gpu(self, W: Array) -> None:
         if self._precision == "float32":
             W = W.reshape(self._shape)
-            on_maps().convolve(W, self._source, self._target, self._how, False)
+            on_maps().convolve(W, self._source, self._target, self._window, False)
             return
         columns = self._columns_on_gpu(self._source)
         matmul(W, columns, self._target.flat, self._precision)
@@ -150,84 +154,90 @@ class Convolution:
         if self._on_gpu:
             self._backward_on_gpu(W, dW)
             return
-        if self._back is None:
-            team().share(self._backward_weights, self._shares)
-            total = self._total().reshape(-1, self._c_in, self._c_out)
+        if self._grad_in is None:
+            team().run_parallel(self._backward_weights, self._thread_work)
+            total = self._sum_over_threads().reshape(-1, self._c_in, self._c_out)
             dW[...] = total.transpose(2, 0, 1)
             return
-        team().share(partial(self._backward, self._flip(W)), self._shares)
-        total = self._total().reshape(-1, self._c_out, self._c_in)
+        team().run_parallel(partial(self._backward, self._flip(W)), self._thread_work)
+        total = self._sum_over_threads().reshape(-1, self._c_out, self._c_in)
         dW[...] = total[::-1].transpose(1, 0, 2)
 
     def _backward(self, flipped: Array, thread: int, pieces: Sequence[Piece]) -> None:
-        back = self._back.rows  # type: ignore[union-attr]
-        for number, (y, part) in enumerate(pieces):
+        grad_in = self._grad_in.rows  # type: ignore[union-attr]
+        for index, (y, part) in enumerate(pieces):
             columns = self._columns(self._target, y, part, thread)
-            self._multiply(columns, self._source.rows[y, :, part].T, number, thread)
-            self._put_back(flipped, columns, back[y, :, part], thread)
+            self._accumulate_product(
+                columns, self._source.rows[y, :, part].T, index, thread
+            )
+            self._write_grad_in(flipped, columns, grad_in[y, :, part], thread)
 
     def _backward_weights(self, thread: int, pieces: Sequence[Piece]) -> None:
         """Compute only the weight gradient."""
-        for number, (y, part) in enumerate(pieces):
+        for index, (y, part) in enumerate(pieces):
             columns = self._columns(self._source, y, part, thread)
-            self._multiply(columns, self._target.rows[y, :, part].T, number, thread)
+            self._accumulate_product(
+                columns, self._target.rows[y, :, part].T, index, thread
+            )
 
     def _backward_on_gpu(self, W: Array, dW: Array) -> None:
         """Run `backward` on a GPU. The weight gradient never uses reduced precision."""
-        on_maps().weigh(self._source, self._target, self._how, dW)
-        if self._back is None:
+        on_maps().weight_gradient(self._source, self._target, self._window, dW)
+        if self._grad_in is None:
             return
         if self._precision == "float32":
-            on_maps().convolve_back(W, self._target, self._back, self._how, self._adds)
+            on_maps().convolve_backward(
+                W, self._target, self._grad_in, self._window, self._accumulate
+            )
             return
         columns = self._columns_on_gpu(self._target)
-        self._put_back(self._flip(W), columns, self._back.flat, 0)
+        self._write_grad_in(self._flip(W), columns, self._grad_in.flat, 0)
 
     def _flip(self, W: Array) -> Array:
         """Return the weights, flipped and transposed for the backward pass."""
         self._flipped[...] = W[:, ::-1].transpose(2, 1, 0)
         return self._flipped.reshape(self._c_in, -1)
 
-    def _multiply(
-        self, columns: Array, values: Array, number: int, thread: int
+    def _accumulate_product(
+        self, columns: Array, values: Array, index: int, thread: int
     ) -> None:
         """Add ``columns @ values`` to a thread's sum, which piece 0 overwrites."""
         total, product = self._sums[thread], self._products[thread]
-        if number == 0:
+        if index == 0:
             matmul(columns, values, total)
             return
         matmul(columns, values, product)
         total += product
 
-    def _total(self) -> Array:
+    def _sum_over_threads(self) -> Array:
         """Return the sum over all threads."""
         total: Array = self._sums[0]
         for other in self._sums[1:]:
             total += other
         return total
 
-    def _put_back(
-        self, flipped: Array, columns: Array, back: Array, thread: int
+    def _write_grad_in(
+        self, flipped: Array, columns: Array, grad_in: Array, thread: int
     ) -> None:
-        """Write or add ``flipped * columns``, the gradient of the input, to `back`."""
-        if not self._adds:
-            matmul(flipped, columns, back, self._precision)
+        """Write or add ``flipped * columns``, the input gradient, to `grad_in`."""
+        if not self._accumulate:
+            matmul(flipped, columns, grad_in, self._precision)
             return
-        shapes = columns.shape, back.shape
-        _, product = self._room.take(*shapes, start=thread * self._elements)
+        shapes = columns.shape, grad_in.shape
+        _, product = self._scratch.take(*shapes, start=thread * self._elements)
         matmul(flipped, columns, product, self._precision)
-        back += product
+        grad_in += product
 
     def _columns(self, maps: Maps, y: int, part: slice, thread: int) -> Array:
         """Build the im2col columns of one piece in the thread's scratch memory."""
-        taken = maps.windows(self._size)[y, ..., part]
-        (columns,) = self._room.take(taken.shape, start=thread * self._elements)
-        np.copyto(columns, taken)
-        return columns.reshape(-1, taken.shape[-1])
+        windows = maps.windows(self._size)[y, ..., part]
+        (columns,) = self._scratch.take(windows.shape, start=thread * self._elements)
+        np.copyto(columns, windows)
+        return columns.reshape(-1, windows.shape[-1])
 
     def _columns_on_gpu(self, maps: Maps) -> Array:
         """Build the im2col columns of all elements, including the padding."""
         rows = self._size**2 * maps.shape.channels
-        (columns,) = self._room.take((rows, maps.length))
-        on_maps().fill_columns(maps, self._size, columns)
+        (columns,) = self._scratch.take((rows, maps.length))
+        on_maps().im2col(maps, self._size, columns)
         return columns

@@ -27,10 +27,10 @@ class Dense:
         Input and output.
     part : slice
         Slice of the model that holds W followed by b.
-    error : array, like `out`
+    grad_out : array, like `out`
         Gradient of `out`, which `backward` may overwrite. Without ReLU, it may be
         `out` itself.
-    back : array, like `rows`, optional
+    grad_in : array, like `rows`, optional
         Output for the gradient of `rows`, or None if it is not needed.
     relu : bool
         Whether to apply ReLU. If so, `backward` may overwrite `out`.
@@ -44,13 +44,18 @@ class Dense:
         out: Array,
         part: slice,
         *,
-        error: Array,
-        back: Array | None = None,
+        grad_out: Array,
+        grad_in: Array | None = None,
         relu: bool = False,
         precision: str = "float32",
     ) -> None:
         self.part = part
-        self._rows, self._out, self._error, self._back = rows, out, error, back
+        self._rows, self._out, self._grad_out, self._grad_in = (
+            rows,
+            out,
+            grad_out,
+            grad_in,
+        )
         self._relu, self._precision = relu, precision
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
@@ -69,12 +74,12 @@ class Dense:
         """Compute the gradients of W, b and the input from the output gradient."""
         (W, _), (dW, db) = self._split(x), self._split(g)
         if self._relu:
-            bias_relu_backward(self._error, self._out, db)
+            bias_relu_backward(self._grad_out, self._out, db)
         else:
-            bias_backward(self._error, db)
-        matmul(self._rows.T, self._error, dW, self._precision)
-        if self._back is not None:
-            matmul(self._error, W.T, self._back, self._precision)
+            bias_backward(self._grad_out, db)
+        matmul(self._rows.T, self._grad_out, dW, self._precision)
+        if self._grad_in is not None:
+            matmul(self._grad_out, W.T, self._grad_in, self._precision)
 
     def _split(self, x: Array) -> tuple[Array, Array]:
         """Return views of W and b in a model or gradient vector."""

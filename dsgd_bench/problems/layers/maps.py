@@ -89,48 +89,48 @@ class Maps(kernels.Maps):
         self.length = count * shape.image
         self._images_last = device.kind == "cpu"
         # Stride between columns, in elements.
-        self._column = count if self._images_last else 1
+        self._column_stride = count if self._images_last else 1
         # Maximum offset by which a kernel tap reads beyond the first and last pixels.
-        reach = shape.pad * (shape.row + 1) * self._column
+        reach = shape.pad * (shape.row + 1) * self._column_stride
         self._margin = -(-reach // 16) * 16
         size = shape.channels * self.length
-        self._whole: Array = device.xp.zeros(size + 2 * self._margin, dtype)
+        self._buffer: Array = device.xp.zeros(size + 2 * self._margin, dtype)
         self._windows: dict[int, Array] = {}
-        self.flat = self._whole[self._margin :][:size].reshape(shape.channels, -1)
-        self.place = Place(
+        self.flat = self._buffer[self._margin :][:size].reshape(shape.channels, -1)
+        self.layout = Place(
             self.length, shape.image, shape.row, shape.height, shape.width
         )
-        spaced = self._spaced(0, 0)
-        self._below = spaced[:, :, shape.height :]
-        self._beside = spaced[:, :, :, shape.width :]
-        self.pixels = spaced[:, :, : shape.height, : shape.width]
+        padded = self._shifted(0, 0)
+        self._bottom_padding = padded[:, :, shape.height :]
+        self._right_padding = padded[:, :, :, shape.width :]
+        self.pixels = padded[:, :, : shape.height, : shape.width]
 
     @property
     def nbytes(self) -> int:
         """Size in bytes, including the padding."""
-        return self._whole.nbytes
+        return self._buffer.nbytes
 
-    def _spaced(self, dy: int, dx: int) -> Array:
+    def _shifted(self, dy: int, dx: int) -> Array:
         """Return a view of all elements, including padding, shifted by (`dy`, `dx`).
 
         Values are valid at image pixels for shifts of at most `pad`. At padding
         positions they may be arbitrary.
         """
         shape = self.shape
-        start = self._margin + (dy * shape.row + dx) * self._column
-        whole = self._whole[start : start + shape.channels * self.length]
+        start = self._margin + (dy * shape.row + dx) * self._column_stride
+        elements = self._buffer[start : start + shape.channels * self.length]
         height = shape.height + shape.pad
         if not self._images_last:
-            return whole.reshape(shape.channels, self.count, height, shape.row)
-        last = whole.reshape(shape.channels, height, shape.row, self.count)
+            return elements.reshape(shape.channels, self.count, height, shape.row)
+        last = elements.reshape(shape.channels, height, shape.row, self.count)
         return last.transpose(0, 3, 1, 2)
 
     @cached_property
     def rows(self) -> Array:
         """View of the pixel rows, created lazily because GPUs never use it."""
         shape = self.shape
-        spaced = self.flat.reshape(shape.channels, shape.height + shape.pad, -1)
-        return spaced.transpose(1, 0, 2)[: shape.height, :, : shape.width * self.count]
+        padded = self.flat.reshape(shape.channels, shape.height + shape.pad, -1)
+        return padded.transpose(1, 0, 2)[: shape.height, :, : shape.width * self.count]
 
     def windows(self, size: int) -> Array:
         """Return a read-only sliding-window view of the pixels in `rows`.
@@ -138,14 +138,14 @@ class Maps(kernels.Maps):
         Its shape is (height, size, size, channels, width * count).
         """
         if size not in self._windows:
-            shape, item = self.shape, self._whole.itemsize
-            column = self._column * item
+            shape, itemsize = self.shape, self._buffer.itemsize
+            column = self._column_stride * itemsize
             row = shape.row * column
-            reach = size // 2 * (shape.row + 1) * self._column
+            reach = size // 2 * (shape.row + 1) * self._column_stride
             self._windows[size] = as_strided(
-                self._whole[self._margin - reach :],
+                self._buffer[self._margin - reach :],
                 (shape.height, size, size, *self.rows.shape[1:]),
-                (row, row, column, self.length * item, item),
+                (row, row, column, self.length * itemsize, itemsize),
                 writeable=False,
             )
         return self._windows[size]
@@ -156,12 +156,12 @@ class Maps(kernels.Maps):
         Its shape is (channels, count, height / stride, width / stride), rounded up.
         """
         height, width = self.shape.height, self.shape.width
-        return self._spaced(dy, dx)[:, :, :height:stride, :width:stride]
+        return self._shifted(dy, dx)[:, :, :height:stride, :width:stride]
 
-    def clear_edges(self, channels: slice) -> None:
+    def zero_padding(self, channels: slice) -> None:
         """Zero the padding of the given channels."""
-        self._below[channels] = 0
-        self._beside[channels] = 0
+        self._bottom_padding[channels] = 0
+        self._right_padding[channels] = 0
 
 
 class Room:

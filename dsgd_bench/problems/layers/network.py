@@ -54,7 +54,7 @@ class Builder:
         Number of model parameters assigned so far.
     shapes : list of tuple of int
         Shapes of the parameter tensors assigned so far.
-    room : Room
+    scratch : Room
         Scratch memory shared by the layers.
     """
 
@@ -69,13 +69,13 @@ class Builder:
         self.precision = precision
         self.dimension = 0
         self.shapes: list[tuple[int, ...]] = []
-        self._dealt = 0
-        self.room = Room(device, dtype)
+        self._allocated_bytes = 0
+        self.scratch = Room(device, dtype)
 
     @property
     def nbytes(self) -> int:
         """Bytes allocated so far, including the scratch memory."""
-        return self._dealt + self.room.nbytes
+        return self._allocated_bytes + self.scratch.nbytes
 
     def part(self, *shapes: tuple[int, ...]) -> slice:
         """Assign the next slice of the model to parameters with the given shapes."""
@@ -87,13 +87,13 @@ class Builder:
     def maps(self, shape: Shape) -> Maps:
         """Allocate feature maps for the batch."""
         maps = Maps(shape, self.count, self.device, self.dtype)
-        self._dealt += maps.nbytes
+        self._allocated_bytes += maps.nbytes
         return maps
 
     def rows(self, width: int) -> Array:
         """Allocate an uninitialized matrix with one row per sample."""
         rows: Array = self.device.xp.empty((self.count, width), self.dtype)
-        self._dealt += rows.nbytes
+        self._allocated_bytes += rows.nbytes
         return rows
 
 
@@ -104,7 +104,7 @@ class Network:
     ----------
     builder : Builder
         The builder that allocated the buffers.
-    units : list of Unit
+    layers : list of Unit
         The layers, first to last.
     inputs : array of shape (images, features), or Maps
         Input of the first layer. An embedding layer takes integers.
@@ -123,11 +123,11 @@ class Network:
     def __init__(
         self,
         builder: Builder,
-        units: list[Unit],
+        layers: list[Unit],
         inputs: Array | NDArray[np.int64] | Maps,
         scores: Array,
     ) -> None:
-        self.units, self.inputs, self.scores = units, inputs, scores
+        self.layers, self.inputs, self.scores = layers, inputs, scores
         self.dimension, self.shapes = builder.dimension, tuple(builder.shapes)
         xp, count = builder.device.xp, len(scores)
         self.labels: NDArray[np.int64] = xp.zeros(count, np.int64)
@@ -135,13 +135,13 @@ class Network:
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
         """Write the initial model into `x`, which must be on the host."""
-        for unit in self.units:
-            unit.initialize(x, random)
+        for layer in self.layers:
+            layer.initialize(x, random)
 
     def forward(self, x: Array) -> None:
         """Compute the logits of the inputs."""
-        for unit in self.units:
-            unit.forward(x)
+        for layer in self.layers:
+            layer.forward(x)
 
     def compute_loss(self) -> None:
         """Compute the cross-entropy loss and overwrite `scores` with its gradient."""
@@ -149,5 +149,5 @@ class Network:
 
     def backward(self, x: Array, g: Array) -> None:
         """Compute the gradient, last layer first."""
-        for unit in reversed(self.units):
-            unit.backward(x, g)
+        for layer in reversed(self.layers):
+            layer.backward(x, g)

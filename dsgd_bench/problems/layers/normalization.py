@@ -44,14 +44,14 @@ class Shortcut:
     ----------
     source : Maps
         Input of the residual block.
-    back : Maps
+    grad_in : Maps
         Output for the gradient of `source`, with the same shape.
     stride : int
         Subsampling factor.
     """
 
-    def __init__(self, source: Maps, back: Maps, stride: int = 1) -> None:
-        self.source, self.back, self.stride = source, back, stride
+    def __init__(self, source: Maps, grad_in: Maps, stride: int = 1) -> None:
+        self.source, self.grad_in, self.stride = source, grad_in, stride
 
     @property
     def is_identity(self) -> bool:
@@ -63,16 +63,16 @@ class Shortcut:
         if self.is_identity:
             out.flat[channels] += self.source.flat[channels]
             return
-        taken = self.source.neighbors(0, 0, self.stride)[channels]
-        out.pixels[channels.start : channels.start + len(taken)] += taken
+        subsampled = self.source.neighbors(0, 0, self.stride)[channels]
+        out.pixels[channels.start : channels.start + len(subsampled)] += subsampled
 
-    def put_back(self, error: Maps) -> None:
-        """Write the input gradient. For an identity, `back` is already `error`."""
+    def backward(self, grad_out: Maps) -> None:
+        """Write the input gradient. For an identity, `grad_in` aliases `grad_out`."""
         if self.is_identity:
             return
-        self.back.flat[...] = 0
-        taken = self.back.neighbors(0, 0, self.stride)
-        taken[...] = error.pixels[: len(taken)]
+        self.grad_in.flat[...] = 0
+        subsampled = self.grad_in.neighbors(0, 0, self.stride)
+        subsampled[...] = grad_out.pixels[: len(subsampled)]
 
 
 class Normalization:
@@ -85,7 +85,7 @@ class Normalization:
         for the backward pass, and `backward` with the zero-padded input gradient.
     out : Maps
         Zero-padded output. `backward` may overwrite it.
-    error : Maps
+    grad_out : Maps
         Gradient of `out`, with arbitrary padding. After `backward`, it holds the
         gradient of the shortcut.
     part : slice
@@ -97,7 +97,7 @@ class Normalization:
     ----------
     mean, variance : array of shape (channels,)
         Statistics of the last batch.
-    learned : bool
+    training : bool
         Whether `forward` computes batch statistics instead of using the stored ones.
     """
 
@@ -105,24 +105,27 @@ class Normalization:
         self,
         values: Maps,
         out: Maps,
-        error: Maps,
+        grad_out: Maps,
         part: slice,
         shortcut: Shortcut | None = None,
     ) -> None:
         self.part = part
-        self._values, self._out, self._error = values, out, error
+        self._values, self._out, self._grad_out = values, out, grad_out
         self._shortcut = shortcut
         channels = values.shape.channels
         self._n = values.count * values.shape.pixels
         like = values.flat
         self.mean: Array = np.zeros_like(like, shape=channels)
         self.variance: Array = np.ones_like(like, shape=channels)
-        self.learned = True
+        self.training = True
         self._scale: Array = np.empty_like(self.mean)
         rows = max(1, BLOCK_BYTES // (values.length * like.itemsize))
-        self._shares = [
-            [slice(start, min(start + rows, some[-1] + 1)) for start in some[::rows]]
-            for some in team().deal(range(channels))
+        self._thread_work = [
+            [
+                slice(start, min(start + rows, assigned[-1] + 1))
+                for start in assigned[::rows]
+            ]
+            for assigned in team().split(range(channels))
         ]
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:  # noqa: ARG002
@@ -137,7 +140,7 @@ class Normalization:
         if on_gpu(gamma):
             self._forward_on_gpu(gamma, beta)
             return
-        team().share(partial(self._forward, gamma, beta), self._shares)
+        team().run_parallel(partial(self._forward, gamma, beta), self._thread_work)
 
     def _forward(
         self,
@@ -158,18 +161,18 @@ class Normalization:
             out += beta[block, None]
             if self._shortcut is not None:
                 self._shortcut.add(block, self._out)
-            self._out.clear_edges(block)
+            self._out.zero_padding(block)
             np.maximum(out, 0, out=out)
 
     def _forward_on_gpu(self, gamma: Array, beta: Array) -> None:
         shortcut = self._shortcut
-        on_maps().normalize(
+        on_maps().batch_norm(
             self._values,
             self._out,
             (gamma, beta),
             (self.mean, self.variance),
             eps=EPS,
-            learned=self.learned,
+            training=self.training,
             shortcut=(shortcut.source, shortcut.stride) if shortcut else None,
         )
 
@@ -177,13 +180,13 @@ class Normalization:
         """Subtract the mean from a block of channels and zero their padding."""
         z = self._values.flat[block]
         mean, variance = self.mean[block], self.variance[block]
-        if self.learned:
-            self._values.clear_edges(block)
+        if self.training:
+            self._values.zero_padding(block)
             np.add.reduce(z, axis=1, out=mean)
             mean /= self._n
         z -= mean[:, None]
-        self._values.clear_edges(block)
-        if self.learned:
+        self._values.zero_padding(block)
+        if self.training:
             np.vecdot(z, z, out=variance)
             variance /= self._n
 
@@ -196,19 +199,21 @@ class Normalization:
         gamma, _ = self._split(x)
         dgamma, dbeta = self._split(g)
         if on_gpu(gamma):
-            on_maps().normalize_back(
+            on_maps().batch_norm_backward(
                 self._values,
                 self._out,
-                self._error,
+                self._grad_out,
                 (self.mean, self.variance),
                 gamma,
                 (dgamma, dbeta),
                 eps=EPS,
             )
-            self._put_back()
+            self._shortcut_backward()
             return
-        team().share(partial(self._backward, gamma, dgamma, dbeta), self._shares)
-        self._put_back()
+        team().run_parallel(
+            partial(self._backward, gamma, dgamma, dbeta), self._thread_work
+        )
+        self._shortcut_backward()
 
     def _backward(
         self,
@@ -220,7 +225,7 @@ class Normalization:
     ) -> None:
         for block in blocks:
             z, out = self._values.flat[block], self._out.flat[block]
-            d, s = self._error.flat[block], self._scale[block]
+            d, s = self._grad_out.flat[block], self._scale[block]
             np.greater(out, 0, out=out)  # the ReLU mask, which is 0 in the padding
             d *= out
             np.add.reduce(d, axis=1, out=dbeta[block])
@@ -229,12 +234,12 @@ class Normalization:
             z += d
             z -= (dbeta[block] / self._n)[:, None]
             z *= (gamma[block] * s)[:, None]
-            self._values.clear_edges(block)
+            self._values.zero_padding(block)
             dgamma[block] *= s
 
-    def _put_back(self) -> None:
+    def _shortcut_backward(self) -> None:
         if self._shortcut is not None:
-            self._shortcut.put_back(self._error)
+            self._shortcut.backward(self._grad_out)
 
     def _split(self, x: Array) -> tuple[Array, Array]:
         """Return views of gamma and beta in a model or gradient vector."""

@@ -47,7 +47,7 @@ class PooledConvolution:
         Number of output channels.
     size : int
         Kernel height and width. Must be odd and at most 5.
-    back : Maps, optional
+    grad_in : Maps, optional
         Output for the gradient of `source`, with the same shape, or None if it is not
         needed.
     kind : str
@@ -58,7 +58,7 @@ class PooledConvolution:
     out : Maps
         Output, of half the height and width. Its padding is undefined on the host.
         `backward` may overwrite it.
-    error : Maps
+    grad_out : Maps
         Gradient of `out`, with zero padding.
     """
 
@@ -69,10 +69,10 @@ class PooledConvolution:
         channels: int,
         *,
         size: int,
-        back: Maps | None = None,
+        grad_in: Maps | None = None,
         kind: Kind = "max",
     ) -> None:
-        self._average, self._room = kind == "average", builder.room
+        self._average, self._scratch = kind == "average", builder.scratch
         self._on_gpu = on_gpu(source.flat)
         shape = replace(source.shape, channels=channels)
         self._weights = builder.part((channels, size**2 * source.shape.channels))
@@ -85,25 +85,25 @@ class PooledConvolution:
                 source,
                 self._values,
                 self._weights,
-                builder.room,
+                builder.scratch,
                 size=size,
-                back=back,
+                grad_in=grad_in,
                 precision=builder.precision,
             )
         else:
             self._convolution = QuarteredConvolution(
-                builder, source, channels, self._weights, size=size, back=back
+                builder, source, channels, self._weights, size=size, grad_in=grad_in
             )
             self._values = self._convolution.target
             shape = replace(shape, pad=self._values.shape.pad)
         half = replace(shape, height=shape.height // 2, width=shape.width // 2)
-        self.out, self.error = builder.maps(half), builder.maps(half)
+        self.out, self.grad_out = builder.maps(half), builder.maps(half)
         if not self._on_gpu:
             self._quarters = self._values.flat.reshape(4, *self.out.flat.shape)
-            self._shares = team().deal(range(channels))
-            self._room.reserve(*self._rooms())
+            self._thread_work = team().split(range(channels))
+            self._scratch.reserve(*self._scratch_shapes())
 
-    def _rooms(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
+    def _scratch_shapes(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
         return self.out.flat.shape, self.out.flat.shape
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
@@ -119,56 +119,60 @@ class PooledConvolution:
         if self._on_gpu:
             on_maps().pool(self._values, self.out, b, average=self._average)
             return
-        team().share(partial(self._pool, b), self._shares)
+        team().run_parallel(partial(self._pool, b), self._thread_work)
 
     def _pool(self, b: Array, thread: int, channels: range) -> None:  # noqa: ARG002
-        some = slice(channels.start, channels.stop)
-        out = self.out.flat[some]
-        self._together(self._quarters[:, some], out)
+        block = slice(channels.start, channels.stop)
+        out = self.out.flat[block]
+        self._reduce_windows(self._quarters[:, block], out)
         if self._average:
             out *= 0.25
-        out += b[some, None]
+        out += b[block, None]
         np.maximum(out, 0, out=out)
 
-    def _together(self, quarters: Array, out: Array) -> None:
+    def _reduce_windows(self, quarters: Array, out: Array) -> None:
         """Compute the maximum or the sum of each 2 x 2 window."""
-        together = np.add if self._average else np.maximum
-        together(quarters[0], quarters[1], out=out)
+        combine = np.add if self._average else np.maximum
+        combine(quarters[0], quarters[1], out=out)
         for quarter in quarters[2:]:
-            together(out, quarter, out=out)
+            combine(out, quarter, out=out)
 
     def backward(self, x: Array, g: Array) -> None:
         """Compute the gradients of W, b and the input from the output gradient."""
         db = g[self._bias]
         if self._on_gpu:
-            on_maps().pool_back(
-                self._values, self.out, self.error, db, average=self._average
+            on_maps().pool_backward(
+                self._values, self.out, self.grad_out, db, average=self._average
             )
-            self._values.clear_edges(slice(None))
+            self._values.zero_padding(slice(None))
         else:
-            team().share(partial(self._pool_back, db), self._shares)
+            team().run_parallel(partial(self._pool_backward, db), self._thread_work)
         self._convolution.backward(x, g)
 
-    def _pool_back(
+    def _pool_backward(
         self,
         db: Array,
         thread: int,  # noqa: ARG002
         channels: range,
     ) -> None:
-        some = slice(channels.start, channels.stop)
-        quarters, out = self._quarters[:, some], self.out.flat[some]
-        left, hit = (room[some] for room in self._room.take(*self._rooms()))
-        np.greater(out, 0, out=hit)
-        np.multiply(self.error.flat[some], hit, out=left)
-        np.add.reduce(left, axis=1, out=db[some])
+        block = slice(channels.start, channels.stop)
+        quarters, out = self._quarters[:, block], self.out.flat[block]
+        remaining, mask = (
+            buffer[block] for buffer in self._scratch.take(*self._scratch_shapes())
+        )
+        np.greater(out, 0, out=mask)
+        np.multiply(self.grad_out.flat[block], mask, out=remaining)
+        np.add.reduce(remaining, axis=1, out=db[block])
         if self._average:
-            np.multiply(left, 0.25, out=quarters)
+            np.multiply(remaining, 0.25, out=quarters)
             return
-        self._together(quarters, out)  # recompute the maxima without bias and ReLU
+        self._reduce_windows(
+            quarters, out
+        )  # recompute the maxima without bias and ReLU
         for quarter in quarters:
-            np.equal(quarter, out, out=hit)
-            np.multiply(left, hit, out=quarter)
-            left -= quarter
+            np.equal(quarter, out, out=mask)
+            np.multiply(remaining, mask, out=quarter)
+            remaining -= quarter
 
 
 class Flattening:
@@ -176,22 +180,22 @@ class Flattening:
 
     Parameters
     ----------
-    values, error : Maps
+    values, grad_in : Maps
         Input and its gradient.
-    rows, row_errors : array of shape (images, channels * height * width)
+    rows, grad_out : array of shape (images, channels * height * width)
         Output and its gradient.
     """
 
     part = slice(0, 0)
 
     def __init__(
-        self, values: Maps, error: Maps, rows: Array, row_errors: Array
+        self, values: Maps, grad_in: Maps, rows: Array, grad_out: Array
     ) -> None:
         shape = values.shape
         images = (values.count, shape.channels, shape.height, shape.width)
-        self._values, self._error = values.pixels, error.pixels
+        self._values, self._grad_in = values.pixels, grad_in.pixels
         self._rows = rows.reshape(images).transpose(1, 0, 2, 3)
-        self._row_errors = row_errors.reshape(images).transpose(1, 0, 2, 3)
+        self._grad_out = grad_out.reshape(images).transpose(1, 0, 2, 3)
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
         """Do nothing, since the layer has no parameters."""
@@ -202,7 +206,7 @@ class Flattening:
 
     def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002
         """Copy the gradient of the rows back into feature maps."""
-        self._error[...] = self._row_errors
+        self._grad_in[...] = self._grad_out
 
 
 class GlobalAverage:
@@ -212,23 +216,23 @@ class GlobalAverage:
     ----------
     values : Maps
         Input, with zero padding.
-    error : Maps
+    grad_in : Maps
         Output for the input gradient, which is constant within each feature map. Its
         padding is not written.
-    rows, row_errors : array of shape (images, channels)
-        Output and its gradient. `backward` overwrites `row_errors`.
+    rows, grad_out : array of shape (images, channels)
+        Output and its gradient. `backward` overwrites `grad_out`.
     """
 
     part = slice(0, 0)
 
     def __init__(
-        self, values: Maps, error: Maps, rows: Array, row_errors: Array
+        self, values: Maps, grad_in: Maps, rows: Array, grad_out: Array
     ) -> None:
         shape = values.shape
         self._maps = values
         self._values = values.flat.reshape(shape.channels, shape.image, values.count)
-        self._error = error.pixels
-        self._rows, self._row_errors = rows, row_errors
+        self._grad_in = grad_in.pixels
+        self._rows, self._grad_out = rows, grad_out
         self._pixels = shape.pixels
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:
@@ -237,12 +241,12 @@ class GlobalAverage:
     def forward(self, x: Array) -> None:  # noqa: ARG002
         """Compute the mean of each feature map."""
         if on_gpu(self._rows):
-            on_maps().map_means(self._maps, self._rows)
+            on_maps().global_average(self._maps, self._rows)
             return
         np.add.reduce(self._values, axis=1, out=self._rows.T)
         self._rows *= 1 / self._pixels
 
     def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002
         """Distribute the gradient of each mean evenly over its pixels."""
-        self._row_errors *= 1 / self._pixels
-        self._error[...] = self._row_errors.T[:, :, None, None]
+        self._grad_out *= 1 / self._pixels
+        self._grad_in[...] = self._grad_out.T[:, :, None, None]

@@ -36,7 +36,7 @@ class Quarters:
     ----------
     builder : Builder
         Allocates the buffer.
-    whole : Maps
+    original : Maps
         Original feature maps, of even height and width.
 
     Attributes
@@ -45,26 +45,26 @@ class Quarters:
         The four quarters, concatenated along the channel axis.
     """
 
-    def __init__(self, builder: Builder, whole: Maps) -> None:
-        shape, n = whole.shape, whole.shape.channels
+    def __init__(self, builder: Builder, original: Maps) -> None:
+        shape, n = original.shape, original.shape.channels
         height, width = shape.height // 2, shape.width // 2
         self.maps = builder.maps(
             replace(shape, channels=4 * n, height=height, width=width, pad=1)
         )
         self._pairs = [
-            (whole.pixels[:, :, y::2, x::2], self.maps.pixels[k * n : (k + 1) * n])
+            (original.pixels[:, :, y::2, x::2], self.maps.pixels[k * n : (k + 1) * n])
             for k, (y, x) in enumerate(QUARTERS)
         ]
 
     def fill(self) -> None:
         """Copy the pixels from the original maps into the quarters."""
-        for there, here in self._pairs:
-            here[...] = there
+        for pixels, quarter in self._pairs:
+            quarter[...] = pixels
 
-    def put_back(self) -> None:
+    def write_back(self) -> None:
         """Copy the pixels from the quarters into the original maps."""
-        for there, here in self._pairs:
-            there[...] = here
+        for pixels, quarter in self._pairs:
+            pixels[...] = quarter
 
 
 class QuarteredConvolution:
@@ -82,7 +82,7 @@ class QuarteredConvolution:
         Slice of the model that holds the weights; see `Convolution`.
     size : int
         Kernel height and width. Must be odd and at most `LARGEST`.
-    back : Maps, optional
+    grad_in : Maps, optional
         Output for the gradient of `source`, with the same shape, or None if it is not
         needed.
 
@@ -101,40 +101,42 @@ class QuarteredConvolution:
         part: slice,
         *,
         size: int,
-        back: Maps | None = None,
+        grad_in: Maps | None = None,
     ) -> None:
         self._part = part
         self._source = Quarters(builder, source)
-        self._back = Quarters(builder, back) if back else None
+        self._grad_in = Quarters(builder, grad_in) if grad_in else None
         shape = replace(self._source.maps.shape, channels=4 * channels)
         self.target = builder.maps(shape)
-        self._places = places(channels, source.shape.channels, size)
+        self._weight_indices = places(channels, source.shape.channels, size)
         like = source.flat
         self._W: Array = np.zeros_like(like, shape=4 * channels * 9 * len(like) * 4)
         self._dW: Array = np.empty_like(self._W)
-        self._shares: Array = np.empty_like(like, shape=self._places.shape)
+        self._quarter_grads: Array = np.empty_like(
+            like, shape=self._weight_indices.shape
+        )
         self._convolution = Convolution(
             self._source.maps,
             self.target,
             slice(0, self._W.size),
-            builder.room,
-            back=self._back.maps if self._back else None,
+            builder.scratch,
+            grad_in=self._grad_in.maps if self._grad_in else None,
         )
 
     def forward(self, x: Array) -> None:
         """Compute the output with the weights in the model `x`."""
         self._source.fill()
-        self._W[self._places] = x[self._part]
+        self._W[self._weight_indices] = x[self._part]
         self._convolution.forward(self._W)
 
     def backward(self, x: Array, g: Array) -> None:  # noqa: ARG002 (`forward` saved W)
         """Compute the weight and input gradients from the output gradient."""
         self._convolution.backward(self._W, self._dW)
         # Any mode but "raise" lets take write to its destination without a copy.
-        self._dW.take(self._places, out=self._shares, mode="clip")
-        np.add.reduce(self._shares, axis=0, out=g[self._part])
-        if self._back:
-            self._back.put_back()
+        self._dW.take(self._weight_indices, out=self._quarter_grads, mode="clip")
+        np.add.reduce(self._quarter_grads, axis=0, out=g[self._part])
+        if self._grad_in:
+            self._grad_in.write_back()
 
 
 def places(channels: int, inputs: int, size: int) -> NDArray[np.intp]:
@@ -153,12 +155,12 @@ def places(channels: int, inputs: int, size: int) -> NDArray[np.intp]:
         One row for each output quarter.
     """
     shape = 4, channels, 3, 3, 2, 2, inputs
-    every = np.arange(np.prod(shape)).reshape(shape)
+    indices = np.arange(np.prod(shape)).reshape(shape)
     # Merge the 3 x 3 offsets and the 2 x 2 quarters into a 6 x 6 grid of pixels.
-    every = every.transpose(0, 1, 2, 4, 3, 5, 6).reshape(4, channels, 6, 6, inputs)
+    indices = indices.transpose(0, 1, 2, 4, 3, 5, 6).reshape(4, channels, 6, 6, inputs)
     first = (LARGEST - size) // 2
     rows = [
-        every[k, :, first + y : first + y + size, first + x : first + x + size]
+        indices[k, :, first + y : first + y + size, first + x : first + x + size]
         for k, (y, x) in enumerate(QUARTERS)
     ]
     return np.stack(rows).reshape(4, -1)

@@ -37,15 +37,15 @@ def gradients(
         h: Array = values[-1] @ W
         h += b[:, None]
         values.append(np.maximum(h, 0, out=h) if k < len(layers) else h)
-    error = values.pop()
-    losses = _cross_entropy(error, labels)
+    grad_out = values.pop()
+    losses = _cross_entropy(grad_out, labels)
     for dW, db in reversed([*_layers(widths, out)]):
         h, (W, _) = values.pop(), layers.pop()
-        np.add.reduce(error, axis=1, out=db)
-        np.matmul(h.mT, error, out=dW)
+        np.add.reduce(grad_out, axis=1, out=db)
+        np.matmul(h.mT, grad_out, out=dW)
         if layers:
-            error = error @ W.mT
-            error *= np.greater(h, 0, out=h)
+            grad_out = grad_out @ W.mT
+            grad_out *= np.greater(h, 0, out=h)
     return losses
 
 
@@ -61,10 +61,10 @@ def _cross_entropy(scores: Array, labels: NDArray[np.int64]) -> NDArray[np.float
     count, batch = labels.shape
     labeled = np.arange(count)[:, None], np.arange(batch), labels
     scores -= scores.max(axis=2, keepdims=True)
-    right = scores[labeled]
+    label_scores = scores[labeled]
     np.exp(scores, out=scores)
     total = scores.sum(axis=2, keepdims=True)
-    losses = np.log(total[..., 0]) - right
+    losses = np.log(total[..., 0]) - label_scores
     scores /= total
     scores[labeled] -= 1
     scores /= batch

@@ -34,15 +34,17 @@ class Team:
     def __init__(self, count: int) -> None:
         self.count = count
         # Overflow is expected on divergence. Threads do not inherit NumPy's errstate.
-        quiet = partial(np.seterr, over="ignore", invalid="ignore")
-        self._others = ThreadPoolExecutor(max(1, count - 1), initializer=quiet)
+        ignore_overflow = partial(np.seterr, over="ignore", invalid="ignore")
+        self._executor = ThreadPoolExecutor(
+            max(1, count - 1), initializer=ignore_overflow
+        )
 
-    def deal(self, things: Sequence[T]) -> list[Sequence[T]]:
-        """Split `things` into at most `count` contiguous, non-empty chunks."""
-        n, count = len(things), min(len(things), self.count)
-        return [things[k * n // count : (k + 1) * n // count] for k in range(count)]
+    def split(self, items: Sequence[T]) -> list[Sequence[T]]:
+        """Split `items` into at most `count` contiguous, non-empty chunks."""
+        n, count = len(items), min(len(items), self.count)
+        return [items[k * n // count : (k + 1) * n // count] for k in range(count)]
 
-    def share(self, work: Callable[[int, T], None], parts: Sequence[T]) -> None:
+    def run_parallel(self, work: Callable[[int, T], None], parts: Sequence[T]) -> None:
         """Call ``work(k, parts[k])`` for each k in parallel, and wait for all calls.
 
         Parameters
@@ -52,22 +54,24 @@ class Team:
         parts : sequence
             At most `count` work items.
         """
-        others = [self._others.submit(work, k, parts[k]) for k in range(1, len(parts))]
+        futures = [
+            self._executor.submit(work, k, parts[k]) for k in range(1, len(parts))
+        ]
         try:
             work(0, parts[0])
         finally:
-            wait(others)  # the other threads keep writing even if this one failed
-        for other in others:
-            other.result()
+            wait(futures)  # the other threads keep writing even if this one failed
+        for future in futures:
+            future.result()
 
-    def alone(self) -> AbstractContextManager[Any]:
+    def single_threaded_blas(self) -> AbstractContextManager[Any]:
         """Return a context manager that limits BLAS to one thread."""
         if self.count == 1:
             return nullcontext()
-        block: AbstractContextManager[Any] = self._libraries.limit(
+        limit: AbstractContextManager[Any] = self._libraries.limit(
             limits=1, user_api="blas"
         )
-        return block
+        return limit
 
     @cached_property
     def _libraries(self) -> ThreadpoolController:
