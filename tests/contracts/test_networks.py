@@ -58,7 +58,7 @@ def test_every_part_of_the_model_moves_the_loss(
     batch = np.arange(8)
     g, unused = np.empty_like(x), np.empty_like(x)
     problem.gradient(x, batch, g)
-    for unit in problem._first.units:
+    for unit in problem._template_network.layers:
         part = g[unit.part]
         if not part.size:
             continue

@@ -126,7 +126,7 @@ def test_what_is_recorded_gives_the_same_bits(device, kind, dtype):
         assert recorded.gradient(x, indices, g) == loss
         np.testing.assert_array_equal(arrays.host(g), arrays.host(expected))
         x -= 0.01 * g
-    assert recorded._record.recordings > 0, "nothing was recorded after all"
+    assert recorded._run_captured.recordings > 0, "nothing was recorded after all"
 
 
 @pytest.mark.parametrize("kind", CASES)
