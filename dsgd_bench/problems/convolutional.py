@@ -66,13 +66,13 @@ class Convolutional(Classifier):
     def __init__(
         self, data: str, folder: str, size: Size, augmentation: bool, setup: Setup
     ) -> None:
-        images, self._shape = pictures.load(
+        dataset, self._shape = pictures.load(
             data, size, seed=setup.seed, dtype=dtype_of(setup.dtype), folder=folder
         )
-        self._classes = images.classes
+        self._classes = dataset.classes
         self._augmented = augmentation
         self._statistics: list[tuple[Array, Array]] = []
-        super().__init__(images, setup)
+        super().__init__(dataset, setup)
 
     def gradient(
         self,
