@@ -38,7 +38,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-import process_table
+from tests import process_table
 
 ALGORITHMS = (
     "allreduce",

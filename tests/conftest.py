@@ -14,12 +14,12 @@ from typing import Any
 import numpy as np
 import pytest
 from threadpoolctl import threadpool_limits
-from worlds import MpiRanks, VirtualRanks
 
 from dsgd_bench.arrays import blocks, vectors
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import environment
 from dsgd_bench.testing.search import SIZES
+from tests.worlds import MpiRanks, VirtualRanks
 
 TESTS = Path(__file__).resolve().parent
 ON_REQUEST = {

@@ -22,7 +22,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from xml.etree import ElementTree
 
-from suites import SUITES, TORCH_FILES, Launch
+from tests.suites import SUITES, TORCH_FILES, Launch
 
 ROOT = Path(__file__).resolve().parent.parent
 REPORTS = ROOT / "build" / "tests"

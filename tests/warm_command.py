@@ -12,7 +12,9 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-PACKAGE = Path(__file__).resolve().parents[1] / "dsgd_bench"
+from tests.support.paths import ROOT
+
+PACKAGE = ROOT / "dsgd_bench"
 OFFERED = [
     f"dsgd_bench.{path.parent.name}.{path.stem}"
     for path in PACKAGE.glob("*/[a-z]*.py")

@@ -97,7 +97,7 @@ def on_device(fabric: Fabric) -> Any:
         return on_nodes(cast(Any, fabric), cast(Any, asked), 0)
     device, _, transport = way.partition(":")
     if device == "stand-in":
-        import stand_in_gpu
+        from tests import stand_in_gpu
 
         stand_in_gpu.install()
         gpu: Any = stand_in_gpu.Gpu()

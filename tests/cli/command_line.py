@@ -9,16 +9,15 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-import process_table
 import pytest
-import warm_command
-from small_study import small_study
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.host import processes
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
+from tests import process_table, warm_command
+from tests.small_study import small_study
 
 HERE = Path(__file__).parent
 SECONDS = 300

@@ -12,7 +12,8 @@ import subprocess
 import sys
 
 import pytest
-from small_study import small_study
+
+from tests.small_study import small_study
 
 
 def may_mount() -> bool:

@@ -7,15 +7,15 @@ import sys
 import time
 from pathlib import Path
 
-import process_table
 import pytest
-from command_line import launched_by, wait_until
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
+from tests import process_table
+from tests.cli.command_line import launched_by, wait_until
 
 MACHINE = "watchdog = 8.0\n"  # also the time limit for building the problem
 LONG = "study.budget={seconds=60}"

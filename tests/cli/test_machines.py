@@ -8,11 +8,11 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from command_line import SECONDS, Command
-from small_study import small_study
 
 from dsgd_bench import trace
 from dsgd_bench.host import cgroups, shared_memory
+from tests.cli.command_line import SECONDS, Command
+from tests.small_study import small_study
 
 LONG = small_study(budget="seconds = 60", seconds=0.01)
 

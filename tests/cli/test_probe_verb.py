@@ -5,11 +5,11 @@ import sys
 from pathlib import Path
 
 import pytest
-from command_line import SECONDS
 
 from dsgd_bench.spec import machine_profile
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
+from tests.cli.command_line import SECONDS
 
 SHORT = ("-m", "8:4K", "-i", "5", "-x", "1")
 

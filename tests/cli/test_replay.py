@@ -4,9 +4,9 @@ import json
 from pathlib import Path
 
 import pytest
-from small_study import small_study
 
 from dsgd_bench.trace import fabric_of
+from tests.small_study import small_study
 
 SLOW = """
 [slowdown]

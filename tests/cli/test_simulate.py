@@ -6,11 +6,12 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from small_study import small_study
 
 from dsgd_bench.trace import Trace, open_trace
+from tests.small_study import small_study
+from tests.support.paths import ROOT
 
-SMOKE = Path(__file__).parents[2] / "configs" / "smoke.toml"
+SMOKE = ROOT / "configs" / "smoke.toml"
 SHORT = ("--set", "study.budget={ seconds = 0.1 }")
 
 

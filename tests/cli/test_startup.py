@@ -5,11 +5,11 @@ import re
 from pathlib import Path
 
 import pytest
-from command_line import HERE, Command
-from small_study import small_study
 
 from dsgd_bench.bench.startup import PHASES
 from dsgd_bench.trace import open_trace
+from tests.cli.command_line import HERE, Command
+from tests.small_study import small_study
 
 FILES = 380
 """Maximum number of files that a rank may open.

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from command_line import SECONDS, launched_by, wait_until
-from small_study import small_study
 
 from dsgd_bench import trace
 from dsgd_bench.batch.slurm import VARIABLES
 from dsgd_bench.io.trial_folder import READY, STOPPED
 from dsgd_bench.study import stopping
+from tests.cli.command_line import SECONDS, launched_by, wait_until
+from tests.small_study import small_study
 
 
 def under_way(folder: Path) -> Callable[[], bool]:

@@ -4,15 +4,15 @@ import re
 from pathlib import Path
 
 import pytest
-from command_line import Command, wait_until
-from small_study import small_study
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import READY
 from dsgd_bench.trace import open_trace
+from tests.cli.command_line import Command, wait_until
+from tests.small_study import small_study
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 MACHINE = ROOT / "jobs" / "workstation.toml"
 
 

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
-PAGE = Path(__file__).parents[2] / "docs" / "your-own.md"
+from tests.support.paths import ROOT
+
+PAGE = ROOT / "docs" / "your-own.md"
 BLOCK = re.compile(r"```(\w+)\n(.*?)```", re.DOTALL)
 INDENTED = re.compile(r"^    (.+)$", re.MULTILINE)
 LINE = "    row[worker.rank] += keep\n"

@@ -16,9 +16,8 @@ import tarfile
 import time
 from pathlib import Path
 
-import released_names
-
 import dsgd_bench
+from tests.compat import released_names
 
 TREE = Path(dsgd_bench.__file__).parents[1]
 COMMAND = [sys.executable, "-P", "-m", "dsgd_bench"]

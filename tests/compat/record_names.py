@@ -16,12 +16,12 @@ import typing
 from pathlib import Path
 
 import msgspec
-import released_names
 
 import dsgd_bench
 from dsgd_bench import cli, config, graphs, problems, trace
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import DsgdError
+from tests.compat import released_names
 
 TREE = Path(dsgd_bench.__file__).parents[1]
 HAS_PLUGINS = (TREE / "dsgd_bench/algorithms/kit.py").exists()

@@ -1,11 +1,11 @@
 """OSGP's former setting ``biased``, wherever a study can name a setting."""
 
 import pytest
-from released_names import figures_of_merit
 
 from dsgd_bench import cli
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
+from tests.compat.released_names import figures_of_merit
 
 STUDY = {
     "study": {"ranks": 2, "budget": {"steps": 3}},

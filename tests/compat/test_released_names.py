@@ -3,9 +3,7 @@
 from pathlib import Path
 
 import pytest
-import released_names
 from msgspec.structs import replace
-from released_data import NAMES, RAISED_RULES, RELEASES, unpack
 
 import dsgd_bench
 from dsgd_bench import cli
@@ -14,8 +12,9 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.report.drawing import Drawing
 from dsgd_bench.report.records import comma_separated
-
-ROOT = Path(__file__).parents[2]
+from tests.compat import released_names
+from tests.compat.released_data import NAMES, RAISED_RULES, RELEASES, unpack
+from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.parametrize("release", RELEASES)
 

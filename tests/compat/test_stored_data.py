@@ -10,15 +10,6 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-from released_data import (
-    CHECKPOINT_FORMATS,
-    DATA,
-    RAISED_RULES,
-    RELEASES,
-    TRACE_FORMATS,
-    unpack,
-)
-from released_names import csv_rows, figures_of_merit
 
 import dsgd_bench
 from dsgd_bench import cli, report, trace
@@ -29,6 +20,15 @@ from dsgd_bench.host import environment
 from dsgd_bench.trace.earlier import CAUSAL
 from dsgd_bench.trace.trials import Places
 from dsgd_bench.trial.run import Run
+from tests.compat.released_data import (
+    CHECKPOINT_FORMATS,
+    DATA,
+    RAISED_RULES,
+    RELEASES,
+    TRACE_FORMATS,
+    unpack,
+)
+from tests.compat.released_names import csv_rows, figures_of_merit
 
 COMMANDS = {"measured": "run", "simulated": "simulate"}
 

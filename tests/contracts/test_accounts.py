@@ -5,7 +5,6 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import amount
@@ -15,6 +14,7 @@ from dsgd_bench.fabric.virtual.fabric import World, _Averaging
 from dsgd_bench.testing import driving
 from dsgd_bench.testing.driving import walk
 from dsgd_bench.trial.worker import Worker
+from tests.worlds import Ranks
 
 ARITHMETIC = 1e-3
 """Seconds per update in these tests; updates normally take no virtual time."""

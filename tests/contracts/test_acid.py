@@ -8,9 +8,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from hostile import SCHEDULES, hostile
-from test_replicas import Hasty, nothing, on_schedules
-from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms.acid import constants
@@ -22,6 +19,9 @@ from dsgd_bench.fabric.virtual.strict_window import StrictWordWindow
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.driving import bowl, flat, start_of, walk
 from dsgd_bench.trial.optimizer import Optimizer
+from tests.contracts.hostile import SCHEDULES, hostile
+from tests.contracts.test_replicas import Hasty, nothing, on_schedules
+from tests.worlds import Ranks
 
 QUICK = Network(latency=1e-12, bandwidth=1e18)
 """A network so fast that exchanges never overlap; gradient times set the order."""

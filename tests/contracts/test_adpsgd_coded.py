@@ -6,7 +6,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
@@ -16,6 +15,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import SlowdownSpec
 from dsgd_bench.testing.driving import Walk, start_of, walk
+from tests.worlds import Ranks
 
 short = pytest.mark.parametrize("word", ["int16", "int8"])
 

@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import TRAITS
@@ -16,6 +15,7 @@ from dsgd_bench.testing import traits
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS, Contract
 from dsgd_bench.testing.driving import walk
+from tests.worlds import Ranks
 
 every = pytest.mark.parametrize("kind", ALGORITHMS)
 

@@ -4,7 +4,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.errors import FabricError
 from dsgd_bench.exchanges.buckets import Buckets
@@ -15,6 +14,7 @@ from dsgd_bench.problems import Problem
 from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.spec.trial import SlowdownSpec, SlowLinksSpec
 from dsgd_bench.testing.driving import Walk, bowl, walk
+from tests.worlds import Ranks
 
 COMPUTE = 0.03
 """Emulated gradient time in seconds."""

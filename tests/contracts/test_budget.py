@@ -5,7 +5,6 @@ from functools import partial
 from typing import Any
 
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.exchanges.termination import NEVER, Board
 from dsgd_bench.fabric.base import Fabric
@@ -13,6 +12,7 @@ from dsgd_bench.fabric.virtual.fabric import Interconnect, VirtualFabric, World
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import BudgetSpec
 from dsgd_bench.trial.budget import Budget
+from tests.worlds import Ranks
 
 BATCH, EPOCH = 8, 240
 

@@ -4,7 +4,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.arrays import Array
@@ -12,6 +11,7 @@ from dsgd_bench.exchanges.codecs import CODECS, CodecName, buffer
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.testing.driving import Walk, flat, start_of, walk
+from tests.worlds import Ranks
 
 LR, SHARE, STEPS = 0.1, 0.3, 9
 

@@ -4,7 +4,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.arrays import BLOCK_BYTES, Array
 from dsgd_bench.errors import ConfigError
@@ -13,6 +12,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.testing.driving import Walk, walk
+from tests.worlds import Ranks
 
 SHARE = 0.1
 LONG = BLOCK_BYTES // 4 + 13  # elements: more than one block, and not a multiple of 8

@@ -9,10 +9,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-import test_adpsgd_coded
-import test_choco
-import test_sgp_coded
-from worlds import VirtualRanks
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import FabricError
@@ -21,6 +17,8 @@ from dsgd_bench.exchanges.codecs import CODECS, Codec, CodecName
 from dsgd_bench.exchanges.coded_gossip import Differences, Known
 from dsgd_bench.exchanges.coded_replicas import CodedReplicas
 from dsgd_bench.testing.broken import ContractError
+from tests.contracts import test_adpsgd_coded, test_choco, test_sgp_coded
+from tests.worlds import VirtualRanks
 
 
 def fails(promise: Callable[..., None], *arguments: Any) -> None:

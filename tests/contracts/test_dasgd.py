@@ -8,9 +8,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from hostile import hostile
-from test_replicas import HOSTILE, Hasty, on_schedules
-from worlds import Ranks
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.sum_replicas import SumReplicas
@@ -20,6 +17,9 @@ from dsgd_bench.fabric.virtual.strict_window import StrictWindow
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
 from dsgd_bench.testing.driving import DIMENSION, Walk, bowl, start_of, walk
 from dsgd_bench.trace.staleness import staleness
+from tests.contracts.hostile import hostile
+from tests.contracts.test_replicas import HOSTILE, Hasty, on_schedules
+from tests.worlds import Ranks
 
 STEPS = 7
 """Not a multiple of 3, so that the last sum has fewer gradients."""

@@ -25,6 +25,7 @@ from dsgd_bench.problems.catalog import CIFAR_FOLDER, CIFAR_NAMES, IDX_NAMES, Fi
 from dsgd_bench.problems.logistic import Logistic
 from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.problems.softmax import Softmax
+from tests.support.paths import ROOT
 
 Contents = dict[str, bytes]
 
@@ -374,7 +375,7 @@ def test_the_published_checksums_are_whole_and_of_different_files() -> None:
 
 
 def test_the_document_states_what_the_program_checks() -> None:
-    text = (Path(__file__).resolve().parents[2] / "docs" / "data.md").read_text()
+    text = (ROOT / "docs" / "data.md").read_text()
     for data_set in catalog.DATA_SETS.values():
         assert f"| `{data_set.name}` | {data_set.url} |" in text
         for file in data_set.packed:

@@ -8,13 +8,13 @@ from dataclasses import asdict
 from typing import Any
 
 import numpy as np
-from worlds import Ranks
 
 from dsgd_bench import arrays
 from dsgd_bench.arrays import HOST, on_gpu
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.slow_links import slowed
 from dsgd_bench.spec.trial import SlowLinksSpec
+from tests.worlds import Ranks
 
 LENGTH = 11
 """Vector length: several chunks of the emulated GPU, the last one partial."""

@@ -4,7 +4,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.arrays import Array
@@ -12,6 +11,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.testing.driving import Walk, flat, start_of, walk
+from tests.worlds import Ranks
 
 LR, CURVATURE = 0.2, 0.7
 FORMS = ("dpsgd", "dpsgd-atc")

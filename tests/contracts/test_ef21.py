@@ -5,8 +5,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from test_choco import read
-from worlds import Ranks
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.codecs import CODECS, CodecName
@@ -14,6 +12,8 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.testing.driving import Walk, walk
+from tests.contracts.test_choco import read
+from tests.worlds import Ranks
 
 LR, SHARE, STEPS = 0.1, 0.3, 9
 

@@ -5,7 +5,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
@@ -17,6 +16,7 @@ from dsgd_bench.trace import grid
 from dsgd_bench.trial.evaluation import Model, Scope, evaluate
 from dsgd_bench.trial.extent import LEAST, Extent, extent
 from dsgd_bench.trial.snapshots import Snapshots
+from tests.worlds import Ranks
 
 ROUNDING: dict[str, Any] = {"rtol": 1e-12, "atol": 1e-12}
 

@@ -1,11 +1,11 @@
 """Gossip-PGA: a global average in every H-th step, and D-PSGD in the other steps."""
 
 import numpy as np
-from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.testing.driving import Walk, walk
+from tests.worlds import Ranks
 
 
 def test_models_follow_the_two_kinds_of_steps(world: Ranks, size: int) -> None:

@@ -2,7 +2,6 @@
 
 import numpy as np
 import pytest
-from simulated import simulated
 
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
@@ -15,6 +14,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.trial import in_flight
+from tests.simulated import simulated
 
 STACKED: dict[str, tuple[str, dict[str, object]]] = {
     "quadratic": ("quadratic", {"dimension": 37}),

@@ -10,8 +10,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from hostile import hostile
-from worlds import Ranks
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import FabricError
@@ -19,6 +17,8 @@ from dsgd_bench.exchanges.inbox import Inbox
 from dsgd_bench.exchanges.newest import Newest
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, VirtualFabric, World
+from tests.contracts.hostile import hostile
+from tests.worlds import Ranks
 
 HOSTILE = Network(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
 

@@ -6,7 +6,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.fabric.base import Fabric
@@ -15,6 +14,7 @@ from dsgd_bench.fabric.slow_ports import SlowPorts
 from dsgd_bench.fabric.virtual.fabric import Network, World
 from dsgd_bench.spec.trial import SlowLinksSpec
 from dsgd_bench.testing.driving import Walk, own_start, settled, walk, workers
+from tests.worlds import Ranks
 
 RATE = 8e6
 """Bandwidth in bit/s: a byte takes a microsecond."""

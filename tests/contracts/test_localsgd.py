@@ -4,13 +4,13 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.driving import Walk, start_of, walk
+from tests.worlds import Ranks
 
 
 def test_averaging_in_every_step_is_allreduce(world: Ranks, size: int) -> None:

@@ -5,7 +5,6 @@ from functools import partial
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.arrays import BLOCK_BYTES, Array
 from dsgd_bench.exchanges.accelerated import AcceleratedReplicas
@@ -17,6 +16,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.network import Interconnect
 from dsgd_bench.fabric.virtual.priced_window import PricedVectorWindow
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
+from tests.worlds import Ranks
 
 LOCKED: dict[str, Callable[..., Replicas | DifferenceReplicas]] = {
     "plain": Replicas,

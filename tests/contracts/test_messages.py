@@ -4,11 +4,11 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.errors import FabricError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
+from tests.worlds import Ranks
 
 LARGE = 200_000
 """A vector length above the eager limit of MPI libraries."""

@@ -11,8 +11,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-import test_replicas as replica_contracts
-from hostile import SCHEDULES
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
@@ -28,6 +26,8 @@ from dsgd_bench.spec.ranges import GraphName
 from dsgd_bench.testing.broken import ContractError
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
+from tests.contracts import test_replicas as replica_contracts
+from tests.contracts.hostile import SCHEDULES
 
 FAILURES = (AssertionError, ContractError, FabricError)
 

@@ -11,7 +11,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Work
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.exchanges.codecs import CODECS, Sign
@@ -37,6 +36,7 @@ from dsgd_bench.spec.network import (
 )
 from dsgd_bench.spec.trial import SlowLinksSpec
 from dsgd_bench.testing.driving import Walk, own_start, settled, walk, workers
+from tests.worlds import Work
 
 LATENCY, OVERHEAD, RATE = 1e-3, 1e-4, 8e6  # a byte takes a microsecond
 FAR = LinkSpec(latency=LATENCY, overhead=OVERHEAD, rate=RATE)

@@ -3,11 +3,11 @@
 from typing import Any
 
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.exchanges.overlapped import Overlapped
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import Spans
+from tests.worlds import Ranks
 
 SECONDS = 0.02
 """Duration of one task."""

@@ -11,13 +11,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-import test_dpsgd
-import test_easgd
-import test_ef21
-import test_localsgd
-import test_odsgd
-import test_servers
-from worlds import VirtualRanks
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Steps
@@ -34,6 +27,15 @@ from dsgd_bench.testing.broken import ContractError
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
 from dsgd_bench.testing.driving import walk
+from tests.contracts import (
+    test_dpsgd,
+    test_easgd,
+    test_ef21,
+    test_localsgd,
+    test_odsgd,
+    test_servers,
+)
+from tests.worlds import VirtualRanks
 
 FAILURES = (AssertionError, ContractError, FabricError)
 

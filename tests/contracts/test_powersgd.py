@@ -7,7 +7,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.rng import generator
@@ -17,6 +16,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Interconnect, World
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.testing.driving import Sloped, Walk, bowl, start_of, walk
+from tests.worlds import Ranks
 
 SHAPES = ((6, 5), (5,), (3, 4, 2), (2, 2), ())
 """A weight, a bias, a convolution, a weight too small to factorize, and a scalar."""

@@ -13,8 +13,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from hostile import hostile
-from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
@@ -27,6 +25,8 @@ from dsgd_bench.fabric.virtual.fabric import Network, VirtualFabric, World
 from dsgd_bench.graphs import Graph
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.driving import Slope, Walk, bowl, flat, start_of, walk
+from tests.contracts.hostile import hostile
+from tests.worlds import Ranks
 
 LR = 0.1
 

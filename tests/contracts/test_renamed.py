@@ -9,8 +9,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from simulated import simulated
-from worlds import Ranks
 
 import dsgd_bench
 from dsgd_bench.algorithms import ALGORITHMS
@@ -35,6 +33,8 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.testing.driving import walk
 from dsgd_bench.trace import Trace
+from tests.simulated import simulated
+from tests.worlds import Ranks
 
 COPY = "under-another-name"
 RANKS, FACTORS = 4, (1.0, 5.0)

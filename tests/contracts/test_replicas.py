@@ -12,8 +12,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from hostile import hostile
-from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
@@ -32,6 +30,8 @@ from dsgd_bench.graphs import EXAMPLES
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
 from dsgd_bench.testing.driving import Slope, Walk, bowl, start_of, walk
+from tests.contracts.hostile import hostile
+from tests.worlds import Ranks
 
 HOSTILE = Network(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
 """An exchange takes about as long as a `Hasty` gradient or a lock's backoff."""

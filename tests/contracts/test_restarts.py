@@ -2,7 +2,6 @@
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.fabric.columns import SPANS
 from dsgd_bench.fabric.virtual.fabric import Network, World
@@ -10,6 +9,7 @@ from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
 from dsgd_bench.testing.driving import Sloped, a_trial, bowl, start_of, walk
 from dsgd_bench.trial.budget import Budget
 from dsgd_bench.trial.worker import Worker
+from tests.worlds import Ranks
 
 LR = 0.1
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=3.5)

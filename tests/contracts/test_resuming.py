@@ -11,7 +11,6 @@ import msgspec
 import numpy as np
 import pytest
 from msgspec import structs
-from worlds import Ranks
 
 from dsgd_bench import trace
 from dsgd_bench.algorithms import ALGORITHMS
@@ -44,6 +43,7 @@ from dsgd_bench.testing.driving import (
     workers,
 )
 from dsgd_bench.trial.run import Run
+from tests.worlds import Ranks
 
 STEPS = 30
 NETWORK = Network(latency=20e-6, bandwidth=1e9, jitter=0.5)

@@ -8,7 +8,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from simulated import simulated
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.fabric.virtual.fabric import Network, World
@@ -24,6 +23,7 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.trace import Trace, open_trace
 from dsgd_bench.trial.run import Run
+from tests.simulated import simulated
 
 SECONDS = 0.6
 SETTINGS: dict[str, dict[str, Any]] = {

@@ -4,7 +4,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.compensation import Compensation
@@ -13,6 +12,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.driving import DIMENSION, Walk, bowl, flat, start_of, walk
+from tests.worlds import Ranks
 
 SERVED = [name for name, a in ALGORITHMS.items() if "center" in a.traits]
 

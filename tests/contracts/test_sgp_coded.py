@@ -8,8 +8,6 @@ from typing import Any, get_args
 
 import numpy as np
 import pytest
-from test_choco import SHARE, read
-from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms.sgp_coded import Codec
@@ -18,6 +16,8 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.testing.driving import Slope, Walk, bowl, flat, start_of, walk
+from tests.contracts.test_choco import SHARE, read
+from tests.worlds import Ranks
 
 LR, STEPS = 0.1, 9
 

@@ -17,7 +17,6 @@ from typing import Any
 import numpy as np
 import pytest
 from msgspec.structs import replace
-from test_simulation import simulate, trial
 
 from dsgd_bench import graphs
 from dsgd_bench.analysis.rows import Row
@@ -32,6 +31,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.trace import Trace
+from tests.contracts.test_simulation import simulate, trial
 
 C = 1 / 8
 GRADIENTS = (1024, 4096)

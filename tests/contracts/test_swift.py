@@ -4,7 +4,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.arrays import Array
@@ -13,6 +12,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.driving import Walk, bowl, settled, start_of, walk
+from tests.worlds import Ranks
 
 LR = 0.1
 

@@ -1,7 +1,8 @@
 """The contracts that every problem must meet, applied to the kind torch."""
 
 import pytest
-import test_problems as contracts
+
+from tests.contracts import test_problems as contracts
 
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
 

@@ -9,8 +9,9 @@ import pytest
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import make, text
 from dsgd_bench.spec.trial import ProblemSpec
+from tests.support.paths import ROOT
 
-LANGUAGE = Path(__file__).parents[2] / "configs" / "models" / "language.py"
+LANGUAGE = ROOT / "configs" / "models" / "language.py"
 
 TEXT = "to be, or not to be, that is the question: " * 12
 

@@ -22,9 +22,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-import mutate
 import numpy as np
-import workers
 
 from dsgd_bench import cli, config, report, trace
 from dsgd_bench.config.identity import trial_id
@@ -39,8 +37,9 @@ from dsgd_bench.trace import checkpoint, trials
 from dsgd_bench.trace.reading import MARK, TRAILER
 from dsgd_bench.trace.shard import Shard
 from dsgd_bench.trial.run import Run
+from tests.fuzz import mutate, workers
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 STUDY = """
 [study]
 ranks = 2

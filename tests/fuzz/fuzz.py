@@ -21,11 +21,12 @@ for _name in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
     os.environ.setdefault(_name, "1")  # before NumPy loads: workers are forked
 
 # With PYTHONSAFEPATH set, as for ranks, the script's folder is not on the path.
-sys.path.insert(0, str(Path(__file__).resolve().parent))
 
-import cases  # noqa: E402
-import published  # noqa: E402
-import workers  # noqa: E402
+from tests.fuzz import (
+    cases,  # noqa: E402
+    published,  # noqa: E402
+    workers,  # noqa: E402
+)
 
 SIZES = {
     "configurations": 5000,

@@ -11,11 +11,10 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 
-import mutate
-from cases import command, plain, stream
-
 from dsgd_bench.report.archive import COLUMNS
 from dsgd_bench.trace import reading
+from tests.fuzz import mutate
+from tests.fuzz.cases import command, plain, stream
 
 BUNDLE, ARCHIVE, SUMS = "toy.tar.gz", "archive.db", "toy/SHA256SUMS"
 VALUES = (None, -1, 0, 1e308, float("inf"), "", "x", "{}", "[]", '{"a": 1}', b"\xff")

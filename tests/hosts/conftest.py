@@ -10,9 +10,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import process_table
 import pytest
-from virtual_hosts import Hosts, up
+
+from tests import process_table
+from tests.hosts.virtual_hosts import Hosts, up
 
 
 @pytest.fixture(scope="session")

@@ -6,12 +6,12 @@ import subprocess
 import sys
 from pathlib import Path
 
-import process_table
 import pytest
-from virtual_hosts import ROOT, eventually
 
 from dsgd_bench import trace
 from dsgd_bench.analysis.speed import counted_bytes
+from tests import process_table
+from tests.hosts.virtual_hosts import ROOT, eventually
 
 STUDY = """
 [study]

@@ -4,7 +4,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from virtual_hosts import CANNOT, ROOT, SCRIPT, Hosts, eventually, up
+
+from tests.hosts.virtual_hosts import CANNOT, ROOT, SCRIPT, Hosts, eventually, up
 
 
 @pytest.fixture

@@ -4,9 +4,9 @@ import math
 
 import numpy as np
 import pytest
-from virtual_hosts import ROOT, up
 
 from dsgd_bench.fabric.traffic import FORMS
+from tests.hosts.virtual_hosts import ROOT, up
 
 MIB = 2**20
 RATE = 200e6

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from virtual_hosts import SECONDS
 
 from dsgd_bench import trace
+from tests.hosts.virtual_hosts import SECONDS
 
 STUDY = """
 [study]

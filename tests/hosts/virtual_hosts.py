@@ -17,8 +17,8 @@ from dsgd_bench.config import read_machine
 from dsgd_bench.host import processes
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = ROOT / "jobs/emulate/hosts.sh"
 CANNOT = 77
 SECONDS = 100

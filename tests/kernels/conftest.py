@@ -5,13 +5,13 @@ from collections.abc import Callable
 from typing import Any
 
 import numpy as np
-import on_host
 import pytest
 
 from dsgd_bench import arrays
 from dsgd_bench.arrays import layers, updates
 from dsgd_bench.arrays.kernels import Kernels
 from dsgd_bench.exchanges import codecs
+from tests.kernels import on_host
 
 Operation = Callable[..., None]
 

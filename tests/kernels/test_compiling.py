@@ -1,10 +1,9 @@
 """Kernel compilation for the oldest and the newest GPU architectures in use."""
 
-import nvrtc
-import on_host
 import pytest
 
 from dsgd_bench.arrays import kernels, maps
+from tests.kernels import nvrtc, on_host
 
 
 @pytest.fixture(scope="module")

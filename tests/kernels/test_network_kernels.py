@@ -5,13 +5,13 @@ import importlib
 from typing import Any
 
 import numpy as np
-import on_host
 import pytest
 
 from dsgd_bench import arrays
 from dsgd_bench.arrays import HOST, Host, layers, updates, vectors
 from dsgd_bench.arrays.maps import MapKernels
 from dsgd_bench.problems import PROBLEMS
+from tests.kernels import on_host
 
 MODULES = (
     arrays,

@@ -4,10 +4,10 @@ import ctypes
 from typing import Any
 
 import numpy as np
-import on_host
 import pytest
 
 from dsgd_bench.arrays.blas import BFLOAT_16, REAL_32, REAL_64, Blas
+from tests.kernels import on_host
 
 REALS = {REAL_32: np.float32, REAL_64: np.float64, BFLOAT_16: np.uint16}
 

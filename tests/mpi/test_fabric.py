@@ -12,7 +12,6 @@ from typing import Any
 import numpy as np
 import pytest
 from numpy.typing import DTypeLike
-from worlds import Ranks
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
@@ -24,6 +23,7 @@ from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
+from tests.worlds import Ranks
 
 pytestmark = pytest.mark.mpi
 

@@ -4,10 +4,10 @@ import threading
 
 import numpy as np
 import pytest
-import stand_in_gpu
 from mpi4py import MPI
 
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
+from tests import stand_in_gpu
 
 pytestmark = pytest.mark.mpi
 

@@ -8,8 +8,9 @@ import pytest
 
 from dsgd_bench import cli
 from dsgd_bench.batch import records
+from tests.support.paths import ROOT
 
-JOBS = Path(__file__).parents[2] / "jobs"
+JOBS = ROOT / "jobs"
 
 STUDY = """
 [study]

@@ -10,7 +10,9 @@ from pathlib import Path
 
 import pytest
 
-PACKAGE = Path(__file__).resolve().parents[2] / "dsgd_bench"
+from tests.support.paths import ROOT
+
+PACKAGE = ROOT / "dsgd_bench"
 FILES = sorted(PACKAGE.rglob("*.py"))
 
 DIRECTION = """
@@ -325,7 +327,7 @@ SKIPS = {"skip", "mark.skip", "mark.skipif", "mark.xfail", "importorskip"}
 
 def test_a_skipped_test_gives_its_reason():
     silent = []
-    for path in sorted(Path(__file__).parents[1].rglob("*.py")):
+    for path in sorted((ROOT / "tests").rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text())):
             if not isinstance(node, ast.Call):
                 continue

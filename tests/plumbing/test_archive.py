@@ -5,12 +5,13 @@ import sqlite3
 from pathlib import Path
 
 import pytest
-import synthetic
 
 from dsgd_bench import cli
 from dsgd_bench.analysis.changes import between
 from dsgd_bench.errors import TraceError
 from dsgd_bench.report import archive, runs
+from tests.plumbing import synthetic
+from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.usefixtures("any_trace_is_valid")
 
@@ -131,7 +132,7 @@ def test_commands_keep_results_and_compare_with_them(tmp_path, monkeypatch, caps
 
 
 def test_the_page_describes_every_column():
-    text = (Path(__file__).parents[2] / "docs" / "over-time.md").read_text()
+    text = (ROOT / "docs" / "over-time.md").read_text()
     rows = re.findall(r"^\| `(\w+)` \| ([A-Z]+) \| (.+) \|$", text, re.M)
     assert rows == [(name, *column) for name, column in archive.COLUMNS.items()]
     assert f"`user_version` is {archive.SCHEMA}" in text

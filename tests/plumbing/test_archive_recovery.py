@@ -5,15 +5,15 @@ import re
 import shutil
 import sqlite3
 from contextlib import closing
-from pathlib import Path
 
 import pytest
-import synthetic
 
 from dsgd_bench.errors import TraceError
 from dsgd_bench.report import archive, runs
+from tests.plumbing import synthetic
+from tests.support.paths import DATA
 
-RELEASED = Path(__file__).parent / "released" / "fbbef06-archive.db.xz"
+RELEASED = DATA / "published" / "fbbef06-archive.db.xz"
 AFTER_3_26 = re.compile(
     r"sqlite_schema|RETURNING|\bSTRICT\b|NULLS (FIRST|LAST)|\biif\(|->|DROP COLUMN"
     r"|(RIGHT|FULL) (OUTER )?JOIN|GENERATED|MATERIALIZED|VACUUM INTO|unixepoch|json_"

@@ -5,7 +5,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-import synthetic
 
 from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
@@ -24,6 +23,7 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
+from tests.plumbing import synthetic
 
 pytestmark = pytest.mark.usefixtures("few_figures")
 

@@ -6,10 +6,10 @@ import io
 import tarfile
 
 import pytest
-import synthetic
 
 from dsgd_bench.errors import TraceError
 from dsgd_bench.report import bundle
+from tests.plumbing import synthetic
 
 pytestmark = pytest.mark.usefixtures("few_figures", "any_trace_is_valid")
 

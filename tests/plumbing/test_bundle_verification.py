@@ -11,14 +11,15 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from bundle_files import STUDY, checksums, read_members, repack
 
 from dsgd_bench import cli, report
 from dsgd_bench.errors import TraceError
 from dsgd_bench.report import bundle, bundle_unpacking, page_tables, records, tables
 from dsgd_bench.trace import reading
+from tests.plumbing.bundle_files import STUDY, checksums, read_members, repack
+from tests.support.paths import DATA
 
-RELEASED = Path(__file__).parent / "released" / "fbbef06-bundle.tar.gz"
+RELEASED = DATA / "published" / "fbbef06-bundle.tar.gz"
 NAME = "my study's $HOME & <b>"
 PAGES = ("report/report.md", "report/report.html")
 

@@ -7,7 +7,6 @@ from functools import cache
 import msgspec
 import numpy as np
 import pytest
-import synthetic
 
 from dsgd_bench import cli
 from dsgd_bench.analysis.changes import between
@@ -17,6 +16,7 @@ from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.report.compared import Compared
 from dsgd_bench.report.runs import Runs, read
+from tests.plumbing import synthetic
 
 POINTS, REPEATS = 16, 10
 SHARED, NOISE = 0.1, 0.02

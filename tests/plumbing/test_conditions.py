@@ -23,8 +23,7 @@ from dsgd_bench.spec.network import (
 )
 from dsgd_bench.study import plan
 from dsgd_bench.study.plan import model_bytes
-
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.paths import ROOT
 
 TWO = """
 [study]

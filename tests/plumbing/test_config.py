@@ -2,7 +2,6 @@
 
 import json
 import tomllib
-from pathlib import Path
 
 import pytest
 
@@ -18,8 +17,9 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
+from tests.support.paths import ROOT
 
-HERE = Path(__file__).parents[2]
+HERE = ROOT
 STUDIES = sorted((HERE / "configs").glob("*.toml"))
 MACHINES = sorted((HERE / "jobs").rglob("*.toml"))
 

@@ -16,15 +16,15 @@ from typing import Any
 from xml.etree import ElementTree
 
 import pytest
-import synthetic
 import yaml
 
 from dsgd_bench import cli
 from dsgd_bench.config import read_study
+from tests.plumbing import synthetic
+from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
 
-ROOT = Path(__file__).resolve().parents[2]
 CONTRIB = ROOT / "contrib"
 FILES = sorted(path for path in CONTRIB.glob("*/*") if path.is_file())
 NUMBER = r"([+-]?\d*\.?\d+(?:[eE][-+]?\d+)?)"

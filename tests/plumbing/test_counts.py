@@ -3,7 +3,6 @@
 import shutil
 
 import pytest
-import synthetic
 
 from dsgd_bench import cli
 from dsgd_bench.cli import earlier, verb_parts
@@ -15,6 +14,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import runner, status
+from tests.plumbing import synthetic
 
 pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
 

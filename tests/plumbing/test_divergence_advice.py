@@ -1,9 +1,9 @@
 """The warning about a diverged run names causes other than the learning rate."""
 
 import pytest
-import synthetic
 
 from dsgd_bench import report
+from tests.plumbing import synthetic
 
 
 @pytest.mark.parametrize(

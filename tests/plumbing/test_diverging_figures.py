@@ -2,14 +2,14 @@
 
 import numpy as np
 import pytest
-import synthetic
-from test_scaling_report import GRADIENTS, WORKERS
-from test_scaling_report import run as scaling_run
 
 from dsgd_bench.analysis.comparison import compare
 from dsgd_bench.analysis.summary import combine, summarize
 from dsgd_bench.report import loss_figure, profile_figure, scaling_figure, tables
 from dsgd_bench.report.study import Study
+from tests.plumbing import synthetic
+from tests.plumbing.test_scaling_report import GRADIENTS, WORKERS
+from tests.plumbing.test_scaling_report import run as scaling_run
 
 POINTS = 20
 DIVERGING = {

@@ -2,7 +2,6 @@
 
 import ast
 import re
-from pathlib import Path
 
 import pytest
 
@@ -13,8 +12,8 @@ from dsgd_bench.report.numbers import DASH
 from dsgd_bench.report.tables import TIME_COLUMNS
 from dsgd_bench.testing.contracts import CONTRACTS
 from dsgd_bench.trace.variables import FORMER, SCHEMA, VARIABLES
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 ARITHMETIC = ("dsgd_bench.arrays", "dsgd_bench.arrays.updates")
 DOCUMENTS = sorted(
     path

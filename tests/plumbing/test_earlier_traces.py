@@ -14,8 +14,9 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.columns import SPANS
 from dsgd_bench.trace import SCHEMA, VARIABLES, Trace, open_trace
 from dsgd_bench.trace.variables import FORMER
+from tests.support.paths import DATA
 
-EARLIER = Path(__file__).parents[1] / "earlier"
+EARLIER = DATA / "traces"
 BY_SCHEMA = {
     1: ("1-allreduce", "1-adpsgd-overlapped"),
     2: ("2-asgd", "2-sgp"),

@@ -1,11 +1,12 @@
 """Text files are UTF-8 regardless of the locale."""
 
 import ast
-from pathlib import Path
 
 import pytest
 
-PACKAGE = Path(__file__).resolve().parents[2] / "dsgd_bench"
+from tests.support.paths import ROOT
+
+PACKAGE = ROOT / "dsgd_bench"
 FILES = sorted(PACKAGE.rglob("*.py"))
 
 

@@ -6,11 +6,11 @@ import shutil
 import subprocess
 
 import pytest
-import synthetic
 
 from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.fabric.ledger import Ledger
 from dsgd_bench.host import energy
+from tests.plumbing import synthetic
 
 FULL = 1000
 

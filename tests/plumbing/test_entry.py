@@ -3,7 +3,6 @@
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -11,6 +10,7 @@ from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import environment
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
+from tests.support.paths import ROOT
 
 INTERRUPTED = """
 import sys
@@ -65,7 +65,7 @@ def test_what_ranks_start_does_not_look_into_the_working_folder_either():
 
 def test_every_way_in_which_ranks_are_started_leaves_the_working_folder_out():
     """``-m`` always needs ``-P``, also in scripts, documents and templates."""
-    root = Path(__file__).resolve().parents[2]
+    root = ROOT
     files = [
         root / "README.md",
         *(root / "jobs").rglob("*"),

@@ -8,7 +8,6 @@ from dataclasses import replace
 
 import msgspec
 import pytest
-import synthetic
 
 from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
@@ -19,6 +18,7 @@ from dsgd_bench.analysis.statistics import MIN_RUNS
 from dsgd_bench.analysis.summary import combine, summarize
 from dsgd_bench.report import verdicts
 from dsgd_bench.spec.trial import SlowdownSpec
+from tests.plumbing import synthetic
 
 pytestmark = pytest.mark.usefixtures("few_figures")
 

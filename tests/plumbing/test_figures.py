@@ -5,13 +5,13 @@ from typing import Any
 
 import numpy as np
 import pytest
-import synthetic
 from matplotlib.figure import Figure
 
 from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.blocked import SLICES, BlockedMap
 from dsgd_bench.report import blocked_figure, figure_file, figures, time_figure
+from tests.plumbing import synthetic
 
 KINDS = ("allreduce", "adpsgd")
 FACTOR = 10.0

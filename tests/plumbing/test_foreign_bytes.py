@@ -9,8 +9,9 @@ import pytest
 
 from dsgd_bench import cli
 from dsgd_bench.errors import LaunchError
+from tests.support.paths import ROOT
 
-JOBS = Path(__file__).parents[2] / "jobs"
+JOBS = ROOT / "jobs"
 
 CAFE = os.fsdecode("café".encode("latin-1"))
 

@@ -3,12 +3,12 @@
 import h5py
 import numpy as np
 import pytest
-import synthetic
 
 from dsgd_bench import trace
 from dsgd_bench.errors import TraceError
 from dsgd_bench.spec.trial import ComputeSpec
 from dsgd_bench.trial import gradient_time
+from tests.plumbing import synthetic
 
 MEAN, MANY = 0.02, 20_000
 

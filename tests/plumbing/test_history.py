@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-import synthetic
 
 from dsgd_bench import cli
 from dsgd_bench.analysis.rows import Target
@@ -14,6 +13,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.report import archive, history
 from dsgd_bench.report.numbers import NONE
 from dsgd_bench.report.runs import Runs
+from tests.plumbing import synthetic
 
 REPEATS = 10
 

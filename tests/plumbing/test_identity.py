@@ -7,7 +7,6 @@ from pathlib import Path
 import h5py
 import msgspec
 import pytest
-import synthetic
 from msgspec import Struct
 
 from dsgd_bench import config, report
@@ -28,8 +27,10 @@ from dsgd_bench.spec.trial import (
 from dsgd_bench.study import runner
 from dsgd_bench.study.decision import FINISHED, Ended
 from dsgd_bench.trace import Trace, trials
+from tests.plumbing import synthetic
+from tests.support.paths import DATA
 
-EARLIER = Path(__file__).parent / "earlier"
+EARLIER = DATA / "jobs"
 """Jobs written by commit cf87a62, in folders named after that commit's ids."""
 
 STUDY = """

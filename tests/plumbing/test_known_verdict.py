@@ -4,9 +4,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from synthetic import run, save, trial
 
 from dsgd_bench.trial.known_verdict import SAME, known
+from tests.plumbing.synthetic import run, save, trial
 
 PLACES = {"mpi_library": "MPICH 5", "transport": "shared", "placement": [{"cpus": "0"}]}
 

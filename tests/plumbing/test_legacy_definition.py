@@ -8,10 +8,8 @@ import shutil
 import sqlite3
 from contextlib import closing
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
-from bundle_files import read_members, repack
 
 import dsgd_bench as db
 from dsgd_bench import cli, report
@@ -23,8 +21,10 @@ from dsgd_bench.report import archive, bundle, exporters, history, runs
 from dsgd_bench.report.compared import Compared
 from dsgd_bench.study import legacy_trials, lock
 from dsgd_bench.trace.trials import SUPERSEDED
+from tests.plumbing.bundle_files import read_members, repack
+from tests.support.paths import DATA
 
-RELEASED = Path(__file__).parent / "released"
+RELEASED = DATA / "published"
 BUNDLE = RELEASED / "fbbef06-target-bundle.tar.gz"
 OPTION = "--rerun-legacy"
 

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-import synthetic
 from matplotlib.colors import to_rgb
 
 from dsgd_bench.analysis.comparison import compare
@@ -12,6 +11,7 @@ from dsgd_bench.analysis.rows import Target
 from dsgd_bench.analysis.summary import combine, summarize
 from dsgd_bench.report import loss_figure, time_axis, verdict
 from dsgd_bench.report.loss_figure import AVERAGE_LABEL, LEGACY_LABEL, TIME_LABEL
+from tests.plumbing import synthetic
 
 TARGET = 0.5
 

@@ -1,7 +1,6 @@
 """The [network] table of a study: presets, overrides and invalid values."""
 
 import pytest
-import synthetic
 from msgspec import structs
 
 from dsgd_bench import config, report
@@ -10,6 +9,7 @@ from dsgd_bench.cli.plan_table import print_plan
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.network import PRESETS
 from dsgd_bench.spec.trial import Trial
+from tests.plumbing import synthetic
 
 STUDY = """
 [study]

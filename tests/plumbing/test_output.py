@@ -5,15 +5,15 @@ import re
 from datetime import datetime
 
 import pytest
-import synthetic
 from msgspec import structs
-from simulated import simulated
 
 from dsgd_bench import cli
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report import fom, mllog, read_report
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.trace import open_trace
+from tests.plumbing import synthetic
+from tests.simulated import simulated
 
 pytestmark = pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
 

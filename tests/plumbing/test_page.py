@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import synthetic
 
 from dsgd_bench import report
 from dsgd_bench.analysis.summary import summarize
@@ -25,6 +24,7 @@ from dsgd_bench.report import page
 from dsgd_bench.report.collect import Collected
 from dsgd_bench.report.numbers import number
 from dsgd_bench.report.study import Study
+from tests.plumbing import synthetic
 
 BROWSER = next(filter(None, map(shutil.which, ("chromium", "google-chrome"))), None)
 

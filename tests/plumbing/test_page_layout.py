@@ -7,7 +7,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-import synthetic
 
 from dsgd_bench.analysis.findings import FAILS, HOLDS
 from dsgd_bench.analysis.summary import summarize
@@ -16,6 +15,7 @@ from dsgd_bench.report.bundle_comparison import Comparison
 from dsgd_bench.report.collect import Collected
 from dsgd_bench.report.drawing import Drawing
 from dsgd_bench.report.study import Study
+from tests.plumbing import synthetic
 
 MARKUP = "<script>\"x\" & 'y'</script>"
 KINDS = ("allreduce", "adpsgd")

@@ -4,10 +4,10 @@ from math import inf
 
 import numpy as np
 import pytest
-import synthetic
 
 from dsgd_bench import report
 from dsgd_bench.report.profile_figure import profile, share_against_ratio
+from tests.plumbing import synthetic
 
 FACTORS = (1.0, 2.0, 5.0, 10.0)
 

@@ -4,10 +4,10 @@ from typing import Any
 
 import msgspec
 import pytest
-import synthetic
 
 from dsgd_bench import report
 from dsgd_bench.host.placement import Place, arrange
+from tests.plumbing import synthetic
 
 
 def places(*cores: str) -> Any:

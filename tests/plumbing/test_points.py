@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import msgspec
 import pytest
-import synthetic
 from matplotlib.figure import Figure
 from matplotlib.text import Text
 
@@ -17,6 +16,7 @@ from dsgd_bench.cli import plan_table
 from dsgd_bench.report import fom, write_report
 from dsgd_bench.spec.strict import exact, nearly
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec, SlowLinksSpec, Study
+from tests.plumbing import synthetic
 
 RATES = (0.12345678, 0.12345699)
 """Values that are equal to six digits, the precision of much of the output."""

@@ -5,8 +5,9 @@ import signal
 import subprocess
 import sys
 
-import process_table
 import pytest
+
+from tests import process_table
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 

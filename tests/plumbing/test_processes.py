@@ -8,11 +8,11 @@ import textwrap
 import time
 from pathlib import Path
 
-import process_table
 import pytest
 
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import processes
+from tests import process_table
 
 SOON = 20.0
 """Timeout in seconds for events that should happen immediately."""

@@ -12,9 +12,10 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.network import Interconnect
 from dsgd_bench.spec import machine_profile
 from dsgd_bench.spec.machine_profile import Answer, GradientTime, Measured, Profile
+from tests.support.paths import DATA, ROOT
 
-SMOKE = Path(__file__).parents[2] / "configs" / "smoke.toml"
-FIRST_PROFILE = Path(__file__).parents[1] / "earlier" / "profile.json.xz"
+SMOKE = ROOT / "configs" / "smoke.toml"
+FIRST_PROFILE = DATA / "traces" / "profile.json.xz"
 
 
 def measured(seconds: float, rate: float, overhead: float = 0.0) -> Measured:

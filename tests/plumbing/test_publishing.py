@@ -4,14 +4,11 @@ import json
 import lzma
 import re
 import shutil
-from pathlib import Path
 
 import h5py
 import msgspec
 import numpy as np
 import pytest
-import synthetic
-from bundle_files import STUDY, read_members
 
 from dsgd_bench import cli, report
 from dsgd_bench.analysis.changes import between
@@ -25,6 +22,9 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.source import Source
 from dsgd_bench.spec.trial import ProblemSpec
 from dsgd_bench.trace import VARIABLES, open_trace, rewriting
+from tests.plumbing import synthetic
+from tests.plumbing.bundle_files import STUDY, read_members
+from tests.support.paths import DATA
 
 MACHINE = Machine(
     launcher=(
@@ -215,7 +215,7 @@ def test_a_real_trace_loses_only_private_metadata(tmp_path, command):
 
 @pytest.mark.parametrize(
     "packed",
-    sorted((Path(__file__).parents[1] / "earlier").glob("[1-7]-*.h5.xz")),
+    sorted((DATA / "traces").glob("[1-7]-*.h5.xz")),
     ids=lambda path: path.name,
 )
 @pytest.mark.slow

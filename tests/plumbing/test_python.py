@@ -14,8 +14,8 @@ import pytest
 import dsgd_bench as db
 from dsgd_bench.cli import python
 from dsgd_bench.study import asked
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 LOOSELY = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
 
 STUDY = {

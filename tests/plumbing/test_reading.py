@@ -7,7 +7,6 @@ from pathlib import Path
 import h5py
 import numpy as np
 import pytest
-import test_verify
 
 from dsgd_bench import trace
 from dsgd_bench.errors import TraceError
@@ -15,6 +14,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.trace import inspector, reading
 from dsgd_bench.trace.shard import Shard
 from dsgd_bench.trial.run import Run
+from tests.plumbing import test_verify
 
 TRIES = 60
 

@@ -3,7 +3,6 @@
 import shutil
 
 import pytest
-import synthetic
 from msgspec import structs
 
 from dsgd_bench.analysis.comparison import compare
@@ -13,6 +12,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.runner import StudyOutcome
+from tests.plumbing import synthetic
 
 SEED = 5
 

@@ -9,7 +9,6 @@ from typing import Any
 
 import matplotlib.image
 import pytest
-import synthetic
 from matplotlib.figure import Figure
 
 from dsgd_bench import report
@@ -19,6 +18,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.report import drawing, looks, numbers, provenance_warnings
 from dsgd_bench.report.numbers import DASH, TIMES
 from dsgd_bench.report.warnings import CHECKS
+from tests.plumbing import synthetic
 
 KINDS, FACTORS, REPEATS = ("allreduce", "adpsgd"), (1.0, 10.0), 2
 

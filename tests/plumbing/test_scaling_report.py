@@ -9,7 +9,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-import synthetic
 from msgspec import structs
 
 from dsgd_bench import report
@@ -18,6 +17,7 @@ from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.report import scaling_figure, scaling_table
 from dsgd_bench.report.numbers import NONE
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec
+from tests.plumbing import synthetic
 
 pytestmark = pytest.mark.usefixtures("few_figures")
 

@@ -9,13 +9,13 @@ from typing import Any
 
 import numpy as np
 import pytest
-import synthetic
-from synthetic import COMPUTE, MESSAGE
 
 from dsgd_bench import report
 from dsgd_bench.analysis import servers
 from dsgd_bench.report import server_figure
 from dsgd_bench.trace.variables import STEP, VARIABLES
+from tests.plumbing import synthetic
+from tests.plumbing.synthetic import COMPUTE, MESSAGE
 
 pytestmark = pytest.mark.usefixtures("few_figures")
 

@@ -13,8 +13,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.testing.case import known
-
-ROOT = Path(__file__).parents[2]
+from tests.support.paths import ROOT
 
 
 @pytest.fixture(autouse=True)

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-import synthetic
 
 from dsgd_bench import cli
 from dsgd_bench.cli.console import Plain
 from dsgd_bench.io import escape
 from dsgd_bench.report import read_report, write_report
+from tests.plumbing import synthetic
 
 PACKAGE = Path(cli.__file__).parents[1]
 

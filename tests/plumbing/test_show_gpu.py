@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-MAKEFILE = Path(__file__).parents[2] / "Makefile"
+from tests.support.paths import ROOT
+
+MAKEFILE = ROOT / "Makefile"
 
 pytestmark = pytest.mark.skipif(
     shutil.which("make") is None, reason="make is not installed"

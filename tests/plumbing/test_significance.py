@@ -9,7 +9,6 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-import synthetic
 
 from dsgd_bench import report
 from dsgd_bench.analysis import sequential, winners
@@ -25,6 +24,7 @@ from dsgd_bench.report.numbers import TIMES, estimated, faster
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.runner import StudyOutcome
+from tests.plumbing import synthetic
 
 STUDIES = 2000
 FOLDER = Path("toy")

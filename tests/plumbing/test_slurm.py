@@ -25,8 +25,9 @@ from dsgd_bench.io import trial_folder
 from dsgd_bench.spec.batch import SlurmSpec
 from dsgd_bench.spec.job import Job
 from dsgd_bench.study import job_snapshot, status, submit
+from tests.support.paths import ROOT
 
-HERE = Path(__file__).parents[2] / "jobs"
+HERE = ROOT / "jobs"
 TEMPLATES = sorted(
     path.name for path in HERE.glob("*.sbatch.j2") if path.name != "base.sbatch.j2"
 )

@@ -6,13 +6,13 @@ import re
 from datetime import timedelta
 from pathlib import Path
 
-import fake_slurm
 import pytest
 
 from dsgd_bench import cli
 from dsgd_bench.batch.slurm import calls, queue
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.io import trial_folder
+from tests.plumbing import fake_slurm
 
 ACCEPTED = {
     "the number": "echo $job",

@@ -2,13 +2,13 @@
 
 from pathlib import Path
 
-import fake_slurm
 import pytest
 
 from dsgd_bench import cli
 from dsgd_bench.batch.slurm import calls, options
 from dsgd_bench.config import read_machine
 from dsgd_bench.errors import ConfigError
+from tests.plumbing import fake_slurm
 
 
 @pytest.fixture

@@ -1,16 +1,16 @@
 """Classification of every Slurm job state, in the code and in the documentation."""
 
 import re
-from pathlib import Path
 
-import fake_slurm
 import pytest
 
 from dsgd_bench import cli
 from dsgd_bench.batch.slurm import queue, states
 from dsgd_bench.batch.states import alive, unsure
+from tests.plumbing import fake_slurm
+from tests.support.paths import ROOT
 
-PAGE = Path(__file__).parents[2] / "docs" / "cluster.md"
+PAGE = ROOT / "docs" / "cluster.md"
 
 KNOWN = (
     "BOOT_FAIL CANCELLED COMPLETED CONFIGURING "

@@ -2,8 +2,9 @@
 
 import numpy as np
 import pytest
-import stand_in_gpu
-from stand_in_gpu import Gpu, Kernels, finish
+
+from tests import stand_in_gpu
+from tests.stand_in_gpu import Gpu, Kernels, finish
 
 
 @pytest.fixture(autouse=True)

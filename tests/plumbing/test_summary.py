@@ -3,8 +3,6 @@ from dataclasses import replace
 import msgspec
 import numpy as np
 import pytest
-import synthetic
-from synthetic import BATCH, COMPUTE, EPOCH, FALL, MESSAGE, MIXING, MOVING, OTHER
 
 from dsgd_bench.analysis import straggler
 from dsgd_bench.analysis.comparison import compare
@@ -13,6 +11,17 @@ from dsgd_bench.analysis.staleness import loose
 from dsgd_bench.analysis.summary import combine, summarize
 from dsgd_bench.report import tables
 from dsgd_bench.spec.trial import MeasureSpec, OptimizerSpec
+from tests.plumbing import synthetic
+from tests.plumbing.synthetic import (
+    BATCH,
+    COMPUTE,
+    EPOCH,
+    FALL,
+    MESSAGE,
+    MIXING,
+    MOVING,
+    OTHER,
+)
 
 EXTRA = MOVING + MIXING + OTHER
 

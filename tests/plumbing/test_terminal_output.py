@@ -5,7 +5,6 @@ import sys
 from dataclasses import replace
 
 import pytest
-import synthetic
 
 from dsgd_bench import cli
 from dsgd_bench.analysis.checks import Check
@@ -13,6 +12,7 @@ from dsgd_bench.cli.output_options import Output
 from dsgd_bench.io import trial_folder
 from dsgd_bench.report import read_report
 from dsgd_bench.report.results import Results
+from tests.plumbing import synthetic
 
 pytestmark = pytest.mark.usefixtures("any_trace_is_valid")
 

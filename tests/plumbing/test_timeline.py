@@ -4,10 +4,10 @@ import json
 
 import numpy as np
 import pytest
-import synthetic
 
 from dsgd_bench.analysis.rows import SPANS
 from dsgd_bench.report.timeline import text
+from tests.plumbing import synthetic
 
 STEPS, MICRO = 10, 1e6
 

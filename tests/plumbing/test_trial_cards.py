@@ -8,11 +8,11 @@ import tomllib
 import matplotlib.image
 import numpy as np
 import pytest
-import synthetic
 
 from dsgd_bench import report
 from dsgd_bench.config import read_study, written
 from dsgd_bench.report import heat_map, trial_cards
+from tests.plumbing import synthetic
 
 FACTOR = 10.0
 

@@ -9,7 +9,6 @@ import csv
 import msgspec
 import numpy as np
 import pytest
-import synthetic
 
 from dsgd_bench import report
 from dsgd_bench.analysis import validation
@@ -17,6 +16,7 @@ from dsgd_bench.report import across, validation_figure, validation_table
 from dsgd_bench.report.numbers import NONE
 from dsgd_bench.spec.network import preset
 from dsgd_bench.spec.trial import ComputeSpec
+from tests.plumbing import synthetic
 
 pytestmark = pytest.mark.usefixtures("few_figures")
 

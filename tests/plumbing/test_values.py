@@ -5,7 +5,6 @@ from typing import Any
 import h5py
 import numpy as np
 import pytest
-import test_verify
 
 from dsgd_bench import report, trace
 from dsgd_bench.analysis import values
@@ -13,6 +12,7 @@ from dsgd_bench.analysis.values import RULES
 from dsgd_bench.analysis.verify import verify
 from dsgd_bench.errors import TraceError
 from dsgd_bench.trace.variables import STEP, VARIABLES
+from tests.plumbing import test_verify
 
 each = pytest.mark.parametrize("name", VARIABLES)
 NEEDED = [name for name, rule in RULES.items() if rule.needed]

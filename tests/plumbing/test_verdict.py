@@ -4,7 +4,6 @@ import json
 from dataclasses import replace
 
 import pytest
-import synthetic
 
 from dsgd_bench.analysis.comparison import compare
 from dsgd_bench.analysis.definitions import separated
@@ -12,6 +11,7 @@ from dsgd_bench.analysis.rows import SPANS, Quality, Row, Target, Times
 from dsgd_bench.analysis.summary import asked, combine
 from dsgd_bench.report import verdict
 from dsgd_bench.report.verdict import Certainty
+from tests.plumbing import synthetic
 
 MISS = None
 

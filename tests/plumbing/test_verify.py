@@ -5,7 +5,6 @@ import functools
 import h5py
 import numpy as np
 import pytest
-from simulated import simulated
 
 from dsgd_bench import report, trace
 from dsgd_bench.algorithms import ALGORITHMS
@@ -22,6 +21,7 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
+from tests.simulated import simulated
 
 pytestmark = pytest.mark.usefixtures("few_figures")
 

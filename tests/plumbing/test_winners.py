@@ -3,13 +3,13 @@
 from typing import Any
 
 import pytest
-import synthetic
 
 from dsgd_bench import report
 from dsgd_bench.analysis import summary, winners
 from dsgd_bench.analysis.comparison import compare
 from dsgd_bench.report import ranking, winners_figure, winners_table
 from dsgd_bench.report.numbers import TIMES
+from tests.plumbing import synthetic
 
 pytestmark = pytest.mark.usefixtures("few_figures")
 

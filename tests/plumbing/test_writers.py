@@ -4,9 +4,6 @@ import os
 import shutil
 
 import pytest
-import synthetic
-from test_profile import a_profile
-from test_validation import foretold, ran
 
 from dsgd_bench import report, trace
 from dsgd_bench.batch.records import RECORD, Record
@@ -20,6 +17,9 @@ from dsgd_bench.report.names import BEGINNINGS
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.trial.run import Run
+from tests.plumbing import synthetic
+from tests.plumbing.test_profile import a_profile
+from tests.plumbing.test_validation import foretold, ran
 
 
 @pytest.fixture(scope="module")

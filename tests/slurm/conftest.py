@@ -12,7 +12,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from virtual_cluster import LAUNCHERS, TEST_SECONDS, Slurm, script, surroundings
+
+from tests.slurm.virtual_cluster import (
+    LAUNCHERS,
+    TEST_SECONDS,
+    Slurm,
+    script,
+    surroundings,
+)
 
 HERE = Path(__file__).parent
 

@@ -2,8 +2,8 @@
 
 import sys
 
-from small_study import small_study
-from virtual_cluster import JOB_SECONDS, until
+from tests.slurm.virtual_cluster import JOB_SECONDS, until
+from tests.small_study import small_study
 
 MACHINE = """
 launcher = ["mpiexec", "-n", "{{ranks}}"]

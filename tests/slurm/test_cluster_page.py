@@ -6,9 +6,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from virtual_cluster import FAMILY, GOOD, ROOT, Slurm, until
 
 from dsgd_bench.study import launch
+from tests.slurm.virtual_cluster import FAMILY, GOOD, ROOT, Slurm, until
 
 PAGE = ROOT / "docs" / "cluster.md"
 LEFT_OUT = shutil.ignore_patterns(

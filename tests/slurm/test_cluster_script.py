@@ -7,7 +7,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from virtual_cluster import script, until
+
+from tests.slurm.virtual_cluster import script, until
 
 HOSTS = Path("/etc/hosts")
 WHERE = f"{os.environ['PATH']}:/usr/sbin"

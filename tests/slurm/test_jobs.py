@@ -1,12 +1,12 @@
 """Studies under Slurm: job arrays, dependencies and failures."""
 
 import pytest
-from small_study import on_two_nodes
-from virtual_cluster import LAUNCHERS, ROOT, until
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR
+from tests.slurm.virtual_cluster import LAUNCHERS, ROOT, until
+from tests.small_study import on_two_nodes
 
 LAUNCHER = next(iter(LAUNCHERS.values()), [])
 SABOTAGE = ROOT / "tests" / "cli" / "sabotage"

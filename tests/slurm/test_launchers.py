@@ -1,12 +1,12 @@
 """Every launcher of every MPI library starts one MPI world across two nodes."""
 
 import pytest
-from small_study import on_two_nodes
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY
 from dsgd_bench.trace import open_trace
+from tests.small_study import on_two_nodes
 
 
 @pytest.mark.library

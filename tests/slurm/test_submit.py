@@ -5,13 +5,21 @@ import shutil
 from pathlib import Path
 
 import pytest
-from small_study import on_two_nodes, small_study
-from virtual_cluster import FAMILY, GOOD, JOB_SECONDS, LAUNCHERS, ROOT, Slurm, until
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY
 from dsgd_bench.trace import open_trace
+from tests.slurm.virtual_cluster import (
+    FAMILY,
+    GOOD,
+    JOB_SECONDS,
+    LAUNCHERS,
+    ROOT,
+    Slurm,
+    until,
+)
+from tests.small_study import on_two_nodes, small_study
 
 LAUNCHER = next(iter(LAUNCHERS.values()), [])
 

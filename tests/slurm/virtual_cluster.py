@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.study import launch
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = ROOT / "jobs" / "emulate" / "slurm.sh"
 
 FAMILY = launch.family(launch.find("mpiexec", sys.executable))

@@ -11,12 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.paths import ROOT
+
 pytestmark = pytest.mark.skipif(
     sys.version_info >= (3, 13),
     reason="the oldest NumPy and h5py allowed have no wheels for this Python",
 )
 
-ROOT = Path(__file__).parents[2]
 OLDEST = re.compile(r"([\w-]+)>=([\d.]+)")
 """A requirement in setup.cfg."""
 

@@ -1,0 +1,1 @@
+"""Tests of dsgd_bench; docs/tests.md explains the layout."""

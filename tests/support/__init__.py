@@ -1,0 +1,1 @@
+"""Helpers, mocks and sample data that several test files share."""
