@@ -6,13 +6,13 @@
 `run` runs a study on MPI and `simulate` runs it in the simulator. `recommend` ranks
 algorithms for a machine and a workload by simulation. `load` reads existing results,
 `read_study` reads a study from a file or dictionary, and `open_trace` opens the trace
-of one trial. These names are imported from `dsgd_bench.cli.python` on first use.
+of one trial. These names are imported from `dsgd_bench.api.functions` on first use.
 """
 
 TYPE_CHECKING = False  # type checkers recognize this name; `typing` is slow to import
 
 if TYPE_CHECKING:
-    from dsgd_bench.cli.python import (
+    from dsgd_bench.api.functions import (
         Conditions,
         ConfigError,
         DsgdError,
@@ -53,9 +53,9 @@ if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled names
 
     def __getattr__(name: str) -> object:
         if name in __all__:
-            from dsgd_bench.cli import python
+            from dsgd_bench.api import functions
 
-            return getattr(python, name)
+            return getattr(functions, name)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
     def __dir__() -> list[str]:

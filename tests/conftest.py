@@ -106,7 +106,7 @@ def any_trace_is_valid() -> Iterator[None]:
     report.
     """
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dsgd_bench.analysis.verify.CHECKS", ())
+        patch.setattr("dsgd_bench.analysis.verification.invariants.CHECKS", ())
         yield
 
 
@@ -116,10 +116,10 @@ def few_figures() -> Iterator[None]:
 
     This is for modules that check numbers or study-level figures.
     """
-    from dsgd_bench.report import figures
+    from dsgd_bench.report.figures import registry
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(figures, "OF_CASE", ())
+        patch.setattr(registry, "OF_CASE", ())
         yield
 
 

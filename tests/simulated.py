@@ -10,7 +10,7 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial import in_flight
 from dsgd_bench.trial.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.run import Run
-from dsgd_bench.trial.together import Together
+from dsgd_bench.trial.shared_state import Together
 
 
 def simulated(

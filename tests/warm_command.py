@@ -25,7 +25,7 @@ OFFERED = [
 
 PROCESSES = multiprocessing.get_context("forkserver")
 PROCESSES.set_forkserver_preload(
-    [*OFFERED, "dsgd_bench.report.figures", "dsgd_bench.study.runner"]
+    [*OFFERED, "dsgd_bench.report.figures.registry", "dsgd_bench.study.runner"]
     + ["matplotlib.backends.backend_agg", "matplotlib.backends.backend_svg"]
 )
 
@@ -52,9 +52,9 @@ def _command(
     words: list[str], folder: Path, env: dict[str, str], printed: list[Path]
 ) -> None:
     from dsgd_bench.__main__ import main
-    from dsgd_bench.report import figures
+    from dsgd_bench.report.figures import registry
 
-    figures.OF_CASE = ()  # they take longer than everything else
+    registry.OF_CASE = ()  # they take longer than everything else
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(env)

@@ -1,7 +1,7 @@
 """Registry of the built-in algorithms, maintained by hand; one module per algorithm."""
 
 from dsgd_bench.algorithms.base import Algorithm, adopted
-from dsgd_bench.spec.offers import Offers
+from dsgd_bench.plugins.registry import Offers
 
 ALGORITHMS = Offers[Algorithm](
     __name__,

@@ -31,9 +31,9 @@ import numpy as np
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, one_per_period
-from dsgd_bench.algorithms.minibatch import Minibatch
 from dsgd_bench.arrays import Array, Rule, axpy, copy
 from dsgd_bench.arrays.updates import Pair, update
+from dsgd_bench.exchanges.minibatch import Minibatch
 from dsgd_bench.exchanges.parameter_server import Center
 from dsgd_bench.spec.ranges import Count, Positive, Servers, ShareBelowOne
 

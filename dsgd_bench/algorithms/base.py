@@ -33,7 +33,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.resumable import State
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.graphs import Graph
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.arguments import settings_of
 from dsgd_bench.spec.ranges import GraphName, Servers
 
@@ -289,7 +289,7 @@ def adopted(name: str, found: Any) -> Algorithm:
         return replace(found, name=name)
     if not inspect.isgeneratorfunction(found):
         raise ConfigError(
-            f"{own_code.place_of(name)}: {name.partition('@')[0]} is not an "
+            f"{loader.place_of(name)}: {name.partition('@')[0]} is not an "
             "algorithm: write a generator function that takes the model and the worker"
         )
     return algorithm(name, Facts())(found)

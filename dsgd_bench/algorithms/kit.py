@@ -21,16 +21,16 @@ from dsgd_bench.algorithms.facts import (
     period,
     to_neighbors,
 )
-from dsgd_bench.algorithms.gradient_table import GradientTable
-from dsgd_bench.algorithms.minibatch import Minibatch
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.codecs import CodecName, share_of_bytes
 from dsgd_bench.exchanges.coded_gossip import CodedGossip
 from dsgd_bench.exchanges.coded_mean import CodedMean
+from dsgd_bench.exchanges.gradient_table import GradientTable
 from dsgd_bench.exchanges.holding_center import HoldingCenter
 from dsgd_bench.exchanges.inbox import Inbox
 from dsgd_bench.exchanges.late_means import LateMeans
 from dsgd_bench.exchanges.low_rank_mean import LowRankMean
+from dsgd_bench.exchanges.minibatch import Minibatch
 from dsgd_bench.exchanges.mixer import mixing
 from dsgd_bench.exchanges.newest import Newest
 from dsgd_bench.exchanges.overlapped_push import OverlappedPush

@@ -25,8 +25,8 @@ import numpy as np
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
-from dsgd_bench.algorithms.gradient_table import GradientTable
 from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.gradient_table import GradientTable
 from dsgd_bench.exchanges.parameter_server import Center
 from dsgd_bench.exchanges.restarting_center import RestartingCenter
 from dsgd_bench.spec.ranges import Servers

@@ -26,9 +26,9 @@ import numpy as np
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.compensation import Compensation
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.delay_compensation import Compensation
 from dsgd_bench.exchanges.parameter_server import SynchronousCenter
 from dsgd_bench.spec.ranges import Index, NotNegative, Servers, ShareBelowOne
 

@@ -22,9 +22,9 @@ import numpy as np
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
-from dsgd_bench.algorithms.minibatch import Minibatch
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.holding_center import HoldingCenter
+from dsgd_bench.exchanges.minibatch import Minibatch
 from dsgd_bench.spec.ranges import Index, Servers
 
 

@@ -21,7 +21,7 @@ from dsgd_bench.config.plugin_facts import (
 )
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.graphs import Graph
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.plugin_facts import AlgorithmFacts, Interval
 from dsgd_bench.spec.trial import Trial
 
@@ -66,7 +66,7 @@ def algorithm_facts(trial: Trial) -> Algorithm | None:
     spec = trial.algorithm
     if trial.plugin_facts and trial.plugin_facts.algorithm:
         return _from_stored(spec.kind, trial.plugin_facts.algorithm)
-    builtin = None if own_code.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
+    builtin = None if loader.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
     if builtin is None:
         return None
     if algorithm_plugins(spec):

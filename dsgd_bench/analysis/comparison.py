@@ -11,9 +11,10 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis import labels, straggler
-from dsgd_bench.analysis.pairs import Paired, Told, tell, wanted
-from dsgd_bench.analysis.statistics import Estimate
+from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.metrics import straggler
+from dsgd_bench.analysis.stats.medians import Estimate
+from dsgd_bench.analysis.stats.paired import Paired, Told, tell, wanted
 from dsgd_bench.analysis.summary import (
     Group,
     seconds_per_epoch,

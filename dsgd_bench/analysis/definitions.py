@@ -9,7 +9,7 @@ times are not comparable with *causal* ones.
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from dsgd_bench.analysis.rows import Row
+from dsgd_bench.analysis.metrics.run_record import Row
 
 LEGACY, CAUSAL = "legacy", "causal"
 

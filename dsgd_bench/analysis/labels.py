@@ -7,9 +7,9 @@ from zlib import crc32
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import naming
 from dsgd_bench.host.provenance_lookup import fact as fact  # noqa: PLC0414
+from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import kind_of
 from dsgd_bench.slowdowns.stored import slowed_workers
-from dsgd_bench.spec import own_code
 from dsgd_bench.spec.input_file import short_hashes
 from dsgd_bench.spec.strict import exact
 
@@ -98,7 +98,7 @@ def _only_control_differs(key: str, factors: Sequence[Mapping[str, Any]]) -> boo
 
 def _is_control(settings: Mapping[str, Any]) -> bool:
     kind = settings.get("algorithm.kind", "")
-    builtin = None if own_code.is_pinned(kind) else ALGORITHMS.get(kind)
+    builtin = None if loader.is_pinned(kind) else ALGORITHMS.get(kind)
     return builtin is not None and builtin.control
 
 

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from math import inf
 
 from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.pairs import Paired, Told
-from dsgd_bench.analysis.sequential import ALPHA
-from dsgd_bench.analysis.statistics import Estimate
+from dsgd_bench.analysis.stats.alpha_spending import ALPHA
+from dsgd_bench.analysis.stats.medians import Estimate
+from dsgd_bench.analysis.stats.paired import Paired, Told
 from dsgd_bench.analysis.summary import seconds_per_epoch, seconds_until_target
 from dsgd_bench.analysis.winners import ranked, seconds
 

@@ -13,11 +13,10 @@ from typing import TYPE_CHECKING, TypeVar
 import numpy as np
 from msgspec.structs import replace
 
-from dsgd_bench.analysis import labels, readings, speed
+from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.algorithm_facts import algorithm_facts
-from dsgd_bench.analysis.origin import Origin
-from dsgd_bench.analysis.pairs import Paired, Time, difference, paired
-from dsgd_bench.analysis.rows import (
+from dsgd_bench.analysis.metrics import step_time, trace_metrics
+from dsgd_bench.analysis.metrics.run_record import (
     Asked,
     Measure,
     Row,
@@ -25,7 +24,14 @@ from dsgd_bench.analysis.rows import (
     seconds_to_target,
     shares,
 )
-from dsgd_bench.analysis.statistics import Estimate, censored_estimate, estimate, median
+from dsgd_bench.analysis.origin import Origin
+from dsgd_bench.analysis.stats.medians import (
+    Estimate,
+    censored_estimate,
+    estimate,
+    median,
+)
+from dsgd_bench.analysis.stats.paired import Paired, Time, difference, paired
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.slowdowns.stored import slowdown_facts, slowed_workers
@@ -173,7 +179,7 @@ def seconds_until_target(row: Row) -> Time | None:
 def summarize(trace: "Trace") -> Row:
     """Summarize a trace as a `Row`, even if it contains invalid values."""
     with np.errstate(all="ignore"):  # damaged traces contain infinities
-        limits = speed.limits(trace)
+        limits = step_time.limits(trace)
         servers = int(np.count_nonzero(trace["serves"] == 1.0))
         return Row(
             trial=asked(trace.trial, trace.study, limits.links, servers=servers),
@@ -184,12 +190,12 @@ def summarize(trace: "Trace") -> Row:
             provenance=trace.provenance,
             progress=trace.progress,
             origin=Origin.of(trace.provenance),
-            target=readings.target(trace),
-            times=readings.times(trace),
-            traffic=readings.traffic(trace),
-            staleness=readings.staleness(trace),
-            weights=readings.weights(trace),
-            quality=readings.quality(trace),
+            target=trace_metrics.target(trace),
+            times=trace_metrics.times(trace),
+            traffic=trace_metrics.traffic(trace),
+            staleness=trace_metrics.staleness(trace),
+            weights=trace_metrics.weights(trace),
+            quality=trace_metrics.quality(trace),
             limits=limits,
         )
 

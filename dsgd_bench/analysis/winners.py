@@ -12,8 +12,8 @@ from typing import NamedTuple, TypeGuard
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.pairs import DIGITS
-from dsgd_bench.analysis.rows import Row, per_epoch
+from dsgd_bench.analysis.metrics.run_record import Row, per_epoch
+from dsgd_bench.analysis.stats.paired import DIGITS
 
 CHOICES = ("algorithm.", "optimizer.")
 """Prefixes of the settings whose best values are selected for each cell."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import numpy as np
 
-from dsgd_bench.analysis.statistics import median, ratio_of_medians
+from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import rng
 from dsgd_bench.bench.flags import KIB, MIB, Options, Parser, short
 from dsgd_bench.bench.output import Row, command, fom, header, spread, table

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Self, cast
 
 import numpy as np
 
-from dsgd_bench.analysis.statistics import median
+from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.arrays import rng
 from dsgd_bench.bench import coded_means
 from dsgd_bench.bench.flags import MIB, Options, Parser, short

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dsgd_bench.analysis.statistics import median, ratio_of_medians
+from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import rng
 from dsgd_bench.bench.exchange import Form, in_turns
 from dsgd_bench.bench.flags import Options, short

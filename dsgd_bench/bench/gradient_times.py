@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench import arrays
-from dsgd_bench.analysis.statistics import median, ratio_of_medians
+from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import Array, Host, rng
 from dsgd_bench.bench.cases import CASES, SAMPLES, Case
 from dsgd_bench.bench.floors import Floor, copy_bandwidth, matmul_rate

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from dsgd_bench import arrays
-from dsgd_bench.analysis.statistics import estimate, median, ratio_of_medians
+from dsgd_bench.analysis.stats.medians import estimate, median, ratio_of_medians
 from dsgd_bench.arrays import Host, rng
 from dsgd_bench.bench.flags import MIB, Options, Parser, short
 from dsgd_bench.bench.kernel_cases import (

@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from dsgd_bench.analysis.statistics import quantile
+from dsgd_bench.analysis.stats.medians import quantile
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.host import provenance

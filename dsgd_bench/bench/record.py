@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench import trace
 from dsgd_bench.algorithms.adpsgd import adpsgd
-from dsgd_bench.analysis.statistics import median, ratio_of_medians
+from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 from dsgd_bench.arrays import rng
 from dsgd_bench.bench.flags import Options, Parser, count, seconds
 from dsgd_bench.bench.output import Row, command, fom, header, spread, table

@@ -14,7 +14,7 @@ from msgspec import structs
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.adpsgd import adpsgd
-from dsgd_bench.analysis.statistics import median
+from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.arrays import rng
 from dsgd_bench.bench import bare_simulation
 from dsgd_bench.bench.flags import MIB, Options, Parser, count, rank_counts, ranks
@@ -33,7 +33,7 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.trial import in_flight
 from dsgd_bench.trial.budget import Budget
-from dsgd_bench.trial.together import Together
+from dsgd_bench.trial.shared_state import Together
 from dsgd_bench.trial.worker import Worker, drive
 
 NETWORK = "ethernet-10"

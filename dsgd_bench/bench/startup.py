@@ -10,7 +10,7 @@ from time import time
 from typing import Self
 
 from dsgd_bench.algorithms.allreduce import allreduce
-from dsgd_bench.analysis.statistics import median
+from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.bench.flags import Options, Parser, rank_counts
 from dsgd_bench.bench.output import Row, command, fom, heading, spread, table
 from dsgd_bench.errors import LaunchError

@@ -12,7 +12,7 @@ from dsgd_bench import problems
 from dsgd_bench.algorithms.adpsgd import adpsgd
 from dsgd_bench.algorithms.allreduce import allreduce
 from dsgd_bench.algorithms.base import Algorithm
-from dsgd_bench.analysis.statistics import estimate, median
+from dsgd_bench.analysis.stats.medians import estimate, median
 from dsgd_bench.arrays import rng
 from dsgd_bench.bench.flags import Options, Parser
 from dsgd_bench.bench.output import Row, command, fom, header, spread, table

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Self
 
 from dsgd_bench import config
 from dsgd_bench.analysis.links import BITS, Links
-from dsgd_bench.analysis.statistics import median
+from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.bench.flags import MIB, Options, Parser, short
 from dsgd_bench.bench.output import Row, command, fom, header, spread, table
 from dsgd_bench.errors import ConfigError

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Self
 import numpy as np
 
 from dsgd_bench import arrays
-from dsgd_bench.analysis.statistics import median
+from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.arrays import Array, rng
 from dsgd_bench.bench.averaging import alone, both
 from dsgd_bench.bench.flags import MIB, Options, Parser, short

@@ -14,7 +14,7 @@ from dsgd_bench.spec.machine import Machine
 
 if TYPE_CHECKING:
     from dsgd_bench.report import Standing
-    from dsgd_bench.report.fom import Spelling
+    from dsgd_bench.report.export.fom import Spelling
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.study.runner import StudyOutcome
 
@@ -111,9 +111,9 @@ def read(arguments: argparse.Namespace) -> tuple["Study", Machine]:
         If either is invalid.
     """
     from dsgd_bench import config
-    from dsgd_bench.study import asked, plan
+    from dsgd_bench.study import loader, plan
 
-    study = asked.read_study(arguments.study, arguments.set)
+    study = loader.read_study(arguments.study, arguments.set)
     if getattr(arguments, "ranks", None):
         study = config.on_ranks(study, arguments.ranks)
     if getattr(arguments, "trials", None):
@@ -142,7 +142,7 @@ def conclude(
 ) -> int:
     """Report the available results and the failures; return the exit status."""
     from dsgd_bench import report
-    from dsgd_bench.cli import earlier
+    from dsgd_bench.cli import skipped_trials
     from dsgd_bench.config import former_settings
     from dsgd_bench.config.identity import trial_id
 
@@ -152,7 +152,7 @@ def conclude(
     found = report.read_report(outcome.folder) if ended else report.Report((), "")
     failed = {trial_id(trial) for trial, _ in outcome.failed}
     standing = found.standing(ids, failed, outcome.folder)
-    printing.lines(earlier.sentences(outcome, standing.rows, len(ids)))
+    printing.lines(skipped_trials.sentences(outcome, standing.rows, len(ids)))
     spelling: Spelling = (
         "former" if former_settings.are_used(study.tables) else "current"
     )

@@ -10,7 +10,7 @@ from msgspec import Struct, structs
 
 from dsgd_bench import problems, slowdowns
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config import given, networks, pinning, sweep
+from dsgd_bench.config import from_dict, networks, pinning, sweep
 from dsgd_bench.config.machine import load
 from dsgd_bench.config.shipped import study_file
 from dsgd_bench.config.study import read_study
@@ -120,7 +120,7 @@ class Conditions(Struct, frozen=True, repr_omit_defaults=True):
         for name, (kind, _) in keys_of(Conditions).items():
             value = getattr(self, name)
             plain = fspath(value) if isinstance(value, PathLike) else value
-            read = read_value(given.builtin(plain), kind, name)
+            read = read_value(from_dict.builtin(plain), kind, name)
             structs.force_setattr(self, name, read)
         if self.bytes is None and not self.study:
             structs.force_setattr(self, "bytes", MODEL_BYTES)

@@ -17,7 +17,7 @@ from msgspec import Struct, structs
 
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.input_file import identifying
 from dsgd_bench.spec.strict import Keys, keys_of
 from dsgd_bench.spec.trial import AlgorithmSpec, ProblemSpec, Trial
@@ -43,7 +43,7 @@ def unhashed_id(trial: Trial) -> str:
 def today(trial: Trial) -> Trial:
     """Return a stored trial with former setting names converted to the current ones."""
     spec = trial.algorithm
-    known = None if own_code.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
+    known = None if loader.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
     if known is None or known.former_settings.keys().isdisjoint(spec.settings):
         return trial
     spec = structs.replace(spec, settings=known.today(spec.settings))
@@ -58,7 +58,7 @@ def runnable(trial: Trial) -> Trial:
     """
     trial = today(trial)
     spec = trial.algorithm
-    known = None if own_code.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
+    known = None if loader.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
     if known is None or spec.rule not in known.earlier_rules:
         return trial
     settings = {**spec.settings, **known.earlier_rules[spec.rule]}

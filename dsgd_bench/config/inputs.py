@@ -16,7 +16,7 @@ from msgspec import structs
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import input_files, printing
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.input_file import InputFile
 from dsgd_bench.spec.trial import Trial
 
@@ -33,15 +33,15 @@ def candidates(trial: Trial) -> Iterator[tuple[str, str, str]]:
     """Yield (section, setting, text) for every string that may be an input's path."""
     problem, algorithm = trial.problem, trial.algorithm
     for setting, text in _texts(problem.settings):
-        if own_code.is_pinned(problem.kind) or setting == "file":
+        if loader.is_pinned(problem.kind) or setting == "file":
             yield "problem", setting, text
     for setting, text in _texts(algorithm.settings):
         graph, _, arguments = text.partition(":")
         if graph == "file":
             yield "algorithm", setting, arguments
-        elif own_code.is_pinned(graph):
+        elif loader.is_pinned(graph):
             yield from (("algorithm", setting, word) for word in arguments.split(":"))
-        elif own_code.is_pinned(algorithm.kind):
+        elif loader.is_pinned(algorithm.kind):
             yield "algorithm", setting, text
     if trial.compute.trace:
         yield "compute", "trace", trial.compute.trace

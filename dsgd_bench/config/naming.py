@@ -3,8 +3,8 @@
 from collections.abc import Container
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns.stored import slowdown_facts
-from dsgd_bench.spec import own_code
 from dsgd_bench.spec.trial import AlgorithmSpec, Trial
 
 
@@ -27,7 +27,7 @@ def label(algorithm: AlgorithmSpec) -> str:
 
 def algorithm_label(trial: Trial) -> str:
     """Return the `label` of a trial's algorithm without loading a plug-in."""
-    if not own_code.is_pinned(trial.algorithm.kind):
+    if not loader.is_pinned(trial.algorithm.kind):
         return label(trial.algorithm)
     stored = trial.plugin_facts.algorithm if trial.plugin_facts else None
     return _label(trial.algorithm, stored.default_settings if stored else ())

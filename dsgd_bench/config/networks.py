@@ -5,7 +5,7 @@ from pathlib import Path
 
 from msgspec import structs
 
-from dsgd_bench.config import given
+from dsgd_bench.config import from_dict
 from dsgd_bench.config.checks import check
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
@@ -73,7 +73,7 @@ def simulated(
             "or change the keys of that table"
         )
     if seed is not None:
-        seed = read_value(given.builtin(seed), Seed, "the scheduler seed")
+        seed = read_value(from_dict.builtin(seed), Seed, "the scheduler seed")
         study = over(study, lambda trial: _changed(trial, seed=seed))
     return study
 

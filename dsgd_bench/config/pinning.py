@@ -11,10 +11,10 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import table_files
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs import GRAPHS
+from dsgd_bench.plugins import loader
+from dsgd_bench.plugins.registry import Offers
 from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.slowdowns import KINDS
-from dsgd_bench.spec import own_code
-from dsgd_bench.spec.offers import Offers
 
 TABLES: dict[tuple[str, ...], Offers[Any]] = {
     ("algorithm", "kind"): ALGORITHMS,
@@ -77,6 +77,6 @@ def offered(table: Offers[Any] | None, name: str, folder: Path | None = None) ->
     place = ""
     if table is not None and base and base not in table:
         place = table.installed().get(base, "")
-    if not (place or own_code.is_reference(name)):
+    if not (place or loader.is_reference(name)):
         return name
-    return own_code.pin(f"{place}{colon}{more}" if place else name, folder)
+    return loader.pin(f"{place}{colon}{more}" if place else name, folder)

@@ -8,8 +8,8 @@ import msgspec
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import Range, amount
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import kind_of
-from dsgd_bench.spec import own_code
 from dsgd_bench.spec.plugin_facts import PluginFacts
 from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Trial
 
@@ -22,7 +22,7 @@ def algorithm_plugins(spec: AlgorithmSpec) -> list[str]:
     """Return the pinned names of the plug-ins in an algorithm and its settings."""
     values = (spec.kind, *spec.settings.values())
     names = (value.partition(":")[0] for value in values if isinstance(value, str))
-    return [name for name in names if own_code.is_pinned(name)]
+    return [name for name in names if loader.is_pinned(name)]
 
 
 def has_graph_file(spec: AlgorithmSpec) -> bool:
@@ -44,7 +44,7 @@ def evaluate_plugin_facts(trial: Trial) -> PluginFacts | None:
             name = trial.algorithm.kind
             tables["algorithm"] = _algorithm_table(trial)
             msgspec.convert(tables, PluginFacts)
-        if own_code.is_pinned(trial.slowdown.kind):
+        if loader.is_pinned(trial.slowdown.kind):
             name = trial.slowdown.kind
             tables["slowdown"] = _slowdown_table(trial.slowdown)
         return msgspec.convert(tables, PluginFacts) if tables else None
@@ -52,8 +52,8 @@ def evaluate_plugin_facts(trial: Trial) -> PluginFacts | None:
         raise
     except Exception as error:  # user code may raise anything
         raise ConfigError(
-            f"the facts of {own_code.reference_to(name)} cannot be evaluated "
-            f"({own_code.said(error)}): fix them or remove them"
+            f"the facts of {loader.reference_to(name)} cannot be evaluated "
+            f"({loader.said(error)}): fix them or remove them"
         ) from error
 
 

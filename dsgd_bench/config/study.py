@@ -18,7 +18,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import rng
 from dsgd_bench.config import (
     former_settings,
-    given,
+    from_dict,
     replaced_settings,
     study_keys,
     sweep,
@@ -34,8 +34,9 @@ from dsgd_bench.config.study_keys import NETWORK, SECTIONS, STUDY, home
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import input_files, user_text
+from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import KINDS
-from dsgd_bench.spec import own_code, strict
+from dsgd_bench.spec import strict
 from dsgd_bench.spec.network import NetworkSpec, preset
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -90,7 +91,7 @@ def read_study(
 ) -> Study:
     """Read a study from a file or a dictionary, and expand it into trials.
 
-    To read a trace as a study, use `study.asked.read_study`.
+    To read a trace as a study, use `study.loader.read_study`.
 
     Parameters
     ----------
@@ -116,7 +117,7 @@ def read_study(
         impossible combination of settings, or yields no trials.
     """
     if isinstance(source, Mapping):
-        given.check_name(name)
+        from_dict.check_name(name)
         path = Path(name)
     elif isinstance(source, Study):
         name, path = source.name, source.path
@@ -158,7 +159,9 @@ def _tables(source: str | PathLike[str] | Mapping[str, Any] | Study) -> Table:
     """Return the tables of a study given as a file, a mapping or a `Study`."""
     if isinstance(source, Study):
         return source.tables
-    return given.tables(source) if isinstance(source, Mapping) else load(Path(source))
+    return (
+        from_dict.tables(source) if isinstance(source, Mapping) else load(Path(source))
+    )
 
 
 def on_ranks(study: Study, ranks: Sequence[int]) -> Study:
@@ -349,7 +352,7 @@ def _trial(table: Table, *, repeat: int, seed: int) -> Trial:
         slowdown=SlowdownSpec(**values["slowdown"]),
         network=_network(table[NETWORK]) if NETWORK in table else None,
     )
-    return structs.replace(trial, sources=own_code.used(trial.flat().values()))
+    return structs.replace(trial, sources=loader.used(trial.flat().values()))
 
 
 def _algorithm(values: dict[str, Any]) -> AlgorithmSpec:

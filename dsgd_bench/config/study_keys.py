@@ -9,8 +9,8 @@ from typing import Any
 from msgspec import Struct
 
 from dsgd_bench import algorithms, graphs, problems
+from dsgd_bench.plugins.registry import Offers
 from dsgd_bench.spec.network import PRESETS, NetworkSpec
-from dsgd_bench.spec.offers import Offers
 from dsgd_bench.spec.ranges import (
     AnyNumber,
     FirstSeed,

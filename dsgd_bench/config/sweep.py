@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import reduce
 from typing import Any
 
-from dsgd_bench.config import given
+from dsgd_bench.config import from_dict
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
 from dsgd_bench.spec.ranges import MOST_TRIALS
@@ -52,7 +52,7 @@ def override(table: Table, changes: Sequence[str] | Mapping[str, Any]) -> Table:
         If a change is not a TOML assignment.
     """
     if isinstance(changes, Mapping):
-        for name, value in given.tables(changes).items():
+        for name, value in from_dict.tables(changes).items():
             keys = reversed(name.split("."))
             table = merged(table, reduce(lambda inner, key: {key: inner}, keys, value))
         return table

@@ -14,8 +14,8 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs.base import Graph
 from dsgd_bench.graphs.own import adopted
 from dsgd_bench.io import input_files
-from dsgd_bench.spec import own_code
-from dsgd_bench.spec.offers import Offers
+from dsgd_bench.plugins import loader
+from dsgd_bench.plugins.registry import Offers
 
 __all__ = ["EXAMPLES", "GRAPHS", "Graph", "make", "usage"]
 
@@ -87,7 +87,7 @@ def make(name: str, size: int) -> Graph:
             f"write {usage(base)}"
         )
     try:
-        if base != "file" and not own_code.is_known(base):
+        if base != "file" and not loader.is_known(base):
             return _build_cached(name, size)  # connected by construction
         resolved = input_files.located(
             [":".join(arguments)] if base == "file" else arguments

@@ -5,7 +5,7 @@ from typing import Any
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs.base import Graph
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.seeding import seeded
 
 
@@ -28,7 +28,7 @@ def adopted(name: str, build: Any) -> Callable[..., Graph]:
     """
     if not callable(build):
         raise ConfigError(
-            f"{own_code.place_of(name)}: {name.partition('@')[0]} is a "
+            f"{loader.place_of(name)}: {name.partition('@')[0]} is a "
             f"{type(build).__name__}, not a graph: write a function of the number of "
             "ranks"
         )
@@ -48,7 +48,7 @@ def adopted(name: str, build: Any) -> Callable[..., Graph]:
             raise
         except Exception as error:  # plug-in code can raise anything
             raise ConfigError(
-                f"fails with {own_code.said(error)}: fix the plug-in"
+                f"fails with {loader.said(error)}: fix the plug-in"
             ) from error
 
     return graph

@@ -7,23 +7,23 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from dsgd_bench.batch import around
+from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import cgroups
 
 THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 """Variables that set the thread count of BLAS libraries."""
 
-STARTED_AS = ("OMPI_COMM_WORLD_SIZE", "PMI_SIZE", *around.names("tasks"))
+STARTED_AS = ("OMPI_COMM_WORLD_SIZE", "PMI_SIZE", *job_env.names("tasks"))
 """Variables in which launchers report the number of ranks, most reliable first."""
 
-RANK_IS = ("OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK", *around.names("rank"))
+RANK_IS = ("OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK", *job_env.names("rank"))
 """Variables in which launchers report a process's rank, most reliable first."""
 
-LEAST = dict.fromkeys((*STARTED_AS, *around.names("nodes"), *THREADS), 1)
+LEAST = dict.fromkeys((*STARTED_AS, *job_env.names("nodes"), *THREADS), 1)
 """Minimum values of the variables that must be positive."""
 
-COUNTED = (*STARTED_AS, *RANK_IS, *around.names("nodes"), *around.names("restarts"))
+COUNTED = (*STARTED_AS, *RANK_IS, *job_env.names("nodes"), *job_env.names("restarts"))
 """Variables of launchers and batch systems that are read as numbers."""
 
 DIGITS = re.compile(r"[0-9]{1,18}")
@@ -104,7 +104,7 @@ def started_ranks() -> int | None:
     ConfigError
         If a variable is invalid; see `number`.
     """
-    steps = any(os.environ.get(each.job) for each in around.SYSTEMS if each.launchers)
+    steps = any(os.environ.get(each.job) for each in job_env.SYSTEMS if each.launchers)
     for name in STARTED_AS:
         count = number(name)
         shell = count == 1 and steps and "OMPI" not in name
@@ -142,7 +142,7 @@ def mismatch(size: int, wanted: int, library: str, family: str) -> str:
     names = [name for name in (*STARTED_AS, *RANK_IS) if name in os.environ]
     seen = ", ".join(f"{name}={os.environ[name]}" for name in names)
     own = "the mpiexec that belongs to that library"
-    remedy = around.job().launchers.get(family, own)
+    remedy = job_env.job().launchers.get(family, own)
     return (
         f"{wanted} ranks were requested, but this MPI job has size {size}: the "
         f"launcher does not match the MPI library {library} (launcher variables: "
@@ -175,7 +175,7 @@ def shadowed(library: str | None, variables: Mapping[str, str]) -> str:
     if not library or not library.startswith(sys.prefix + os.sep):
         return ""
     site = site_mpi(variables)
-    if not site and not around.job(variables).launchers:
+    if not site and not job_env.job(variables).launchers:
         return ""
     return (
         "the MPI library of a Python wheel shadows "

@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from dsgd_bench.batch import around
+from dsgd_bench.batch import job_env
 from dsgd_bench.host import cgroups, environment, identity
 from dsgd_bench.io.escape import plain
 
@@ -30,7 +30,7 @@ PACKAGES = (
 """Distributions whose versions are recorded, where installed."""
 
 PREFIXES = (
-    *around.names("prefix"),
+    *job_env.names("prefix"),
     "PBS_", "PMI_", "PMIX_", "OMPI_", "PRTE_", "MPIR_CVAR_", "MPICH_", "HYDRA_",
     "I_MPI_", "MPI4PY_", "UCX_", "FI_", "CUDA_", "CUPY_", "NCCL_", "OMP_", "MKL_",
     "OPENBLAS_", "HDF5_", "LOADEDMODULES", "LD_LIBRARY_PATH",

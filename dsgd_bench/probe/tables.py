@@ -6,7 +6,7 @@ As in the OSU Micro-Benchmarks, comments begin with ``#`` and sizes are in bytes
 import textwrap
 from collections.abc import Mapping
 
-from dsgd_bench.analysis.statistics import median
+from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.bench.output import Row, spread, table
 from dsgd_bench.probe.samples import ProbeOptions, Series
 from dsgd_bench.spec.machine_profile import (

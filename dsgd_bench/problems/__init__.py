@@ -6,11 +6,11 @@ from functools import cache
 from dsgd_bench.arrays import HOST, Host
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import input_files
+from dsgd_bench.plugins.registry import Offers
 from dsgd_bench.problems.base import Evaluation, Problem
 from dsgd_bench.problems.own import adopted
 from dsgd_bench.problems.shards import Batches
 from dsgd_bench.spec.arguments import settings_of
-from dsgd_bench.spec.offers import Offers
 from dsgd_bench.spec.strict import Keys
 from dsgd_bench.spec.trial import ProblemSpec
 

@@ -13,7 +13,13 @@ from dsgd_bench.problems import pictures
 from dsgd_bench.problems.base import Evaluation, Ready, dtype_of
 from dsgd_bench.problems.classifier import Batch, Classifier, Setup
 from dsgd_bench.problems.data import Size
-from dsgd_bench.problems.layers import Builder, Maps, Network, Normalization, team
+from dsgd_bench.problems.layers import (
+    Builder,
+    Maps,
+    Network,
+    Normalization,
+    thread_pool,
+)
 
 JUDGED = 128
 """Images evaluated at a time."""
@@ -82,7 +88,7 @@ class Convolutional(Classifier):
         ready: Ready | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
-        with team().single_threaded_blas():
+        with thread_pool().single_threaded_blas():
             return super().gradient(x, indices, out, ready)
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
@@ -92,7 +98,7 @@ class Convolutional(Classifier):
         statistics, and compute dominates, so reusing cached images would gain nothing.
         """
         evaluations: list[Evaluation] = []
-        with team().single_threaded_blas():
+        with thread_pool().single_threaded_blas():
             for x in models:
                 self._estimate_statistics(x)
                 evaluations += super().evaluate([x], sample)

@@ -11,8 +11,8 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import HOST, Array, Host
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems.base import Evaluation, Problem, Ready, dtype_of
-from dsgd_bench.spec import own_code
 from dsgd_bench.spec.seeding import seeded
 
 CHUNK = 1024
@@ -38,7 +38,7 @@ def adopted(name: str, build: Any) -> Callable[..., Problem]:
     """
     if not callable(build):
         raise ConfigError(
-            f"{own_code.place_of(name)}: {name.partition('@')[0]} is not a problem "
+            f"{loader.place_of(name)}: {name.partition('@')[0]} is not a problem "
             "definition: write a class with samples, dimension and "
             "gradient(x, indices, out)"
         )
@@ -67,7 +67,7 @@ def user_errors(subject: str) -> Iterator[None]:
         raise
     except (Exception, SystemExit) as error:
         raise ConfigError(
-            f"{subject} fails with {own_code.said(error)}: fix the plug-in"
+            f"{subject} fails with {loader.said(error)}: fix the plug-in"
         ) from error
 
 

@@ -31,6 +31,7 @@ from torch.nn.functional import cross_entropy
 
 from dsgd_bench.arrays import Array, Host, on_gpu
 from dsgd_bench.errors import ConfigError, DsgdError
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems import text, torch_source
 from dsgd_bench.problems.base import Evaluation, Ready
 from dsgd_bench.problems.data import Data
@@ -39,7 +40,6 @@ from dsgd_bench.problems.torch_buffers import Buffers
 from dsgd_bench.problems.torch_hooks import BackwardPass
 from dsgd_bench.problems.torch_memory import Place, Views, allow_tf32, shared
 from dsgd_bench.problems.torch_parameters import ParameterGuard
-from dsgd_bench.spec import own_code
 
 SEED_BITS = 2**64 - 1
 """Bit mask that limits a seed to the range that PyTorch accepts."""
@@ -356,7 +356,7 @@ class TorchProblem:
             except Exception as error:  # it is the user's code
                 raise ConfigError(
                     f"problem setting module = {self._setting!r} fails on samples "
-                    f"of shape {self._shape} ({own_code.said(error)}); set the problem "
+                    f"of shape {self._shape} ({loader.said(error)}); set the problem "
                     "setting shape to the module's input shape"
                 ) from error
             self._module.train()
@@ -388,7 +388,7 @@ class TorchProblem:
                 return
         raise ConfigError(
             f"problem setting module = {self._setting!r} fails in training mode "
-            f"({own_code.said(failures[0])}); make its forward and backward pass work "
+            f"({loader.said(failures[0])}); make its forward and backward pass work "
             "in a plain PyTorch training loop"
         ) from failures[0]
 

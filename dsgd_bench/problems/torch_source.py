@@ -9,8 +9,8 @@ import numpy as np
 import torch
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems.torch_models import MODELS
-from dsgd_bench.spec import own_code
 
 
 def made(name: str, shape: tuple[int, ...], classes: int, seed: int) -> torch.nn.Module:
@@ -43,7 +43,7 @@ def made(name: str, shape: tuple[int, ...], classes: int, seed: int) -> torch.nn
         module = build(**{key: available[key] for key in available if key in declared})
     except Exception as error:  # it is the user's code
         raise ConfigError(
-            f"problem setting module = {name!r} failed with {own_code.said(error)}; "
+            f"problem setting module = {name!r} failed with {loader.said(error)}; "
             "it must be callable with no arguments other than shape and classes, "
             "which are passed if it declares them"
         ) from error
@@ -61,13 +61,13 @@ def found(name: str) -> Callable[..., Any]:
     """
     if name in MODELS:
         return MODELS[name]
-    if ":" not in name and not own_code.is_pinned(name):
+    if ":" not in name and not loader.is_pinned(name):
         raise ConfigError(
             f"problem setting module is {name!r}; use one of: {', '.join(MODELS)}, or "
             "name your own function or class as 'package.module:name' or "
             "'file.py:name'"
         )
-    build = own_code.load(name)
+    build = loader.load(name)
     if not callable(build):
         raise ConfigError(
             f"problem setting module is {name!r}, which is a {type(build).__name__}; "

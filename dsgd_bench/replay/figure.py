@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 from dsgd_bench.config import naming
 from dsgd_bench.replay.tables import epochs
 from dsgd_bench.replay.whatif import Answers
-from dsgd_bench.report import figure_file, looks
-from dsgd_bench.report.numbers import number
+from dsgd_bench.report.figures import output_file, style
+from dsgd_bench.report.tables.numbers import number
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -21,7 +21,7 @@ def write(path: Path, answers: Answers) -> None:
     ConfigError
         If it cannot be drawn or written.
     """
-    figure_file.write(path, lambda: _bars(answers))
+    output_file.write(path, lambda: _bars(answers))
 
 
 def _bars(answers: Answers) -> "Figure":
@@ -31,8 +31,8 @@ def _bars(answers: Answers) -> "Figure":
     figure = Figure(figsize=(7.0, 0.36 * len(names) + 1.0), layout="constrained")
     axes = figure.subplots()
     colors = [
-        looks.SPAN_COLORS["update"],
-        *[looks.SPAN_COLORS["transfer"]] * (len(names) - 1),
+        style.SPAN_COLORS["update"],
+        *[style.SPAN_COLORS["transfer"]] * (len(names) - 1),
     ]
     bars = axes.barh(names, seconds, color=colors, height=0.7)
     axes.bar_label(bars, [number(value) for value in seconds], padding=4)

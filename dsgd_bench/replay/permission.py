@@ -3,7 +3,7 @@
 from dsgd_bench.config.plugin_facts import algorithm_plugins
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import plain
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.trace import Trace
 
 
@@ -19,7 +19,7 @@ def permit_plugins(trace: Trace, *, run_plugins: bool) -> None:
         If a plug-in is needed and not allowed, or its source is not in the trace.
     """
     for name in algorithm_plugins(trace.trial.algorithm):
-        if own_code.is_known(name):
+        if loader.is_known(name):
             continue
         digest = name.partition("@")[2]
         source = trace.trial.sources.get(digest)
@@ -33,4 +33,4 @@ def permit_plugins(trace: Trace, *, run_plugins: bool) -> None:
                 f"replaying {trace.path} executes the plug-in {name} "
                 f"({plain(source.place)}): pass --run-plugins if you trust its author"
             )
-        own_code.trust({digest: source})
+        loader.trust({digest: source})

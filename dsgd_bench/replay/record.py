@@ -6,7 +6,8 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import readings, values
+from dsgd_bench.analysis.metrics import trace_metrics
+from dsgd_bench.analysis.verification import value_ranges
 from dsgd_bench.errors import TraceError
 from dsgd_bench.trace import Trace, open_trace
 from dsgd_bench.trial.gradient_time import Times
@@ -139,7 +140,7 @@ class Record:
 
 def seconds_per_epoch(trace: Trace) -> float:
     """Return a run's time per epoch in seconds, as defined in reports."""
-    return readings.time_per_epoch(trace) or math.nan
+    return trace_metrics.time_per_epoch(trace) or math.nan
 
 
 def seconds_moving(trace: Trace) -> float:
@@ -166,7 +167,7 @@ def _check(trace: Trace) -> None:
         raise TraceError(
             f"{trace.path} is from a crashed run: use the trace of a finished run"
         )
-    for name, found, expected in values.impossible(trace):
+    for name, found, expected in value_ranges.impossible(trace):
         if name in (*NEEDED, *NEEDED_OF_RANKS):
             raise TraceError(
                 f"{trace.path} has {found} in {name}, but must have {expected}: "

@@ -23,7 +23,7 @@ from dsgd_bench.study import simulation
 from dsgd_bench.trace import Trace
 from dsgd_bench.trial.gradient_time import Replayed
 from dsgd_bench.trial.run import Run
-from dsgd_bench.trial.together import Together
+from dsgd_bench.trial.shared_state import Together
 
 DIMENSION = 10_000
 """Maximum elements of the replay's model; transfers use the original model's size."""

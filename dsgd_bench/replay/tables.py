@@ -10,7 +10,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.files import write_text
 from dsgd_bench.replay.whatif import Answers
-from dsgd_bench.report.numbers import number
+from dsgd_bench.report.tables.numbers import number
 
 TRUSTED = 0.15
 """Relative error of the unchanged replay above which the output warns the user."""

@@ -10,29 +10,18 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd_bench.analysis.checks import Verification
-from dsgd_bench.analysis.rows import Row
+from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.verification.results import Verification
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.escape import plain
 from dsgd_bench.io.files import write_text
 from dsgd_bench.io.trial_folder import Outcome
-from dsgd_bench.report import (
-    across,
-    brief,
-    exporters,
-    fom,
-    looks,
-    mllog,
-    page,
-    renderers,
-    server_table,
-    validation_table,
-    verdict,
-    verdicts,
-    verification,
-)
+from dsgd_bench.report import brief, verdict
 from dsgd_bench.report.collect import collect
-from dsgd_bench.report.fom import sentinel
+from dsgd_bench.report.export import fom, mllog, summary_files
+from dsgd_bench.report.export.fom import sentinel
+from dsgd_bench.report.figures import style
+from dsgd_bench.report.html import page
 from dsgd_bench.report.names import (
     CSV,
     FIGURES,
@@ -44,10 +33,18 @@ from dsgd_bench.report.names import (
     is_foreign,
 )
 from dsgd_bench.report.study import Study
+from dsgd_bench.report.tables import (
+    expectations,
+    renderers,
+    servers,
+    simulator_validation,
+    supplementary,
+    verification,
+)
 from dsgd_bench.trace import open_trace
 
 if TYPE_CHECKING:
-    from dsgd_bench.report.drawing import Drawing
+    from dsgd_bench.report.figures.drawing import Drawing
 
 __all__ = ["Report", "Standing", "read_report", "sentinel", "write_report"]
 
@@ -94,8 +91,8 @@ class Report:
         for study in self.studies:
             parts += [*_table(study, limit), ""]
             parts += [*verification.terminal(study.verified, limit)]
-            parts += [*verdicts.terminal(study.answers, limit), ""]
-        for title, compared, notes in across.sections(self.studies):
+            parts += [*expectations.terminal(study.answers, limit), ""]
+        for title, compared, notes in supplementary.sections(self.studies):
             parts += [plain(f"{title}:"), renderers.text(compared, limit)]
             parts += [*(_wrapped(note, limit, "  ") for note in notes), ""]
         for study in self.studies:
@@ -386,23 +383,23 @@ def _texts(report: Report, drawings: Sequence["Drawing"], out: Path) -> dict[str
     pictures = [drawing.path.relative_to(out).as_posix() for drawing in drawings]
     studies, command = report.studies, report.command
     texts = {
-        MARKDOWN: exporters.markdown(studies, command, pictures),
-        CSV: exporters.comma_separated(studies),
-        JSON: exporters.as_json(studies, command),
+        MARKDOWN: summary_files.markdown(studies, command, pictures),
+        CSV: summary_files.comma_separated(studies),
+        JSON: summary_files.as_json(studies, command),
         PAGE: page.render(studies, command, drawings),
     }
     loads = {study.name: study.loads for study in studies if study.loads}
     if loads:
-        texts[SERVERS] = server_table.comma_separated(loads)
-    if validation_table.pairs(studies):
-        texts[VALIDATION] = validation_table.comma_separated(studies)
+        texts[SERVERS] = servers.comma_separated(loads)
+    if simulator_validation.pairs(studies):
+        texts[VALIDATION] = simulator_validation.comma_separated(studies)
     return texts
 
 
 def _draw(
     studies: Sequence[Study], folder: Path, **asked: Any
 ) -> tuple[list["Drawing"], list[str]]:
-    """Call `figures.draw`, turning any failure into a remark instead of an error."""
+    """Call `registry.draw`, turning any failure into a remark instead of an error."""
     if find_spec("matplotlib") is None:
         return [], [
             "The report has no figures, because matplotlib is not installed: pip"
@@ -410,11 +407,11 @@ def _draw(
         ]
     try:
         # Imported here because matplotlib loads slowly and tables do not need it.
-        with looks.own_settings():
-            from dsgd_bench.report import figures
-        return figures.draw(studies, folder, **asked)
+        with style.own_settings():
+            from dsgd_bench.report.figures import registry
+        return registry.draw(studies, folder, **asked)
     except Exception as error:  # noqa: BLE001 (a matplotlib or disk error must not prevent the tables)
-        return [], [f"The report has no figures: {looks.said(error)}."]
+        return [], [f"The report has no figures: {style.said(error)}."]
 
 
 def _wrapped(text: str, limit: int, mark: str = "! ") -> str:

@@ -5,13 +5,14 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.findings import FAILS
+from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.io.escape import plain
-from dsgd_bench.report import across, renderers, tables, verdict, verification
-from dsgd_bench.report.numbers import number, percent
-from dsgd_bench.report.renderers import paragraph
+from dsgd_bench.report import verdict
 from dsgd_bench.report.study import Study
-from dsgd_bench.report.tables import Column, Table
+from dsgd_bench.report.tables import renderers, results, supplementary, verification
+from dsgd_bench.report.tables.numbers import number, percent
+from dsgd_bench.report.tables.renderers import paragraph
+from dsgd_bench.report.tables.results import Column, Table
 
 MAX_WARNINGS_PER_KIND = 2
 """Number of warnings of one kind that are printed; the rest are counted."""
@@ -40,7 +41,7 @@ def render(studies: Sequence[Study], columns: int) -> list[str]:
             parts += _table(study, limit)
         parts += [*_warnings(study, limit), *_checks(study, limit), ""]
         parts += verdicts(study, limit)
-    if titles := [section.title for section in across.sections(studies)]:
+    if titles := [section.title for section in supplementary.sections(studies)]:
         more = f"More tables in report.html and with --verbose: {'; '.join(titles)}."
         parts.append(paragraph(more, limit))
     return parts
@@ -75,7 +76,7 @@ def _table(study: Study, limit: int) -> list[str]:
             if _label(line) in overflow:
                 parts.append(paragraph(_label(line), limit, indent))
             parts.append(indent + next(rows))
-    notes = " ".join(tables.brief_notes(table, lines))
+    notes = " ".join(results.brief_notes(table, lines))
     return [*parts, paragraph(notes, limit)] if notes else parts
 
 
@@ -104,16 +105,16 @@ def _columns(lines: Sequence[Line]) -> list[Column]:
     has_target = any(line.group.first.trial.target for line in lines)
     columns = [Column("algorithm", "", _label, left=True)]
     if has_target:
-        columns.append(Column("time to target [s]", "", tables.time_to_target))
+        columns.append(Column("time to target [s]", "", results.time_to_target))
     else:
-        columns.append(Column("epoch [s]", "", tables.time_per_epoch))
+        columns.append(Column("epoch [s]", "", results.time_per_epoch))
     if any(line.reference and not line.is_reference for line in lines):
-        columns.append(Column(tables.AGAINST, "", tables.against))
+        columns.append(Column(results.AGAINST, "", results.against))
     if has_target:
-        columns.append(Column("reached", "", tables.reached))
+        columns.append(Column("reached", "", results.reached))
         columns.append(Column("epoch [s]", "", _epoch))
     else:
-        columns.append(Column("final loss", "", tables.final_loss))
+        columns.append(Column("final loss", "", results.final_loss))
     return [*columns, Column("waiting [%]", "", _waiting)]
 
 

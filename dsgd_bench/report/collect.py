@@ -7,12 +7,13 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import definitions, servers
-from dsgd_bench.analysis.checks import Verification
-from dsgd_bench.analysis.rows import Row
-from dsgd_bench.analysis.servers import Load
+from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis.metrics import servers
+from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.metrics.servers import Load
 from dsgd_bench.analysis.summary import labeled, summarize
-from dsgd_bench.analysis.verify import verify
+from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.analysis.verification.results import Verification
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError, TraceError
 from dsgd_bench.host import provenance

@@ -7,7 +7,7 @@ from dsgd_bench.analysis.links import Links
 from dsgd_bench.analysis.recordings import Recording, ending_before, starting_after
 from dsgd_bench.io.escape import plain
 from dsgd_bench.report.evidence import Evidence
-from dsgd_bench.report.numbers import number
+from dsgd_bench.report.tables.numbers import number
 
 
 def strange_links(evidence: Evidence) -> Iterator[str]:

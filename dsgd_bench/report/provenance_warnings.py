@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from dsgd_bench.analysis.rows import Row
+from dsgd_bench.analysis.metrics.run_record import Row
 from dsgd_bench.host import provenance
 from dsgd_bench.report.evidence import Evidence
 

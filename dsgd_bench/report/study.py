@@ -6,19 +6,20 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.checks import Verification
 from dsgd_bench.analysis.comparison import Line, compare
-from dsgd_bench.analysis.expectations import judge
-from dsgd_bench.analysis.findings import Answer
-from dsgd_bench.analysis.rows import Row
-from dsgd_bench.analysis.servers import Load
+from dsgd_bench.analysis.expectations.checks import judge
+from dsgd_bench.analysis.expectations.findings import Answer
+from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.metrics.servers import Load
 from dsgd_bench.analysis.summary import Group, combine
+from dsgd_bench.analysis.verification.results import Verification
 from dsgd_bench.host import placement
 from dsgd_bench.io.trial_folder import Outcome, TrialFolder
-from dsgd_bench.report import provenance_warnings, tables, verdict, warnings
+from dsgd_bench.report import provenance_warnings, verdict, warnings
 from dsgd_bench.report.collect import Collected
 from dsgd_bench.report.evidence import Evidence
-from dsgd_bench.report.tables import Table
+from dsgd_bench.report.tables import results as tables
+from dsgd_bench.report.tables.results import Table
 from dsgd_bench.report.verdict import Verdict
 from dsgd_bench.report.warnings import Caution
 

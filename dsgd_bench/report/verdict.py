@@ -13,7 +13,7 @@ from dsgd_bench.analysis.comparison import Line
 from dsgd_bench.analysis.definitions import has_legacy
 from dsgd_bench.analysis.leader import find_leader
 from dsgd_bench.analysis.winners import seconds
-from dsgd_bench.report.numbers import TIMES, number
+from dsgd_bench.report.tables.numbers import TIMES, number
 from dsgd_bench.report.verdict_reason import explain
 
 NO_COMMUNICATION = "no-communication"

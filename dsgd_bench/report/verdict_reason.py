@@ -7,9 +7,9 @@ where one is charged. The reason is the term that contributes most to the differ
 from math import inf
 
 from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.rows import Row, per_epoch
+from dsgd_bench.analysis.metrics.run_record import Row, per_epoch
 from dsgd_bench.analysis.winners import seconds
-from dsgd_bench.report.numbers import TIMES, number, percent
+from dsgd_bench.report.tables.numbers import TIMES, number, percent
 
 MIN_FACTOR = 1.05
 """Smallest ratio of two times or sample counts that is offered as a reason."""

@@ -10,16 +10,16 @@ from typing import Any
 
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm
 from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.rows import Row
-from dsgd_bench.analysis.statistics import MIN_RUNS
+from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.stats.medians import MIN_RUNS
 from dsgd_bench.analysis.summary import missed
 from dsgd_bench.io.trial_folder import JOB, LOG
 from dsgd_bench.report import legacy_warning, no_traffic_warning
 from dsgd_bench.report.divergence import divergence_advice
 from dsgd_bench.report.evidence import Evidence
 from dsgd_bench.report.link_warnings import short_recordings, strange_links
-from dsgd_bench.report.numbers import number
 from dsgd_bench.report.provenance_warnings import mixed_machines, mixed_provenance
+from dsgd_bench.report.tables.numbers import number
 
 PASSIVE = "passive"
 """Preflight verdict meaning that passive-target RMA needs no progress thread."""

@@ -9,8 +9,8 @@ from abc import ABC, abstractmethod
 from typing import Any, ClassVar
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec import own_code
-from dsgd_bench.spec.offers import Offers
+from dsgd_bench.plugins import loader
+from dsgd_bench.plugins.registry import Offers
 from dsgd_bench.spec.strict import exact
 from dsgd_bench.spec.trial import SlowdownSpec
 
@@ -195,7 +195,7 @@ def _adapt_plugin(name: str, plugin: Any) -> type[Kind]:
         return plugin
     if isinstance(plugin, type) or not callable(plugin):
         raise ConfigError(
-            f"{own_code.place_of(name)}: {name.partition('@')[0]} is not a slowdown: "
+            f"{loader.place_of(name)}: {name.partition('@')[0]} is not a slowdown: "
             "write a function of a uniform random number and the factor, or a "
             "subclass of Kind"
         )

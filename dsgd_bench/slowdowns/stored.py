@@ -1,7 +1,7 @@
 """Properties of a trial's slowdown for analysis, without running plug-in code."""
 
+from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns.kinds import kind_of
-from dsgd_bench.spec import own_code
 from dsgd_bench.spec.plugin_facts import SlowdownFacts
 from dsgd_bench.spec.strict import exact
 from dsgd_bench.spec.trial import Trial
@@ -14,7 +14,7 @@ def slowdown_facts(trial: Trial) -> SlowdownFacts:
     bound or expectation follows.
     """
     spec = trial.slowdown
-    if not own_code.is_pinned(spec.kind):
+    if not loader.is_pinned(spec.kind):
         kind = kind_of(spec)
         return SlowdownFacts(
             slows=kind.slows,

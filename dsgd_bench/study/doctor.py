@@ -13,7 +13,7 @@ import msgspec
 import numpy as np
 
 from dsgd_bench import arrays
-from dsgd_bench.batch import around
+from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError, GpuError, LaunchError
 from dsgd_bench.fabric import preflight
 from dsgd_bench.host import (
@@ -273,7 +273,7 @@ def _judge_placement(places: list[Arranged], cores: float) -> list[Finding]:
 
 def _site_variables() -> dict[str, str]:
     """Return this rank's environment variables that identify a site's MPI library."""
-    names = (*environment.SITE_MPI, around.job().job, "LOADEDMODULES")
+    names = (*environment.SITE_MPI, job_env.job().job, "LOADEDMODULES")
     return {name: os.environ[name] for name in names if name in os.environ}
 
 

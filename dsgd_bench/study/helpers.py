@@ -18,7 +18,7 @@ from typing import TypeAlias
 
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import environment
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study
 
 Simulate: TypeAlias = Callable[[Study, Path, "Silent"], object]
@@ -90,7 +90,7 @@ def _help(simulate: Simulate, study: Study, results: Path) -> None:
     threading.Thread(target=_end_with_the_first, daemon=True).start()
     environment.limit_threads()
     for trial in study.trials:
-        own_code.trust(trial.sources)
+        loader.trust(trial.sources)
     with suppress(DsgdError):  # the main process hits the same error and reports it
         simulate(study, results, Silent())
 

@@ -17,7 +17,7 @@ from dsgd_bench.batch.groups import JOBS
 from dsgd_bench.config import inputs
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, input_files, printing
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.input_file import InputFile
 from dsgd_bench.spec.trial import Study, Trial
 
@@ -75,7 +75,7 @@ def read(study_file: Path, trial_list: Path | None) -> Study | None:
         ) from None
     copies: dict[str, str] = {}
     for trial in trials:
-        own_code.trust(trial.sources)
+        loader.trust(trial.sources)
         copies |= inputs.verify(trial, input_store(job_folder.parents[1]))
         _check_rule(trial, path)
     input_files.redirect(copies)

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from pathlib import Path
 
-from dsgd_bench.batch import around
+from dsgd_bench.batch import job_env
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import environment, provenance
 from dsgd_bench.host.environment import THREADS
@@ -222,7 +222,7 @@ def shares_cores(
     inherited = os.environ if inherited is None else inherited
     if goes_elsewhere(machine):
         return False
-    nodes = environment.number(around.job(inherited).nodes, inherited) or 1
+    nodes = environment.number(job_env.job(inherited).nodes, inherited) or 1
     return ranks * machine.threads_per_rank > nodes * provenance.usable_cores()
 
 

@@ -21,7 +21,7 @@ from typing import Annotated
 
 import msgspec
 
-from dsgd_bench.batch import around
+from dsgd_bench.batch import job_env
 from dsgd_bench.errors import TraceError
 from dsgd_bench.host import identity
 from dsgd_bench.io import files
@@ -205,7 +205,7 @@ def _taken_over(path: Path, ours: str) -> bool:
 
 def _ourselves() -> Holder:
     """Describe this process as a lease owner, with a fresh random token."""
-    job = around.job()
+    job = job_env.job()
     return Holder(
         host=platform.node(),
         kernel=identity.kernel(),

@@ -11,7 +11,7 @@ from dsgd_bench import problems, slowdowns
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import Setup, amount
-from dsgd_bench.batch import around
+from dsgd_bench.batch import job_env
 from dsgd_bench.config import naming
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.columns import COLUMNS
@@ -322,7 +322,7 @@ def lacks(study: Study, machine: Machine) -> list[str]:
     this host, and ignores simulated trials.
     """
     trials = [trial for trial in study.trials if trial.network is None]
-    several = (environment.number(around.job().nodes) or 1) > 1
+    several = (environment.number(job_env.job().nodes) or 1) > 1
     if not trials or several or launch.goes_elsewhere(machine):
         return []
     largest = max(trials, key=lambda trial: trial.ranks)

@@ -18,9 +18,9 @@ from dsgd_bench import problems, slowdowns
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.io import files
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems.dry_run import dry_run
 from dsgd_bench.problems.own import Own, user_errors
-from dsgd_bench.spec import own_code
 from dsgd_bench.spec.seeding import seeded
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 from dsgd_bench.trial import consistency
@@ -40,7 +40,7 @@ def check_plugins(trials: Iterable[Trial]) -> None:
     """
     trials = [trial for trial in trials if trial.sources]
     for spec in {msgspec.json.encode(t.slowdown): t.slowdown for t in trials}.values():
-        if own_code.is_pinned(spec.kind):
+        if loader.is_pinned(spec.kind):
             _check_slowdown(spec)
     distinct = {key: trial for trial in trials if any(key := _plugin_key(trial))}
     if not distinct:
@@ -56,14 +56,14 @@ def _plugin_key(trial: Trial) -> tuple[bytes, bytes]:
     """Identify the plug-in problem and graphs of a trial; empty where it has none."""
     spec, graphs = trial.problem, consistency.graph_fingerprints(trial)
     return (
-        msgspec.json.encode(spec) if own_code.is_pinned(spec.kind) else b"",
+        msgspec.json.encode(spec) if loader.is_pinned(spec.kind) else b"",
         msgspec.json.encode(graphs) if graphs else b"",
     )
 
 
 def _fingerprints(trial: Trial) -> Fingerprints:
     fingerprints = consistency.graph_fingerprints(trial)
-    if own_code.is_pinned(trial.problem.kind):
+    if loader.is_pinned(trial.problem.kind):
         problem = problems.make(trial.problem, trial.seed)
         if isinstance(problem, Own):
             dry_run(problem, trial.problem.batch)
@@ -129,7 +129,7 @@ def _write_fingerprints(result: Path) -> None:
     """Write the fingerprints of the trials on standard input to a file."""
     trials = [Trial.from_json(text) for text in json.load(sys.stdin)]
     for trial in trials:
-        own_code.trust(trial.sources)
+        loader.trust(trial.sources)
     files.write_bytes(result, msgspec.json.encode([*map(_fingerprints, trials)]))
 
 

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Iterable, Sequence
 
-from dsgd_bench.batch import around
+from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import identity
 from dsgd_bench.io.escape import plain
@@ -25,7 +25,7 @@ def check_links(machine: Machine, names: Sequence[str]) -> None:
     ConfigError
         If there is such a name, since the reported bounds would use the wrong links.
     """
-    there = [*names, *identity.in_list(os.environ.get(around.job().hosts, ""))]
+    there = [*names, *identity.in_list(os.environ.get(job_env.job().hosts, ""))]
     if strange := identity.unknown(machine.links.hosts, there):
         raise ConfigError(
             f"links.hosts in the machine file lists {_listed(strange)}, but the ranks "

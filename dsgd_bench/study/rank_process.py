@@ -32,7 +32,7 @@ from dsgd_bench.host import (
 )
 from dsgd_bench.io import files, input_files, printing
 from dsgd_bench.io.trial_folder import TRACE, TrialFolder
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch, stopping
@@ -73,7 +73,7 @@ def main(path: Path) -> int:
     folder = TrialFolder(path.parent)
     try:
         job = Job.read(path)
-        own_code.trust(job.trial.sources)
+        loader.trust(job.trial.sources)
         seconds = job.machine.watchdog
         with _starting(seconds, folder, beat=path) as watchdog:
             fabric = connect(job.trial.ranks)

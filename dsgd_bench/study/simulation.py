@@ -34,7 +34,7 @@ from dsgd_bench.trial import final_all_reduce, in_flight
 from dsgd_bench.trial.budget import rounds
 from dsgd_bench.trial.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.run import Run
-from dsgd_bench.trial.together import Together
+from dsgd_bench.trial.shared_state import Together
 
 
 class Simulated:

@@ -9,7 +9,7 @@ import os
 import subprocess
 from collections.abc import Mapping
 
-from dsgd_bench.batch import around
+from dsgd_bench.batch import job_env
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
@@ -44,7 +44,7 @@ def words(machine: Machine, variables: Mapping[str, str]) -> list[str]:
     ConfigError
         If the restart count or node count in the environment is not a number.
     """
-    job = around.job(variables)
+    job = job_env.job(variables)
     again = environment.number(job.restarts, variables)
     if not again or "--mpi=pmi2" not in machine.launcher:
         return []

@@ -14,11 +14,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from dsgd_bench.batch import around
+from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 
-FILE = around.STOP
+FILE = job_env.STOP
 
 NO_END = ("unknown", "none", "n/a", "unlimited")
 """Values of the end-time variable that mean that the job has no time limit."""
@@ -46,7 +46,7 @@ def end() -> int | None:
     ConfigError
         If the environment variable is not a valid time.
     """
-    name = around.job().end
+    name = job_env.job().end
     if os.environ.get(name, "").lower() in NO_END:
         return None
     return environment.number(name)
@@ -70,7 +70,7 @@ def refuse_past() -> None:
         when = f" ({datetime.fromtimestamp(ends).astimezone():%Y-%m-%d %H:%M:%S %z})"
     except (ValueError, OverflowError, OSError):  # outside the range of `datetime`
         when = ""
-    name = around.job().end
+    name = job_env.job().end
     raise ConfigError(
         f"the environment variable {name} is {ends}{when}, which is in the past, so "
         f"no trial would start: it was set by a job that has ended; unset {name}, or "

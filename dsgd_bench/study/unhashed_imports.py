@@ -13,7 +13,7 @@ from msgspec import structs
 
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files, printing
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.source import Source
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.trace import trials
@@ -60,12 +60,12 @@ def _sources_with_imports(study: Study) -> dict[str, Source]:
         digest: source
         for trial in study.trials
         for digest, source in trial.sources.items()
-        if source.imports and digest == own_code.source_digest(source)
+        if source.imports and digest == loader.source_digest(source)
     }
 
 
 def _text_digest(source: Source) -> str:
-    return own_code.source_digest(Source(source.place, source.text))
+    return loader.source_digest(Source(source.place, source.text))
 
 
 def _assumed_digests(study: Study, folder: Path) -> dict[str, str]:
@@ -77,7 +77,7 @@ def _assumed_digests(study: Study, folder: Path) -> dict[str, str]:
     if not current:
         return {}
     found = {
-        old: current[old] if source.imports is None else own_code.source_digest(source)
+        old: current[old] if source.imports is None else loader.source_digest(source)
         for trial in filter(None, map(trials.trial_in, trials.find(folder)))
         for old, source in trial.sources.items()
         if old in current and source.imports != {}
@@ -97,7 +97,7 @@ def _renamed(study: Study, assumed: dict[str, str]) -> Study:
         if old_digests.keys().isdisjoint(trial.sources):
             return trial
         sources = {old_digests.get(d, d): source for d, source in trial.sources.items()}
-        own_code.trust(sources)  # trusted because the study names them
+        loader.trust(sources)  # trusted because the study names them
         text = structs.replace(trial, sources={}).to_json()
         for new, old in old_digests.items():
             text = text.replace(f"@{new}", f"@{old}")

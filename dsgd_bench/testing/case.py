@@ -15,7 +15,7 @@ from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.spec.strict import nearest
 from dsgd_bench.testing.broken import ContractError, raised
-from dsgd_bench.testing.driving import Walk, own_start, walk
+from dsgd_bench.testing.harness import Walk, own_start, walk
 from dsgd_bench.testing.ranks import Ranks, VirtualRanks, Work
 
 HOSTILE = {"latency": 1e-4, "bandwidth": 1e6, "jitter": 3.0, "pieces": 2}

@@ -7,7 +7,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.strict import nearest
-from dsgd_bench.testing import everybody, on_mpi, search
+from dsgd_bench.testing import on_mpi, search, universal
 from dsgd_bench.testing.contracts import CONTRACTS, Contract
 from dsgd_bench.testing.search import Broken
 
@@ -96,7 +96,7 @@ def check(kind: str, asked: Asked) -> Iterator[Finding]:
             yield Finding(contract, "virtual", broken)
             if broken:
                 left.pop()
-                if contract.holds is everybody.runs:
+                if contract.holds is universal.runs:
                     return
     if asked.machine is not None:
         launched = search.possible(kind, [asked.ranks] if asked.ranks else on_mpi.SIZES)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from dsgd_bench.algorithms.base import Algorithm
-from dsgd_bench.testing import everybody, traits
+from dsgd_bench.testing import traits, universal
 from dsgd_bench.testing.case import Case
 from dsgd_bench.trial import resume_probe
 
@@ -76,15 +76,15 @@ FINAL_MODEL_HINT = (
 CONTRACTS = {
     contract.name: contract
     for contract in (
-        Contract(everybody.runs),
-        Contract(everybody.first_model),
-        Contract(everybody.final_model, hint=FINAL_MODEL_HINT),
-        Contract(everybody.one_worker, alone=True, lossless=True, hint=LOSSY_HINT),
-        Contract(everybody.reproducible, only="virtual"),
-        Contract(everybody.resumes, only="virtual", hint=resume_probe.REMEDY),
-        Contract(everybody.accounts),
-        Contract(everybody.traffic),
-        Contract(everybody.memory, only="mpi"),
+        Contract(universal.runs),
+        Contract(universal.first_model),
+        Contract(universal.final_model, hint=FINAL_MODEL_HINT),
+        Contract(universal.one_worker, alone=True, lossless=True, hint=LOSSY_HINT),
+        Contract(universal.reproducible, only="virtual"),
+        Contract(universal.resumes, only="virtual", hint=resume_probe.REMEDY),
+        Contract(universal.accounts),
+        Contract(universal.traffic),
+        Contract(universal.memory, only="mpi"),
         Contract(traits.synchronous, _claimed("synchronous")),
         Contract(traits.same_everywhere, _claimed("synchronous"), only="mpi"),
         Contract(traits.mean_preserving, _claimed("mean-preserving")),

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd_bench import arrays
 from dsgd_bench.io import printing
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import rank_process
 from dsgd_bench.study.watchdog import Watchdog
@@ -142,7 +142,7 @@ def try_out(
                 name, Broken(case, ContractError(**error)) if error else None
             )
 
-    words = ["check-rank", own_code.reference_to(kind), str(size), *names]
+    words = ["check-rank", loader.reference_to(kind), str(size), *names]
     status = rank_process.start(machine, size, words, listen)
     if status and begun and begun[-1] not in found:
         why = last_words.sentence() or f"the MPI job exited with status {status}"

@@ -21,7 +21,7 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.testing.broken import ContractError, equal, equal_steps
 from dsgd_bench.testing.case import Case
-from dsgd_bench.testing.driving import (
+from dsgd_bench.testing.harness import (
     Walk,
     flat,
     mean,

@@ -21,10 +21,10 @@ from dsgd_bench.config import identity
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import user_text
 from dsgd_bench.io.escape import plain
-from dsgd_bench.spec.own_code import is_pinned
+from dsgd_bench.plugins.loader import is_pinned
 from dsgd_bench.spec.strict import nearest
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.trace import checkpoint, earlier, reading, shapes
+from dsgd_bench.trace import checkpoint, legacy, reading, shapes
 from dsgd_bench.trace.memory import Packed, ShardKeeper
 from dsgd_bench.trace.merging import merge, write_trace
 from dsgd_bench.trace.shard import Facts, Shard, ShardWriter
@@ -92,23 +92,23 @@ class Trace:
             raise TraceError(f"{path} does not exist: {remedy}")
         with reading.opened(path, remedy) as file:
             schema = file.attrs.get("dsgd_schema_version", "none")
-            if schema not in earlier.READABLE:
+            if schema not in legacy.READABLE:
                 raise TraceError(
                     f"{path} has schema {plain(str(schema))}, but this version of "
                     f"dsgd-bench reads 1 to {SCHEMA}: rerun the trial"
                 )
             self._read_facts(dict(file.attrs))
             self.time_to_target = None
-            if schema >= earlier.CAUSAL:
+            if schema >= legacy.CAUSAL:
                 stored = file.attrs["dsgd_time_to_target"]
                 self.time_to_target = _decoded(stored, TimeToTarget)
-            names = earlier.named(file, int(schema))
+            names = legacy.named(file, int(schema))
             found = {name: reading.Stored(file, old) for name, old in names.items()}
             ranks, kind = self.trial.ranks, self.trial.algorithm.kind
-            known = earlier.variables(int(schema))
+            known = legacy.variables(int(schema))
             shapes.check({name: at.shape for name, at in found.items()}, ranks, known)
             self._arrays = {name: at.values() for name, at in found.items()}
-            earlier.complete(self._arrays, int(schema), ranks, kind)
+            legacy.complete(self._arrays, int(schema), ranks, kind)
 
     def _read_facts(self, facts: dict[str, Any]) -> None:
         trial = Trial.from_json(facts["dsgd_trial"])
@@ -126,7 +126,7 @@ class Trace:
         if (self.fabric, self.status) not in product(FABRICS, STATUSES):
             raise ValueError("its dsgd_fabric or dsgd_status has an unknown value")
         kind = self.trial.algorithm.kind
-        family = "none" if is_pinned(kind) else earlier.family(kind)
+        family = "none" if is_pinned(kind) else legacy.family(kind)
         self.staleness = str(facts.get("dsgd_staleness", family))
         self.epoch_samples = int(facts["dsgd_epoch_samples"])
         self.model_bytes = int(facts.get("dsgd_model_bytes", 0))

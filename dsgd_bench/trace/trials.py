@@ -23,9 +23,9 @@ from dsgd_bench.config.plugin_facts import evaluate_plugin_facts
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import BEGUN, JOB, TrialFolder
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.trace import checkpoint, earlier, reading
+from dsgd_bench.trace import checkpoint, legacy, reading
 
 DEEP = 2
 """Folder levels searched below a symbolic link; enough for a folder of studies."""
@@ -93,7 +93,7 @@ def trial_in(folder: TrialFolder) -> Trial | None:
 def predates_causal(folder: TrialFolder) -> bool:
     """Return whether a folder has a readable trace of formats 1 to 8."""
     with suppress(TraceError), reading.opened(folder.trace) as file:
-        return file.attrs.get("dsgd_schema_version") in range(1, earlier.CAUSAL)
+        return file.attrs.get("dsgd_schema_version") in range(1, legacy.CAUSAL)
     return False
 
 
@@ -113,7 +113,7 @@ def again(path: Path) -> Study:
         trial = identity.runnable(Trial.from_json(text))
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
-    own_code.trust(trial.sources)
+    loader.trust(trial.sources)
     trial = structs.replace(trial, plugin_facts=evaluate_plugin_facts(trial))
     return Study(name, path, (trial,))
 

@@ -6,9 +6,9 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.graphs import Graph
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.fingerprint import Fingerprint, fingerprint, first_difference
-from dsgd_bench.spec import own_code
 from dsgd_bench.spec.trial import Trial
 
 REMEDY = (
@@ -28,7 +28,7 @@ def graph_fingerprints(trial: Trial) -> Fingerprints:
     return {
         f"graph {graph.name}": {"edges": [[0.0, _edge_checksum(graph)]]}
         for graph in graphs
-        if own_code.is_pinned(graph.name.partition(":")[0])
+        if loader.is_pinned(graph.name.partition(":")[0])
     }
 
 

@@ -26,8 +26,8 @@ from dsgd_bench.fabric.columns import COLUMNS
 from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.host import milestones
 from dsgd_bench.io import input_files, printing
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems import Problem
-from dsgd_bench.spec import own_code
 from dsgd_bench.spec.machine import GpuSpec
 from dsgd_bench.spec.seeding import seed_global_generators
 from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, SlowdownSpec, Trial
@@ -38,8 +38,8 @@ from dsgd_bench.trial.budget import Budget, Service, samples_taken
 from dsgd_bench.trial.evaluation import Model, Progress, Scope, evaluate
 from dsgd_bench.trial.extent import extent
 from dsgd_bench.trial.final_model import FinalModel
+from dsgd_bench.trial.shared_state import Together
 from dsgd_bench.trial.snapshots import Snapshots, capacity_for
-from dsgd_bench.trial.together import Together
 from dsgd_bench.trial.worker import Recorder, Worker, drive
 
 WARM_UP = BudgetSpec(steps=3)
@@ -230,7 +230,7 @@ class Run(Struct, frozen=True):
         Built-in algorithms are covered by the contract ``resumes``.
         """
         kind = self.trial.algorithm.kind
-        if not own_code.is_pinned(kind):
+        if not loader.is_pinned(kind):
             return True
         from dsgd_bench.trial import resume_probe  # lazy: it imports the simulator
 
@@ -334,9 +334,9 @@ class Run(Struct, frozen=True):
         snapshots, record = self._recorder(x, fabric.rank, before)
         taken = fabric.agree(state.step, lambda steps: sum(steps[: worker.workers]))
         final_model = None
-        if own_code.is_pinned(trial.algorithm.kind) and not worker.serves:
+        if loader.is_pinned(trial.algorithm.kind) and not worker.serves:
             final_model = FinalModel(x, algorithm)
-        if own_code.is_pinned(trial.problem.kind):  # noise is independent between ranks
+        if loader.is_pinned(trial.problem.kind):  # noise is independent between ranks
             seed_global_generators(trial.seed, 1 + fabric.rank, state.step)
         with Board(fabric, taken) as board:
             steps = algorithm.steps(x, worker, **self._settings())

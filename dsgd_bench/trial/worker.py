@@ -21,7 +21,7 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial import gradient_time
 from dsgd_bench.trial.budget import Budget, Service
 from dsgd_bench.trial.optimizer import Optimizer
-from dsgd_bench.trial.together import Together
+from dsgd_bench.trial.shared_state import Together
 
 STAGGER = 0.8
 """Fraction of the emulated time over which the ranks' real gradients are staggered."""

@@ -12,7 +12,7 @@ from dsgd_bench import cli
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.bench import flags
 from dsgd_bench.bench.table import BENCHMARKS
-from dsgd_bench.cli import bench, lists_table
+from dsgd_bench.cli.commands import bench, listing_table
 from dsgd_bench.config import shipped
 from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.spec.network import PRESETS
@@ -106,7 +106,7 @@ def test_list_shows_each_algorithm_under_its_family(capsys):
             heading = cell.removesuffix(":")
         elif cell in ALGORITHMS:
             families[cell] = heading
-    assert families == {name: lists_table.family(a) for name, a in ALGORITHMS.items()}
+    assert families == {name: listing_table.family(a) for name, a in ALGORITHMS.items()}
     assert "Other" not in families.values()
     expected = {
         "powersgd": "All-reduce",

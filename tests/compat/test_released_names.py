@@ -10,8 +10,8 @@ from dsgd_bench import cli
 from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError
-from dsgd_bench.report.drawing import Drawing
-from dsgd_bench.report.records import comma_separated
+from dsgd_bench.report.export.records import comma_separated
+from dsgd_bench.report.figures.drawing import Drawing
 from tests.compat import released_names
 from tests.compat.released_data import NAMES, RAISED_RULES, RELEASES, unpack
 from tests.support.paths import ROOT
@@ -113,7 +113,7 @@ def test_trace_variables_and_python_columns_exist(release):
 
 @pytest.mark.usefixtures("stored")
 def test_csv_columns_and_json_keys_are_written(release, command, monkeypatch):
-    monkeypatch.setattr("dsgd_bench.report.drawing.draw", write_data)
+    monkeypatch.setattr("dsgd_bench.report.figures.drawing.draw", write_data)
     Path("combined").rename("released")
     Path("replay.json").unlink()
     released_names.write_tables(command)

@@ -13,11 +13,11 @@ import pytest
 
 import dsgd_bench
 from dsgd_bench import cli, report, trace
-from dsgd_bench.analysis.verify import verify
+from dsgd_bench.analysis.verification.invariants import verify
 from dsgd_bench.config import read_study
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.host import environment
-from dsgd_bench.trace.earlier import CAUSAL
+from dsgd_bench.trace.legacy import CAUSAL
 from dsgd_bench.trace.trials import Places
 from dsgd_bench.trial.run import Run
 from tests.compat.released_data import (
@@ -37,7 +37,7 @@ COMMANDS = {"measured": "run", "simulated": "simulate"}
 def stored(version, tmp_path, monkeypatch):
     """Work in a copy of the data that `version` has written; draw no figures."""
     monkeypatch.chdir(unpack(version, tmp_path))
-    monkeypatch.setattr("dsgd_bench.report.figures.planned", lambda *_: ())
+    monkeypatch.setattr("dsgd_bench.report.figures.registry.planned", lambda *_: ())
     for name in environment.THREADS:  # commands set them
         monkeypatch.setenv(name, "1")
 

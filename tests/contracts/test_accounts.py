@@ -11,8 +11,8 @@ from dsgd_bench.algorithms.facts import amount
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import SPANS
 from dsgd_bench.fabric.virtual.fabric import World, _Averaging
-from dsgd_bench.testing import driving
-from dsgd_bench.testing.driving import walk
+from dsgd_bench.testing import harness
+from dsgd_bench.testing.harness import walk
 from dsgd_bench.trial.worker import Worker
 from tests.worlds import Ranks
 
@@ -76,7 +76,7 @@ def test_every_algorithm_books_its_updates_once(
     world: Ranks, size: int, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     calls = Counter[int]()
-    monkeypatch.setattr(driving, "Worker", slow_workers(calls))
+    monkeypatch.setattr(harness, "Worker", slow_workers(calls))
     found = world.together(size, lambda fabric: booked(fabric, kind, calls))
     assert any(count for count, *_ in found)
     for count, seconds, overbooked, other in found:

@@ -17,7 +17,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, VirtualFabric, World
 from dsgd_bench.fabric.virtual.strict_window import StrictWordWindow
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.driving import bowl, flat, start_of, walk
+from dsgd_bench.testing.harness import bowl, flat, start_of, walk
 from dsgd_bench.trial.optimizer import Optimizer
 from tests.contracts.hostile import SCHEDULES, hostile
 from tests.contracts.test_replicas import Hasty, nothing, on_schedules

@@ -14,7 +14,7 @@ from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import SlowdownSpec
-from dsgd_bench.testing.driving import Walk, start_of, walk
+from dsgd_bench.testing.harness import Walk, start_of, walk
 from tests.worlds import Ranks
 
 short = pytest.mark.parametrize("word", ["int16", "int8"])

@@ -14,7 +14,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.testing import traits
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS, Contract
-from dsgd_bench.testing.driving import walk
+from dsgd_bench.testing.harness import walk
 from tests.worlds import Ranks
 
 every = pytest.mark.parametrize("kind", ALGORITHMS)

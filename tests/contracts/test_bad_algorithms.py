@@ -10,7 +10,7 @@ from dsgd_bench.algorithms.base import algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.errors import AlgorithmError, FabricError
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.testing.driving import walk
+from dsgd_bench.testing.harness import walk
 
 
 def ends(x: Any, worker: Any) -> Iterator[Any]:

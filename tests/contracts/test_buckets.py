@@ -13,7 +13,7 @@ from dsgd_bench.fabric.virtual.fabric import Network, World
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.spec.trial import SlowdownSpec, SlowLinksSpec
-from dsgd_bench.testing.driving import Walk, bowl, walk
+from dsgd_bench.testing.harness import Walk, bowl, walk
 from tests.worlds import Ranks
 
 COMPUTE = 0.03

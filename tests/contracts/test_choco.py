@@ -10,7 +10,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.codecs import CODECS, CodecName, buffer
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.testing.driving import Walk, flat, start_of, walk
+from dsgd_bench.testing.harness import Walk, flat, start_of, walk
 from tests.worlds import Ranks
 
 LR, SHARE, STEPS = 0.1, 0.3, 9

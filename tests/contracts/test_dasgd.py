@@ -15,7 +15,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, VirtualFabric, World
 from dsgd_bench.fabric.virtual.strict_window import StrictWindow
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
-from dsgd_bench.testing.driving import DIMENSION, Walk, bowl, start_of, walk
+from dsgd_bench.testing.harness import DIMENSION, Walk, bowl, start_of, walk
 from dsgd_bench.trace.staleness import staleness
 from tests.contracts.hostile import hostile
 from tests.contracts.test_replicas import HOSTILE, Hasty, on_schedules

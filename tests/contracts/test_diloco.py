@@ -7,7 +7,7 @@ import pytest
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.testing.driving import Walk, walk
+from dsgd_bench.testing.harness import Walk, walk
 from dsgd_bench.testing.ranks import Ranks, VirtualRanks
 
 PLAIN: dict[str, Any] = {"outer_lr": 1.0, "outer_momentum": 0.0}

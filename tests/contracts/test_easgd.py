@@ -9,7 +9,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.driving import Walk, bowl, flat, start_of, walk
+from dsgd_bench.testing.harness import Walk, bowl, flat, start_of, walk
 
 BOTH = ("easgd", "eamsgd")
 

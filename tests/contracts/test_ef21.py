@@ -11,7 +11,7 @@ from dsgd_bench.exchanges.codecs import CODECS, CodecName
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
-from dsgd_bench.testing.driving import Walk, walk
+from dsgd_bench.testing.harness import Walk, walk
 from tests.contracts.test_choco import read
 from tests.worlds import Ranks
 

@@ -11,7 +11,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.problems import Evaluation
 from dsgd_bench.problems.sampling import drawn, estimated
 from dsgd_bench.spec.trial import MeasureSpec
-from dsgd_bench.testing.driving import Sloped, flat
+from dsgd_bench.testing.harness import Sloped, flat
 from dsgd_bench.trace import grid
 from dsgd_bench.trial.evaluation import Model, Scope, evaluate
 from dsgd_bench.trial.extent import LEAST, Extent, extent

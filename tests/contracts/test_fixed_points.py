@@ -13,7 +13,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.driving import Slope, Walk, bowl, start_of, walk
+from dsgd_bench.testing.harness import Slope, Walk, bowl, start_of, walk
 
 WORKERS = 4
 

@@ -4,7 +4,7 @@ import numpy as np
 
 from dsgd_bench import graphs
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.testing.driving import Walk, walk
+from dsgd_bench.testing.harness import Walk, walk
 from tests.worlds import Ranks
 
 

@@ -3,7 +3,7 @@
 import numpy as np
 
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.testing.driving import bowl, start_of, walk
+from dsgd_bench.testing.harness import bowl, start_of, walk
 
 
 def test_each_worker_runs_sgd_alone_and_sends_nothing():

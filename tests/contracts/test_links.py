@@ -13,7 +13,7 @@ from dsgd_bench.fabric.slow_links import slowed
 from dsgd_bench.fabric.slow_ports import SlowPorts
 from dsgd_bench.fabric.virtual.fabric import Network, World
 from dsgd_bench.spec.trial import SlowLinksSpec
-from dsgd_bench.testing.driving import Walk, own_start, settled, walk, workers
+from dsgd_bench.testing.harness import Walk, own_start, settled, walk, workers
 from tests.worlds import Ranks
 
 RATE = 8e6

@@ -35,7 +35,7 @@ from dsgd_bench.spec.network import (
     UpdateSpec,
 )
 from dsgd_bench.spec.trial import SlowLinksSpec
-from dsgd_bench.testing.driving import Walk, own_start, settled, walk, workers
+from dsgd_bench.testing.harness import Walk, own_start, settled, walk, workers
 from tests.worlds import Work
 
 LATENCY, OVERHEAD, RATE = 1e-3, 1e-4, 8e6  # a byte takes a microsecond

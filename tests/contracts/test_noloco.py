@@ -8,7 +8,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.graphs import make
-from dsgd_bench.testing.driving import Walk, walk
+from dsgd_bench.testing.harness import Walk, walk
 from dsgd_bench.testing.ranks import Ranks
 
 

@@ -9,7 +9,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.driving import Walk, bowl, start_of, walk
+from dsgd_bench.testing.harness import Walk, bowl, start_of, walk
 
 LR = 0.2
 PLAIN: dict[str, Any] = {"warmup": 0, "local": "none"}

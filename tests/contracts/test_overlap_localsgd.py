@@ -9,7 +9,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.network import Network
-from dsgd_bench.testing.driving import Walk, walk
+from dsgd_bench.testing.harness import Walk, walk
 from dsgd_bench.testing.ranks import Ranks
 
 KIND = "overlap-localsgd"

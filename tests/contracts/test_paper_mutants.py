@@ -26,7 +26,7 @@ from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
 from dsgd_bench.testing.broken import ContractError
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
-from dsgd_bench.testing.driving import walk
+from dsgd_bench.testing.harness import walk
 from tests.contracts import (
     test_dpsgd,
     test_easgd,

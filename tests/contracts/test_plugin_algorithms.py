@@ -6,7 +6,7 @@ import pytest
 from dsgd_bench import cli, trace
 from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -119,7 +119,7 @@ def run(place, tmp_path):
     def run_with_stops(name, *stops, ranks=2):
         trial = Trial(
             ranks=ranks,
-            algorithm=AlgorithmSpec(own_code.pin(f"{place}:{name}")),
+            algorithm=AlgorithmSpec(loader.pin(f"{place}:{name}")),
             problem=ProblemSpec("quadratic", batch=4, settings={"dimension": 4}),
             compute=ComputeSpec("emulated", 0.01),
             budget=BudgetSpec(steps=30),

@@ -15,7 +15,7 @@ from dsgd_bench.exchanges.resumable import State
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Interconnect, World
 from dsgd_bench.spec.network import NetworkSpec
-from dsgd_bench.testing.driving import Sloped, Walk, bowl, start_of, walk
+from dsgd_bench.testing.harness import Sloped, Walk, bowl, start_of, walk
 from tests.worlds import Ranks
 
 SHAPES = ((6, 5), (5,), (3, 4, 2), (2, 2), ())

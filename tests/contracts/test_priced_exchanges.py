@@ -17,7 +17,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.network import Interconnect, Network
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import ProblemSpec, SlowdownSpec
-from dsgd_bench.testing.driving import walk
+from dsgd_bench.testing.harness import walk
 from dsgd_bench.trace.staleness import staleness
 
 MODEL = ProblemSpec("message", batch=1, settings={"dimension": 1000})

@@ -24,7 +24,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, VirtualFabric, World
 from dsgd_bench.graphs import Graph
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.driving import Slope, Walk, bowl, flat, start_of, walk
+from dsgd_bench.testing.harness import Slope, Walk, bowl, flat, start_of, walk
 from tests.contracts.hostile import hostile
 from tests.worlds import Ranks
 

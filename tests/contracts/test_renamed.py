@@ -14,14 +14,14 @@ import dsgd_bench
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.bounds import bound
 from dsgd_bench.analysis.comparison import compare
-from dsgd_bench.analysis.expectations import judge
+from dsgd_bench.analysis.expectations.checks import judge
 from dsgd_bench.analysis.links import Links
-from dsgd_bench.analysis.speed import counted_bytes
+from dsgd_bench.analysis.metrics.step_time import counted_bytes
 from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.analysis.verify import verify
+from dsgd_bench.analysis.verification.invariants import verify
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
-from dsgd_bench.report import tables
+from dsgd_bench.report.tables import results
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -31,7 +31,7 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
-from dsgd_bench.testing.driving import walk
+from dsgd_bench.testing.harness import walk
 from dsgd_bench.trace import Trace
 from tests.simulated import simulated
 from tests.worlds import Ranks
@@ -92,7 +92,7 @@ def told(kind: str, recorded: Callable[..., Trace], *, copy: bool) -> dict[str, 
         "expectations": judge(lines),
         "bounds": [bound(trace.trial, 1000, LINKS) for trace in own],
         "counted": [counted_bytes(trace) for trace in own],
-        "lines": [tables.results(lines).cells, tables.work(lines).cells],
+        "lines": [results.results(lines).cells, results.work(lines).cells],
     }
 
 

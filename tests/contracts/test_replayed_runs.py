@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from msgspec import structs
 
-from dsgd_bench.cli.display import Silent
+from dsgd_bench.cli.progress import Silent
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.replay.record import NEEDED, Change, Record, seconds_per_epoch

@@ -29,7 +29,7 @@ from dsgd_bench.fabric.virtual.network import Interconnect
 from dsgd_bench.graphs import EXAMPLES
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
-from dsgd_bench.testing.driving import Slope, Walk, bowl, start_of, walk
+from dsgd_bench.testing.harness import Slope, Walk, bowl, start_of, walk
 from tests.contracts.hostile import hostile
 from tests.worlds import Ranks
 

@@ -6,7 +6,7 @@ import pytest
 from dsgd_bench.fabric.columns import SPANS
 from dsgd_bench.fabric.virtual.fabric import Network, World
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
-from dsgd_bench.testing.driving import Sloped, a_trial, bowl, start_of, walk
+from dsgd_bench.testing.harness import Sloped, a_trial, bowl, start_of, walk
 from dsgd_bench.trial.budget import Budget
 from dsgd_bench.trial.worker import Worker
 from tests.worlds import Ranks
@@ -136,7 +136,7 @@ def test_rank_0_announces_a_stop_although_it_completes_no_gradient(monkeypatch):
             spec, board, batch=1, epoch=1, workers=4, synchronous=False, stop=stop
         )
 
-    monkeypatch.setattr("dsgd_bench.testing.driving.a_budget", stoppable)
+    monkeypatch.setattr("dsgd_bench.testing.harness.a_budget", stoppable)
     more = {"compute": 1.0, "slowdown": SLOW, "budget": BudgetSpec(seconds=100.0)}
     slow, *others = run("rennala", **more)
     assert len(slow.rows) == 1

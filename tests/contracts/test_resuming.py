@@ -14,7 +14,7 @@ from msgspec import structs
 
 from dsgd_bench import trace
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.verify import verify
+from dsgd_bench.analysis.verification.invariants import verify
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.base import Fabric
@@ -31,7 +31,7 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
-from dsgd_bench.testing.driving import (
+from dsgd_bench.testing.harness import (
     Walk,
     bowl,
     flat,

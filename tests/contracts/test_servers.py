@@ -6,12 +6,12 @@ import numpy as np
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.algorithms.compensation import Compensation
 from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.delay_compensation import Compensation
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.driving import DIMENSION, Walk, bowl, flat, start_of, walk
+from dsgd_bench.testing.harness import DIMENSION, Walk, bowl, flat, start_of, walk
 from tests.worlds import Ranks
 
 SERVED = [name for name, a in ALGORITHMS.items() if "center" in a.traits]

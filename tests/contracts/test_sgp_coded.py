@@ -15,7 +15,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
-from dsgd_bench.testing.driving import Slope, Walk, bowl, flat, start_of, walk
+from dsgd_bench.testing.harness import Slope, Walk, bowl, flat, start_of, walk
 from tests.contracts.test_choco import SHARE, read
 from tests.worlds import Ranks
 

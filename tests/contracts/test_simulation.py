@@ -12,8 +12,8 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench import problems
-from dsgd_bench.analysis.verify import verify
-from dsgd_bench.cli.display import Silent
+from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.cli.progress import Silent
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import PROBLEMS
@@ -32,7 +32,7 @@ from dsgd_bench.spec.trial import (
 from dsgd_bench.study import plan, simulation
 from dsgd_bench.trace import Trace, open_trace, write_trace
 from dsgd_bench.trial.run import Run
-from dsgd_bench.trial.together import Together
+from dsgd_bench.trial.shared_state import Together
 
 LOGNORMAL = ComputeSpec("emulated", 0.01, "lognormal", 0.3)
 

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.driving import Walk, walk
+from dsgd_bench.testing.harness import Walk, walk
 
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=4.0)
 LR = 0.1

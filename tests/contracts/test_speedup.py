@@ -19,7 +19,7 @@ import pytest
 from msgspec.structs import replace
 
 from dsgd_bench import graphs
-from dsgd_bench.analysis.rows import Row
+from dsgd_bench.analysis.metrics.run_record import Row
 from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,

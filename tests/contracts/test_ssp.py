@@ -8,7 +8,7 @@ import pytest
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.driving import DIMENSION, Walk, walk
+from dsgd_bench.testing.harness import DIMENSION, Walk, walk
 
 COMPUTE = 0.01
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=5.0)

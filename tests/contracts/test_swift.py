@@ -11,7 +11,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Network, World
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.driving import Walk, bowl, settled, start_of, walk
+from dsgd_bench.testing.harness import Walk, bowl, settled, start_of, walk
 from tests.worlds import Ranks
 
 LR = 0.1

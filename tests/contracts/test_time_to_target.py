@@ -10,13 +10,13 @@ from msgspec.structs import replace
 import dsgd_bench as db
 from dsgd_bench import problems, trace
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.verify import verify
+from dsgd_bench.analysis.verification.invariants import verify
 from dsgd_bench.spec.trial import BudgetSpec
 from dsgd_bench.study import simulation
 from dsgd_bench.trace import grid
 from dsgd_bench.trial.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.run import Run
-from dsgd_bench.trial.together import Together
+from dsgd_bench.trial.shared_state import Together
 
 STEP = 0.01
 CORE = ("allreduce", "dpsgd")

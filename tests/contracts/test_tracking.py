@@ -10,7 +10,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
-from dsgd_bench.testing.driving import Walk, start_of, walk
+from dsgd_bench.testing.harness import Walk, start_of, walk
 from tests.worlds import Ranks
 
 LR = 0.1

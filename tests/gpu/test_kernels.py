@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from dsgd_bench import arrays
-from dsgd_bench.algorithms.compensation import Compensation
 from dsgd_bench.arrays import Scratch, layers, updates
 from dsgd_bench.exchanges.codecs import CODECS, buffer
+from dsgd_bench.exchanges.delay_compensation import Compensation
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.trial.optimizer import Optimizer
 

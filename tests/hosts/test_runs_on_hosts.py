@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench import trace
-from dsgd_bench.analysis.speed import counted_bytes
+from dsgd_bench.analysis.metrics.step_time import counted_bytes
 from tests import process_table
 from tests.hosts.virtual_hosts import ROOT, eventually
 

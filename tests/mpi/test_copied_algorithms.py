@@ -18,14 +18,14 @@ from mpi4py import MPI
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.bounds import bound
 from dsgd_bench.analysis.comparison import compare
-from dsgd_bench.analysis.expectations import judge
+from dsgd_bench.analysis.expectations.checks import judge
 from dsgd_bench.analysis.links import Links
 from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.analysis.verify import verify
+from dsgd_bench.analysis.verification.invariants import verify
 from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
-from dsgd_bench.report import tables
-from dsgd_bench.report.numbers import NONE
+from dsgd_bench.report.tables import results
+from dsgd_bench.report.tables.numbers import NONE
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -89,7 +89,7 @@ def described(trace: Trace) -> dict[str, str]:
     """Return the analysis of a run, without the values that vary between runs."""
     lines = compare(combine([summarize(trace)]))
     hosts = tuple(map(str, range(trace.trial.ranks)))
-    tabled = [tables.results(lines), tables.work(lines)]
+    tabled = [results.results(lines), results.work(lines)]
     said = {
         "verification": [(check.name, check.passed) for check in verify(trace).checks],
         "expectations": [

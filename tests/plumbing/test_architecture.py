@@ -39,8 +39,8 @@ DOORS = {
     "h5py": {"trace"},
     "cupy": {"arrays/cuda.py", "arrays/memory.py"},
     "cupyx": {"arrays/cuda.py", "arrays/memory.py"},
-    "jinja2": {"batch/script.py", "report/renderers.py"},
-    "markupsafe": {"batch/script.py", "report/renderers.py"},
+    "jinja2": {"batch/script.py", "report/tables/renderers.py"},
+    "markupsafe": {"batch/script.py", "report/tables/renderers.py"},
     "pooch": {"problems/fetch.py"},
     "sklearn": {"problems/formats.py"},
     "torch": {
@@ -232,7 +232,7 @@ def parents(name: str) -> set[str]:
 
 
 def test_variables_of_a_batch_system_are_named_in_its_room_only():
-    """Other code must query the enclosing batch job through `batch.around`."""
+    """Other code must query the enclosing batch job through `batch.job_env`."""
     assert [
         name_of(path)
         for path in FILES

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.analysis.changes import between
+from dsgd_bench.analysis.regressions import between
 from dsgd_bench.errors import TraceError
-from dsgd_bench.report import archive, runs
+from dsgd_bench.history import archive, run_set
 from tests.plumbing import synthetic
 from tests.support.paths import ROOT
 
@@ -25,7 +25,7 @@ def saved(folder, commit, host="node1", *, noise=0.0, repeats=6):
         toy.provenance |= {"commit": {"hash": commit * 40}, "time_utc": DAYS[commit]}
         toy.provenance["host"] = toy.provenance["host"] | {"name": host}
         synthetic.save(toy, folder / commit / "toy")
-    return runs.read(folder / commit)
+    return run_set.read(folder / commit)
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def kept(tmp_path):
 
 @pytest.mark.slow
 def test_what_is_kept_compares_as_its_results_do_and_is_there_once(kept, tmp_path):
-    first, last = runs.read(tmp_path / "a"), runs.read(tmp_path / "b")
+    first, last = run_set.read(tmp_path / "a"), run_set.read(tmp_path / "b")
     assert archive.add(kept, first) == 0
     (direct,) = between(first.rows, last.rows)
     (change,) = between(archive.read(kept, ["a" * 7]).rows, last.rows)
@@ -77,7 +77,7 @@ def test_files_that_are_no_archive_of_this_version_are_refused(kept, tmp_path):
             assert str(caught.value).startswith(str(path))
         return str(caught.value)
 
-    found = runs.read(tmp_path / "a")
+    found = run_set.read(tmp_path / "a")
     other = tmp_path / "other.db"
     other.write_text("no database, but a text " * 10)
     assert "is not an archive" in said(other, found)
@@ -105,7 +105,7 @@ def test_another_process_that_writes_is_waited_for_and_then_named(
     other = sqlite3.connect(kept)
     other.execute("BEGIN IMMEDIATE")
     with pytest.raises(TraceError, match="is still locked by another process"):
-        archive.add(kept, runs.read(tmp_path / "a"))
+        archive.add(kept, run_set.read(tmp_path / "a"))
     assert archive.read(kept).rows, "reading goes on until the other one is done"
     other.close()
 

@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from dsgd_bench.errors import TraceError
-from dsgd_bench.report import archive, runs
+from dsgd_bench.history import archive, run_set
 from tests.plumbing import synthetic
 from tests.support.paths import DATA
 
@@ -32,7 +32,7 @@ def released(tmp_path):
 @pytest.fixture
 def new_runs(tmp_path, any_trace_is_valid):
     synthetic.save(synthetic.run(synthetic.trial()), tmp_path / "toy")
-    return runs.read(tmp_path / "toy")
+    return run_set.read(tmp_path / "toy")
 
 
 def interrupted_copy(path, statement):

@@ -8,13 +8,14 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis import speed
 from dsgd_bench.analysis.bounds import bound
 from dsgd_bench.analysis.links import Links
+from dsgd_bench.analysis.metrics import step_time
 from dsgd_bench.config import read_machine
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.report import link_figure, link_table
-from dsgd_bench.report.numbers import NONE, TIMES
+from dsgd_bench.report.figures import lower_bounds
+from dsgd_bench.report.tables import lower_bounds as link_table
+from dsgd_bench.report.tables.numbers import NONE, TIMES
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -219,23 +220,23 @@ def test_time_per_step_is_that_of_the_steps_after_the_first():
     made = toy("allreduce")
     made.arrays["duration"][:, 0] += 1.0  # the first step takes an extra second
     made.arrays["start"][:, 1:] += 1.0
-    found = speed.time_per_step(made)
+    found = step_time.time_per_step(made)
     assert found == pytest.approx(synthetic.COMPUTE + extra)
 
 
 def test_time_per_step_of_free_workers_is_over_the_sum_of_their_rates():
     extra = synthetic.MOVING + synthetic.MIXING + synthetic.OTHER
-    found = speed.time_per_step(toy("adpsgd", factor=10))
+    found = step_time.time_per_step(toy("adpsgd", factor=10))
     rates = 3 / (0.02 + extra) + 1 / (0.2 + extra)
     assert found == pytest.approx(4 / rates)
 
 
 def test_bare_traffic_says_how_much_of_the_distance_is_the_network_s():
     made = toy("sgp")
-    assert speed.limits(made).reached is None
+    assert step_time.limits(made).reached is None
     line = made.model_bytes * 8 / FAST
     made.provenance |= {"bare_traffic": {"form": "ring", "seconds": [1.25 * line] * 3}}
-    found = speed.limits(made)
+    found = step_time.limits(made)
     transfer = found.bound.seconds - synthetic.COMPUTE
     assert found.reached.seconds == pytest.approx(synthetic.COMPUTE + 1.25 * transfer)
     for other in (
@@ -243,13 +244,13 @@ def test_bare_traffic_says_how_much_of_the_distance_is_the_network_s():
         {"form": "ring", "seconds": []},
     ):
         made.provenance |= {"bare_traffic": other}
-        assert speed.limits(made).reached is None
+        assert step_time.limits(made).reached is None
 
 
 def test_a_run_of_too_few_steps_has_no_time_per_step():
     made = toy("allreduce")
     made.arrays["start"][2, 3:] = np.nan
-    assert speed.time_per_step(made) is None
+    assert step_time.time_per_step(made) is None
 
 
 @pytest.fixture(scope="module")
@@ -302,7 +303,7 @@ def test_the_report_sets_steps_beside_their_bounds(folders, tmp_path):
 
 def test_the_figure_has_a_panel_per_condition_and_a_mark_per_bound(folders):
     lines = link_table.lines(report.read_report(*folders).studies)
-    drawn: Any = link_figure.steps_beside_bounds(lines)
+    drawn: Any = lower_bounds.steps_beside_bounds(lines)
     even, slow = drawn.axes
     assert [bar.get_width() for bar in even.patches] == pytest.approx([22, 22])
     assert [bar.get_width() for bar in slow.patches] == pytest.approx([44, 44])

@@ -8,7 +8,7 @@ import tarfile
 import pytest
 
 from dsgd_bench.errors import TraceError
-from dsgd_bench.report import bundle
+from dsgd_bench.report.export import bundle
 from tests.plumbing import synthetic
 
 pytestmark = pytest.mark.usefixtures("few_figures", "any_trace_is_valid")

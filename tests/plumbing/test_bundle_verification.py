@@ -14,7 +14,9 @@ import pytest
 
 from dsgd_bench import cli, report
 from dsgd_bench.errors import TraceError
-from dsgd_bench.report import bundle, bundle_unpacking, page_tables, records, tables
+from dsgd_bench.report.export import bundle, bundle_unpacking, records
+from dsgd_bench.report.html import table_parser
+from dsgd_bench.report.tables import results as tables
 from dsgd_bench.trace import reading
 from tests.plumbing.bundle_files import STUDY, checksums, read_members, repack
 from tests.support.paths import DATA
@@ -123,7 +125,7 @@ def test_a_replaced_or_missing_report_file_differs(members, tmp_path, name, cont
 @pytest.mark.parametrize("name", PAGES)
 @pytest.mark.slow
 def test_a_changed_number_or_swapped_label_in_a_page_differs(members, tmp_path, name):
-    table = page_tables.markdown_tables(members[PAGES[0]].decode())[0]
+    table = table_parser.markdown_tables(members[PAGES[0]].decode())[0]
     (epoch,) = [each.cells[0] for each in table if each.header == "epoch [s]"]
     page = members[name]
     members[name] = page.replace(epoch.encode(), b"0.00001")
@@ -157,7 +159,7 @@ def test_the_command_exits_with_3_on_a_difference(fresh, tmp_path, command):
 def test_the_readme_is_markdown_with_a_working_loop(fresh, tmp_path):
     bundle_unpacking.unpack(fresh, tmp_path)
     readme = (tmp_path / "README.md").read_text()
-    (table,) = page_tables.markdown_tables(readme)
+    (table,) = table_parser.markdown_tables(readme)
     assert table[0].cells == ("allreduce", "asgd")
     assert "## my study's \\$HOME &amp; &lt;b>" in readme
     loop = re.search(r"^    for trace.*?done$", readme, re.M | re.S)[0]

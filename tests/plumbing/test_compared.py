@@ -9,13 +9,13 @@ import numpy as np
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.analysis.changes import between
-from dsgd_bench.analysis.pairs import Told
-from dsgd_bench.analysis.rows import Target
+from dsgd_bench.analysis.metrics.run_record import Target
+from dsgd_bench.analysis.regressions import between
+from dsgd_bench.analysis.stats.paired import Told
 from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.report.compared import Compared
-from dsgd_bench.report.runs import Runs, read
+from dsgd_bench.history.regression_report import Compared
+from dsgd_bench.history.run_set import Runs, read
 from tests.plumbing import synthetic
 
 POINTS, REPEATS = 16, 10

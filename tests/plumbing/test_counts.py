@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.cli import earlier, verb_parts
+from dsgd_bench.cli import skipped_trials, verb_parts
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import trial_folder
@@ -263,7 +263,7 @@ def test_a_report_names_what_differs_between_machine_files(tmp_path):
     ],
 )
 def test_settings_of_machine_files_are_compared_key_by_key(then, now, said):
-    assert earlier.differences(then, now) == said
+    assert skipped_trials.differences(then, now) == said
 
 
 def test_the_counts_of_a_run_are_those_of_the_trials_asked_for(tmp_path, capsys):

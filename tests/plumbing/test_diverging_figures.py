@@ -5,8 +5,9 @@ import pytest
 
 from dsgd_bench.analysis.comparison import compare
 from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.report import loss_figure, profile_figure, scaling_figure, tables
+from dsgd_bench.report.figures import loss, performance_profile, scaling
 from dsgd_bench.report.study import Study
+from dsgd_bench.report.tables import results
 from tests.plumbing import synthetic
 from tests.plumbing.test_scaling_report import GRADIENTS, WORKERS
 from tests.plumbing.test_scaling_report import run as scaling_run
@@ -35,11 +36,11 @@ def row(kind, losses, repeat=0):
 
 def study_of(rows):
     lines = tuple(compare(combine(rows)))
-    return Study("toy", lines, tables.results(lines), tables.work(lines), ())
+    return Study("toy", lines, results.results(lines), results.work(lines), ())
 
 
 def loss_axes(rows):
-    return loss_figure.loss_against_time(compare(combine(rows))).axes[0]
+    return loss.loss_against_time(compare(combine(rows))).axes[0]
 
 
 @pytest.mark.parametrize("bad", DIVERGING)
@@ -72,12 +73,12 @@ def test_a_target_that_the_initial_model_meets_gives_no_performance_profile():
     trials = [synthetic.trial(kind, target=1e3) for kind in ("allreduce", "adpsgd")]
     rows = [summarize(synthetic.run(trial)) for trial in trials]
     assert {row.target.seconds for row in rows} == {0.0}
-    assert profile_figure.profile(study_of(rows)) == {}
+    assert performance_profile.profile(study_of(rows)) == {}
 
 
 def test_the_scaling_figure_leaves_out_a_diverging_run():
     runs = [scaling_run(n, taken // n) for n in WORKERS for taken in GRADIENTS]
     runs[2].arrays["loss_of_mean"] = np.geomspace(4.0, 1e30, 5)
     study = study_of(map(summarize, runs))
-    figure = scaling_figure.FIGURE.draw(scaling_figure.FIGURE.data(study))
+    figure = scaling.FIGURE.draw(scaling.FIGURE.data(study))
     assert 0.1 < figure.axes[0].get_ylim()[1] < 1.0

@@ -8,8 +8,8 @@ import pytest
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS, kit
 from dsgd_bench.algorithms.facts import STALENESS
-from dsgd_bench.report.numbers import DASH
-from dsgd_bench.report.tables import TIME_COLUMNS
+from dsgd_bench.report.tables.numbers import DASH
+from dsgd_bench.report.tables.results import TIME_COLUMNS
 from dsgd_bench.testing.contracts import CONTRACTS
 from dsgd_bench.trace.variables import FORMER, SCHEMA, VARIABLES
 from tests.support.paths import ROOT

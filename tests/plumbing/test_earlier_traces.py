@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.analysis.summary import summarize
-from dsgd_bench.analysis.verify import verify
+from dsgd_bench.analysis.verification.invariants import verify
 from dsgd_bench.cli import main
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.columns import SPANS

@@ -12,11 +12,11 @@ import pytest
 from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.comparison import compare, keeps_step
-from dsgd_bench.analysis.expectations import EXPECTATIONS, judge
-from dsgd_bench.analysis.findings import FAILS, FEW, HOLDS, OPEN
-from dsgd_bench.analysis.statistics import MIN_RUNS
+from dsgd_bench.analysis.expectations.checks import EXPECTATIONS, judge
+from dsgd_bench.analysis.expectations.findings import FAILS, FEW, HOLDS, OPEN
+from dsgd_bench.analysis.stats.medians import MIN_RUNS
 from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.report import verdicts
+from dsgd_bench.report.tables import expectations
 from dsgd_bench.spec.trial import SlowdownSpec
 from tests.plumbing import synthetic
 
@@ -216,7 +216,7 @@ def test_from_one_run_no_time_is_said_to_be_too_long(name):
     scale(traces["adpsgd", FACTOR], "moment_time", 20.0)
     found = answers(traces, repeats=1)[name]
     assert found.verdict == FEW
-    assert FEW in "\n".join(verdicts.terminal([found], 100))
+    assert FEW in "\n".join(expectations.terminal([found], 100))
     assert answers(traces)[name].verdict == FAILS
 
 

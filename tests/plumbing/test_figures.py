@@ -9,8 +9,13 @@ from matplotlib.figure import Figure
 
 from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.blocked import SLICES, BlockedMap
-from dsgd_bench.report import blocked_figure, figure_file, figures, time_figure
+from dsgd_bench.analysis.metrics.blocked_time import SLICES, BlockedMap
+from dsgd_bench.report.figures import (
+    blocked_time,
+    output_file,
+    registry,
+    time_breakdown,
+)
 from tests.plumbing import synthetic
 
 KINDS = ("allreduce", "adpsgd")
@@ -33,7 +38,7 @@ def rows(studies, tmp_path):
     """Return a function that draws figures of one kind and reads their data."""
 
     def read(kind: str) -> list[dict[str, str]]:
-        drawings, remarks = figures.draw(studies, tmp_path, kind)
+        drawings, remarks = registry.draw(studies, tmp_path, kind)
         assert remarks == []
         (drawing,) = drawings
         assert drawing.others == (drawing.path.with_suffix(".csv"),)
@@ -51,7 +56,7 @@ def test_the_loss_of_every_run_is_beside_its_figure(studies, rows):
 
 
 def test_every_figure_has_data_with_a_name_for_each_column(studies):
-    planned = [*figures.planned(studies, figures.Path())]
+    planned = [*registry.planned(studies, registry.Path())]
     assert {plan.kind for plan in planned} == {"loss", "slowdown", "time", "blocked"}
     for plan in planned:
         records = [*plan.records()]
@@ -61,7 +66,7 @@ def test_every_figure_has_data_with_a_name_for_each_column(studies):
 @pytest.mark.slow
 def test_a_paper_gets_its_formats_without_latex(studies, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", "")
-    drawings, remarks = figures.draw(studies, tmp_path, "time", ["pdf", "pgf", "svg"])
+    drawings, remarks = registry.draw(studies, tmp_path, "time", ["pdf", "pgf", "svg"])
     assert remarks == []
     _, *others = drawings[0].others
     pdf, pgf, svg = (path.read_bytes() for path in others)
@@ -75,7 +80,7 @@ def test_a_paper_gets_its_formats_without_latex(studies, tmp_path, monkeypatch):
 def test_what_latex_takes_for_commands_is_text_in_pgf(tmp_path):
     figure = Figure()
     figure.text(0.5, 0.5, r"a_b #1 & {$x$} \input")
-    figure_file.save(figure, tmp_path / "figure.pgf")
+    output_file.save(figure, tmp_path / "figure.pgf")
     text = (tmp_path / "figure.pgf").read_text()
     assert r"a\_b \#1 \& \{\$x\$\} \textbackslash{}input" in text
 
@@ -127,7 +132,7 @@ def test_the_panel_has_room_below_the_names_of_many_algorithms(tmp_path):
         synthetic.save(toy, tmp_path / "toy")
     studies = report.read_report(tmp_path / "toy").studies
     assert "outer_momentum 0.5" in str([line.algorithm for line in studies[0].lines])
-    _, remarks = figures.draw(studies, tmp_path, "loss")
+    _, remarks = registry.draw(studies, tmp_path, "loss")
     assert remarks == []  # matplotlib warns if the layout does not fit
 
 
@@ -135,17 +140,17 @@ def test_of_thousands_of_ranks_some_have_a_dot_the_slowest_among_them(tmp_path):
     toy = synthetic.run(synthetic.trial("adpsgd", factor=FACTOR, ranks=2000))
     synthetic.save(toy, tmp_path / "toy")
     (study,) = report.read_report(tmp_path / "toy").studies
-    drawn: Any = time_figure.where_time_went(study.lines)
+    drawn: Any = time_breakdown.where_time_went(study.lines)
     (dots,) = drawn.axes[1].lines
     ratio, done = dots.get_xdata(), toy["steps_done"]
-    assert len(ratio) == time_figure.DOTS
+    assert len(ratio) == time_breakdown.DOTS
     assert ratio[[0, -1]] == pytest.approx([done.min(), done.max()] / done.mean())
 
 
 def test_the_figure_has_a_stripe_for_every_algorithm_under_each_slowdown(studies):
-    drawn: Any = blocked_figure.blocked_over_time(studies[0].lines)
+    drawn: Any = blocked_time.blocked_over_time(studies[0].lines)
     panels = [axes for axes in drawn.axes if axes.images]
     titles = [axes.get_title() for axes in panels]
     assert titles == ["no slowdown", "10x on rank 0"]
     assert [len(axes.images) for axes in panels] == [len(KINDS)] * 2
-    assert blocked_figure.has_data(studies[0].lines)
+    assert blocked_time.has_data(studies[0].lines)

@@ -7,12 +7,12 @@ import numpy as np
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.analysis.rows import Target
+from dsgd_bench.analysis.metrics.run_record import Target
 from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.report import archive, history
-from dsgd_bench.report.numbers import NONE
-from dsgd_bench.report.runs import Runs
+from dsgd_bench.history import archive, trends
+from dsgd_bench.history.run_set import Runs
+from dsgd_bench.report.tables.numbers import NONE
 from tests.plumbing import synthetic
 
 REPEATS = 10
@@ -41,12 +41,12 @@ def over_time():
 
 
 def test_a_line_per_night_and_a_mark_where_the_point_changed():
-    (found,) = history.histories(over_time(), ["allreduce"])
+    (found,) = trends.histories(over_time(), ["allreduce"])
     assert [entry.began[:10] for entry in found.entries] == [
         f"2026-12-0{day}" for day in range(1, 6)
     ]
     assert [entry.told for entry in found.entries] == [False] * 3 + [True, False]
-    cells = history.table(found).cells
+    cells = trends.table(found).cells
     assert [row[1] for row in cells] == [c * 12 for c in "aabcd"]
     assert [row[5] for row in cells][3] == "slower"
     assert cells[3][4].startswith("1.2")
@@ -54,18 +54,18 @@ def test_a_line_per_night_and_a_mark_where_the_point_changed():
 
 def test_a_night_on_another_host_says_so():
     rows = [*measured(1, "a", 1.0), *measured(2, "b", 1.0, host="node2")]
-    (found,) = history.histories(Runs("archive.db", tuple(rows)))
-    assert [row[-1] for row in history.table(found).cells] == [NONE, "host.name"]
+    (found,) = trends.histories(Runs("archive.db", tuple(rows)))
+    assert [row[-1] for row in trends.table(found).cells] == [NONE, "host.name"]
 
 
 def test_points_are_chosen_by_parts_of_their_names():
     runs = over_time()
-    assert len(history.histories(runs)) == 2
-    name = history.histories(runs, ["adpsgd", "ranks=4"])[0].name
-    assert [each.name for each in history.histories(runs, [name])] == [name]
-    assert len(history.histories(runs, ["problem.batch=32,seed=3"])) == 2
+    assert len(trends.histories(runs)) == 2
+    name = trends.histories(runs, ["adpsgd", "ranks=4"])[0].name
+    assert [each.name for each in trends.histories(runs, [name])] == [name]
+    assert len(trends.histories(runs, ["problem.batch=32,seed=3"])) == 2
     with pytest.raises(ConfigError, match=r"that matches sgp: .* as adpsgd,"):
-        history.histories(runs, ["sgp"])
+        trends.histories(runs, ["sgp"])
 
 
 @pytest.mark.usefixtures("any_trace_is_valid")

@@ -13,12 +13,14 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench import cli, report
-from dsgd_bench.analysis import definitions, readings
+from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis.metrics import trace_metrics
 from dsgd_bench.analysis.summary import labeled
 from dsgd_bench.config import networks
 from dsgd_bench.errors import TraceError
-from dsgd_bench.report import archive, bundle, exporters, history, runs
-from dsgd_bench.report.compared import Compared
+from dsgd_bench.history import archive, run_set, trends
+from dsgd_bench.history.regression_report import Compared
+from dsgd_bench.report.export import bundle, summary_files
 from dsgd_bench.study import legacy_trials, lock
 from dsgd_bench.trace.trials import SUPERSEDED
 from tests.plumbing.bundle_files import read_members, repack
@@ -123,11 +125,11 @@ def test_current_runs_are_not_marked_and_export_their_details(new):
     results = db.load(new)
     assert "legacy" not in repr(results)
     studies = results.report.studies
-    point = next(csv.DictReader(io.StringIO(exporters.comma_separated(studies))))
+    point = next(csv.DictReader(io.StringIO(summary_files.comma_separated(studies))))
     assert (point["algorithm"], point["target_definition"]) == ("allreduce", "causal")
     assert point["target_rule"] == "all-workers"
     assert point["free_average_time [s]"] == point["time_to_target [s]"]
-    text = exporters.as_json(studies, "")
+    text = summary_files.as_json(studies, "")
     stored = json.loads(text, parse_constant=pytest.fail)["studies"][0]["points"][0]
     assert stored["free_average_time"] == float(point["free_average_time [s]"])
     assert results.points["final_all_reduce"][1] > 0  # SWIFT's average must be formed
@@ -136,7 +138,7 @@ def test_current_runs_are_not_marked_and_export_their_details(new):
 
 def test_the_columns_of_the_release_keep_their_positions(old):
     released = read_members(BUNDLE)["report/summary.csv"].decode().partition("\n")[0]
-    text = exporters.comma_separated(report.read_report(old).studies)
+    text = summary_files.comma_separated(report.read_report(old).studies)
     assert text.startswith(f"{released},")
 
 
@@ -164,8 +166,10 @@ def test_fom_lines_of_legacy_runs_are_the_same_in_a_mixed_folder(mixed, tmp_path
 
 
 def test_a_crashed_run_stays_with_the_legacy_runs_of_its_configuration(old, new):
-    legacy = [row for row in runs.read(old).rows if row.trial.algorithm == "allreduce"]
-    causal = [row for row in runs.read(new).rows if row.trial.algorithm == "swift"]
+    legacy = [
+        row for row in run_set.read(old).rows if row.trial.algorithm == "allreduce"
+    ]
+    causal = [row for row in run_set.read(new).rows if row.trial.algorithm == "swift"]
     trial = db.load(old).traces[legacy[0].trial.id].trial
     crashed = labeled(trial, study="aimed", status="crashed", reason="")
     rows = definitions.separated([crashed, *legacy, *causal])
@@ -173,7 +177,7 @@ def test_a_crashed_run_stays_with_the_legacy_runs_of_its_configuration(old, new)
 
 
 def test_compare_uses_time_per_epoch_across_definitions(old, new):
-    compared = Compared.of(runs.read(old), runs.read(new))
+    compared = Compared.of(run_set.read(old), run_set.read(new))
     (change,) = compared.changes
     assert not change.to_target
     assert change.found.ratio.value == pytest.approx(1.0)
@@ -183,7 +187,7 @@ def test_compare_uses_time_per_epoch_across_definitions(old, new):
 
 def test_compare_uses_time_to_target_within_a_definition(old, new):
     for folder, warns in ((old, True), (new, False)):
-        compared = Compared.of(runs.read(folder), runs.read(folder))
+        compared = Compared.of(run_set.read(folder), run_set.read(folder))
         kinds = {c.after.first.trial.algorithm for c in compared.changes if c.to_target}
         assert "allreduce" in kinds
         assert (OPTION in compared.terminal()) == warns
@@ -192,8 +196,8 @@ def test_compare_uses_time_to_target_within_a_definition(old, new):
 def test_history_does_not_judge_a_change_of_definition(old, new, tmp_path, capsys):
     path = tmp_path / "archive.db"
     for folder in (old, new):
-        archive.add(path, runs.read(folder))
-    (allreduce,) = history.histories(archive.read(path), ["allreduce"])
+        archive.add(path, run_set.read(folder))
+    (allreduce,) = trends.histories(archive.read(path), ["allreduce"])
     assert [entry.change for entry in allreduce.entries] == [None, None]
     assert cli.main(["history", "allreduce", "--of", str(path)]) == 0
     table, _, warning = capsys.readouterr().out.partition("Warning")
@@ -202,7 +206,7 @@ def test_history_does_not_judge_a_change_of_definition(old, new, tmp_path, capsy
 
 
 def test_an_archive_keeps_definition_and_resolution(mixed, tmp_path):
-    source = runs.read(mixed)
+    source = run_set.read(mixed)
     archive.add(tmp_path / "archive.db", source)
     stored = {r.trial.id: r.target for r in archive.read(tmp_path / "archive.db").rows}
     assert stored == {r.trial.id: replace(r.target, epochs=None) for r in source.rows}
@@ -213,7 +217,7 @@ def test_runs_of_a_schema_1_archive_are_legacy_before_and_after_adding(
 ):
     path = tmp_path / "released.db"
     path.write_bytes(lzma.decompress((RELEASED / "fbbef06-archive.db.xz").read_bytes()))
-    archive.add(tmp_path / "old.db", runs.read(old))
+    archive.add(tmp_path / "old.db", run_set.read(old))
     columns = ", ".join(c for c in archive.COLUMNS if c not in archive.ADDED_IN_2)
     with closing(sqlite3.connect(path)) as base, base:
         base.execute("ATTACH ? AS other", [str(tmp_path / "old.db")])
@@ -221,7 +225,7 @@ def test_runs_of_a_schema_1_archive_are_legacy_before_and_after_adding(
     content, before = path.read_bytes(), archive.read(path).rows
     assert path.read_bytes() == content
     assert all(row.target.legacy == bool(row.trial.target) for row in before)
-    assert archive.add(path, runs.read(new)) == 8
+    assert archive.add(path, run_set.read(new)) == 8
     after = archive.read(path).rows
     kept = {(row.trial.id, row.target) for row in after}
     assert all((row.trial.id, row.target) in kept for row in before)
@@ -301,6 +305,6 @@ def test_a_released_bundle_with_misses_and_an_earlier_rule_passes(tmp_path):
 def test_a_released_synchronous_plugin_keeps_its_time_per_epoch(tmp_path):
     results = db.load(unpack(RELEASED / "fbbef06-plugin-bundle.tar.gz", tmp_path))
     (trace,) = (t for t in results.traces.values() if t.trial.sources)
-    assert readings.time_per_epoch(trace) == pytest.approx(0.0625)
+    assert trace_metrics.time_per_epoch(trace) == pytest.approx(0.0625)
     trace["steps_done"][0] += 1  # as in an asynchronous run, whose rates add up
-    assert readings.time_per_epoch(trace) == pytest.approx(0.0571, rel=1e-3)
+    assert trace_metrics.time_per_epoch(trace) == pytest.approx(0.0571, rel=1e-3)

@@ -14,8 +14,8 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench import cli
-from dsgd_bench.batch import around, records, states
-from dsgd_bench.batch.local import VARIABLES, keeper, tickets
+from dsgd_bench.batch import job_env, records, states
+from dsgd_bench.batch.local import VARIABLES, supervisor, tickets
 from dsgd_bench.batch.local.system import LOG, LocalQueue
 from dsgd_bench.batch.script import SCRIPT
 from dsgd_bench.config import read_machine
@@ -140,7 +140,7 @@ def test_a_job_is_ended_at_its_time_limit_and_goes_on_at_its_next_turn(
 def test_a_job_that_waits_is_cancelled_at_once_and_one_that_runs_may_stop(
     queue: Queue,
 ) -> None:
-    waits = WAITS.replace("-e go", f'-e "${around.STOP}"')
+    waits = WAITS.replace("-e go", f'-e "${job_env.STOP}"')
     queue.submit("a", f"say begins; {waits} say stops; exit 75", restarts=5)
     queue.submit("b", "say runs")
     until(queue.lines)
@@ -155,14 +155,14 @@ def test_a_job_that_waits_is_cancelled_at_once_and_one_that_runs_may_stop(
 def test_a_script_that_minds_no_signals_is_killed(
     queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keeper, "ENDING_SECONDS", 1)
+    monkeypatch.setattr(supervisor, "ENDING_SECONDS", 1)
     folder = queue.write("a", "trap '' TERM; sleep 600; sleep 600", limit="00:00:01")
-    keep = keeper.Keeper(folder, tickets.draw("study-1-a")).keep
+    keep = supervisor.Keeper(folder, tickets.draw("study-1-a")).keep
     process = multiprocessing.get_context("fork").Process(target=keep)
     process.start()
     process.join(60)
     assert process.exitcode == 0
-    assert (folder / keeper.ENDED).read_text() == "timeout"
+    assert (folder / supervisor.ENDED).read_text() == "timeout"
 
 
 def test_after_a_killed_job_the_next_one_waits_for_its_script(queue: Queue) -> None:
@@ -193,10 +193,10 @@ def test_strange_files_among_the_tickets_hold_up_no_job(queue: Queue) -> None:
 def test_how_a_job_has_ended_is_believed_only_if_it_can_be(queue: Queue) -> None:
     folder = queue.write("a", "")
     assert queue.states() == {"a": "gone"}
-    (folder / keeper.ENDED).write_bytes(b"running\xff")
+    (folder / supervisor.ENDED).write_bytes(b"running\xff")
     assert queue.states() == {"a": "gone"}
     queue.jobs[folder] = structs.replace(queue.jobs[folder], cluster="elsewhere")
-    (folder / keeper.ENDED).unlink()
+    (folder / supervisor.ENDED).unlink()
     assert queue.states() == {"a": "may be alive (on elsewhere)"}
 
 

@@ -7,10 +7,11 @@ import pytest
 from matplotlib.colors import to_rgb
 
 from dsgd_bench.analysis.comparison import compare
-from dsgd_bench.analysis.rows import Target
+from dsgd_bench.analysis.metrics.run_record import Target
 from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.report import loss_figure, time_axis, verdict
-from dsgd_bench.report.loss_figure import AVERAGE_LABEL, LEGACY_LABEL, TIME_LABEL
+from dsgd_bench.report import verdict
+from dsgd_bench.report.figures import loss, time_axis
+from dsgd_bench.report.figures.loss import AVERAGE_LABEL, LEGACY_LABEL, TIME_LABEL
 from tests.plumbing import synthetic
 
 TARGET = 0.5
@@ -34,7 +35,7 @@ def run(kind, crossing, *, budget=4.0, repeat=0, factor=1.0, **fields):
 
 
 def draw(*rows, **options):
-    return loss_figure.loss_against_time(compare(combine(rows)), **options)
+    return loss.loss_against_time(compare(combine(rows)), **options)
 
 
 def marks(axes, label):
@@ -149,5 +150,5 @@ def test_the_open_marker_never_covers_the_filled_one(kind):
 
 def test_a_panel_names_its_case_and_slowdown():
     (line,) = compare(combine([run("allreduce", 1.0, factor=10.0)]))
-    figure = loss_figure.loss_against_time([replace(line, case="8 ranks")])
+    figure = loss.loss_against_time([replace(line, case="8 ranks")])
     assert figure.axes[0].get_title() == "8 ranks, 10x on rank 0"

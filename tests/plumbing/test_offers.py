@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.spec.offers import Offers
+from dsgd_bench.plugins.registry import Offers
 
 
 def test_every_algorithm_has_the_name_that_the_table_gives_it():

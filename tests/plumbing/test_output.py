@@ -9,7 +9,8 @@ from msgspec import structs
 
 from dsgd_bench import cli
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.report import fom, mllog, read_report
+from dsgd_bench.report import read_report
+from dsgd_bench.report.export import fom, mllog
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.trace import open_trace
 from tests.plumbing import synthetic

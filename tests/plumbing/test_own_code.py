@@ -11,9 +11,9 @@ from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs import make
+from dsgd_bench.plugins import loader
+from dsgd_bench.plugins.registry import _installed
 from dsgd_bench.slowdowns import kind_of
-from dsgd_bench.spec import own_code
-from dsgd_bench.spec.offers import _installed
 from dsgd_bench.spec.source import Source
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 
@@ -90,8 +90,8 @@ def test_code_in_a_result_is_run_only_if_it_lies_here_as_it_was(tmp_path):
     there = Source(str(ours), "def f(): yield 1")
     changed = Source(str(ours), "def f(): yield 2")
     gone = Source(str(tmp_path / "gone.py"), "def f(): yield 3")
-    own_code.recognize({"0000000a": there, "0000000b": changed, "0000000c": gone})
-    known = [own_code.is_known(f"f@0000000{digit}") for digit in "abc"]
+    loader.recognize({"0000000a": there, "0000000b": changed, "0000000c": gone})
+    known = [loader.is_known(f"f@0000000{digit}") for digit in "abc"]
     assert known == [True, False, False]
     assert ALGORITHMS.get("f@0000000b") is None
 
@@ -162,20 +162,20 @@ def test_own_graphs_are_checked_as_ours_are(tmp_path):
         "def beyond(n): return [[n] for _ in range(n)]\n"
     )
     place = f"{tmp_path}/graphs.py"
-    line = make(own_code.pin(f"{place}:line"), 4)
+    line = make(loader.pin(f"{place}:line"), 4)
     assert line.neighbors == ((1,), (0, 2), (1, 3), (2,))
     assert not line.directed
     with pytest.raises(ConfigError, match="graph 'apart@"):
-        make(own_code.pin(f"{place}:apart"), 3)
+        make(loader.pin(f"{place}:apart"), 3)
     with pytest.raises(ConfigError, match="gives rank 0 the out-neighbors"):
-        make(own_code.pin(f"{place}:beyond"), 3)
+        make(loader.pin(f"{place}:beyond"), 3)
 
 
 def test_an_own_slowdown_is_a_function_of_a_uniform_number(tmp_path):
     (tmp_path / "slow.py").write_text(
         "def sometimes(u, factor): return factor if u < 0.5 else 1\n"
     )
-    name = own_code.pin(f"{tmp_path}/slow.py:sometimes")
+    name = loader.pin(f"{tmp_path}/slow.py:sometimes")
     kind = kind_of(SlowdownSpec(name, factor=4.0))
     assert [kind.factor(u) for u in (0.1, 0.9)] == [4.0, 1.0]
 

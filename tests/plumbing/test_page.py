@@ -20,10 +20,10 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.analysis.summary import summarize
-from dsgd_bench.report import page
 from dsgd_bench.report.collect import Collected
-from dsgd_bench.report.numbers import number
+from dsgd_bench.report.html import page
 from dsgd_bench.report.study import Study
+from dsgd_bench.report.tables.numbers import number
 from tests.plumbing import synthetic
 
 BROWSER = next(filter(None, map(shutil.which, ("chromium", "google-chrome"))), None)

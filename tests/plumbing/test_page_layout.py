@@ -8,13 +8,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from dsgd_bench.analysis.findings import FAILS, HOLDS
+from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS
 from dsgd_bench.analysis.summary import summarize
-from dsgd_bench.report import page, page_tables, renderers, trial_cards
-from dsgd_bench.report.bundle_comparison import Comparison
 from dsgd_bench.report.collect import Collected
-from dsgd_bench.report.drawing import Drawing
+from dsgd_bench.report.export.bundle_comparison import Comparison
+from dsgd_bench.report.figures.drawing import Drawing
+from dsgd_bench.report.html import page, table_parser, trial_cards
 from dsgd_bench.report.study import Study
+from dsgd_bench.report.tables import renderers
 from tests.plumbing import synthetic
 
 MARKUP = "<script>\"x\" & 'y'</script>"
@@ -99,8 +100,8 @@ def test_the_table_begins_with_the_winner_and_its_time(target, time):
 
 def test_sorting_keeps_every_cell_in_its_row():
     toy = study(rows(factors=(1.0, 10.0)))
-    (expected,) = page_tables.html_tables(renderers.html(toy.results))
-    shown = page_tables.html_tables(page.render([toy], "", []))[0]
+    (expected,) = table_parser.html_tables(renderers.html(toy.results))
+    shown = table_parser.html_tables(page.render([toy], "", []))[0]
     assert len(set(shown) & set(expected)) == len(shown) - 1  # all but the bars
 
 

@@ -6,7 +6,8 @@ from math import exp, inf
 import numpy as np
 import pytest
 
-from dsgd_bench.analysis.pairs import (
+from dsgd_bench.analysis.stats.medians import CONFIDENCE, Estimate, ratio_of_medians
+from dsgd_bench.analysis.stats.paired import (
     Paired,
     Time,
     Told,
@@ -15,7 +16,6 @@ from dsgd_bench.analysis.pairs import (
     tell,
     wanted,
 )
-from dsgd_bench.analysis.statistics import CONFIDENCE, Estimate, ratio_of_medians
 
 STUDIES = 2000
 SHARED = NOISE = 0.1

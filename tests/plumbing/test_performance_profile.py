@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench import report
-from dsgd_bench.report.profile_figure import profile, share_against_ratio
+from dsgd_bench.report.figures.performance_profile import profile, share_against_ratio
 from tests.plumbing import synthetic
 
 FACTORS = (1.0, 2.0, 5.0, 10.0)

@@ -10,8 +10,8 @@ from msgspec import structs
 import dsgd_bench as db
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.plugins import loader, reloading
 from dsgd_bench.slowdowns import kind_of
-from dsgd_bench.spec import module_reload, own_code
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.source import Source
@@ -32,9 +32,9 @@ def lab(tmp_path, monkeypatch):
     """Make an importable package `lab` in the working folder."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(module_reload, "_hashes", {})
+    monkeypatch.setattr(reloading, "_hashes", {})
     monkeypatch.setattr(sys, "dont_write_bytecode", False)
-    own_code._imported.cache_clear()
+    loader._imported.cache_clear()
     Path("lab").mkdir()
     Path("lab/__init__.py").touch()
     Path("lab/middle.py").write_text("from .helper import VALUE")
@@ -54,8 +54,8 @@ def test_an_edited_import_gives_a_new_name_and_new_code(text, namespace):
     names = []
     for value in (1, 2, 1):  # same size and same second: bytecode would look current
         Path("lab/helper.py").write_text(f"VALUE = {value}")
-        names.append(own_code.pin("lab.main:f"))
-        assert own_code.load(names[-1])() == value
+        names.append(loader.pin("lab.main:f"))
+        assert loader.load(names[-1])() == value
     assert names[0] == names[2] != names[1]
 
 
@@ -65,23 +65,23 @@ def test_an_edited_module_is_reloaded(imported_by_session):
     if imported_by_session:
         importlib.import_module("lab.main")
     else:
-        own_code.load("lab.main:f")
+        loader.load("lab.main:f")
     Path("lab/main.py").write_text("def f(): return 2")
-    assert own_code.load("lab.main:f")() == 2
+    assert loader.load("lab.main:f")() == 2
 
 
 def test_an_unedited_module_keeps_its_state():
     Path("lab/main.py").write_text(IMPORTS[2])
-    own_code.load("lab.main:f")
+    loader.load("lab.main:f")
     sys.modules["lab.helper"].VALUE = 7
-    assert own_code.load("lab.main:f")() == 7
+    assert loader.load("lab.main:f")() == 7
 
 
 def test_a_file_is_identified_by_its_imports_too():
     Path("mine.py").write_text(IMPORTS[0])
-    assert own_code.load("mine.py:f")() == 1
+    assert loader.load("mine.py:f")() == 1
     Path("lab/helper.py").write_text("VALUE = 2")
-    assert own_code.load("mine.py:f")() == 2
+    assert loader.load("mine.py:f")() == 2
 
 
 def test_a_file_may_put_its_folder_on_the_path():
@@ -92,21 +92,21 @@ def test_a_file_may_put_its_folder_on_the_path():
     )
     for value in (1, 2):
         Path("far/sibling.py").write_text(f"VALUE = {value}")
-        assert own_code.load("far/mine.py:f")() == value
+        assert loader.load("far/mine.py:f")() == value
 
 
 def test_libraries_and_unrelated_modules_do_not_change_the_name():
     text = "import json, numpy, dsgd_bench.errors\ndef f(): pass"
     Path("lab/main.py").write_text(text)
-    assert own_code.pin("lab.main:f") == f"f@{own_code.source_digest(Source('', text))}"
+    assert loader.pin("lab.main:f") == f"f@{loader.source_digest(Source('', text))}"
 
 
 def test_an_import_that_differs_on_a_rank_is_rejected():
     Path("lab/main.py").write_text(IMPORTS[0])
-    name = own_code.pin("lab.main:f")
+    name = loader.pin("lab.main:f")
     Path("lab/helper.py").write_text("VALUE = 2")
     with pytest.raises(ConfigError, match=r"lab\.helper, which has changed"):
-        own_code.load(name)
+        loader.load(name)
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_a_failed_import_of_a_sibling_file_names_the_cause(text, remedy):
     Path("far/sibling.py").write_text("VALUE = 1")
     Path("far/mine.py").write_text(text)
     with pytest.raises(ConfigError, match=remedy):
-        own_code.load("far/mine.py:f")
+        loader.load("far/mine.py:f")
 
 
 def test_results_without_import_hashes_are_reused_until_an_edit(capsys):
@@ -143,7 +143,7 @@ def test_results_without_import_hashes_are_reused_until_an_edit(capsys):
     (trial,) = study.trials
     (source,) = trial.sources.values()
     unhashed = Source(source.place, source.text)
-    digest = own_code.source_digest(unhashed)
+    digest = loader.source_digest(unhashed)
     slowdown = structs.replace(trial.slowdown, kind=f"slow@{digest}")
     old = structs.replace(trial, slowdown=slowdown, sources={digest: unhashed})
     folder = Path("results/study") / trial_id(old)

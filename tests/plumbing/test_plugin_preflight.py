@@ -10,8 +10,8 @@ from dsgd_bench import graphs, problems
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems.dry_run import dry_run
-from dsgd_bench.spec import own_code
 from dsgd_bench.study import plan, plugin_checks
 from dsgd_bench.trial.run import Run
 
@@ -247,7 +247,7 @@ def test_a_graph_from_global_generators_is_always_the_same(tmp_path, permutation
     for copy in ("# first", "# second"):  # two modules, as on two ranks
         code = dedent(RING.format(permutation=permutation))
         (tmp_path / "ring.py").write_text(BASE + code + copy)
-        made.append(graphs.make(own_code.pin(f"{tmp_path}/ring.py:ring"), 32).phases)
+        made.append(graphs.make(loader.pin(f"{tmp_path}/ring.py:ring"), 32).phases)
     assert made[0] == made[1]
 
 

@@ -12,8 +12,9 @@ from matplotlib.text import Text
 from dsgd_bench import config
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.summary import combine, labeled
-from dsgd_bench.cli import plan_table
-from dsgd_bench.report import fom, write_report
+from dsgd_bench.cli.commands import plan_table
+from dsgd_bench.report import write_report
+from dsgd_bench.report.export import fom
 from dsgd_bench.spec.strict import exact, nearly
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec, SlowLinksSpec, Study
 from tests.plumbing import synthetic

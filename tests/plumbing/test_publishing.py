@@ -11,11 +11,12 @@ import numpy as np
 import pytest
 
 from dsgd_bench import cli, report
-from dsgd_bench.analysis.changes import between
+from dsgd_bench.analysis.regressions import between
+from dsgd_bench.history import archive, provenance_diff, run_set
 from dsgd_bench.host import provenance
 from dsgd_bench.io.redaction import WITHHELD, redact_setting, redact_text
-from dsgd_bench.report import archive, bundle, differences, publishing, runs
-from dsgd_bench.report.publishing import Policy
+from dsgd_bench.report.export import bundle, publishing
+from dsgd_bench.report.export.publishing import Policy
 from dsgd_bench.spec.batch import SlurmSpec
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -152,14 +153,14 @@ def test_the_command_lists_the_contents(results, tmp_path, capsys):
 
 
 def test_an_archive_has_no_secret_and_still_matches_its_results(results, tmp_path):
-    path, original = tmp_path / "archive.db", runs.read(results)
+    path, original = tmp_path / "archive.db", run_set.read(results)
     assert archive.add(path, original) == 3
     assert private(path.read_bytes()) == set()
     assert archive.count_unfiltered(path) == 0
     assert archive.add(path, original, Policy(names=True)) == 0
     stored = archive.read(path).rows
     assert len(between(stored, original.rows)) == 1
-    assert differences.between(stored, original.rows) == {}
+    assert provenance_diff.between(stored, original.rows) == {}
 
 
 def test_tuning_settings_are_kept_and_the_machine_file_stays_valid():

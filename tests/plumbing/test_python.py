@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.cli import python
-from dsgd_bench.study import asked
+from dsgd_bench.api import functions
+from dsgd_bench.study import loader
 from tests.support.paths import ROOT
 
 LOOSELY = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
@@ -42,8 +42,10 @@ def test_importing_it_imports_nothing_else():
 
 
 def test_all_that_is_offered_is_there():
-    assert {*dir(db)} == {*python.__all__, "__version__"}
-    assert all(getattr(db, name) is getattr(python, name) for name in python.__all__)
+    assert {*dir(db)} == {*functions.__all__, "__version__"}
+    assert all(
+        getattr(db, name) is getattr(functions, name) for name in functions.__all__
+    )
     with pytest.raises(AttributeError, match="no attribute 'recomend'"):
         _ = db.recomend  # type: ignore[attr-defined]
 
@@ -56,7 +58,7 @@ def test_the_examples_of_the_page_run():
     assert not doctest.DocTestRunner(optionflags=LOOSELY).run(test).failed
 
 
-@pytest.mark.parametrize("module", [python, asked])
+@pytest.mark.parametrize("module", [functions, loader])
 @pytest.mark.slow
 def test_the_examples_of_docstrings_run(module):
     found = doctest.testmod(module, optionflags=LOOSELY)

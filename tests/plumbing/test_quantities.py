@@ -5,7 +5,7 @@ import argparse
 import pytest
 
 from dsgd_bench.bench import flags
-from dsgd_bench.cli import recommend
+from dsgd_bench.cli.commands import recommend
 
 
 def parse(*words):

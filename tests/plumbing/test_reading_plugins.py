@@ -15,13 +15,15 @@ from msgspec import structs
 import dsgd_bench as db
 from dsgd_bench import cli
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis import comparison, expectations, speed
-from dsgd_bench.analysis.findings import FAILS
+from dsgd_bench.analysis import comparison
+from dsgd_bench.analysis.expectations import checks
+from dsgd_bench.analysis.expectations.findings import FAILS
+from dsgd_bench.analysis.metrics import step_time
 from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.analysis.verify import verify
+from dsgd_bench.analysis.verification.invariants import verify
 from dsgd_bench.config import networks
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec import own_code
+from dsgd_bench.plugins import loader
 from dsgd_bench.study.helpers import Silent
 from dsgd_bench.study.simulation import simulate_study
 from dsgd_bench.trace import merging
@@ -155,7 +157,7 @@ def remove_stored_facts(path):
 def alarms(trace):
     """Return the failed checks and failed expectations of a trace."""
     lines = comparison.compare(combine([summarize(trace)]))
-    findings = [f for answer in expectations.judge(lines) for f in answer.findings]
+    findings = [f for answer in checks.judge(lines) for f in answer.findings]
     return [*verify(trace).failed, *(f for f in findings if f.verdict == FAILS)]
 
 
@@ -204,17 +206,17 @@ def test_analysis_is_the_same_without_the_code(simulate, monkeypatch, plugin):
     path = simulate(PLUGINS[plugin])
     trace = db.open_trace(path)
     before = repr((summarize(trace), verify(trace)))
-    monkeypatch.setattr(own_code, "_known", {})
+    monkeypatch.setattr(loader, "_known", {})
     Path("edges.txt").unlink()
     trace = db.open_trace(path)
     assert repr((summarize(trace), verify(trace))) == before
-    assert not own_code._known
+    assert not loader._known
     assert alarms(trace) == []
 
 
 def test_stored_facts_are_checked_and_shown(simulate, monkeypatch):
     path = simulate(PLUGINS["algorithm"] | PLUGINS["kind"])
-    monkeypatch.setattr(own_code, "_known", {})
+    monkeypatch.setattr(loader, "_known", {})
     trace = db.open_trace(path)
     asked = summarize(trace).trial
     assert asked.label == trace.trial.algorithm.kind
@@ -234,9 +236,9 @@ def test_the_bound_of_a_plugin_is_stored(simulate, monkeypatch):
         lambda trial, facts: attributes(trial, facts | {"provenance": links}),
     )
     trace = db.open_trace(simulate(PLUGINS["algorithm"]))
-    monkeypatch.setattr(own_code, "_known", {})
+    monkeypatch.setattr(loader, "_known", {})
     trace.provenance = links
-    bound = speed.limits(trace).bound
+    bound = step_time.limits(trace).bound
     assert (bound.seconds, bound.formula) == (trace.model_bytes / 1000, "M / B")
 
 
@@ -244,18 +246,18 @@ def test_the_bound_of_a_plugin_is_stored(simulate, monkeypatch):
 @pytest.mark.slow
 def test_replay_runs_a_plugin_only_when_asked(simulate, monkeypatch, capsys, plugin):
     path = simulate(PLUGINS[plugin])
-    monkeypatch.setattr(own_code, "_known", {})
+    monkeypatch.setattr(loader, "_known", {})
     assert cli.main(["replay", str(path)]) == 2
     assert "pass --run-plugins" in capsys.readouterr().err
-    assert not own_code._known
+    assert not loader._known
     assert cli.main(["replay", str(path), "--run-plugins"]) == 0
 
 
 def test_replay_needs_neither_the_problem_nor_the_slowdown(simulate, monkeypatch):
     path = simulate(PLUGINS["problem"] | PLUGINS["slowdown"])
-    monkeypatch.setattr(own_code, "_known", {})
+    monkeypatch.setattr(loader, "_known", {})
     assert cli.main(["replay", str(path)]) == 0
-    assert not own_code._known
+    assert not loader._known
 
 
 @pytest.mark.parametrize("fact", ["lambda setup: 1 / 0", "-1.0", "'many'"])

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from dsgd_bench.report import renderers
-from dsgd_bench.report.tables import AGAINST, Column, Table
+from dsgd_bench.report.tables import renderers
+from dsgd_bench.report.tables.results import AGAINST, Column, Table
 
 TABLE = Table(
     (

@@ -7,7 +7,7 @@ from msgspec import structs
 
 from dsgd_bench.analysis.comparison import compare
 from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.cli.repeating import FEW, more_repeats, repeated
+from dsgd_bench.api.sequential_testing import FEW, more_repeats, repeated
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study

@@ -12,11 +12,14 @@ import pytest
 from matplotlib.figure import Figure
 
 from dsgd_bench import report
-from dsgd_bench.analysis.statistics import Estimate
+from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
-from dsgd_bench.report import drawing, looks, numbers, provenance_warnings
-from dsgd_bench.report.numbers import DASH, TIMES
+from dsgd_bench.report import provenance_warnings
+from dsgd_bench.report.figures import drawing
+from dsgd_bench.report.figures import style as looks
+from dsgd_bench.report.tables import numbers
+from dsgd_bench.report.tables.numbers import DASH, TIMES
 from dsgd_bench.report.warnings import CHECKS
 from tests.plumbing import synthetic
 

@@ -12,8 +12,8 @@ import msgspec
 import pytest
 from rich.progress import Progress
 
-from dsgd_bench.cli import display
-from dsgd_bench.cli.display import Bar
+from dsgd_bench.cli import progress as display
+from dsgd_bench.cli.progress import Bar
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY, TrialFolder
 from dsgd_bench.spec.job import Job

@@ -12,10 +12,11 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench import report
-from dsgd_bench.analysis import scaling
+from dsgd_bench.analysis.metrics import scaling
 from dsgd_bench.analysis.summary import summarize
-from dsgd_bench.report import scaling_figure, scaling_table
-from dsgd_bench.report.numbers import NONE
+from dsgd_bench.report.figures import scaling as scaling_figure
+from dsgd_bench.report.tables import scaling as scaling_table
+from dsgd_bench.report.tables.numbers import NONE
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec
 from tests.plumbing import synthetic
 

@@ -11,8 +11,8 @@ import numpy as np
 import pytest
 
 from dsgd_bench import report
-from dsgd_bench.analysis import servers
-from dsgd_bench.report import server_figure
+from dsgd_bench.analysis.metrics import servers
+from dsgd_bench.report.figures import servers as server_figure
 from dsgd_bench.trace.variables import STEP, VARIABLES
 from tests.plumbing import synthetic
 from tests.plumbing.synthetic import COMPUTE, MESSAGE

@@ -385,13 +385,13 @@ def test_a_cache_that_cannot_be_written_changes_nothing(plain_study, tmp_path):
 def test_a_figure_that_fails_is_named_and_all_else_is_there(
     plain_study, tmp_path, monkeypatch
 ):
-    from dsgd_bench.report import figures
+    from dsgd_bench.report.figures import registry
 
     def fails(_):
         raise ValueError("no ink\n\x1b[31m left")
 
-    loss, *others = figures.OF_CASE
-    monkeypatch.setattr(figures, "OF_CASE", (replace(loss, draw=fails), *others))
+    loss, *others = registry.OF_CASE
+    monkeypatch.setattr(registry, "OF_CASE", (replace(loss, draw=fails), *others))
     found = read_report(plain_study).write(tmp_path / "o")
     (remark,) = found.remarks
     assert remark.startswith("toy-loss.png was not drawn: ValueError: no ink")

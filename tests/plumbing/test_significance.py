@@ -11,16 +11,18 @@ import numpy as np
 import pytest
 
 from dsgd_bench import report
-from dsgd_bench.analysis import sequential, winners
-from dsgd_bench.analysis.changes import between
+from dsgd_bench.analysis import winners
 from dsgd_bench.analysis.comparison import compare
 from dsgd_bench.analysis.leader import find_leader
-from dsgd_bench.analysis.pairs import Time, Told, fewest, paired, tell
-from dsgd_bench.analysis.rows import Quality, Row, Target
+from dsgd_bench.analysis.metrics.run_record import Quality, Row, Target
+from dsgd_bench.analysis.regressions import between
+from dsgd_bench.analysis.stats import alpha_spending
+from dsgd_bench.analysis.stats.paired import Time, Told, fewest, paired, tell
 from dsgd_bench.analysis.summary import asked, combine
-from dsgd_bench.cli import repeating
-from dsgd_bench.report import exporters, history, history_chart
-from dsgd_bench.report.numbers import TIMES, estimated, faster
+from dsgd_bench.api import sequential_testing
+from dsgd_bench.history import trend_chart, trends
+from dsgd_bench.report.export import summary_files
+from dsgd_bench.report.tables.numbers import TIMES, estimated, faster
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.runner import StudyOutcome
@@ -66,9 +68,11 @@ def until_told(monkeypatch):
     monkeypatch.setattr(
         report, "read_report", lambda _: SimpleNamespace(studies=studies)
     )
-    monkeypatch.setattr(repeating.printing, "complain", lambda _: None)
+    monkeypatch.setattr(sequential_testing.printing, "complain", lambda _: None)
     monkeypatch.setattr(
-        repeating, "trial_id", lambda each: labels(each.algorithm.kind, each.repeat).id
+        sequential_testing,
+        "trial_id",
+        lambda each: labels(each.algorithm.kind, each.repeat).id,
     )
 
     def loop(kinds, measure, repeats=6, most=30):
@@ -78,7 +82,7 @@ def until_told(monkeypatch):
 
         rows.clear()
         trials = tuple(trial(kind, repeat=k) for kind in kinds for k in range(repeats))
-        repeating.repeated(Study("toy", FOLDER, trials), execute, most)
+        sequential_testing.repeated(Study("toy", FOLDER, trials), execute, most)
         return table(rows)
 
     return loop
@@ -139,7 +143,7 @@ def test_repeated_reports_keep_the_error_rate(record_property):
 
 
 def test_the_looks_spend_exactly_the_significance_level():
-    shares = sequential.UNANIMOUS_SHARE + sum(sequential.LOOK_SHARES.values())
+    shares = alpha_spending.UNANIMOUS_SHARE + sum(alpha_spending.LOOK_SHARES.values())
     assert shares == pytest.approx(1.0)
 
 
@@ -229,10 +233,10 @@ def test_history_draws_medians_with_misses():
         for day, misses in enumerate((0, 1, 5), 1)
         for row in runs("allreduce", [1.0] * (6 - misses) + [9.0] * misses, end=3.0)
     ]
-    (found,) = history.histories(SimpleNamespace(rows=rows))
+    (found,) = trends.histories(SimpleNamespace(rows=rows))
     shown = [estimated(entry.time) for entry in found.entries]
     assert shown == ["1.00 [1.00, 1.00]", "1.00 [1.00, inf]", "> 3.00"]
-    assert history_chart.draw([found]).axes[0].get_ylim() == (0.0, 1.2)
+    assert trend_chart.draw([found]).axes[0].get_ylim() == (0.0, 1.2)
 
 
 @pytest.mark.slow
@@ -242,7 +246,7 @@ def test_a_report_of_mostly_misses_has_valid_json(tmp_path):
         toy = synthetic.run(trial("adpsgd", repeat=repeat))
         toy.arrays["loss_of_mean"] += repeat  # all but the first miss the target
         synthetic.save(toy, tmp_path)
-    text = exporters.as_json(report.read_report(tmp_path).studies, "")
+    text = summary_files.as_json(report.read_report(tmp_path).studies, "")
     (study,) = json.loads(text, parse_constant=pytest.fail)["studies"]
     median = study["points"][1]["time_to_target_s"]
     assert median["value"] is None

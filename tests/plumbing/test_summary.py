@@ -4,12 +4,12 @@ import msgspec
 import numpy as np
 import pytest
 
-from dsgd_bench.analysis import straggler
 from dsgd_bench.analysis.comparison import compare
-from dsgd_bench.analysis.pairs import Told
-from dsgd_bench.analysis.staleness import loose
+from dsgd_bench.analysis.metrics import straggler
+from dsgd_bench.analysis.metrics.staleness import loose
+from dsgd_bench.analysis.stats.paired import Told
 from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.report import tables
+from dsgd_bench.report.tables import results
 from dsgd_bench.spec.trial import MeasureSpec, OptimizerSpec
 from tests.plumbing import synthetic
 from tests.plumbing.synthetic import (
@@ -272,12 +272,12 @@ def test_the_table_says_what_the_repeats_tell_and_how_many_more_would(repeats):
         for repeat in range(repeats)
     ]
     lines = compare(combine(rows))
-    table = tables.results(lines)
-    place = [column.name for column in table.columns].index(tables.AGAINST)
+    table = results.results(lines)
+    place = [column.name for column in table.columns].index(results.AGAINST)
     against = table.cells[1][place]
-    notes = " ".join(tables.notes(table, lines))
-    heads = [column.unit for column in tables.work(lines).columns]
-    points = tables.work(lines).cells[1][heads.index("accuracy points")]
+    notes = " ".join(results.notes(table, lines))
+    heads = [column.unit for column in results.work(lines).columns]
+    points = results.work(lines).cells[1][heads.index("accuracy points")]
     theirs, own = (row.quality.accuracy for row in once)
     shown = f"{100 * (own - theirs):+.1f}"
     assert points == (shown if repeats == 1 else f"{shown} [{shown}, {shown}]")

@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.analysis.checks import Check
+from dsgd_bench.analysis.verification.results import Check
+from dsgd_bench.api.results import Results
 from dsgd_bench.cli.output_options import Output
 from dsgd_bench.io import trial_folder
 from dsgd_bench.report import read_report
-from dsgd_bench.report.results import Results
 from tests.plumbing import synthetic
 
 pytestmark = pytest.mark.usefixtures("any_trace_is_valid")
@@ -149,7 +149,9 @@ def test_every_failed_trial_is_named(tmp_path):
 def test_failed_verification_is_printed(tmp_path, monkeypatch):
     save(tmp_path / "toy", "allreduce")
     failure = Check("steps", False, "3", "4", "the budget")
-    monkeypatch.setattr("dsgd_bench.analysis.verify.CHECKS", (lambda *_: [failure],))
+    monkeypatch.setattr(
+        "dsgd_bench.analysis.verification.invariants.CHECKS", (lambda *_: [failure],)
+    )
     text = " ".join(read_report(tmp_path).brief().split())
     assert "1 of 1 finished trial invalid" in text
     assert "steps: found 3, expected 4" in text

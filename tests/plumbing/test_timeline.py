@@ -5,8 +5,8 @@ import json
 import numpy as np
 import pytest
 
-from dsgd_bench.analysis.rows import SPANS
-from dsgd_bench.report.timeline import text
+from dsgd_bench.analysis.metrics.run_record import SPANS
+from dsgd_bench.report.export.timeline import text
 from tests.plumbing import synthetic
 
 STEPS, MICRO = 10, 1e6

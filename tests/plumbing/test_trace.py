@@ -25,7 +25,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.trial.run import Run
-from dsgd_bench.trial.together import Together
+from dsgd_bench.trial.shared_state import Together
 
 STEP = 0.01
 

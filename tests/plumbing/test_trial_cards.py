@@ -10,8 +10,9 @@ import numpy as np
 import pytest
 
 from dsgd_bench import report
-from dsgd_bench.config import read_study, written
-from dsgd_bench.report import heat_map, trial_cards
+from dsgd_bench.config import read_study, to_toml
+from dsgd_bench.report.figures import heat_map
+from dsgd_bench.report.html import trial_cards
 from tests.plumbing import synthetic
 
 FACTOR = 10.0
@@ -21,12 +22,12 @@ FACTOR = 10.0
 def test_settings_are_a_study_file_of_the_same_trial(name):
     for trial in read_study(name).trials[:3]:
         asked = trial.flat()
-        (again,) = read_study(tomllib.loads(written.text(asked))).trials
+        (again,) = read_study(tomllib.loads(to_toml.text(asked))).trials
         assert again.flat() == asked | {"repeat": 0}
 
 
 def test_settings_that_are_defaults_are_left_out():
-    text = written.text(synthetic.trial().flat())
+    text = to_toml.text(synthetic.trial().flat())
     assert 'kind = "allreduce"' in text
     assert "momentum" not in text
 

@@ -11,9 +11,11 @@ import numpy as np
 import pytest
 
 from dsgd_bench import report
-from dsgd_bench.analysis import validation
-from dsgd_bench.report import across, validation_figure, validation_table
-from dsgd_bench.report.numbers import NONE
+from dsgd_bench.analysis import simulator_validation
+from dsgd_bench.report.figures import simulator_validation as validation_figure
+from dsgd_bench.report.tables import simulator_validation as validation_table
+from dsgd_bench.report.tables import supplementary
+from dsgd_bench.report.tables.numbers import NONE
 from dsgd_bench.spec.network import preset
 from dsgd_bench.spec.trial import ComputeSpec
 from tests.plumbing import synthetic
@@ -72,7 +74,7 @@ def test_points_are_compared_with_their_own_simulation(folder):
 def test_the_distance_of_staleness_is_the_share_that_moved(folder):
     same, stale = pairs_of(folder)[:2]
     assert same.distance is None  # AllReduce-SGD has none
-    values, measured, simulated = validation.shares(
+    values, measured, simulated = simulator_validation.shares(
         stale.measured.group, stale.simulated.group
     )
     np.testing.assert_array_equal(values, [3, 4])  # n - 1 = 3 without slowdown
@@ -129,16 +131,16 @@ def test_every_network_is_compared_and_named(tmp_path):
 
 def test_errors_are_those_of_all_points(folder):
     found = pairs_of(folder)
-    off = validation.errors(found)
+    off = simulator_validation.errors(found)
     assert (off.median, off.worst) == pytest.approx((0.1, 0.1))
     assert off.count == len(found)
-    assert validation.errors([]) is None
+    assert simulator_validation.errors([]) is None
 
 
 @pytest.mark.slow
 def test_the_report_has_table_figure_and_csv(folder, tmp_path):
     written = report.write_report(folder, out=tmp_path)
-    [section] = across.sections(written.studies)
+    [section] = supplementary.sections(written.studies)
     assert section.title == validation_table.TITLE
     assert "median 10.0 %, worst 10.0 %" in section.notes[0]
     heads = [column.name for column in section.table.columns]
@@ -184,5 +186,5 @@ def test_a_study_that_was_only_measured_or_only_simulated_has_no_such_table(tmp_
     synthetic.save(foretold(measured), tmp_path / "other" / "toy")
     for name in ("one", "other"):
         written = report.write_report(tmp_path / name / "toy")
-        assert not list(across.sections(written.studies))
+        assert not list(supplementary.sections(written.studies))
         assert "validation.csv" not in {path.name for path in written.files}

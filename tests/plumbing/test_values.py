@@ -7,9 +7,9 @@ import numpy as np
 import pytest
 
 from dsgd_bench import report, trace
-from dsgd_bench.analysis import values
-from dsgd_bench.analysis.values import RULES
-from dsgd_bench.analysis.verify import verify
+from dsgd_bench.analysis.verification import value_ranges
+from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.analysis.verification.value_ranges import RULES
 from dsgd_bench.errors import TraceError
 from dsgd_bench.trace.variables import STEP, VARIABLES
 from tests.plumbing import test_verify
@@ -96,7 +96,7 @@ def test_a_variable_that_is_missing_is_named(tmp_path, path, name):
     other.write_bytes(path.read_bytes())
     with h5py.File(other, "r+") as file:
         del file[name]
-    found = [each[0] for each in values.impossible(trace.open_trace(other))]
+    found = [each[0] for each in value_ranges.impossible(trace.open_trace(other))]
     assert name in " ".join(found)
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from dsgd_bench.analysis.comparison import compare
 from dsgd_bench.analysis.definitions import separated
-from dsgd_bench.analysis.rows import SPANS, Quality, Row, Target, Times
+from dsgd_bench.analysis.metrics.run_record import SPANS, Quality, Row, Target, Times
 from dsgd_bench.analysis.summary import asked, combine
 from dsgd_bench.report import verdict
 from dsgd_bench.report.verdict import Certainty

@@ -8,7 +8,7 @@ import pytest
 
 from dsgd_bench import report, trace
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.verify import verify
+from dsgd_bench.analysis.verification.invariants import verify
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import (

@@ -7,8 +7,10 @@ import pytest
 from dsgd_bench import report
 from dsgd_bench.analysis import summary, winners
 from dsgd_bench.analysis.comparison import compare
-from dsgd_bench.report import ranking, winners_figure, winners_table
-from dsgd_bench.report.numbers import TIMES
+from dsgd_bench.recommend import ranking
+from dsgd_bench.report.figures import winners as winners_figure
+from dsgd_bench.report.tables import winners as winners_table
+from dsgd_bench.report.tables.numbers import TIMES
 from tests.plumbing import synthetic
 
 pytestmark = pytest.mark.usefixtures("few_figures")

@@ -129,7 +129,7 @@ def test_a_report_replaces_no_folder_or_fifo(tmp_path, name):
 @pytest.fixture
 def few_figures(monkeypatch):
     """Omit per-case figures, as the shared fixture does, for selected tests only."""
-    monkeypatch.setattr("dsgd_bench.report.figures.OF_CASE", ())
+    monkeypatch.setattr("dsgd_bench.report.figures.registry.OF_CASE", ())
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from pathlib import Path
 from dsgd_bench.batch import script, states
 from dsgd_bench.batch.base import Answer
 from dsgd_bench.batch.groups import Group, Order
-from dsgd_bench.batch.local import keeper, tickets
+from dsgd_bench.batch.local import supervisor, tickets
 from dsgd_bench.batch.local.tickets import Ticket
 from dsgd_bench.batch.records import Record
 from dsgd_bench.errors import LaunchError
@@ -63,8 +63,8 @@ class LocalQueue:
         if record.name in queue:
             return states.RUNNING if record.name == queue[0] else states.PENDING
         with suppress(OSError):
-            ended = files.read_text(folder / keeper.ENDED)
-            return ended if ended in keeper.HOW else states.GONE
+            ended = files.read_text(folder / supervisor.ENDED)
+            return ended if ended in supervisor.HOW else states.GONE
         here = record.cluster == self.cluster
         return states.GONE if here else f"may be alive (on {record.cluster})"
 
@@ -85,7 +85,7 @@ def _started(folder: Path, ticket: Ticket) -> int:
     append = os.O_WRONLY | os.O_CREAT | os.O_APPEND
     return os.posix_spawn(
         sys.executable,
-        [sys.executable, "-P", "-m", keeper.__name__, *words],
+        [sys.executable, "-P", "-m", supervisor.__name__, *words],
         os.environ,
         file_actions=[
             (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),

@@ -11,7 +11,7 @@ from dsgd_bench.problems.layers.pooling import (
     PooledConvolution,
 )
 from dsgd_bench.problems.layers.strided import StridedConvolution
-from dsgd_bench.problems.layers.team import Team, team
+from dsgd_bench.problems.layers.thread_pool import Team, team
 
 __all__ = [
     "Builder",

@@ -29,7 +29,7 @@ from dsgd_bench.arrays import Array, on_gpu
 from dsgd_bench.arrays.layers import matmul, on_maps
 from dsgd_bench.arrays.maps import Taps
 from dsgd_bench.problems.layers.maps import Maps, Room
-from dsgd_bench.problems.layers.team import team
+from dsgd_bench.problems.layers.thread_pool import team
 
 PIECE_BYTES = 640 * 1024
 """Bytes of im2col columns built at a time on the host, about the L2 cache size."""

@@ -23,7 +23,7 @@ import numpy as np
 from dsgd_bench.arrays import Array, on_gpu
 from dsgd_bench.arrays.layers import on_maps
 from dsgd_bench.problems.layers.maps import Maps
-from dsgd_bench.problems.layers.team import team
+from dsgd_bench.problems.layers.thread_pool import team
 
 EPS = 1e-5
 """Added to the variance, as in He et al. and in PyTorch."""

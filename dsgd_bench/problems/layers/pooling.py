@@ -13,7 +13,7 @@ from dsgd_bench.problems.layers.convolution import Convolution
 from dsgd_bench.problems.layers.maps import Maps
 from dsgd_bench.problems.layers.network import Builder
 from dsgd_bench.problems.layers.quartered import QuarteredConvolution
-from dsgd_bench.problems.layers.team import team
+from dsgd_bench.problems.layers.thread_pool import team
 
 Kind = Literal["max", "average"]
 """Reduction applied to each 2 x 2 window."""

@@ -13,7 +13,7 @@ from dsgd_bench.arrays import Array, on_gpu
 from dsgd_bench.arrays.layers import matmul, on_maps
 from dsgd_bench.arrays.maps import Taps
 from dsgd_bench.problems.layers.maps import Maps, Room
-from dsgd_bench.problems.layers.team import team
+from dsgd_bench.problems.layers.thread_pool import team
 
 
 class StridedConvolution:

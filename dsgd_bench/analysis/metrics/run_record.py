@@ -1,0 +1,400 @@
+"""Records that describe one run: its settings, its metrics and its final status.
+
+The modules `readings`, `speed` and `summary` fill in the records. Values are read as
+attributes, so the type checker catches misspelled names. The flat names used in CSV,
+JSON and FOM output are different and are defined in `report.export.metrics`.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from math import inf
+from typing import Any
+
+from dsgd_bench.algorithms.base import Algorithm
+from dsgd_bench.algorithms.facts import Bound
+from dsgd_bench.analysis.metrics.blocked_time import BlockedMap
+from dsgd_bench.analysis.origin import Origin
+
+SPANS = ("compute", "injected", "waiting", "transfer", "update", "snapshot", "other")
+"""Time categories (spans) of a step; they sum to the step's duration."""
+
+
+@dataclass(frozen=True)
+class Asked:
+    """The settings of a trial, with the labels that reports use.
+
+    Attributes
+    ----------
+    study, id, point : str
+        Study name, trial id and configuration id. The configuration id is the id of
+        the trial with repeat 0 and seed 0, so all repeats share it.
+    factors : dict
+        Every setting except repeat and seed, ``{"problem.batch": 32, ...}``; equal for
+        all runs of a group.
+    algorithm, label, slowdown : str
+        Algorithm kind, label of the algorithm with its settings, and slowdown label.
+    settings : dict
+        Algorithm settings specified by the study.
+    slow : tuple of int
+        Ranks of the slowed workers.
+    slow_factor : float or None
+        Slowdown factor; 1 without slowdown, None if it is not a single constant.
+    ranks, servers : int
+        Total number of ranks, and number of parameter servers (the highest ranks).
+    repeat, seed : int
+        Repeat index and seed, which identify the run within its group.
+    target : str or None
+        Label of the target, such as "loss <= 0.3"; None if the trial has no target.
+    facts : Algorithm or None
+        The facts of the algorithm; None if they are unknown.
+    random_slowdown : bool
+        Whether the slowdown differs from step to step.
+    """
+
+    study: str
+    id: str
+    point: str
+    factors: Mapping[str, Any]
+    algorithm: str
+    label: str
+    slowdown: str
+    settings: Mapping[str, Any]
+    slow: tuple[int, ...]
+    slow_factor: float | None
+    ranks: int
+    servers: int
+    repeat: int
+    seed: int
+    target: str | None
+    facts: Algorithm | None = field(default=None, compare=False, repr=False)
+    random_slowdown: bool = False
+
+    @property
+    def keeps_step(self) -> bool | None:
+        """Whether one slow worker slows all workers; None if unknown."""
+        return None if self.facts is None else self.facts.keeps_step
+
+    @property
+    def is_reference(self) -> bool:
+        """Whether other algorithms are compared with this one."""
+        return self.facts is not None and self.facts.reference
+
+    @property
+    def slow_ranks(self) -> int:
+        """Number of slowed workers."""
+        return len(self.slow)
+
+    @property
+    def workers(self) -> int:
+        """Number of ranks that compute gradients, that is, all except the servers."""
+        return self.ranks - self.servers
+
+
+@dataclass(frozen=True)
+class Target:
+    """Time to target of a run, with None for a miss; see `trace.time_to_target`.
+
+    Attributes
+    ----------
+    seconds : float or None
+        Time to target, from the common start.
+    epochs : float or None
+        Samples processed by all workers until then, in epochs.
+    gap : float or None
+        Resolution of `seconds`: the width of the interval that contains the crossing.
+    rule : str or None
+        The `trace.time_to_target.Rule` that selected the model; None if `legacy`.
+    free_average : float or None
+        Seconds until the average model met the target, excluding the time to form it.
+    all_reduce : float or None
+        Duration of a final all-reduce in seconds, whether or not `seconds` includes it;
+        None if it was not measured.
+    legacy : bool
+        Whether the run has a target and a trace format before 9, in which `seconds` is
+        the first evaluation point that meets the target. That definition uses later
+        models and an untimed average, and is not comparable with the current one.
+    """
+
+    seconds: float | None = None
+    epochs: float | None = None
+    gap: float | None = None
+    rule: str | None = None
+    free_average: float | None = None
+    all_reduce: float | None = None
+    legacy: bool = False
+
+
+@dataclass(frozen=True)
+class Times:
+    """Timing metrics of the workers.
+
+    Attributes
+    ----------
+    per_epoch : float or None
+        Seconds per epoch: epoch size divided by the total throughput of the workers.
+    per_step : float or None
+        Seconds per step: n divided by the total gradients per second of the n workers.
+        The first steps, which may not have to wait, are excluded.
+    seconds : dict
+        Seconds in each of `SPANS`, summed over workers and steps.
+    overlapped, blocked : float or None
+        Mean seconds per worker of communication that overlaps the gradient computation,
+        and of waiting plus transfer.
+    blocked_map : BlockedMap
+        Blocked time by worker and time slice.
+    steps_per_rank : tuple of int
+        Number of steps of each worker; a step computes one gradient.
+    waiting_per_rank : tuple of float
+        Fraction of time that each worker spent waiting.
+    power : float or None
+        Mean total power of the hosts in watts, if they have energy counters.
+    worst_rank, waited_for : int or None
+        The worker with the most compute and injected time per step, and the rank that
+        workers most often waited for.
+    """
+
+    per_epoch: float | None = None
+    per_step: float | None = None
+    seconds: Mapping[str, float] = field(default_factory=dict)
+    overlapped: float | None = None
+    blocked: float | None = None
+    blocked_map: BlockedMap = field(default_factory=BlockedMap)
+    steps_per_rank: tuple[int, ...] = ()
+    waiting_per_rank: tuple[float, ...] = ()
+    power: float | None = None
+    worst_rank: int | None = None
+    waited_for: int | None = None
+
+    @property
+    def shares(self) -> dict[str, float]:
+        """Return each span's fraction of the workers' time; empty without steps."""
+        return shares(self.seconds)
+
+    @property
+    def gradients(self) -> int:
+        """Total number of gradients of all workers."""
+        return sum(self.steps_per_rank)
+
+
+@dataclass(frozen=True)
+class Traffic:
+    """Communication volume per gradient; values are None if there are no gradients.
+
+    Attributes
+    ----------
+    model_bytes : int
+        Size of one model; 0 if unknown.
+    bytes_out, messages : float or None
+        Bytes and messages that the workers submitted for sending.
+    drained : float or None
+        Bytes that the workers sent after their last step.
+    server_out, server_in : float or None
+        Bytes sent and received by all servers together; None without servers.
+    exchanges : float or None
+        Pairwise exchanges started.
+    counted : float or None
+        Ratio of the payload counted by the NICs to the bytes recorded by the fabric.
+    """
+
+    model_bytes: int = 0
+    bytes_out: float | None = None
+    messages: float | None = None
+    drained: float | None = None
+    server_out: float | None = None
+    server_in: float | None = None
+    exchanges: float | None = None
+    counted: float | None = None
+
+
+@dataclass(frozen=True)
+class Staleness:
+    """Staleness statistics of gradients and mixed models.
+
+    Attributes
+    ----------
+    kind : str
+        The algorithm's definition of staleness: a key of `algorithms.facts.STALENESS`.
+    mean, largest : float or None
+        Mean and maximum over the gradients of all workers.
+    per_rank : tuple of float
+        Mean over each worker's gradients; empty if no staleness was recorded.
+    counts : tuple of (int, int)
+        Histogram of (staleness, number of gradients), in ascending order.
+    loose_mean, loose_largest : float or None
+        The loose set-staleness, S_avg and S_max (`analysis.metrics.staleness.loose`).
+    age_mean, age_largest : float or None
+        Mean and maximum, over the steps that mix models, of the worker's step number
+        minus the step number of the oldest model mixed in.
+    """
+
+    kind: str = "none"
+    mean: float | None = None
+    largest: float | None = None
+    per_rank: tuple[float, ...] = ()
+    counts: tuple[tuple[int, int], ...] = ()
+    loose_mean: float | None = None
+    loose_largest: float | None = None
+    age_mean: float | None = None
+    age_largest: float | None = None
+
+
+@dataclass(frozen=True)
+class Weights:
+    """Push-sum weights after each step; values are None for other algorithms.
+
+    Attributes
+    ----------
+    least, most : float or None
+        Minimum and maximum over all workers and steps.
+    departure : float or None
+        Largest relative deviation of the sum of the workers' weights from n; only for
+        synchronous algorithms.
+    """
+
+    least: float | None = None
+    most: float | None = None
+    departure: float | None = None
+
+
+@dataclass(frozen=True)
+class Quality:
+    """Model quality at the evaluation points.
+
+    Attributes
+    ----------
+    loss, accuracy, distance : float or None
+        Final loss and accuracy of the average model, and final consensus distance.
+    loss_error : float or None
+        Standard error of `loss`; 0 if it was evaluated on the full training set.
+    widest : float or None
+        Largest consensus distance at any evaluation point.
+    excess, own_excess : float or None
+        Loss minus the optimum, averaged over the run, for the average model and for
+        the workers' local models (mean over workers). None if the optimum is unknown.
+    curve : tuple of (float, float)
+        (seconds, loss of the average model) at each evaluation point.
+    """
+
+    loss: float | None = None
+    loss_error: float | None = None
+    accuracy: float | None = None
+    distance: float | None = None
+    widest: float | None = None
+    excess: float | None = None
+    own_excess: float | None = None
+    curve: tuple[tuple[float, float], ...] = ()
+
+
+@dataclass(frozen=True)
+class Limits:
+    """Lower bounds on the time per step, derived from the machine file.
+
+    Attributes
+    ----------
+    bound : Bound or None
+        Lower bound at the nominal link bandwidths of the machine file.
+    reached : Bound or None
+        Lower bound at the bandwidth that the raw-MPI baseline achieved.
+    links : str
+        Label of the nominal bandwidths; empty if unknown.
+    """
+
+    bound: Bound | None = None
+    reached: Bound | None = None
+    links: str = ""
+
+
+@dataclass(frozen=True)
+class Row:
+    """All metrics of one run that reports need; unavailable values are None.
+
+    Attributes
+    ----------
+    trial : Asked
+        Settings of the trial.
+    status, reason : str
+        How the run ended. A run that left no trace counts as "crashed".
+    fabric : str
+        ``"mpi"`` or ``"virtual"``.
+    interruptions : int
+        Number of times the run was stopped and resumed.
+    provenance, progress : dict
+        As stored in the trace.
+    origin : Origin
+        The type-checked provenance fields that are used in calculations.
+    machine : dict
+        Keys of the machine file with their values as text; empty if unknown.
+    target, times, traffic, staleness, weights, quality, limits
+        The measured metrics.
+    """
+
+    trial: Asked
+    status: str
+    reason: str
+    fabric: str = ""
+    interruptions: int = 0
+    provenance: Mapping[str, Any] = field(default_factory=dict)
+    progress: Mapping[str, Any] = field(default_factory=dict)
+    origin: Origin = field(default_factory=Origin)
+    machine: Mapping[str, str] = field(default_factory=dict)
+    target: Target = Target()
+    times: Times = Times()
+    traffic: Traffic = Traffic()
+    staleness: Staleness = Staleness()
+    weights: Weights = Weights()
+    quality: Quality = Quality()
+    limits: Limits = Limits()
+
+    @property
+    def reached(self) -> bool:
+        """Whether the run met its target."""
+        return self.target.seconds is not None
+
+    @property
+    def energy(self) -> float | None:
+        """Energy of all hosts in joules, to the target or, without one, per epoch."""
+        seconds = self.target.seconds if self.trial.target else self.times.per_epoch
+        power = self.times.power
+        return None if seconds is None or power is None else power * seconds
+
+    @property
+    def over_bound(self) -> float | None:
+        """Ratio of the time per step to its lower bound."""
+        return self._over(self.limits.bound)
+
+    @property
+    def over_bare(self) -> float | None:
+        """Ratio of the time per step to its lower bound at the raw-MPI bandwidth."""
+        return self._over(self.limits.reached)
+
+    def _over(self, bound: Bound | None) -> float | None:
+        if self.times.per_step is None or bound is None:
+            return None
+        return self.times.per_step / bound.seconds
+
+
+Measure = Callable[[Row], float | None]
+"""Accessor for a scalar metric of a run: ``lambda row: row.staleness.mean``."""
+
+
+def seconds_to_target(row: Row) -> float | None:
+    """Return the time to target in seconds."""
+    return row.target.seconds
+
+
+def per_epoch(row: Row) -> float | None:
+    """Return the time per epoch in seconds."""
+    return row.times.per_epoch
+
+
+def per_step(row: Row) -> float | None:
+    """Return the time per step in seconds."""
+    return row.times.per_step
+
+
+def shares(seconds: Mapping[str, float]) -> dict[str, float]:
+    """Return each span's fraction of the total; empty if that is 0 or not finite."""
+    total = sum(seconds.values())
+    if not 0.0 < total < inf:
+        return {}
+    return {span: seconds[span] / total for span in SPANS}

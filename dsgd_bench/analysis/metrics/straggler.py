@@ -1,0 +1,102 @@
+"""Slowdown caused by a straggler: measured, predicted, and from the AD-PSGD paper.
+
+Slowdowns are *ratios* of the time per epoch to the same algorithm's time per epoch
+without a straggler, which makes machines of different speeds comparable.
+"""
+
+from dataclasses import dataclass
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.analysis.metrics.run_record import per_epoch
+from dsgd_bench.analysis.stats.medians import Estimate
+from dsgd_bench.analysis.summary import Group, seconds_per_epoch
+
+PAPER = "Lian et al., Asynchronous Decentralized Parallel SGD, ICML 2018"
+PAPER_SETTING = "ResNet-20 on CIFAR-10, 16 workers, one of them slowed"
+
+
+@dataclass(frozen=True)
+class PaperPoint:
+    """One entry of the paper's straggler table.
+
+    Attributes
+    ----------
+    algorithm : str
+        Name of the paper's algorithm in this project.
+    factor : float
+        Slowdown factor of the single straggler; 1 without slowdown.
+    seconds : float
+        Time per epoch on the paper's machine.
+    ratio : float
+        `seconds` divided by the algorithm's time per epoch without slowdown.
+    """
+
+    algorithm: str
+    factor: float
+    seconds: float
+    ratio: float
+
+
+PAPER_RANKS, PAPER_SLOW = 16, 1
+
+
+def paper_points(algorithm: str) -> list[PaperPoint]:
+    """Return the published values for an algorithm or its variants; empty if none.
+
+    All variants of AD-PSGD are compared with the single variant in the paper.
+    """
+    return published_points(ALGORITHMS.get(algorithm))
+
+
+def published_points(known: Facts | None) -> list[PaperPoint]:
+    """Return the published values listed in an algorithm's facts; empty if none."""
+    if known is None or known.paper_times is None:
+        return []
+    table = known.paper_times
+    return [
+        PaperPoint(table.name, factor, seconds, seconds / table.seconds[1.0])
+        for factor, seconds in table.seconds.items()
+    ]
+
+
+def paper_ratio(group: Group) -> float | None:
+    """Return the paper's ratio if the group matches its setup; otherwise None."""
+    row = group.first
+    if row.trial.workers != PAPER_RANKS or row.trial.slow_ranks > PAPER_SLOW:
+        return None
+    ratios = {point.factor: point.ratio for point in published_points(row.trial.facts)}
+    return (
+        ratios.get(row.trial.slow_factor) if row.trial.slow_factor is not None else None
+    )
+
+
+def predicted(workers: int, slow: int, factor: float, *, synchronous: bool) -> float:
+    """Return the predicted time per epoch relative to a run without slowdown.
+
+    Of n workers, m are s times slower. In an asynchronous algorithm the workers'
+    throughputs add up, which gives ``1 / ((n - m)/n + m/(n s))``. In a synchronous one
+    every step waits for the slowest worker, which gives ``s``. Both formulas ignore
+    communication.
+
+    Parameters
+    ----------
+    workers, slow : int
+        n and m.
+    factor : float
+        s, at least 1.
+    synchronous : bool
+        Whether a step waits for all workers, immediately or eventually.
+    """
+    if synchronous:
+        return factor if slow else 1.0
+    return 1.0 / ((workers - slow) / workers + slow / (workers * factor))
+
+
+def measured(group: Group, baseline: Group) -> Estimate | None:
+    """Return the paired ratio of time per epoch to the baseline's; None if no data."""
+    if group is baseline:
+        count = len(group.values(per_epoch))
+        return Estimate(1.0, 1.0, 1.0, count, None) if count else None
+    found = group.against(baseline, seconds_per_epoch)
+    return found.ratio if found else None

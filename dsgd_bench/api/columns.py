@@ -1,0 +1,139 @@
+"""Column-oriented result tables with units, convertible to pandas and xarray."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dsgd_bench.io import frames
+from dsgd_bench.report.export.records import Record
+from dsgd_bench.spec.strict import nearest
+
+if TYPE_CHECKING:
+    from xarray import Dataset
+
+NUMBER = int | float
+
+SHOWN = 4
+"""Maximum number of distinct values printed per column."""
+
+
+class Columns(Mapping[str, NDArray[Any]]):
+    """A mapping of column names to equal-length arrays: ``trials["time_to_target"]``.
+
+    Missing numbers are NaN, and missing strings are empty.
+
+    Parameters
+    ----------
+    row : str
+        Name of the row dimension: ``"point"`` (a configuration) or ``"trial"``.
+    records : sequence of Record
+        The rows, which must all have the same headings.
+
+    Attributes
+    ----------
+    units : dict of str to str
+        Unit of every column that has one: ``"s"``, ``"byte"``, ``"count"``, or ``"1"``
+        for a dimensionless number.
+    """
+
+    def __init__(self, row: str, records: Sequence[Record]) -> None:
+        self._row = row
+        headings = list(records[0]) if records else []
+        self._arrays = {
+            each.name: _array([record[each] for record in records], bool(each.unit))
+            for each in headings
+        }
+        self.units = {each.name: each.unit for each in headings if each.unit}
+
+    def __getitem__(self, name: str) -> NDArray[Any]:
+        if name not in self._arrays:
+            near = nearest(name, self._arrays)
+            raise KeyError(f"there is no column {name!r}{near}")
+        return self._arrays[name]
+
+    if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled attributes
+
+        def __getattr__(self, name: str) -> object:
+            if name.startswith("_"):  # copy and pickle probe uninitialized instances
+                raise AttributeError(name)
+            raise AttributeError(
+                f"use brackets to access a column: {self._row}s[{name!r}]"
+                if name in self._arrays
+                else f"{self._row}s have no attribute {name}: use a column, such as "
+                f"{self._row}s['algorithm'], or table(), to_pandas() or to_xarray()"
+            )
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._arrays)
+
+    def __len__(self) -> int:
+        return len(self._arrays)
+
+    def _ipython_key_completions_(self) -> list[str]:
+        return list(self)
+
+    def __repr__(self) -> str:
+        rows = len(next(iter(self.values()), ()))
+        wide = max(map(len, map(self._header, self)), default=0)
+        lines = [f"<{rows} {self._row}{'s' * (rows != 1)}, {len(self)} columns>"]
+        for name, values in self.items():
+            different = list(dict.fromkeys(map(_shown, values.tolist())))
+            more = ["..."] * (len(different) > SHOWN)
+            shown = ", ".join([*different[:SHOWN], *more])
+            lines.append(f"  {self._header(name):{wide}}  {shown}")
+        return "\n".join(lines)
+
+    def _header(self, name: str) -> str:
+        return f"{name} [{self.units[name]}]" if name in self.units else name
+
+    def table(self) -> dict[str, NDArray[Any]]:
+        """Return all columns by name, as a dictionary of arrays."""
+        return dict(self)
+
+    def to_pandas(self) -> Any:
+        """Return a `pandas.DataFrame`; units are in ``frame.attrs["units"]``.
+
+        Raises
+        ------
+        ConfigError
+            If pandas is not installed.
+        """
+        return frames.frame(self, self.units)
+
+    def to_xarray(self) -> "Dataset":
+        """Return an `xarray.Dataset`, in which every variable has its ``units``.
+
+        Raises
+        ------
+        ConfigError
+            If xarray is not installed.
+        """
+        variables = {
+            name: ((self._row,), values, self._said(name))
+            for name, values in self.items()
+        }
+        return frames.dataset(variables, {})
+
+    def _said(self, name: str) -> dict[str, str]:
+        return {"units": self.units[name]} if name in self.units else {}
+
+
+def _array(values: Sequence[Any], measured: bool) -> NDArray[Any]:
+    """Return the values as a numeric, boolean or string array.
+
+    If all values are None, the array is numeric (NaN) if `measured`, otherwise strings.
+    """
+    known = [value for value in values if value is not None]
+    if known == list(values) and all(isinstance(value, NUMBER) for value in known):
+        return np.array(values)
+    if all(isinstance(value, NUMBER) for value in known) and (known or measured):
+        return np.array([np.nan if each is None else each for each in values], float)
+    return np.array(["" if value is None else str(value) for value in values])
+
+
+def _shown(value: Any) -> str:
+    if value != value or value == "":  # noqa: PLR0124 (NaN test)
+        return "-"
+    return f"{value:.4g}" if isinstance(value, float) else str(value)

@@ -1,0 +1,285 @@
+"""Python API for reading, running and simulating studies and loading their results.
+
+``import dsgd_bench as db`` exposes the functions of this module and imports them on
+first use. They share their implementation with the ``dsgd-bench`` commands.
+"""
+
+from collections.abc import Sequence
+from os import PathLike
+from pathlib import Path
+
+from msgspec import structs
+from threadpoolctl import threadpool_limits
+
+from dsgd_bench import config
+from dsgd_bench.api.results import Results
+from dsgd_bench.config import from_dict, networks
+from dsgd_bench.config.conditions import Conditions
+from dsgd_bench.config.inputs import with_inputs
+from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
+from dsgd_bench.host import environment
+from dsgd_bench.recommend.engine import Recommendation, results_of, simulated
+from dsgd_bench.recommend.engine import recommend as _recommend
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.ranges import Few
+from dsgd_bench.spec.strict import read_value, show
+from dsgd_bench.spec.trial import Study
+from dsgd_bench.study import legacy_trials
+from dsgd_bench.study.loader import AnyStudy, read_study
+from dsgd_bench.study.runner import StudyOutcome
+from dsgd_bench.trace import open_trace
+
+__all__ = [
+    "Conditions",
+    "ConfigError",
+    "DsgdError",
+    "LaunchError",
+    "Recommendation",
+    "Results",
+    "Study",
+    "TraceError",
+    "load",
+    "open_trace",
+    "read_study",
+    "recommend",
+    "run",
+    "simulate",
+]
+
+
+def run(
+    study: AnyStudy,
+    *,
+    ranks: int | Sequence[int] | None = None,
+    machine: str | PathLike[str] | None = None,
+    results: str | PathLike[str] = "results",
+    progress: bool = True,
+    rerun_legacy: bool = False,
+) -> Results:
+    """Launch MPI ranks, run a study on them, and return its results.
+
+    Trials that have already finished with the same settings are not run again.
+
+    Parameters
+    ----------
+    study : Study, path-like or mapping
+        Study to run. Files and mappings are read with `read_study`.
+    ranks : int or sequence of int, optional
+        Rank counts that override those of the study.
+    machine : path-like, optional
+        Machine file, which defines how ranks are launched.
+    results : path-like
+        Results folder. The study is written to a subfolder named after it.
+    progress : bool
+        Whether to show progress on standard error.
+    rerun_legacy : bool
+        Whether to run finished trials again if their time to target has the legacy
+        definition. The old results are moved aside.
+
+    Raises
+    ------
+    ConfigError
+        If the study or the machine file is invalid.
+    LaunchError
+        If the ranks cannot be launched, or this process is itself an MPI rank.
+    TraceError
+        If the results cannot be written, or no trial completed.
+
+    Examples
+    --------
+    >>> import dsgd_bench as db
+    >>> results = db.run("smoke", ranks=2)  # doctest: +SKIP
+    """
+    from dsgd_bench.cli.progress import study_display
+    from dsgd_bench.study import plan, runner, unhashed_results
+
+    environment.check_numbers()
+    environment.check_working_folder()
+    if environment.started_ranks() is not None:
+        raise LaunchError(
+            "this process is a rank of an MPI job, but db.run launches its own ranks: "
+            "start the program without mpiexec, or use dsgd-bench run"
+        )
+    chosen = _study(study, ranks)
+    place = Machine() if machine is None else config.read_machine(machine)
+    plan.check(chosen, place)
+    config.check_measured(chosen)
+    chosen = unhashed_results.adopt(chosen, Path(results))
+    if rerun_legacy:
+        legacy_trials.set_aside(chosen, Path(results))
+    with study_display(chosen, silent=not progress) as display:
+        outcome = runner.run_study(chosen, place, Path(results), display)
+    return results_of(outcome, chosen)
+
+
+def simulate(  # noqa: PLR0913 (mirrors the command-line options)
+    study: AnyStudy,
+    *,
+    ranks: int | Sequence[int] | None = None,
+    profile: str | PathLike[str] | None = None,
+    seed: int | None = None,
+    jobs: int = 1,
+    results: str | PathLike[str] = "results",
+    progress: bool = True,
+    rerun_legacy: bool = False,
+) -> Results:
+    """Simulate a study in virtual time and return its results.
+
+    All ranks of a trial run in one process. Trials that have already finished with the
+    same settings are not simulated again.
+
+    Parameters
+    ----------
+    study : Study, path-like or mapping
+        Study to simulate. Files and mappings are read with `read_study`.
+    ranks : int or sequence of int, optional
+        Rank counts that override those of the study. Thousands of ranks are feasible.
+    profile : str or path-like, optional
+        Network to use if the study defines none: the name of a preset (the default is
+        ``"ethernet-10"``), or a machine profile written by ``dsgd-bench probe``.
+    seed : int, optional
+        Scheduler seed. Different seeds interleave the ranks differently.
+    jobs : int
+        Number of trials to simulate in parallel, each in its own process. It does not
+        affect the results.
+    results : path-like
+        Results folder. The study is written to a subfolder named after it.
+    progress : bool
+        Whether to show progress on standard error.
+    rerun_legacy : bool
+        Whether to run finished trials again if their time to target has the legacy
+        definition. The old results are moved aside.
+
+    Raises
+    ------
+    ConfigError
+        If the study is invalid or needs more memory than is available.
+    TraceError
+        If the results cannot be written, or no trial completed.
+
+    Examples
+    --------
+    >>> import dsgd_bench as db
+    >>> study = {
+    ...     "study": {"ranks": 4, "budget": {"steps": 50}},
+    ...     "problem": {"kind": "softmax", "data": "digits"},
+    ...     "algorithm": {"kind": ["allreduce", "adpsgd"]},
+    ...     "compute": {"mode": "emulated", "seconds": 0.01},
+    ... }
+    >>> results = db.simulate(study, progress=False)
+    >>> results.points["algorithm"]
+    array(['allreduce', 'adpsgd'], dtype='<U9')
+    >>> results.points.units["time_per_epoch"]
+    's'
+    """
+    environment.check_working_folder()
+    over = None if profile is None else str(profile)
+    chosen = networks.simulated(_study(study, ranks), over, seed)
+    jobs = _count(jobs, "jobs")
+    if rerun_legacy:
+        legacy_trials.set_aside(chosen, Path(results))
+    with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
+        outcome = simulated(chosen, Path(results), jobs, silent=not progress)
+    return results_of(outcome, chosen)
+
+
+def recommend(
+    asked: Conditions,
+    *,
+    repeats: int = 3,
+    jobs: int = 1,
+    results: str | PathLike[str] = "results",
+    progress: bool = True,
+    rerun_legacy: bool = False,
+) -> Recommendation:
+    """Rank algorithms by simulated time to target for a machine and a workload.
+
+    Parameters
+    ----------
+    asked : Conditions
+        The machine and the workload.
+    repeats : int
+        Number of simulations per algorithm.
+    jobs : int
+        Number of trials to simulate in parallel, each in its own process.
+    results : path-like
+        Results folder. The trials are written to its subfolder ``recommend``.
+    progress : bool
+        Whether to show progress on standard error.
+    rerun_legacy : bool
+        Whether to run finished trials again if their time to target has the legacy
+        definition. The old results are moved aside.
+
+    Raises
+    ------
+    ConfigError
+        If the conditions are invalid or need more memory than is available.
+    TraceError
+        If the results cannot be written, or no trial completed.
+
+    Examples
+    --------
+    >>> import dsgd_bench as db
+    >>> asked = db.Conditions(ranks=4, slow=10.0)
+    >>> found = db.recommend(asked, repeats=1, progress=False)
+    >>> found.order.index("adpsgd") < found.order.index("allreduce")
+    True
+    """
+    environment.check_working_folder()
+    if not isinstance(asked, Conditions):
+        raise ConfigError(
+            f"{show(asked)} is not a Conditions object: pass db.Conditions(ranks=64)"
+        )
+    repeats, jobs = _count(repeats, "repeats"), _count(jobs, "jobs")
+
+    def simulate(study: Study) -> StudyOutcome:
+        if rerun_legacy:
+            legacy_trials.set_aside(study, Path(results))
+        with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
+            return simulated(study, Path(results), jobs, silent=not progress)
+
+    return _recommend(asked, repeats, simulate)
+
+
+def load(*folders: str | PathLike[str]) -> Results:
+    """Load existing results.
+
+    Parameters
+    ----------
+    *folders : path-like
+        Each holds one trial, one study (such as ``"results/smoke"``) or many studies.
+
+    Raises
+    ------
+    TraceError
+        If there is no finished or failed trial.
+
+    Examples
+    --------
+    >>> import dsgd_bench as db
+    >>> db.load("results/nothing")
+    Traceback (most recent call last):
+    ...
+    dsgd_bench.errors.TraceError: results/nothing does not exist: name a folder that ...
+    """
+    if not folders:
+        raise ConfigError("no folder to load: pass a path such as results/smoke")
+    for folder in folders:
+        if not isinstance(folder, str | PathLike):
+            raise ConfigError(f"{folder!r:.80} is not a path: pass a str or a Path")
+    return Results(*map(Path, folders))
+
+
+def _count(value: int, name: str) -> int:
+    """Validate that the argument called `name` is a positive integer."""
+    found: int = read_value(from_dict.builtin(value), Few, name)
+    return found
+
+
+def _study(study: AnyStudy, ranks: int | Sequence[int] | None) -> Study:
+    """Return the study, reading it if necessary and overriding its rank counts."""
+    if isinstance(study, Study) and ranks is None:
+        if not study.tables:  # a trial read from a trace keeps its recorded inputs
+            return study
+        return structs.replace(study, trials=with_inputs(study.trials))
+    return read_study(study, {} if ranks is None else {"study.ranks": ranks})

@@ -1,0 +1,156 @@
+"""Python API for the results of a study: configurations, trials, traces and figures."""
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import cached_property, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from dsgd_bench.api.columns import Columns
+from dsgd_bench.io.trial_folder import Outcome
+from dsgd_bench.report import Report, read_report
+from dsgd_bench.report.export import records
+from dsgd_bench.report.html import page
+from dsgd_bench.report.verdict import Verdict
+from dsgd_bench.spec.strict import nearest
+from dsgd_bench.trace import Trace, open_trace, trials
+
+if TYPE_CHECKING:
+    from dsgd_bench.report.figures.single_figure import Picture
+
+Item = TypeVar("Item")
+
+SHOWN = 4
+"""Maximum number of keys that the ``repr`` of an `OnDemand` lists."""
+
+
+class OnDemand(Mapping[str, Item], Generic[Item]):
+    """A read-only mapping that creates a value each time its key is looked up.
+
+    Parameters
+    ----------
+    what : str
+        Noun for the values, such as ``"trace"``, used in messages.
+    makers : mapping of str to callable
+        Factory function for each key.
+    """
+
+    def __init__(self, what: str, makers: Mapping[str, Callable[[], Item]]) -> None:
+        self._what, self._makers = what, makers
+
+    def __getitem__(self, name: str) -> Item:
+        if name not in self._makers:
+            near = nearest(name, self._makers)
+            raise KeyError(f"there is no {self._what} {name!r}{near}")
+        return self._makers[name]()
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._makers)
+
+    def __len__(self) -> int:
+        return len(self._makers)
+
+    def _ipython_key_completions_(self) -> list[str]:
+        return list(self)
+
+    def __repr__(self) -> str:
+        some = [*list(self)[:SHOWN], *["..."] * (len(self) > SHOWN)]
+        return f"<{len(self)} {self._what}s: {', '.join(some)}>"
+
+
+class Results:
+    """The results of the trials of one or more studies.
+
+    Printing the object shows the results table of ``dsgd-bench report`` with its
+    warnings. Trials are listed on construction, but read and verified only on first
+    access.
+
+    Parameters
+    ----------
+    *folders : Path
+        Results folders, each containing one trial, one study, or several studies.
+    ids : collection of str, optional
+        Include only the trials with these ids.
+
+    Raises
+    ------
+    TraceError
+        If there is no finished or failed trial.
+    """
+
+    def __init__(self, *folders: Path, ids: Collection[str] | None = None) -> None:
+        self._folders = folders
+        found = [
+            (trials.id_of(each), each) for at in folders for each in trials.find(at)
+        ]
+        self._trials = {
+            name: folder for name, folder in found if ids is None or name in ids
+        }
+        ended = {Outcome.FINISHED, Outcome.FAILED}
+        if not any(each.outcome in ended for each in self._trials.values()):
+            _ = self.report  # raises a TraceError that describes the folder's state
+
+    @cached_property
+    def report(self) -> Report:
+        """The underlying `Report`; `report.write(folder)` writes tables and figures."""
+        return read_report(*self._folders, ids=self._trials)
+
+    @cached_property
+    def points(self) -> Columns:
+        """One row per configuration: medians over its repeats, with intervals.
+
+        The columns are the same as in ``summary.csv``.
+        """
+        return Columns("point", records.points(self.report.studies))
+
+    @cached_property
+    def trials(self) -> Columns:
+        """One row per trial, failed ones included."""
+        return Columns("trial", records.runs(self.report.studies))
+
+    @property
+    def traces(self) -> OnDemand[Trace]:
+        """The traces of finished trials, keyed by ``trial_id`` and read on access."""
+        makers = {
+            name: partial(open_trace, folder.trace)
+            for name, folder in self._trials.items()
+            if folder.outcome == Outcome.FINISHED
+        }
+        return OnDemand("trace", makers)
+
+    @cached_property
+    def figures(self) -> "OnDemand[Picture]":
+        """The report's figures, keyed by name and drawn on demand.
+
+        Raises
+        ------
+        ConfigError
+            If matplotlib is not installed.
+        """
+        from dsgd_bench.report.figures import single_figure
+
+        return OnDemand("figure", single_figure.of(self.report.studies))
+
+    @property
+    def verdicts(self) -> list[Verdict]:
+        """The winner of each condition, with its time and a one-sentence summary."""
+        return [each for study in self.report.studies for each in study.verdicts]
+
+    @property
+    def warnings(self) -> list[str]:
+        """The warnings of all studies, which should be read before using the data."""
+        return [each.text for study in self.report.studies for each in study.cautions]
+
+    if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled attributes
+
+        def __getattr__(self, name: str) -> object:
+            raise AttributeError(
+                f"results have no attribute {name}: use points, trials, traces, "
+                "figures, verdicts, warnings or report, such as "
+                "results.trials.to_pandas()"
+            )
+
+    def __repr__(self) -> str:
+        return self.report.summary()
+
+    def _repr_html_(self) -> str:
+        return page.summary(self.report.studies)

@@ -1,0 +1,61 @@
+"""The ``archive`` command: long-term storage of results in an SQLite database."""
+
+import argparse
+from pathlib import Path
+
+from dsgd_bench.cli.verb_parts import Verbs, add_command
+from dsgd_bench.io import printing
+
+DESCRIPTION = """\
+Store the timings of finished trials in an SQLite database, which compare and
+history can read."""
+
+
+def add(verbs: Verbs) -> None:
+    """Add the subcommand to the parser."""
+    verb = add_command(
+        verbs,
+        "archive",
+        DESCRIPTION,
+        "dsgd-bench archive results/smoke --to archive.db",
+    )
+    verb.add_argument(
+        "results", type=Path, nargs="+", help="results folders, such as results/smoke"
+    )
+    verb.add_argument(
+        "--to",
+        type=Path,
+        metavar="FILE",
+        default=Path("archive.db"),
+        help="SQLite database, created if it does not exist (default: archive.db)",
+    )
+    verb.add_argument(
+        "--include-names",
+        action="store_true",
+        help="store paths and the names of users, accounts, partitions and modules",
+    )
+    verb.set_defaults(verb=archive)
+
+
+def archive(arguments: argparse.Namespace) -> int:
+    """Add the runs in results folders to an archive and print how many are new."""
+    from dsgd_bench.history import archive, run_set
+    from dsgd_bench.report.export.publishing import Policy
+
+    policy = Policy(names=arguments.include_names)
+    for folder in arguments.results:
+        found = run_set.read(folder)
+        added = archive.add(arguments.to, found, policy)
+        new = run_set.counted(added, "run")
+        known = len(found.rows) - added
+        printing.line(
+            f"{new} of {folder} added to {arguments.to}, {known} already archived"
+        )
+        printing.lines(found.left_out())
+    if unfiltered := archive.count_unfiltered(arguments.to):
+        printing.line(
+            f"warning: {arguments.to} has {run_set.counted(unfiltered, 'run')} with an "
+            "unfiltered machine file from an earlier version, which may hold secrets: "
+            "archive the results into a new file before you share it"
+        )
+    return 0

@@ -1,0 +1,138 @@
+"""The ``bundle`` and ``verify`` commands: packaging and checking published results."""
+
+import argparse
+import shlex
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from math import inf
+from pathlib import Path, PurePosixPath
+
+from dsgd_bench.cli.verb_parts import INVALID, Verbs, add_command, check_target
+from dsgd_bench.io import printing
+
+DESCRIPTION = """\
+Pack results, their report, a description and checksums into one .tar.gz file
+for sharing. Recipients can check it with verify."""
+
+VERIFY_DESCRIPTION = """\
+Check the checksums, runs and report of a bundle."""
+
+
+def add(verbs: Verbs) -> None:
+    """Add the ``bundle`` subcommand to the parser."""
+    verb = add_command(
+        verbs,
+        "bundle",
+        DESCRIPTION,
+        "dsgd-bench bundle results/smoke --out smoke.tar.gz",
+    )
+    verb.add_argument(
+        "results", type=Path, nargs="+", help="results folders, such as results/smoke"
+    )
+    verb.add_argument(
+        "--out",
+        type=Path,
+        metavar="FILE",
+        help="output file (default: the name of the first folder, plus .tar.gz)",
+    )
+    verb.add_argument(
+        "--include-names",
+        action="store_true",
+        help="include paths and the names of users, accounts, partitions and modules",
+    )
+    verb.add_argument(
+        "--include-errors",
+        action="store_true",
+        help="include the error messages of failed trials, which may contain secrets",
+    )
+    verb.set_defaults(verb=bundle)
+
+
+def add_verify(verbs: Verbs) -> None:
+    """Add the ``verify`` subcommand to the parser."""
+    verb = add_command(
+        verbs, "verify", VERIFY_DESCRIPTION, "dsgd-bench verify smoke.tar.gz"
+    )
+    verb.add_argument("bundle", type=Path, help="file written by dsgd-bench bundle")
+    verb.add_argument(
+        "--max-size",
+        type=_megabytes,
+        metavar="MB",
+        help="maximum unpacked size in megabytes (default: 100 times the file "
+        "size, at least 64 and at most 16000)",
+    )
+    verb.set_defaults(verb=verify)
+
+
+def bundle(arguments: argparse.Namespace) -> int:
+    """Write a bundle and print its contents."""
+    out = arguments.out or Path(f"{arguments.results[0].resolve().name}.tar.gz")
+    check_target("--out", out, folder=True)
+    from dsgd_bench.report.export import bundle as bundles
+    from dsgd_bench.report.export.publishing import Policy
+
+    policy = Policy(names=arguments.include_names, errors=arguments.include_errors)
+    written = bundles.create(arguments.results, out, policy)
+    studies = written.report.studies
+    runs = sum(len(study.states) for study in studies)
+    size = out.stat().st_size / 1e6
+    names = ", ".join(study.name for study in studies)
+    printing.line(f"bundle: {out}, {size:.1f} MB, {runs} trials of {names}")
+    printing.lines(_listing(written.members))
+    printing.lines(policy.describe())
+    if policy.errors:
+        printing.line("included: error messages; check them for secrets")
+    else:
+        printing.line("excluded: error messages (--include-errors adds them), logs")
+    if written.plugins:
+        plugins = ", ".join(written.plugins)
+        printing.line(f"included: the source code of {plugins}; check it for secrets")
+    printing.line(f"dsgd-bench verify {shlex.quote(str(out))}")
+    return 0
+
+
+def verify(arguments: argparse.Namespace) -> int:
+    """Check a bundle and print the tables recomputed from its traces."""
+    from dsgd_bench.report.export import bundle as bundles
+
+    checked = bundles.check(arguments.bundle, arguments.max_size)
+    printing.lines(checked.report.summary().split("\n"))
+    printing.line(f"{checked.files} files match their checksums")
+    standing = checked.report.standing()
+    checks = [check for trial in standing.verified for check in trial.checks]
+    failed = sum(not check.passed for check in checks)
+    printing.line(
+        f"{len(checks)} checks of {len(standing.verified)} runs, {failed} failed"
+    )
+    printing.lines(f"not compared: {part}" for part in checked.skipped[: bundles.FEW])
+    if len(checked.skipped) > bundles.FEW:
+        printing.line(f"not compared: {len(checked.skipped) - bundles.FEW} more parts")
+    printing.lines(f"differs: {each}" for each in checked.differences[: bundles.FEW])
+    if not checked.differences:
+        printing.line(
+            f"all {checked.values} compared values of the report match the traces"
+        )
+    return INVALID if checked.differences or standing.invalid else 0
+
+
+def _listing(members: Mapping[str, int]) -> Iterator[str]:
+    """Yield one line per file, grouping per-trial files and figures."""
+    sizes = defaultdict(list)
+    for name, size in members.items():
+        path = PurePosixPath(name)
+        if path.parts[0] == "results":
+            path = path.parent.with_name("*") / path.name
+        elif path.parent.name == "figures":
+            path = path.with_name(f"*{path.suffix}")
+        sizes[path].append(size)
+    for path, each in sizes.items():
+        yield f"  {len(each):5} {sum(each) / 1e3:10.1f} kB  {path}"
+
+
+def _megabytes(text: str) -> int:
+    """Convert the value of ``--max-size`` to bytes."""
+    with suppress(ValueError):
+        if 0 < (size := float(text) * 1e6) < inf:
+            return int(size)
+    raise argparse.ArgumentTypeError(f"{text!r} is not a positive number of megabytes")

@@ -1,0 +1,90 @@
+"""The ``compare`` command: performance regressions between two sets of runs."""
+
+import argparse
+import re
+from typing import TYPE_CHECKING
+
+from dsgd_bench.bench.flags import SHOWN
+from dsgd_bench.cli.verb_parts import FAILED, INVALID, SLOWER, Verbs, add_command
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.io import printing
+
+if TYPE_CHECKING:
+    from dsgd_bench.history.run_set import Runs
+
+PERCENT = re.compile(r"(\d{1,6}(?:\.\d{1,6})?)\s*%")
+
+DESCRIPTION = """\
+Compare two sets of results and show which configurations have become
+significantly faster or slower."""
+
+
+def _share(text: str) -> float:
+    """Parse a percentage such as "5%" into a fraction (0.05)."""
+    found = PERCENT.fullmatch(text.strip())
+    if not found:
+        raise argparse.ArgumentTypeError(
+            f"{text[:SHOWN]!r} is not a percentage: write it as in 5%"
+        )
+    return float(found[1]) / 100.0
+
+
+def add(verbs: Verbs) -> None:
+    """Add the subcommand to the parser."""
+    verb = add_command(
+        verbs,
+        "compare",
+        DESCRIPTION,
+        "dsgd-bench compare before/smoke after/smoke",
+        "dsgd-bench compare archive.db@2026-12-01 results/smoke --fail-above 5%",
+    )
+    verb.add_argument(
+        "before",
+        help="baseline: a results folder, such as before/smoke, or runs in an "
+        "archive, such as archive.db@2026-12-01",
+    )
+    verb.add_argument(
+        "after", help="results to compare with the baseline, in either form"
+    )
+    verb.add_argument(
+        "--fail-above",
+        type=_share,
+        metavar="PERCENT",
+        help="exit non-zero if a run failed, or if any configuration is "
+        "significantly slower by more than this percentage, such as 5%% "
+        "(default: no limit)",
+    )
+    verb.set_defaults(verb=compare)
+
+
+def _read(text: str) -> "Runs":
+    """Return the runs in a results folder, or the selected runs of an archive."""
+    from dsgd_bench.history import archive, run_set
+
+    path, words = archive.selection(text)
+    if path.is_file():
+        return archive.read(path, words)
+    if words:
+        raise ConfigError(
+            f"{path} is not an archive, so runs cannot be selected with @"
+        )
+    return run_set.read(path)
+
+
+def compare(arguments: argparse.Namespace) -> int:
+    """Print the changes; with ``--fail-above``, return non-zero on a regression."""
+    from dsgd_bench.history.regression_report import Compared
+
+    before, after = _read(arguments.before), _read(arguments.after)
+    found = Compared.of(before, after, arguments.fail_above)
+    printing.lines(found.lines())
+    printing.lines(found.terminal().split("\n"))
+    if arguments.fail_above is None:
+        return 0
+    if after.failed:
+        return FAILED
+    if after.invalid:
+        return INVALID
+    if found.blind:
+        raise ConfigError(f"--fail-above could never fail: {found.blind}")
+    return SLOWER if found.beyond else 0

@@ -1,0 +1,69 @@
+"""The ``data`` command: download and listing of public data sets."""
+
+import argparse
+from pathlib import Path
+
+from dsgd_bench.cli.verb_parts import Verbs, add_command
+from dsgd_bench.io import printing
+
+DESCRIPTION = """\
+Download public data sets, or list them and verify the local copies."""
+
+
+def add(verbs: Verbs) -> None:
+    """Add the subcommand to the parser."""
+    verb = add_command(
+        verbs,
+        "data",
+        DESCRIPTION,
+        "dsgd-bench data list",
+        "dsgd-bench data fetch mnist",
+    )
+    actions = verb.add_subparsers(
+        required=True, metavar="ACTION", help="action to perform"
+    )
+    fetch = add_command(
+        actions,
+        "fetch",
+        "Download the missing files of a public data set.",
+        "dsgd-bench data fetch mnist",
+        help="download a data set",
+    )
+    fetch.add_argument("name", help="data set, such as mnist; see dsgd-bench data list")
+    fetch.set_defaults(verb=fetch_set)
+    shown = add_command(
+        actions,
+        "list",
+        "List the public data sets and verify the downloaded files.",
+        "dsgd-bench data list --folder data",
+        help="list and verify the data sets",
+    )
+    shown.set_defaults(verb=show)
+    for action in (fetch, shown):
+        action.add_argument(
+            "--folder",
+            type=Path,
+            default=Path("data"),
+            help="folder of the data sets; a study names it in problem.folder "
+            "(default: data)",
+        )
+
+
+def fetch_set(arguments: argparse.Namespace) -> int:
+    """Download a data set. Ranks never download data themselves."""
+    from dsgd_bench.cli.commands.data_display import download_display
+    from dsgd_bench.problems import catalog, fetch
+
+    data_set = catalog.find(arguments.name)
+    with download_display() as watch:
+        fetch.fetch(data_set, arguments.folder, watch)
+    printing.line(f"{data_set.name} is complete in {data_set.where(arguments.folder)}")
+    return 0
+
+
+def show(arguments: argparse.Namespace) -> int:
+    """List the downloadable data sets and whether each is present and intact."""
+    from dsgd_bench.cli.commands.data_display import print_data_sets
+
+    print_data_sets(arguments.folder)
+    return 0

@@ -1,0 +1,30 @@
+"""The ``status`` command: progress of a study and of its batch jobs."""
+
+import argparse
+
+from dsgd_bench.cli.verb_parts import Verbs, add_command, add_results, add_study
+
+DESCRIPTION = """\
+Show the progress of a study's trials and the state of its batch jobs."""
+
+
+def add(verbs: Verbs) -> None:
+    """Add the subcommand to the parser."""
+    verb = add_command(verbs, "status", DESCRIPTION, "dsgd-bench status results/smoke")
+    add_study(verb, "results folder of a study, such as results/smoke, or a study file")
+    add_results(verb)
+    verb.set_defaults(verb=status)
+
+
+def status(arguments: argparse.Namespace) -> int:
+    """Print how many trials are finished, failed, running, queued or missing."""
+    from dsgd_bench import config
+    from dsgd_bench.cli.commands.status_table import print_status
+    from dsgd_bench.study.status import look
+
+    if arguments.study.is_dir():
+        print_status(look(arguments.study))
+    else:
+        study = config.read_study(arguments.study, arguments.set)
+        print_status(look(arguments.results / study.name, study))
+    return 0

@@ -1,0 +1,408 @@
+"""SQLite archive of results from many studies, for tracking performance over time.
+
+The archive stores each run's settings, times and provenance, but not its trace. The
+primary key is the trial id, start time and host, so adding a run twice has no effect.
+"""
+
+import json
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from math import isfinite
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis.metrics.run_record import Quality, Row, Target, Times
+from dsgd_bench.analysis.regressions import began
+from dsgd_bench.analysis.summary import asked
+from dsgd_bench.config import identity
+from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.history.run_set import Runs
+from dsgd_bench.io import files, user_text
+from dsgd_bench.io.escape import plain
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.report.export.publishing import DEFAULT_POLICY, Policy
+from dsgd_bench.report.provenance_warnings import facts
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trace import trials
+
+SCHEMA = 2
+"""Schema version of `COLUMNS`, stored as the database's ``user_version``."""
+
+APPLICATION = int.from_bytes(b"DSGD")
+"""SQLite ``application_id`` that identifies a database as a dsgd-bench archive."""
+
+COLUMNS = {
+    "id": ("TEXT", "id of the trial"),
+    "began": ("TEXT", "start time of the run, UTC"),
+    "host": ("TEXT", "host of rank 0"),
+    "revision": ("TEXT", "commit of dsgd_bench, empty outside a checkout"),
+    "study": ("TEXT", "name of the study"),
+    "algorithm": ("TEXT", "algorithm kind and settings"),
+    "ranks": ("INTEGER", "number of ranks"),
+    "slowdown": ("TEXT", "label of the slowdown"),
+    "fabric": ("TEXT", "`mpi`, or `virtual` for a simulation"),
+    "links": ("TEXT", "link bandwidths, if the machine file specifies them"),
+    "status": ("TEXT", "how the run ended"),
+    "time_to_target": ("REAL", "seconds, NULL if the target was not reached"),
+    "time_per_epoch": ("REAL", "seconds"),
+    "ended": ("REAL", "seconds until the last evaluation point"),
+    "loss": ("REAL", "final loss of the average model"),
+    "accuracy": ("REAL", "final accuracy of the average model"),
+    "trial": ("TEXT", "all settings of the trial, JSON"),
+    "provenance": ("TEXT", "host, software and commit, JSON"),
+    "machine": ("TEXT", "the published part of the machine file, JSON"),
+    "target_definition": ("TEXT", "`causal` or `legacy`; empty without a target"),
+    "target_rule": ("TEXT", "rule that selected the model that met the target"),
+    "target_gap": ("REAL", "resolution of the time to target, seconds"),
+    "free_average_time": ("REAL", "time to target if averaging were free, seconds"),
+    "final_all_reduce": ("REAL", "seconds to form the average model"),
+}
+"""Type and meaning of the columns of the table ``run``."""
+
+ADDED_IN_2 = {
+    "target_definition": f"'{definitions.LEGACY}'",
+    "target_rule": "''",
+    "target_gap": "NULL",
+    "free_average_time": "NULL",
+    "final_all_reduce": "NULL",
+}
+"""The columns that schema 1 lacks, and their SQL values for its runs."""
+
+WAIT = 10.0
+"""Seconds to wait while another process holds the write lock."""
+
+SHORTEST = 7
+"""Minimum length of a date or commit prefix that selects runs."""
+
+POINT = "original_point"
+"""Provenance key that stores a run's configuration id from before redaction, so that
+the run can still be matched with runs in a results folder."""
+
+
+def add(path: Path, runs: Runs, policy: Policy = DEFAULT_POLICY) -> int:
+    """Add the runs of results folders to an archive; return how many are new.
+
+    The archive is created if it does not exist, and stores only the metadata that
+    `policy` allows. An archive of schema 1 is upgraded in the same transaction.
+
+    Raises
+    ------
+    TraceError
+        If the file is not a supported archive, or cannot be written.
+    """
+    records = list(_records(runs, policy))
+    with _opened(path, "rwc") as base:
+        base.execute("BEGIN IMMEDIATE")  # only one process may create the table
+        if _is_empty(base):
+            columns = ", ".join(f"{name} {kind}" for name, (kind, _) in COLUMNS.items())
+            base.execute(f"CREATE TABLE run ({columns}, PRIMARY KEY (id, began, host))")
+            base.execute(f"PRAGMA application_id = {APPLICATION}")
+            base.execute(f"PRAGMA user_version = {SCHEMA}")
+        if _check(base, path) < SCHEMA:
+            _upgrade(base)
+        before = base.total_changes
+        values = ", ".join(f":{name}" for name in COLUMNS)
+        insert = f"INSERT OR IGNORE INTO run ({', '.join(COLUMNS)}) VALUES ({values})"
+        base.executemany(insert, records)
+        return base.total_changes - before
+
+
+def _upgrade(base: sqlite3.Connection) -> None:
+    """Add the columns of schema 2 to an archive of schema 1."""
+    for name, value in ADDED_IN_2.items():
+        kind, _ = COLUMNS[name]
+        base.execute(f"ALTER TABLE run ADD COLUMN {name} {kind} DEFAULT {value}")
+    base.execute(f"PRAGMA user_version = {SCHEMA}")
+
+
+def read(path: Path, words: Sequence[str] = ()) -> Runs:
+    """Return the archived runs that match all of the given selectors.
+
+    Parameters
+    ----------
+    path : Path
+        The archive file.
+    words : sequence of str
+        Selectors, each a date prefix, a commit prefix or a host name.
+
+    Raises
+    ------
+    TraceError
+        If the file is not a supported archive, or no run matches.
+    """
+
+    def chosen(*values: str) -> bool:
+        return all(
+            word in values or (len(word) >= SHORTEST and _begins(values, word))
+            for word in words
+        )
+
+    with _reading(path) as base:
+        if _is_empty(base):  # the process that created it was killed
+            raise TraceError(_nothing(path, words, None))
+        columns = "*"
+        if _check(base, path) < SCHEMA:
+            columns += "".join(f", {sql} AS {name}" for name, sql in ADDED_IN_2.items())
+        base.row_factory = sqlite3.Row
+        base.create_function("chosen", 3, chosen)
+        select = f"SELECT {columns} FROM run"
+        where = "WHERE chosen(began, revision, host) ORDER BY began"
+        found = base.execute(f"{select} {where}").fetchall()
+        newest = base.execute(f"{select} ORDER BY began DESC").fetchone()
+    if newest is not None and not all(map(_is_well_typed, (newest, *found))):
+        raise TraceError(f"{path} {DAMAGED}")
+    if not found:
+        raise TraceError(_nothing(path, words, newest))
+    name = "@".join([str(path), *words])
+    try:
+        return Runs(name, tuple(map(_row, found)))
+    except ConfigError as error:
+        raise TraceError(f"{path} has runs from a newer version: {error}") from None
+    except (ValueError, RecursionError):
+        raise TraceError(f"{path} {DAMAGED}") from None
+
+
+def count_unfiltered(path: Path) -> int:
+    """Return the number of runs with machine settings that no policy publishes.
+
+    Earlier versions stored such runs, and adding to an archive does not change them.
+    """
+    policy = Policy(names=True)
+    with _reading(path) as base:
+        query = "SELECT machine, count(*) FROM run GROUP BY machine"
+        machines = base.execute(query).fetchall()
+    try:
+        return sum(
+            count
+            for text, count in machines
+            if any(
+                policy.machine_setting(key, value) != value
+                for key, value in _text_table(text).items()
+            )
+        )
+    except (ValueError, TypeError, RecursionError):
+        raise TraceError(f"{path} {DAMAGED}") from None
+
+
+def selection(text: str) -> tuple[Path, list[str]]:
+    """Split ``PATH@SELECTOR@...`` into the path and its selectors.
+
+    A file name may itself contain ``@``, so the longest existing path is chosen.
+    """
+    words = text.split("@")
+    for count in range(len(words), 0, -1):
+        path = Path("@".join(words[:count]))
+        if user_text.is_there(path):
+            return path, words[count:]
+    return Path(text), []
+
+
+def revision(row: Row) -> str:
+    """Return the dsgd_bench commit that produced a run, or ``""`` if unknown."""
+    return facts(row.provenance).get("commit.hash", "")
+
+
+def _begins(values: Sequence[str], word: str) -> bool:
+    day, commit, _ = values
+    return day.startswith(word) or commit.startswith(word)
+
+
+def _records(runs: Runs, policy: Policy) -> Iterator[dict[str, Any]]:
+    """Yield the database record of each run."""
+    for row in runs.rows:
+        trial = trials.trial_in(TrialFolder(runs.traces[row.trial.id].parent))
+        if trial is None:
+            continue  # deleted since the results were read
+        settings = policy.trial(json.loads(trial.to_json()))
+        published = Trial.from_json(json.dumps(settings))
+        provenance = policy.provenance_facts(facts(row.provenance))
+        labels = row.trial
+        if identity.trial_id(published) != identity.trial_id(trial):
+            provenance[POINT] = row.trial.point
+            labels = asked(published, row.trial.study)
+        machine = {
+            key: policy.machine_setting(key, text) for key, text in row.machine.items()
+        }
+        record = {
+            "id": row.trial.id,
+            "began": began(row),
+            "host": facts(row.provenance).get("host.name", ""),
+            "revision": revision(row),
+            "study": row.trial.study,
+            "algorithm": labels.label,
+            "ranks": row.trial.ranks,
+            "slowdown": labels.slowdown,
+            "fabric": row.fabric,
+            "links": row.trial.factors.get("links", ""),
+            "status": row.status,
+            "time_to_target": row.target.seconds,
+            "time_per_epoch": row.times.per_epoch,
+            "ended": next((at for at, _ in row.quality.curve[-1:]), None),
+            "loss": row.quality.loss,
+            "accuracy": row.quality.accuracy,
+            "trial": published.to_json(),
+            "provenance": json.dumps(provenance),
+            "machine": json.dumps(machine),
+            **_target_columns(row),
+        }
+        yield {name: _stored(value) for name, value in record.items()}
+
+
+def _target_columns(row: Row) -> dict[str, Any]:
+    return {
+        "target_definition": definitions.definition(row) or "",
+        "target_rule": row.target.rule or "",
+        "target_gap": row.target.gap,
+        "free_average_time": row.target.free_average,
+        "final_all_reduce": row.target.all_reduce,
+    }
+
+
+def _stored(value: Any) -> Any:
+    """Return a value for storage, replacing NaN and infinities with None (NULL)."""
+    return None if isinstance(value, float) and not isfinite(value) else value
+
+
+def _is_well_typed(record: sqlite3.Row) -> bool:
+    """Return whether a record has every column, each with a value of its type."""
+    values = dict(record)
+    types = {"TEXT": (str,), "INTEGER": (int,), "REAL": (float, type(None))}
+    return all(
+        name in values and type(values[name]) in types[kind]
+        for name, (kind, _) in COLUMNS.items()
+    )
+
+
+def _text_table(text: str) -> dict[str, str]:
+    """Decode a JSON object of strings; raise `ValueError` for anything else."""
+    return msgspec.convert(json.loads(text), dict[str, str])
+
+
+def _row(found: sqlite3.Row) -> Row:
+    """Convert a database record to a `Row`, like one read from a trace."""
+    trial = identity.today(Trial.from_json(found["trial"]))
+    provenance = _text_table(found["provenance"])
+    described = asked(trial, found["study"], found["links"])
+    if point := provenance.pop(POINT, ""):
+        described = replace(described, id=found["id"], point=point)
+    ended, loss = found["ended"], found["loss"]
+    return Row(
+        trial=described,
+        status=found["status"],
+        reason="",
+        fabric=found["fabric"],
+        provenance=provenance | {"time_utc": found["began"]},
+        machine=_text_table(found["machine"]),
+        target=Target(
+            seconds=found["time_to_target"],
+            gap=found["target_gap"],
+            rule=found["target_rule"] or None,
+            free_average=found["free_average_time"],
+            all_reduce=found["final_all_reduce"],
+            legacy=trial.measure.has_target
+            and found["target_definition"] != definitions.CAUSAL,
+        ),
+        times=Times(per_epoch=found["time_per_epoch"]),
+        quality=Quality(
+            loss=loss,
+            accuracy=found["accuracy"],
+            curve=() if ended is None else ((ended, loss),),
+        ),
+    )
+
+
+# ---------------------------------------------------------------- the database
+
+NO_ARCHIVE = "is not an archive: give a file that dsgd-bench archive wrote"
+DAMAGED = "is damaged or truncated: restore a backup, or archive the results again"
+
+WRONG = {
+    sqlite3.SQLITE_BUSY: "is still locked by another process after "
+    f"{WAIT:g} s: try again later",
+    sqlite3.SQLITE_CANTOPEN: "cannot be opened: create it with dsgd-bench archive, in "
+    "an existing folder",
+    sqlite3.SQLITE_CORRUPT: DAMAGED,
+    sqlite3.SQLITE_NOTADB: NO_ARCHIVE,
+    sqlite3.SQLITE_READONLY: "or its folder is write-protected: use a writable copy",
+    sqlite3.SQLITE_FULL: "cannot be written: free some disk space",
+}
+"""Error messages by SQLite error code."""
+
+NO_ROLLBACK = (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR)
+"""Error codes of a journal that cannot be rolled back or removed."""
+
+
+@contextmanager
+def _opened(path: Path, mode: str) -> Iterator[sqlite3.Connection]:
+    """Open a database in a ``with`` block, converting errors to `TraceError`."""
+    address = f"{path.absolute().as_uri()}?mode={mode}"
+    try:
+        files.refuse_other_kinds(path)
+        with closing(sqlite3.connect(address, uri=True, timeout=WAIT)) as base, base:
+            yield base
+    except OSError as error:
+        raise TraceError(f"{path} cannot be used ({error.strerror})") from None
+    except sqlite3.Error as error:
+        code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # primary result code
+        said = WRONG.get(code, f"cannot be used ({plain(str(error))})")
+        journal = Path(f"{path}-journal")
+        if code in NO_ROLLBACK and user_text.is_there(journal):
+            said = (
+                "has an interrupted transaction that cannot be rolled back without "
+                f"write access: copy it with {journal.name} to a writable folder"
+            )
+        raise TraceError(f"{path} {said}") from None
+    except UnicodeDecodeError:  # SQLite's error message quotes corrupt text
+        raise TraceError(f"{path} {DAMAGED}") from None
+
+
+@contextmanager
+def _reading(path: Path) -> Iterator[sqlite3.Connection]:
+    """Open a database for queries only.
+
+    Mode ``ro`` could not roll back the journal of a writer that was killed. With mode
+    ``rw``, SQLite still opens a write-protected file for reading.
+    """
+    with _opened(path, "rw") as base:
+        base.execute("PRAGMA query_only = ON")
+        yield base
+
+
+def _is_empty(base: sqlite3.Connection) -> bool:
+    # SQLite before 3.33 does not support the newer name sqlite_schema.
+    return not base.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
+
+
+def _check(base: sqlite3.Connection, path: Path) -> int:
+    """Return an archive's schema; reject other files, later schemas and damage."""
+    application, schema, state = (
+        base.execute(f"PRAGMA {name}").fetchone()[0]
+        for name in ("application_id", "user_version", "quick_check(1)")
+    )
+    if application != APPLICATION:
+        raise TraceError(f"{path} {NO_ARCHIVE}")
+    if schema > SCHEMA:
+        raise TraceError(
+            f"{path} has schema {schema}, and this version of dsgd-bench reads up to "
+            f"{SCHEMA}: update dsgd-bench"
+        )
+    query = "SELECT type FROM sqlite_master WHERE name = 'run' COLLATE NOCASE"
+    if state != "ok" or [kind for (kind,) in base.execute(query)] != ["table"]:
+        raise TraceError(f"{path} {DAMAGED}")
+    return int(schema)
+
+
+def _nothing(path: Path, words: Sequence[str], newest: sqlite3.Row | None) -> str:
+    """Return the error message for an empty selection, with example selectors."""
+    if newest is None:
+        return f"{path} has no runs: add some with dsgd-bench archive"
+    some = filter(None, (newest["began"][:10], newest["revision"][:12], newest["host"]))
+    return (
+        f"{path} has no run that matches {' and '.join(words)}: give a date, a commit "
+        f"or a host, such as {' or '.join(some)}"
+    )

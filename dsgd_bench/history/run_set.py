@@ -1,0 +1,76 @@
+"""Sets of valid runs from one results folder or archive, to compare or to archive."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import numpy as np
+
+from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.io.trial_folder import Outcome
+from dsgd_bench.report.collect import collect
+
+
+@dataclass(frozen=True)
+class Runs:
+    """The valid runs from one source: a results folder or an archive.
+
+    Attributes
+    ----------
+    name : str
+        The source, as the user specified it.
+    rows : tuple of Row
+        Finished runs that pass verification.
+    failed, invalid, unfinished : int
+        Numbers of excluded trials that crashed, that finished but fail verification or
+        are unreadable, and that neither finished nor failed, respectively.
+    traces : mapping of str to Path
+        Trace path of each trial, keyed by trial id; empty for an archive.
+    """
+
+    name: str
+    rows: tuple[Row, ...]
+    failed: int = 0
+    invalid: int = 0
+    unfinished: int = 0
+    traces: Mapping[str, Path] = field(default_factory=dict)
+
+    def left_out(self) -> Iterator[str]:
+        """Yield one message per reason for excluding trials, with their count."""
+        for count, why in (
+            (self.failed, "failed"),
+            (self.invalid, "failed verification"),
+            (self.unfinished, "did not finish"),
+        ):
+            if count:
+                trials = counted(count, "trial")
+                yield f"Excluded from {self.name}: {trials} that {why}."
+
+
+def counted(count: int, what: str) -> str:
+    """Return "1 trial" or "2 trials"."""
+    return f"{count} {what}{'s' * (count != 1)}"
+
+
+@np.errstate(all="ignore")  # damaged traces can contain infinities
+def read(folder: Path) -> Runs:
+    """Read every trial under a results folder.
+
+    Raises
+    ------
+    TraceError
+        If there is no finished or failed trial.
+    """
+    rows: list[Row] = []
+    states: list[Outcome] = []
+    traces: dict[str, Path] = {}
+    for study in collect(folder):
+        valid = {trial.trial_id for trial in study.verified if not trial.failed}
+        ran = (row for row in study.rows if row.status != "crashed")
+        rows += [row for row in ran if row.trial.id in valid]
+        states += study.states.values()
+        traces |= study.traces
+    failed, finished = states.count(Outcome.FAILED), states.count(Outcome.FINISHED)
+    invalid = finished - len(rows) + states.count(Outcome.UNREADABLE)
+    unfinished = len(states) - failed - finished - states.count(Outcome.UNREADABLE)
+    return Runs(str(folder), tuple(rows), failed, invalid, unfinished, traces)

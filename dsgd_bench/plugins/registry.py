@@ -1,0 +1,95 @@
+"""Registry of named components that are imported on first use.
+
+A rank needs only one algorithm and one problem. Importing all of them would cost each
+rank 0.2 s and a hundred more file accesses, which matters when thousands of ranks share
+a file system.
+"""
+
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from functools import cache, partial
+from importlib import import_module
+from typing import Any, TypeVar
+
+from dsgd_bench.plugins import loader
+
+Offer = TypeVar("Offer")
+
+
+class Offers(MutableMapping[str, Offer]):
+    """A lazily imported mapping from names to the components of a package.
+
+    Plug-ins can be looked up by their pinned names, but iteration does not list them.
+
+    Parameters
+    ----------
+    package : str
+        Dotted name of the package. It is also the entry point group through which other
+        packages extend the registry.
+    places : mapping of str to str
+        Location of each component within the package, as ``"module.attribute"``.
+    adopt : callable, optional
+        Called as ``adopt(name, found)`` to convert a plug-in object into a registry
+        entry. It raises `ConfigError` if the object is unsuitable.
+    """
+
+    def __init__(
+        self,
+        package: str,
+        places: Mapping[str, str],
+        adopt: Callable[[str, Any], Offer] | None = None,
+    ) -> None:
+        self.package = package
+        self._get = {
+            name: partial(_load, package, place) for name, place in places.items()
+        }
+        self._adopt = adopt or (lambda _, found: found)
+        self._adopted: dict[str, Offer] = {}
+
+    def __getitem__(self, name: str) -> Offer:
+        if name in self._get:
+            offer: Offer = self._get[name]()
+            return offer
+        if not loader.is_known(name):
+            raise KeyError(name)
+        if name not in self._adopted:
+            self._adopted[name] = self._adopt(name, loader.load(name))
+        return self._adopted[name]
+
+    def __setitem__(self, name: str, offer: Offer) -> None:
+        self._get[name] = partial(_same, offer)
+
+    def __delitem__(self, name: str) -> None:
+        del self._get[name]
+
+    def __contains__(self, name: object) -> bool:
+        # The inherited method would import the component.
+        return name in self._get or (isinstance(name, str) and loader.is_known(name))
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._get)
+
+    def __len__(self) -> int:
+        return len(self._get)
+
+    def installed(self) -> dict[str, str]:
+        """Return the plug-in references registered by other packages, by name.
+
+        They are the entry points in the group named after `package`.
+        """
+        return _installed(self.package)
+
+
+@cache
+def _installed(group: str) -> dict[str, str]:
+    from importlib import metadata  # it scans all installed distributions
+
+    return {each.name: each.value for each in metadata.entry_points(group=group)}
+
+
+def _load(package: str, place: str) -> Any:
+    module, _, attribute = place.partition(".")
+    return getattr(import_module(f"{package}.{module}"), attribute)
+
+
+def _same(offer: Any) -> Any:
+    return offer

@@ -1,0 +1,244 @@
+"""Bundles: traces, report, description and checksums in one file, for publication.
+
+A bundle is a compressed tar archive of one folder. Its report is generated from the
+redacted copies of the trials, so it cannot leak redacted data or disagree with them.
+"""
+
+import hashlib
+import json
+import tarfile
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import chdir, contextmanager
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+import numpy as np
+
+from dsgd_bench import __version__
+from dsgd_bench.errors import TraceError
+from dsgd_bench.io import files
+from dsgd_bench.io.trial_folder import ERROR, JOB, READY, TRACE
+from dsgd_bench.report import Report, _texts, read_report
+from dsgd_bench.report.export import bundle_unpacking
+from dsgd_bench.report.export.bundle_comparison import CLOSE, Comparison
+from dsgd_bench.report.export.bundle_staging import Staging
+from dsgd_bench.report.export.bundle_unpacking import SUMS
+from dsgd_bench.report.export.publishing import DEFAULT_POLICY, Policy
+from dsgd_bench.report.names import FIGURES, SERVERS, VALIDATION
+from dsgd_bench.report.tables import renderers
+from dsgd_bench.trace import rewriting, trials
+
+__all__ = ["CLOSE", "SUMS", "Checked", "Written", "check", "create", "write"]
+
+ABOUT, MANIFEST = "README.md", "MANIFEST.json"
+RESULTS, REPORT = "results", "report"
+"""Subfolders of a bundle: the trial folders grouped by study, and the report."""
+
+KEPT = (JOB, READY, ERROR, TRACE)
+"""Files of a trial's folder that a bundle contains."""
+
+FEW = 5
+"""Maximum number of differences to list."""
+
+MAX_REPORT_BYTES = 2**30
+"""Size of the largest report file that is read into memory for comparison."""
+
+
+@dataclass(frozen=True)
+class Written:
+    """The contents of a new bundle.
+
+    Attributes
+    ----------
+    report : Report
+        The report on the original, unredacted results.
+    members : mapping of str to int
+        Size in bytes of every file, by its path in the bundle.
+    plugins : tuple of str
+        Plug-ins whose source code is in the traces.
+    """
+
+    report: Report
+    members: Mapping[str, int]
+    plugins: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class Checked:
+    """The result of verifying a bundle.
+
+    Attributes
+    ----------
+    report : Report
+        The report recomputed from the bundle's traces.
+    files : int
+        Number of files whose checksums were verified.
+    differences : tuple of str
+        Mismatches between the stored report and the recomputed one.
+    values : int
+        Number of values that were compared.
+    skipped : tuple of str
+        Parts of the stored report that were not compared.
+    """
+
+    report: Report
+    files: int
+    differences: tuple[str, ...]
+    values: int = 0
+    skipped: tuple[str, ...] = ()
+
+
+def write(folders: Sequence[Path], out: Path) -> Report:
+    """Write a bundle with the default policy; return the report. See `create`."""
+    return create(folders, out).report
+
+
+def create(
+    folders: Sequence[Path], out: Path, policy: Policy = DEFAULT_POLICY
+) -> Written:
+    """Write the publishable part of the results below `folders` to a bundle.
+
+    Raises
+    ------
+    TraceError
+        If there is no finished or failed trial.
+    OSError
+        If `out` cannot be written.
+    """
+    original = read_report(*folders)
+    with tempfile.TemporaryDirectory() as scratch:
+        root = Path(scratch).absolute()
+        staging = Staging(root / RESULTS, policy)
+        staging.add(original.studies)
+        with _published_report(root) as report:
+            if not (written := report.write(REPORT)).whole:
+                raise TraceError(written.remarks[-1])
+            (root / ABOUT).write_text(_readme(report), encoding="utf-8")
+        manifest = {"version": __version__, "code": code_digest()}
+        (root / MANIFEST).write_text(json.dumps(manifest) + "\n", encoding="utf-8")
+        members = _pack(root, out)
+    return Written(original, members, tuple(sorted(staging.plugins)))
+
+
+def check(bundle: Path, max_bytes: int | None = None) -> Checked:
+    """Check a bundle's checksums, and compare its report with its traces.
+
+    Parameters
+    ----------
+    bundle : Path
+        The bundle file.
+    max_bytes : int, optional
+        Maximum unpacked size; by default `bundle_unpacking.size_limit`.
+
+    Raises
+    ------
+    TraceError
+        If the bundle is damaged or too large, or a file in it has changed.
+    """
+    with tempfile.TemporaryDirectory() as scratch:
+        root = Path(scratch).absolute()
+        count = bundle_unpacking.unpack(bundle, root, max_bytes)
+        for trial in trials.find(root / RESULTS):
+            if trial.trace.is_file():
+                rewriting.distrust_seal(trial.trace)
+        try:
+            with _published_report(root) as report:
+                comparison = _compare(report, root)
+        except TraceError:
+            raise TraceError(
+                f"{bundle} contains no finished or failed trial: create it again with "
+                "dsgd-bench bundle"
+            ) from None
+    differences, skipped = tuple(comparison.differences), tuple(comparison.skipped)
+    return Checked(report, count, differences, comparison.values, skipped)
+
+
+@cache
+def code_digest() -> str:
+    """Return a hash of the package's source, templates and the NumPy version."""
+    package = Path(__file__).parents[1]
+    digest = hashlib.sha256(np.__version__.encode())
+    for path in sorted(package.rglob("*")):
+        if path.suffix in (".py", ".jinja", ".css", ".js"):
+            digest.update(path.read_bytes())
+    return digest.hexdigest()
+
+
+@contextmanager
+def _published_report(root: Path) -> Iterator[Report]:
+    """Read a bundle's results from within its folder, so all paths are relative."""
+    with chdir(root):
+        yield read_report(Path(RESULTS))
+
+
+def _readme(report: Report) -> str:
+    return renderers.markdown_template("bundle.md.jinja").render(
+        report=report, version=__version__, table=renderers.markdown
+    )
+
+
+def _pack(root: Path, out: Path) -> dict[str, int]:
+    """Write a folder and its checksums to `out`; return the size of every file."""
+    paths = sorted(path for path in root.rglob("*") if path.is_file())
+    members = {path.relative_to(root).as_posix(): path for path in paths}
+    sums = "".join(f"{_digest(path)}  {name}\n" for name, path in members.items())
+    (root / SUMS).write_text(sums, encoding="utf-8")
+    members = {SUMS: root / SUMS} | members
+    top = out.name.partition(".")[0] or "bundle"
+    with files.replacing(out) as part, tarfile.open(part, "w:gz") as archive:
+        for name, path in members.items():
+            member = tarfile.TarInfo(f"{top}/{name}")  # no owner or timestamp
+            member.size, member.mode = path.stat().st_size, 0o644
+            with path.open("rb") as file:
+                archive.addfile(member, file)
+    return {name: path.stat().st_size for name, path in members.items()}
+
+
+def _digest(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def _compare(report: Report, root: Path) -> Comparison:
+    """Compare every text file of a bundle's report with its recomputed form."""
+    has_manifest = (root / MANIFEST).exists()
+    comparison = Comparison(
+        report.studies,
+        same_code=_recorded_digest(root) == code_digest(),
+        needs_plugins=not has_manifest and _has_plugins(root),
+    )
+    with np.errstate(all="ignore"):  # damaged traces can contain infinities
+        texts = _texts(report, (), root)
+    if has_manifest:  # READMEs of older bundles have no parsable table
+        texts[ABOUT] = _readme(report)
+    for name, text in texts.items():
+        path = root / name if name == ABOUT else root / REPORT / name
+        if name in (SERVERS, VALIDATION) and not (
+            comparison.same_code or path.exists()
+        ):
+            continue
+        try:
+            limit = min(files.size(path), MAX_REPORT_BYTES)  # allocated up front
+            comparison.add(name, files.read_text(path, limit=limit), text)
+        except OSError as error:
+            comparison.differ(f"{name} cannot be read ({error.strerror})")
+    for path in sorted((root / REPORT).glob("*")):
+        if path.name == FIGURES:
+            comparison.skipped.append("the figures")
+        elif path.name not in texts:
+            comparison.skipped.append(f"{REPORT}/{path.name}")
+    return comparison
+
+
+def _recorded_digest(root: Path) -> object:
+    try:
+        return json.loads(files.read_bytes(root / MANIFEST))["code"]
+    except (OSError, ValueError, LookupError, TypeError, RecursionError):
+        return None
+
+
+def _has_plugins(root: Path) -> bool:
+    stored = map(trials.trial_in, trials.find(root / RESULTS))
+    return any(trial is not None and trial.sources for trial in stored)

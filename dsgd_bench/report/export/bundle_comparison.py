@@ -1,0 +1,285 @@
+"""Comparison of the report in a bundle with a report recomputed from its traces.
+
+A report written by the same code must match in full. A report from another version may
+have different columns and wording, so only its numbers are compared, and the parts
+that could not be compared are listed.
+"""
+
+import csv
+import io
+import json
+import re
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import zip_longest
+from math import isclose
+from typing import Any
+
+from dsgd_bench.report.export import bundle_revisions
+from dsgd_bench.report.html import table_parser
+from dsgd_bench.report.html.table_parser import PageColumn, PageTable
+from dsgd_bench.report.names import CSV
+from dsgd_bench.report.study import Study
+from dsgd_bench.report.tables import renderers
+from dsgd_bench.report.tables.results import Table
+from dsgd_bench.spec.source import PINNED
+
+CLOSE = 1e-6
+"""Relative tolerance of numbers, for rounding that depends on the NumPy build."""
+
+REQUIRED_COLUMNS = (
+    "study", "algorithm", "slowdown", "ranks", "runs", "reached", "time_to_target [s]",
+    "against_reference [1]", "time_per_epoch [s]", "loss [1]",
+)  # fmt: skip
+"""Columns of ``summary.csv`` that every release writes."""
+
+PROSE_COLUMNS = frozenset({"case", "slowdown", "target", "bound_formula", "links"})
+"""CSV columns whose wording may change between versions."""
+
+MAX_DIFFERENCES = 1000
+SHOWN_CHARACTERS = 60
+
+_NUMBER = re.compile(r"-?\d+(?:\.\d+)?(?:e[+-]?\d+)?")
+_PLUGIN_NAME = re.compile(PINNED)
+_WORD = re.compile(r"[^\W\d]{3}")
+_FIGURES = re.compile(
+    r'<figure class="card"><div class="scroll">\n<img alt="[^"<]*" src="data:[^"<]*">\n'
+    r"</div><figcaption>[^<]*</figcaption></figure>"
+    r'|<figure class="card opening"><div class="scroll">\n<picture>'
+    r'<source media="\(max-width: 40rem\)" srcset="data:[^"<]*">\n'
+    r'<img alt="[^"<]*" src="data:[^"<]*"></picture>\n'
+    r"</div><figcaption>[^<]*</figcaption></figure>"
+    r"|(?<=data:image/png;base64,)[\w+/=]+"
+    r"|^!\[figures/[^\n\]]*\]\(figures/[^\n]*\.png\)$",
+    re.MULTILINE,
+)
+
+
+@dataclass
+class Comparison:
+    """The comparison of the files of one bundle.
+
+    Attributes
+    ----------
+    studies : sequence of Study
+        The studies recomputed from the bundle's traces.
+    same_code : bool
+        Whether the bundle was written by the code that is running.
+    needs_plugins : bool
+        Whether the bundle's numbers may depend on plug-in code, which is not run.
+    values : int
+        Number of values that were compared.
+    differences, skipped : list of str
+        Mismatches, and the parts that were not compared.
+    """
+
+    studies: Sequence[Study]
+    same_code: bool
+    needs_plugins: bool = False
+    values: int = 0
+    differences: list[str] = field(default_factory=list)
+    skipped: list[str] = field(default_factory=list)
+
+    def add(self, name: str, stored: str, recomputed: str) -> None:
+        """Compare the stored text of a file with its recomputed text."""
+        try:
+            if name.endswith(".csv"):
+                self._compare_csv(name, stored, recomputed)
+            elif name.endswith(".json"):
+                self._compare_json(name, json.loads(stored), json.loads(recomputed))
+            else:
+                self._compare_page(name, stored, recomputed)
+        except (csv.Error, ValueError, OverflowError, RecursionError) as error:
+            self.differ(f"{name} cannot be read ({_short(error)})")
+
+    def differ(self, difference: str) -> None:
+        """Record a mismatch."""
+        if len(self.differences) < MAX_DIFFERENCES:
+            self.differences.append(difference)
+
+    def _skip(self, part: str) -> None:
+        if part not in self.skipped:
+            self.skipped.append(part)
+
+    def _value(
+        self, place: str, stored: object, value: object, *, same: bool, row: object
+    ) -> None:
+        """Record a compared value; `row` is its recomputed row or configuration."""
+        if not (same or self.same_code):
+            same = bundle_revisions.is_respelled(stored, value)
+            if not same and bundle_revisions.is_recomputed(place, self.studies):
+                self._skip(bundle_revisions.SKIPPED)
+                return
+        if not same and self.needs_plugins and _PLUGIN_NAME.search(str(row)):
+            self._skip("values that an earlier version computed by running a plug-in")
+            return
+        self.values += 1
+        if not same:
+            self.differ(f"{place}: stored {_short(stored)}, recomputed {_short(value)}")
+
+    def _compare_csv(self, name: str, stored: str, recomputed: str) -> None:
+        old_header, *old_rows = [*csv.reader(io.StringIO(stored))] or [[]]
+        header, *rows = csv.reader(io.StringIO(recomputed))
+        required = header if self.same_code else REQUIRED_COLUMNS if name == CSV else []
+        missing = [
+            each for each in required if each in header and each not in old_header
+        ]
+        if missing or set(old_header).isdisjoint(header):
+            self.differ(
+                f"{name} lacks the columns {_short(', '.join(missing or header))}"
+            )
+            return
+        if len(old_rows) != len(rows):
+            self.differ(f"{name} has {len(old_rows)} rows instead of {len(rows)}")
+            return
+        self._unknown(name, "columns", [c for c in old_header if c not in header])
+        for number, (old_row, row) in enumerate(zip(old_rows, rows, strict=True), 1):
+            place = (
+                f"configuration {number}" if name == CSV else f"{name}, row {number}"
+            )
+            if len(old_row) != len(old_header):
+                self.differ(f"{place} has {len(old_row)} of {len(old_header)} cells")
+                continue
+            cells = dict(zip(header, row, strict=True))
+            for column, old in zip(old_header, old_row, strict=True):
+                if (new := cells.get(column)) is not None:
+                    reworded = not self.same_code and column in PROSE_COLUMNS
+                    same = _same_numbers(old, new) if reworded else _same(old, new)
+                    self._value(f"{place}, {column}", old, new, same=same, row=row)
+
+    def _unknown(self, name: str, kind: str, entries: Sequence[str]) -> None:
+        """Record stored columns or keys that this version does not compute."""
+        if entries and self.same_code:
+            self.differ(f"{name} has unknown {kind}: {_short(', '.join(entries))}")
+        elif entries:
+            self._skip(f"unknown {kind} of {name}: {_short(', '.join(entries))}")
+
+    def _compare_json(self, name: str, stored: Any, recomputed: Any) -> None:
+        if self.same_code:
+            self._compare_tree(name, stored, recomputed)
+            return
+        points = [study["points"] for study in recomputed["studies"]]
+        try:
+            old_points = [study["points"] for study in stored["studies"]]
+            complete = all(
+                "time_per_epoch_s" in point for each in old_points for point in each
+            )
+        except (LookupError, TypeError):
+            complete = False
+        if not complete:
+            raise ValueError("it lacks studies, points or time_per_epoch_s")
+        self._compare_tree(f"{name}, points", old_points, points)
+
+    def _compare_tree(
+        self, place: str, old: Any, new: Any, point: object = None
+    ) -> None:
+        if isinstance(old, dict) and isinstance(new, dict):
+            point = point or new.get("settings")
+            if self.same_code and (keys := sorted(old.keys() ^ new.keys())):
+                self.differ(f"{place} has different keys: {_short(', '.join(keys))}")
+            for key in old:
+                if key in new:
+                    self._compare_tree(
+                        f"{place}.{_short(key)}", old[key], new[key], point
+                    )
+        elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
+            for index, pair in enumerate(zip(old, new, strict=True)):
+                self._compare_tree(f"{place}[{index}]", pair[0], pair[1], point)
+        elif self.same_code or not (isinstance(old, str) and isinstance(new, str)):
+            self._value(place, old, new, same=_same(str(old), str(new)), row=point)
+
+    def _compare_page(self, name: str, stored: str, recomputed: str) -> None:
+        parse: Callable[[str], list[PageTable]] = table_parser.markdown_tables
+        render: Callable[[Table], str] = renderers.markdown
+        if name.endswith(".html"):
+            parse, render = table_parser.html_tables, renderers.html
+        candidates = parse(stored)
+        for study in self.studies:
+            (results,) = parse(render(study.results)) or [[]]
+            place = f"{name}, results of {study.name}"
+            has_numbers = _similarity(results, results) > 0
+            if has_numbers and not self._compare_table(place, candidates, results):
+                self.differ(f"{name} lacks the results table of {study.name}")
+        for study in self.studies:
+            (work,) = parse(render(study.work)) or [[]]
+            self._compare_table(f"{name}, work of {study.name}", candidates, work)
+        changed = _first_changed_line(stored, recomputed)
+        if changed and self.same_code:
+            self.differ(f"{name}: {changed}")
+        elif changed:
+            self._skip("the text of the pages, which another version wrote")
+
+    def _compare_table(
+        self, place: str, candidates: list[PageTable], table: PageTable
+    ) -> bool:
+        """Compare `table` with the most similar candidate; return False if none is."""
+        stored = max(candidates, key=lambda each: _similarity(each, table), default=[])
+        if not _similarity(stored, table):
+            return False
+        candidates.remove(stored)
+        old_rows, rows = len(stored[0].cells), len(table[0].cells)
+        if old_rows != rows:
+            self.differ(f"{place}: stored {old_rows} rows, recomputed {rows}")
+            return True
+        for old in stored:
+            namesakes = [column for column in table if column.header == old.header]
+            if namesakes:
+                equal = [column for column in namesakes if column.cells == old.cells]
+                self._compare_column(place, old, (equal or namesakes)[0], table)
+            elif any(old.cells) and all(old.cells != each.cells for each in table):
+                self._skip(f"column {_short(old.header)} of the pages")
+        return True
+
+    def _compare_column(
+        self, place: str, stored: PageColumn, column: PageColumn, table: PageTable
+    ) -> None:
+        pairs = zip(stored.cells, column.cells, strict=True)
+        for number, (old, new) in enumerate(pairs, 1):
+            # A label that belongs to another row is misplaced, not reworded.
+            same = old == new or (_same_numbers(old, new) and old not in column.cells)
+            row = [each.cells[number - 1] for each in table]
+            cell = f"{place}, row {number}, {column.header}"
+            self._value(cell, old, new, same=same, row=row)
+
+
+def _similarity(stored: PageTable, table: PageTable) -> int:
+    """Count the columns of numbers that two tables share, by header and by content."""
+    numeric = [
+        column
+        for column in table
+        if any(_NUMBER.search(cell) and not _WORD.search(cell) for cell in column.cells)
+    ]
+    headers, cells = {each.header for each in stored}, {each.cells for each in stored}
+    return sum((each.header in headers) + (each.cells in cells) for each in numeric)
+
+
+def _first_changed_line(stored: str, recomputed: str) -> str:
+    """Describe the first difference between two pages, ignoring figures."""
+    for old, new in zip_longest(_lines(stored), _lines(recomputed), fillvalue=""):
+        if old != new:
+            pairs = enumerate(zip_longest(old, new))
+            start = max(0, next(i for i, (a, b) in pairs if a != b) - 20)
+            return f"stored '{_short(old[start:])}', recomputed '{_short(new[start:])}'"
+    return ""
+
+
+def _lines(page: str) -> Iterator[str]:
+    return filter(None, _FIGURES.sub("", page).split("\n"))
+
+
+def _same(one: str, other: str) -> bool:
+    try:
+        return one == other or isclose(float(one), float(other), rel_tol=CLOSE)
+    except ValueError:
+        return False
+
+
+def _same_numbers(one: str, other: str) -> bool:
+    """Return whether two texts contain the same numbers, ignoring their wording."""
+    old, new = (sorted(_NUMBER.findall(text), key=float) for text in (one, other))
+    return len(old) == len(new) and all(map(_same, old, new))
+
+
+def _short(value: object) -> str:
+    text = str(value)
+    return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}..."

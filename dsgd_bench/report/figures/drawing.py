@@ -1,0 +1,201 @@
+"""Shared figure infrastructure: figure kinds, rendering to files and SVG, legends."""
+
+import io
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
+
+from matplotlib.axis import Axis
+from matplotlib.figure import Figure
+from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
+
+from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.io import files
+from dsgd_bench.io.escape import plain
+from dsgd_bench.report.export.records import Record, comma_separated
+from dsgd_bench.report.figures import output_file, style
+
+
+class Plan(NamedTuple):
+    """A figure ready to be drawn: its kind, output path, drawing function and data.
+
+    `opens` names the study whose section of the HTML page begins with this figure, if
+    any. Such a figure also gets a narrow-screen variant if `draw_for_phone` is set.
+    """
+
+    kind: str
+    path: Path
+    draw: Callable[[], Figure]
+    records: Callable[[], Iterable[Record]]
+    caption: str
+    draw_for_phone: Callable[[], Figure] | None = None
+    opens: str | None = None
+
+
+Lines: TypeAlias = Sequence[Line]
+"""The configurations of a study that a figure shows."""
+
+
+Subject = TypeVar("Subject")
+
+
+@dataclass(frozen=True)
+class Kind(Generic[Subject]):
+    """A kind of figure; each ``*_figure.py`` module defines one as ``FIGURE``.
+
+    Attributes
+    ----------
+    name : str
+        Last part of the file name, following the study's name.
+    caption : str
+        One-sentence description of the figure.
+    draw : callable
+        Takes the figure's data and returns a matplotlib figure.
+    records : callable
+        Takes the data and returns it as records, from which the figure can be redrawn.
+    data : callable
+        Extracts the figure's data from its subject: all studies, one study, or the
+        configurations of one case.
+    has_data : callable
+        Takes the data and returns whether there is anything to draw.
+    draw_for_phone : callable, optional
+        Like `draw`, in a layout that is readable on a narrow screen.
+    """
+
+    name: str
+    caption: str
+    draw: Callable[[Any], Figure]
+    records: Callable[[Any], Iterable[Record]]
+    data: Callable[[Subject], Any]
+    has_data: Callable[[Any], bool] = bool
+    draw_for_phone: Callable[[Any], Figure] | None = None
+
+    def plan(
+        self, about: Subject, folder: Path, stem: str = "", of: str = ""
+    ) -> Iterator[Plan]:
+        """Yield the `Plan` of the figure, or nothing if it has no data.
+
+        Parameters
+        ----------
+        about : Subject
+            The subject, which is passed to `data`.
+        folder : Path
+            Output folder.
+        stem, of : str
+            Prefixes of the file name and the caption that identify the subject; empty
+            for a figure that covers all studies.
+        """
+        data = self.data(about)
+        if self.has_data(data):
+            path = folder / ("-".join(filter(None, (stem, self.name))) + ".png")
+            caption = ": ".join(filter(None, (of, self.caption)))
+            drawn, told = partial(self.draw, data), partial(self.records, data)
+            phone = partial(self.draw_for_phone, data) if self.draw_for_phone else None
+            yield Plan(self.name, path, drawn, told, caption, phone)
+
+
+def lines_of(case: Lines) -> Lines:
+    """Return `case` unchanged; the `Kind.data` of figures that show a whole case."""
+    return case
+
+
+@dataclass(frozen=True)
+class Drawing:
+    """A rendered figure.
+
+    Attributes
+    ----------
+    path : Path
+        The PNG file, with a light background.
+    others : tuple of Path
+        The CSV file of its data, and the files in any additional formats.
+    caption : str
+        One-sentence description of the figure.
+    svg : str
+        SVG source for the HTML page, which adapts to light and dark themes.
+    phone_svg : str
+        A variant of `svg` for narrow screens; empty if there is none.
+    opens : str or None
+        Name of the study whose section of the HTML page begins with this figure.
+    """
+
+    path: Path
+    others: tuple[Path, ...]
+    caption: str
+    svg: str
+    phone_svg: str = ""
+    opens: str | None = None
+
+
+def draw(plan: Plan, formats: Sequence[str] = ()) -> Drawing:
+    """Write a figure as PNG and its data as CSV, and render SVG for the HTML page.
+
+    Parameters
+    ----------
+    plan : Plan
+    formats : sequence of str
+        Additional file formats, such as ``"pdf"``.
+
+    Raises
+    ------
+    OSError
+        If a file cannot be written.
+    """
+    others = [plan.path.with_suffix(f".{each}") for each in formats]
+    with style.paper():
+        figure = plan.draw()
+        output_file.save(figure, plan.path)
+        # The layout is final, and recomputing it would take as long as drawing.
+        figure.set_layout_engine("none")
+        svg, phone_svg = _page_svg(figure), ""
+        for each in others:
+            output_file.save(figure, each)
+        if plan.opens is not None and plan.draw_for_phone:
+            phone_svg = _page_svg(plan.draw_for_phone())
+    data = plan.path.with_suffix(".csv")
+    files.write_text(data, comma_separated(plan.records()))
+    return Drawing(plan.path, (data, *others), plan.caption, svg, phone_svg, plan.opens)
+
+
+def _page_svg(figure: Figure) -> str:
+    """Return a figure as SVG that adapts to light and dark pages."""
+    text = io.StringIO()
+    figure.savefig(text, format="svg", metadata=output_file.UNDATED[".svg"])
+    # Labels are repeated in comments, where a control character would be invalid XML.
+    return style.for_both_papers("\n".join(map(plain, text.getvalue().split("\n"))))
+
+
+def legend(figure: Figure, handles: Sequence[Any], names: Sequence[str] = ()) -> None:
+    """Add a legend above all panels, with as many columns as fit.
+
+    Parameters
+    ----------
+    figure : Figure
+        Must have its final width, and the height it needs with a one-row legend. It is
+        enlarged for any further rows, so that the panels keep their height.
+    handles : sequence of artists
+        One artist per legend entry.
+    names : sequence of str, optional
+        Legend labels; by default the labels of the artists.
+    """
+    called = names or [handle.get_label() for handle in handles]
+    for columns in range(len(handles), 0, -1):
+        made = figure.legend(handles, called, loc="outside upper left", ncols=columns)
+        size = made.get_window_extent()
+        if columns == 1 or size.width <= figure.bbox.width:
+            break
+        made.remove()
+    rows = -(-len(handles) // columns)
+    more = size.height * (rows - 1) / rows / figure.dpi
+    figure.set_figheight(figure.get_figheight() + more)
+
+
+def plain_log(axis: Axis) -> None:
+    """Label a log axis with plain numbers: 0.2, 0.5, 1, 2, 5, 10."""
+    low, high = axis.get_view_interval()
+    if low > 0.0 and high / low < 2e3:  # labels would overlap on a wider range
+        axis.set_major_locator(LogLocator(subs=(1.0, 2.0, 5.0)))
+    axis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
+    axis.set_minor_locator(NullLocator())

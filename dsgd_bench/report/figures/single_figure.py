@@ -1,0 +1,82 @@
+"""Access to individual report figures, for display in notebooks and for editing."""
+
+import io
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import cached_property, partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.report.figures import style
+from dsgd_bench.report.study import Study
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+
+class Picture:
+    """A lazily drawn figure that notebooks display inline.
+
+    Parameters
+    ----------
+    drawn : callable
+        Function that draws and returns the matplotlib figure.
+    caption : str
+        One-sentence description of the figure.
+    """
+
+    def __init__(self, drawn: Callable[[], "Figure"], caption: str) -> None:
+        self._drawn = drawn
+        self.caption = caption
+
+    @cached_property
+    def figure(self) -> "Figure":
+        """The matplotlib figure, which can be modified before it is shown or saved."""
+        with style.paper():
+            return self._drawn()
+
+    def save(self, path: str | Path, **how: object) -> None:
+        """Save the figure as .png, .svg or .pdf; `how` is passed to ``savefig``."""
+        with style.paper():
+            self.figure.savefig(path, **how)  # type: ignore[arg-type]
+
+    def _repr_png_(self) -> bytes:
+        content = io.BytesIO()
+        with style.paper():
+            self.figure.savefig(content, format="png", dpi=SCREEN)
+        return content.getvalue()
+
+    def __repr__(self) -> str:
+        return f"<Picture: {self.caption}>"
+
+
+SCREEN = 90
+"""Resolution of figures displayed in a notebook, in dots per inch."""
+
+
+def of(studies: Sequence[Study]) -> dict[str, Callable[[], Picture]]:
+    """Return a `Picture` factory for each figure that the studies have data for.
+
+    The key is the figure's kind, such as ``"loss"``, or its file name without the
+    extension if there are several figures of that kind.
+
+    Raises
+    ------
+    ConfigError
+        If matplotlib is not installed.
+    """
+    try:
+        from dsgd_bench.report.figures import registry
+    except ImportError:
+        raise ConfigError(
+            "matplotlib is not installed: pip install 'dsgd-bench[report]'"
+        ) from None
+    plans = list(registry.planned(studies, Path()))
+    kinds = Counter(plan.kind for plan in plans)
+    return {
+        plan.kind if kinds[plan.kind] == 1 else plan.path.stem: partial(
+            Picture, plan.draw, plan.caption
+        )
+        for plan in plans
+    }

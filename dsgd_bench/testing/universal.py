@@ -1,0 +1,305 @@
+"""Universal contracts, which apply to every algorithm regardless of its traits.
+
+Each contract is a function that takes a `Case` and raises `ContractError` on a
+violation. ``check`` prints the first line of its docstring. The tolerances allow for
+double-precision rounding over the steps taken, for model elements of order one.
+"""
+
+import tracemalloc
+from contextlib import suppress
+from typing import Any, cast
+
+import numpy as np
+
+from dsgd_bench.algorithms.base import Algorithm
+from dsgd_bench.arrays import Array
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.columns import SPANS
+from dsgd_bench.problems import Problem
+from dsgd_bench.problems.base import Ready
+from dsgd_bench.spec.strict import REQUIRED
+from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, ScheduleSpec
+from dsgd_bench.testing.broken import ContractError, equal, equal_steps
+from dsgd_bench.testing.case import Case
+from dsgd_bench.testing.harness import (
+    SAMPLES,
+    Walk,
+    a_trial,
+    bowl,
+    mean,
+    models_after,
+    settled,
+    start_of,
+    workers,
+)
+from dsgd_bench.trial import optimizer, resume_probe
+from dsgd_bench.trial.worker import Worker
+
+OPTIMIZERS = {
+    "plain SGD": OptimizerSpec(lr=0.3),
+    "momentum": OptimizerSpec(lr=0.2, momentum=0.9),
+    "Nesterov momentum": OptimizerSpec(lr=0.2, momentum=0.9, nesterov=True),
+    "weight decay": OptimizerSpec(lr=0.3, weight_decay=0.05),
+    "Adam": OptimizerSpec("adam", lr=0.05, weight_decay=0.05),
+    "AdamW": OptimizerSpec("adamw", lr=0.05, weight_decay=0.05),
+    "clipping": OptimizerSpec(lr=0.3, clip=0.5),
+    "momentum, weight decay, clipping and a schedule": OptimizerSpec(
+        lr=0.2,
+        momentum=0.8,
+        nesterov=True,
+        weight_decay=0.05,
+        clip=0.5,
+        schedule=ScheduleSpec("warmup-step", at=(6 / SAMPLES,), warmup=3 / SAMPLES),
+    ),
+}
+
+
+def runs(case: Case) -> None:
+    """Run on any schedule without errors, deadlocks or non-finite models."""
+    steps = case.steps(12)
+    for rank, w in enumerate(case.walk(apart=True, steps=steps)):
+        for step, model in enumerate([*w.models, w.final]):
+            if not np.isfinite(model).all():
+                worst = int(np.argmin(np.isfinite(model)))
+                what, came = f"the model in element {worst}", str(model[worst])
+                where = {"rank": rank, "step": min(step, len(w.models) - 1)}
+                raise ContractError(what, "a finite number", came, **where)
+
+
+def first_model(case: Case) -> None:
+    """Yield the initial model before the first step."""
+    walks = case.walk(apart=True, steps=1)
+    for rank, w in enumerate(workers(walks)):
+        equal("the initial model", w.models[0], case.start(rank), rank=rank, step=0)
+    start = mean([case.start(rank) for rank in range(case.size)])
+    equal("the mean initial model", models_after(walks, 0), start, 1e-14, step=0)
+
+
+def final_model(case: Case) -> None:
+    """Leave the final model in the input array when closed."""
+    steps = case.steps(5)
+    walks = case.walk(slope=lambda *_: 1.0, steps=steps)
+    ends = mean([w.final for w in workers(walks)])
+    moved = start_of(0) - (ends if case.algorithm.elastic else settled(walks))
+    what = "the descent of the final model along a constant gradient"
+    exact = {"mean-preserving", "center", "eventually-identical"}
+    if case.algorithm.traits & exact and "drops" not in case.algorithm.traits:
+        equal(what, moved, 0.1 * steps + 0 * moved, 1e-12, step=steps)
+        return
+    if "lossy" in case.algorithm.traits or not case.algorithm.traits:
+        _check_lossy_final_model(case, walks, moved)
+        return
+    # messages may be in flight, so accept any distance between one step and three times
+    # the expected distance
+    wrong = (moved < 0.09) | (moved > 0.3 * steps)
+    if wrong.any():
+        came = f"{moved[wrong][0]:.6g}"
+        raise ContractError(what, f"about {0.1 * steps:g}", came, step=steps)
+
+
+def _check_lossy_final_model(case: Case, walks: list[Walk], moved: Array) -> None:
+    """Require only descent, because a lossy method may skip elements or scale steps."""
+    steps = case.steps(5)
+    if not moved.sum() > 0:
+        what = "the total descent of the final model along a constant gradient"
+        raise ContractError(what, "above 0", f"{moved.sum():.6g}", step=steps)
+    if case.size == 1 and not case.algorithm.free_running:  # nothing is in flight
+        equal("the final model", walks[0].final, walks[0].models[-1], 1e-12, step=steps)
+
+
+def one_worker(case: Case) -> None:
+    """Match sequential SGD on one worker, with every supported optimizer."""
+    steps = case.steps(12)
+    more: dict[str, Any] = {"budget": BudgetSpec(steps=steps)}  # schedules need epochs
+    if case.algorithm.free_running and case.virtual:  # its helper thread must keep up
+        more["compute"] = 0.01
+    for name, spec in OPTIMIZERS.items():
+        if takes(case.algorithm, spec):
+            [w] = case.walk(optimizer=spec, **more)
+            expected = sequential_sgd(start_of(0), spec, steps)
+            equal_steps(f"the model with {name}", w.models, expected, 1e-12, rank=0)
+            equal("the final model", w.final, expected[-1], 1e-12, rank=0, step=steps)
+
+
+def sequential_sgd(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
+    """Return the iterates of a reference implementation of SGD on `bowl`."""
+    if spec.kind != "sgd":
+        return sequential_adam(x, spec, steps)
+    models, velocity = [x], np.zeros_like(x)
+    for step in range(steps):
+        lr = spec.lr * optimizer.scale(spec.schedule, step / SAMPLES)
+        g = bowl(0, step, x)
+        if spec.clip:
+            g = g * min(1.0, spec.clip / float(np.linalg.norm(g)))
+        g = g + spec.weight_decay * x
+        velocity = spec.momentum * velocity + g
+        x = x - lr * (g + spec.momentum * velocity if spec.nesterov else velocity)
+        models.append(x)
+    return models
+
+
+def sequential_adam(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
+    """Return the iterates of a reference implementation of Adam or AdamW on `bowl`."""
+    models, m, v = [x], np.zeros_like(x), np.zeros_like(x)
+    for step in range(steps):
+        decay = spec.weight_decay * x
+        d = bowl(0, step, x) + (decay if spec.kind == "adam" else 0)
+        m = spec.beta1 * m + (1 - spec.beta1) * d
+        v = spec.beta2 * v + (1 - spec.beta2) * d**2
+        mean = m / (1 - spec.beta1 ** (step + 1))
+        square = v / (1 - spec.beta2 ** (step + 1))
+        moved = mean / (np.sqrt(square) + spec.epsilon)
+        x = x - spec.lr * (moved + (decay if spec.kind == "adamw" else 0))
+        models.append(x)
+    return models
+
+
+def takes(algorithm: Algorithm, spec: OptimizerSpec) -> bool:
+    """Return whether one worker of an algorithm should match the optimizer `spec`.
+
+    The exceptions are:
+
+    - Adam and clipping, if the algorithm applies raw gradients or its own momentum.
+    - Momentum, if the algorithm has its own, or computes a gradient while the server's
+      reply is pending, at a model that lacks the momentum term.
+    - Momentum, weight decay and clipping, if the algorithm has the trait ``plain``, or
+      is free-running and so leaves the update to its helper thread.
+    """
+    apart = algorithm.traits & {"own-momentum", "sgd"}
+    if apart and (spec.kind != "sgd" or spec.clip):
+        return False
+    if not (spec.momentum or spec.weight_decay or spec.clip):
+        return True
+    late = "center" in algorithm.traits and bool(algorithm.overlapped_form_of)
+    own = late or "own-momentum" in algorithm.traits
+    if "plain" in algorithm.traits or algorithm.free_running:
+        return False
+    return not (spec.momentum and own)
+
+
+def reproducible(case: Case) -> None:
+    """Give bit-identical results for the same seed."""
+    first, again = (case.walk(apart=True, steps=case.steps(6)) for _ in range(2))
+    for rank, (one, other) in enumerate(zip(first, again, strict=True)):
+        equal_steps("the model of a second run", other.models, one.models, rank=rank)
+        rows, same = (list(np.nan_to_num(np.array(w.rows))) for w in (one, other))
+        equal_steps("the step record of a second run", same, rows, rank=rank)
+
+
+def resumes(case: Case) -> None:
+    """Reach the same model with and without a stop and resume."""
+    checked = case.algorithm.checked_with
+    variants = [checked]
+    # `checked_with` often turns off the feature that has state, such as a momentum
+    defaults = {name: default for name, (_, default) in case.algorithm.settings.items()}
+    if checked and REQUIRED not in defaults.values():
+        with suppress(ConfigError):
+            case.algorithm.setup({}, case.size)
+            variants.append({})
+    for settings in variants:
+        error = resume_probe.resume_error(case.kind, settings, case.size, case.together)
+        if error:
+            what = "the change in the final model caused by stopping and resuming"
+            raise ContractError(what, "0", f"{error:.3g}")
+
+
+def traffic(case: Case) -> None:
+    """Send the declared number of models per gradient."""
+    steps = case.steps(6)
+    walks = case.walk(steps=steps)
+    stated = case.algorithm.sent(case.algorithm.checked_with, case.size)
+    share = len(workers(walks)) / max(1, case.size - len(workers(walks)))
+    restarts = "restarts" in case.algorithm.traits
+    for rank, w in enumerate(walks):
+        if stated is None and not w.exchanges:
+            continue  # no declared or counted number to compare the bytes with
+        if restarts and w.serves:  # it sends a model per fetch, not per gradient
+            continue
+        sent = float(sum(w.exchanges.values()))
+        if stated is not None:
+            sent = stated * steps * (share if w.serves else 1)
+        nbytes = w.final.nbytes
+        if "push-sum" in case.algorithm.traits:
+            nbytes += w.final.itemsize  # the push-sum weight is sent too
+        # with asynchronous sends, a rank may receive more than it sends
+        heard = sum(other.exchanges.get(rank, 0) for other in walks)
+        heard += w.counts.get("abandoned", 0)
+        for direction, most in (("out", sent), ("in", max(sent, heard))):
+            # only an upper bound: bytes sent after the last step belong to no step
+            booked = w.column(f"bytes_{direction}").sum() / nbytes
+            if booked > most + 1e-9:
+                what = f"the traffic (bytes_{direction}) of {steps} steps, in models,"
+                raise ContractError(what, f"{most:g}", f"{booked:g}", rank=rank)
+        what = f"the number of models sent in {steps} steps"
+        equal(what, w.handed_over / nbytes, sent, 1e-9, rank=rank)
+
+
+def accounts(case: Case) -> None:
+    """Attribute the time of every step exactly once."""
+    for rank, w in enumerate(case.walk(steps=case.steps(6))):
+        parts = sum(w.column(name) for name in SPANS)
+        duration = w.column("duration")
+        equal(
+            "the time attributed twice",
+            np.maximum(parts - duration, 0),
+            0 * parts,
+            1e-9,
+        )
+        if case.virtual and not case.seed:  # otherwise polling control words takes time
+            exchanged = w.column("transfer") + w.column("waiting") > 0
+            missing = np.where(exchanged, 0.0, 0.9 * duration - parts)
+            equal("the unattributed time", np.maximum(missing, 0), 0 * parts, rank=rank)
+        starts = w.column("start")
+        ends = starts[:-1] + duration[:-1]
+        equal("the start time of a step", starts[1:], ends, 1e-9, rank=rank)
+
+
+def memory(case: Case) -> None:
+    """Allocate no model-sized buffers during a step."""
+    dimension, algorithm = 2**18, case.algorithm
+
+    def work(fabric: Fabric) -> float:
+        problem = cast(Problem, _Still(dimension))
+        trial = a_trial(fabric, case.kind, settings=algorithm.checked_with, compute=0.0)
+        worker, x = Worker(trial, problem, fabric), problem.initial()
+        walking = algorithm.steps(x, worker, **algorithm.checked_with)
+        each = worker.workers if worker.serves else 1  # a server's steps are messages
+        for _ in range(1 + 4 * each):
+            next(walking)
+        tracemalloc.start()
+        for _ in range(6 * each):
+            next(walking)
+        peak = tracemalloc.get_traced_memory()[1]
+        tracemalloc.stop()
+        for _ in walking if worker.serves else ():
+            pass  # serve until the workers have finished
+        walking.close()
+        return peak / x.nbytes
+
+    for rank, models in enumerate(case.together(work)):
+        if models > 0.25:
+            what = "the memory allocated during a step, in models,"
+            raise ContractError(what, "0", f"{models:.3g}", rank=rank)
+
+
+class _Still:
+    """`Problem` with a large model and a constant gradient that allocates nothing."""
+
+    labels = optimum = held = None
+    samples, dtype = SAMPLES, np.dtype(np.float64)
+
+    def __init__(self, dimension: int) -> None:
+        self.dimension = dimension
+
+    def initial(self) -> Array:
+        return np.zeros(self.dimension)
+
+    def gradient(
+        self, x: Array, indices: Any, out: Array, ready: Ready | None = None
+    ) -> float:
+        del x, indices
+        out.fill(0.01)
+        if ready is not None:
+            ready(slice(0, out.size))
+        return 0.0
