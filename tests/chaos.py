@@ -38,7 +38,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests import process_table
+from tests.support import process_table
 
 ALGORITHMS = (
     "allreduce",

@@ -19,7 +19,7 @@ from dsgd_bench.arrays import blocks, vectors
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import environment
 from dsgd_bench.testing.search import SIZES
-from tests.worlds import MpiRanks, VirtualRanks
+from tests.support.worlds import MpiRanks, VirtualRanks
 
 TESTS = Path(__file__).resolve().parent
 ON_REQUEST = {

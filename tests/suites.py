@@ -36,30 +36,34 @@ class Launch:
 TORCH_FILES = "test_torch*.py"
 
 WITHOUT_MPI = ("contracts", "plumbing", "compat")
-CONTRACTS = "contracts/test_algorithms.py"
-ON_DEVICE = (CONTRACTS, "contracts/test_device.py")
+CONTRACTS = "algorithms/test_contracts.py"
+ON_DEVICE = (CONTRACTS, "algorithms/test_device.py")
 STAGED = (
     *ON_DEVICE,
-    "contracts/test_choco.py",
-    "contracts/test_codecs.py",
-    "contracts/test_sgp_coded.py",
-    "contracts/test_servers.py",
+    "algorithms/test_choco.py",
+    "algorithms/test_allreduce_coded.py",
+    "algorithms/test_sgp_coded.py",
+    "algorithms/test_servers.py",
 )
-IPC = (*ON_DEVICE, "contracts/test_dasgd.py", "contracts/test_swift.py")
-GOSSIP = (CONTRACTS, "contracts/test_dpsgd.py", "contracts/test_pushsum.py")
+IPC = (*ON_DEVICE, "algorithms/test_dasgd.py", "algorithms/test_swift.py")
+GOSSIP = (CONTRACTS, "algorithms/test_dpsgd.py", "algorithms/test_sgp.py")
 
 WHOLE_TRIALS = (
-    "contracts/test_runs.py",
-    "contracts/test_resuming.py",
-    "contracts/test_time_to_target.py",
-    "plumbing/test_verify.py",
+    "algorithms/test_runs.py",
+    "algorithms/test_resuming.py",
+    "algorithms/test_time_to_target.py",
+    "unit/analysis/test_verify.py",
 )
 
 CORE = "(allreduce or adpsgd or sgp or dasgd or odsgd) and not coded"
 """Keywords of the core algorithms, whose contracts `make test` checks on real MPI."""
 
 MPI_QUICK = (
-    Launch(("mpi/test_fabric.py", "mpi/test_large_counts.py"), "not slow", ranks=3),
+    Launch(
+        ("integration/mpi/test_fabric.py", "integration/mpi/test_large_counts.py"),
+        "not slow",
+        ranks=3,
+    ),
     Launch((CONTRACTS,), "not slow", f"{CORE} and not mpi-1", ranks=3),
 )
 
@@ -80,7 +84,7 @@ MPI_TRANSPORTS = (
 
 SLURM = Launch(("slurm",), parallel=False)
 HOSTS = Launch(("hosts",), parallel=False)
-PAGE = Launch(("plumbing/test_page.py",), parallel=False)
+PAGE = Launch(("integration/browser/test_page.py",), parallel=False)
 WHEEL = Launch(("wheel",), parallel=False)
 
 SUITES: dict[str, tuple[Launch, ...]] = {
@@ -109,10 +113,10 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     # .ci/run
     "library-sample": (
         *MPI_QUICK,
-        Launch(("cli/test_run.py",), "library and not slow"),
+        Launch(("integration/cli/test_run.py",), "library and not slow"),
     ),
     "slow-sample": (
-        Launch(("plumbing/test_fuzz.py",), keywords="not folders-1"),
+        Launch(("fuzz/test_fuzz.py",), keywords="not folders-1"),
         Launch(("compat",), "slow"),
         Launch(WHOLE_TRIALS, "slow", CORE),
         Launch((CONTRACTS,), keywords=f"{CORE} and not mpi-1", ranks=2),

@@ -38,7 +38,7 @@ SHOWN = (
     "results/gpu/*",
     "results/peers/*",
     "results/reference/*",
-    "tests/contracts/test_speedup.py",
+    "tests/algorithms/test_speedup.py",
 )
 """What of the repository the site has: documents, and what they link to."""
 

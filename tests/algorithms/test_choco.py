@@ -1,0 +1,102 @@
+"""CHOCO-SGD: the recursion, consistent model estimates, and the range of gamma."""
+
+from typing import Any
+
+import numpy as np
+import pytest
+
+from dsgd_bench import graphs
+from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.codecs import CODECS, CodecName, buffer
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.testing.harness import Walk, flat, start_of, walk
+from tests.support.worlds import Ranks
+
+LR, SHARE, STEPS = 0.1, 0.3, 9
+
+every = pytest.mark.parametrize("codec", CODECS)
+
+
+def run(world: Ranks, size: int, kind: str = "choco", **settings: Any) -> list[Walk]:
+    """Run the algorithm from different initial models."""
+
+    def work(fabric: Fabric) -> Walk:
+        start = start_of(fabric.rank)
+        return walk(fabric, kind, steps=STEPS, start=start, settings=settings)
+
+    return world.together(size, work)
+
+
+def read(codec: CodecName, rows: Array, turn: int) -> Array:
+    """Return the rows as receivers decode them after compression."""
+    out = np.empty_like(rows)
+    for row, there in zip(rows, out, strict=True):
+        coder = CODECS[codec](row, SHARE)
+        coded = buffer(coder, row)
+        coder.encode(row, coded, turn)
+        coder.decode(coded, there, turn)
+    return out
+
+
+@every
+def test_models_follow_the_recursion_of_the_paper(
+    world: Ranks, size: int, codec: CodecName
+) -> None:
+    """Q = C(X - Xh); Xh <- Xh + Q; X <- X + gamma (W - I) Xh."""
+    gamma = 0.4
+    walks = run(world, size, codec=codec, share=SHARE, gamma=gamma, graph="star")
+    weights = graphs.make("star", size).weights()
+    x = np.array([w.models[0] for w in walks])
+    known = np.zeros_like(x)
+    for step in range(STEPS):
+        x = x - LR * np.array([w.gradients[step] for w in walks])
+        known += read(codec, x - known, step)
+        x = x + gamma * (weights @ known - known)
+        # rounding error of a dozen steps on models of order one
+        models = [w.models[step + 1] for w in walks]
+        np.testing.assert_allclose(models, x, rtol=0, atol=1e-13)
+
+
+@every
+def test_both_ends_remember_the_same(world: Ranks, size: int, codec: CodecName) -> None:
+    """s_i = sum_j w_ij xh_j, so sum_i x_i moves by exactly -lr sum_i g_i."""
+    walks = run(world, size, codec=codec, share=SHARE)
+    known = np.array([w.state.arrays["sent"] for w in walks])
+    around = [w.state.arrays["sent around"] for w in walks]
+    expected = graphs.make("ring", size).weights() @ known
+    np.testing.assert_allclose(around, expected, rtol=0, atol=1e-14)
+    moved: Any = sum(w.models[-1] - w.models[0] for w in walks)
+    spent: Any = sum(w.spent for w in walks)
+    np.testing.assert_allclose(moved, -LR * spent, rtol=0, atol=1e-13)
+
+
+@pytest.mark.parametrize("graph", ["ring", "star"])
+def test_sent_whole_it_is_adapt_then_combine(
+    world: Ranks, size: int, graph: str
+) -> None:
+    ours = run(world, size, codec="whole", gamma=1.0, graph=graph)
+    theirs = run(world, size, "dpsgd-atc", graph=graph)
+    for one, other in zip(ours, theirs, strict=True):
+        # rounding error from summing differences instead of models
+        np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
+
+
+def disagreement(**settings: Any) -> float:
+    """Return the fraction of the initial disagreement that is left after 100 steps."""
+
+    def work(fabric: Fabric) -> Walk:
+        start = start_of(fabric.rank, 50)
+        more: dict[str, Any] = {"slope": flat, "start": start, "compute": 0.0}
+        return walk(fabric, "choco", steps=100, settings=settings, **more)
+
+    walks = World(5).run(work)
+    first, last = (np.array([w.models[k] for w in walks]) for k in (0, -1))
+    apart = [np.linalg.norm(x - first.mean(axis=0)) for x in (first, last)]
+    return float(apart[1] / apart[0])
+
+
+def test_models_meet_unless_gamma_is_too_large_for_what_is_sent() -> None:
+    assert disagreement(codec="top", share=0.1) < 0.1
+    assert disagreement(codec="stride", share=0.1) < 0.1
+    assert disagreement(codec="top", share=0.1, gamma=1.0) > 1

@@ -1,0 +1,157 @@
+"""PowerSGD: exactness at full rank, traffic at low rank, and error feedback."""
+
+import tracemalloc
+from functools import partial
+from math import prod
+from typing import Any
+
+import numpy as np
+import pytest
+
+from dsgd_bench.arrays import Array
+from dsgd_bench.arrays.rng import generator
+from dsgd_bench.exchanges.low_rank_mean import LowRankMean
+from dsgd_bench.exchanges.resumable import State
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.virtual.fabric import Interconnect, World
+from dsgd_bench.spec.network import NetworkSpec
+from dsgd_bench.testing.harness import Sloped, Walk, bowl, start_of, walk
+from tests.support.worlds import Ranks
+
+SHAPES = ((6, 5), (5,), (3, 4, 2), (2, 2), ())
+"""A weight, a bias, a convolution, a weight too small to factorize, and a scalar."""
+
+
+def run(world: Ranks, size: int, r: int, steps: int = 9) -> list[Walk]:
+    def work(fabric: Fabric) -> Walk:
+        return walk(fabric, "powersgd", steps=steps, settings={"r": r})
+
+    return world.together(size, work)
+
+
+def test_at_full_rank_it_is_allreduce(world: Ranks, size: int) -> None:
+    theirs = world.together(size, lambda fabric: walk(fabric, "allreduce", steps=9))
+    for ours, other in zip(run(world, size, 3), theirs, strict=True):
+        # seven elements form a matrix with three rows; rounding error of products
+        np.testing.assert_allclose(ours.models, other.models, rtol=0, atol=1e-13)
+
+
+def test_the_model_is_where_all_gradients_led_but_for_what_is_kept(
+    world: Ranks, size: int
+) -> None:
+    """x_T = x_0 - lr (sum of mean gradients - mean e_i), whatever the rank."""
+    walks = run(world, size, 1)
+    spent = np.mean([w.spent for w in walks], axis=0)
+    lost = np.mean([w.state.arrays["lost"][: spent.size] for w in walks], axis=0)
+    assert np.abs(lost).max() > 1e-3
+    for w in walks:
+        expected = w.models[0] - 0.1 * (spent - lost)
+        np.testing.assert_allclose(w.models[-1], expected, rtol=0, atol=1e-13)
+
+
+@pytest.mark.slow
+def test_what_is_lost_stays_small_on_uneven_shards() -> None:
+    """An error measured against the mean would grow on each rank with every step."""
+
+    def slope(rank: int, step: int, x: Array) -> Array:
+        return 0.5 * (x - 3 * np.cos(np.arange(x.size) + 2 * rank))
+
+    def lost(steps: int) -> float:
+        def work(fabric: Fabric) -> float:
+            w = walk(fabric, "powersgd", slope=slope, steps=steps, settings={"r": 1})
+            return float(np.abs(w.state.arrays["lost"]).max())
+
+        return max(World(4).run(work))
+
+    assert lost(400) < 3 * lost(100)
+
+
+# --- by layer
+
+
+def by_layer(world: Ranks, size: int, r: int) -> list[Walk]:
+    """Run layer-wise PowerSGD on a model with `SHAPES`."""
+
+    def work(fabric: Fabric) -> Walk:
+        start = start_of(0, sum(map(prod, SHAPES)))
+        problem = Sloped(fabric.rank, start, bowl)
+        problem.shapes = SHAPES
+        more: dict[str, Any] = {"problem": problem, "steps": 5}
+        return walk(fabric, "powersgd", settings={"r": r, "by_layer": True}, **more)
+
+    return world.together(size, work)
+
+
+def test_by_layer_each_weight_is_a_matrix_of_its_own(world: Ranks, size: int) -> None:
+    """Apply the paper's Algorithms 1 and 2 per matrix, and all-reduce the rest."""
+    walks = by_layer(world, size, 2)
+    x = walks[0].models[0].copy()
+    start = generator(0, "low rank").standard_normal(2 * (5 + 8))
+    weights = [(slice(0, 30), 6, 5), (slice(35, 59), 3, 8)]
+    factors = [start[:10].reshape(5, 2), start[10:].reshape(8, 2)]
+    errors = [np.zeros((size, 6, 5)), np.zeros((size, 3, 8))]
+    for step in range(5):
+        gradients = np.array([w.gradients[step] for w in walks])
+        moved = gradients.mean(axis=0)
+        for k, (part, rows, columns) in enumerate(weights):
+            m = gradients[:, part].reshape(size, rows, columns) + errors[k]
+            p, _ = np.linalg.qr(m.mean(axis=0) @ factors[k])
+            own = m.transpose(0, 2, 1) @ p
+            factors[k] = own.mean(axis=0)
+            errors[k] = m - p @ own.transpose(0, 2, 1)
+            moved[part] = (p @ factors[k].T).reshape(-1)
+        x -= 0.1 * moved
+        for w in walks:
+            # rounding error of products of five steps
+            np.testing.assert_allclose(w.models[step + 1], x, rtol=0, atol=1e-13)
+
+
+def test_by_layer_factors_and_what_is_no_larger_are_sent(world: Ranks) -> None:
+    """With r = 2: factors of 2 (6 + 5) and 2 (3 + 8), and 5 + 4 + 1 uncompressed."""
+    for w in by_layer(world, world.most, 2):
+        assert (w.column("bytes_out") == 8 * (22 + 22 + 10)).all()
+        assert (w.column("messages_out") == 2).all()
+
+
+def test_by_layer_it_is_allreduce_where_factors_save_nothing(world: Ranks) -> None:
+    walks = by_layer(world, world.most, 3)
+    for step in range(5):
+        mean = np.mean([w.gradients[step] for w in walks], axis=0)
+        for w in walks:
+            expected = w.models[step] - 0.1 * mean
+            np.testing.assert_allclose(w.models[step + 1], expected, rtol=0, atol=1e-14)
+        assert (walks[0].column("messages_out") == 1).all()
+
+
+def test_factors_grow_with_the_root_of_the_model_they_stand_for() -> None:
+    """A 10 x 10 model that represents 100 x 100 sends the larger model's factors."""
+
+    def work(fabric: Fabric, length: int) -> tuple[float, float]:
+        mean = LowRankMean(fabric, np.zeros(length), 2, State())
+        started = fabric.now()
+        mean.average(np.ones(length))
+        traffic = fabric.ledger.traffic
+        return traffic.bytes_out * traffic.scale, fabric.now() - started
+
+    def sent(length: int, wire_bytes: int) -> list[tuple[float, float]]:
+        spec = NetworkSpec(wire_bytes=wire_bytes)
+        network = Interconnect(spec, 3, model_bytes=8 * length)
+        return World(3, network).run(partial(work, length=length))
+
+    large = sent(100 * 100, 0)
+    assert large[0][0] == 8 * (200 + 200)
+    np.testing.assert_allclose(sent(10 * 10, 8 * 100 * 100), large, rtol=1e-12)
+
+
+def test_a_step_allocates_nothing_of_the_size_of_a_layer() -> None:
+    def work(fabric: Fabric) -> float:
+        g = np.cos(np.arange(300 * 300 + 300.0))
+        mean = LowRankMean(fabric, g, 2, State(), [(300, 300), (300,)])
+        mean.average(g)
+        tracemalloc.start()
+        mean.average(g)
+        peak = tracemalloc.get_traced_memory()[1]
+        tracemalloc.stop()
+        return peak / g.nbytes
+
+    assert World(1).run(work)[0] < 0.1

@@ -1,0 +1,154 @@
+"""No behavior depends on an algorithm's name: a renamed copy gives the same results."""
+
+import ast
+import functools
+from collections.abc import Callable
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+import dsgd_bench
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.bounds import bound
+from dsgd_bench.analysis.comparison import compare
+from dsgd_bench.analysis.expectations.checks import judge
+from dsgd_bench.analysis.links import Links
+from dsgd_bench.analysis.metrics.step_time import counted_bytes
+from dsgd_bench.analysis.summary import combine, summarize
+from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.report.tables import results
+from dsgd_bench.spec.trial import (
+    AlgorithmSpec,
+    BudgetSpec,
+    ComputeSpec,
+    MeasureSpec,
+    ProblemSpec,
+    SlowdownSpec,
+    Trial,
+)
+from dsgd_bench.testing.harness import walk
+from dsgd_bench.trace import Trace
+from tests.support.simulated import simulated
+from tests.support.worlds import Ranks
+
+COPY = "under-another-name"
+RANKS, FACTORS = 4, (1.0, 5.0)
+NETWORK = Network(latency=20e-6, bandwidth=1e8)
+LINKS = Links(("a", "b", "c", "d"), 1e6, {})
+EXCEPTIONS = {("probe", "allreduce")}
+"""Allowed (package, name) pairs: `probe` measures the MPI operation of that name."""
+
+
+@pytest.fixture
+def copied(monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Return a function that also registers an algorithm under a second name."""
+
+    def enter(kind: str) -> None:
+        monkeypatch.setitem(ALGORITHMS, COPY, replace(ALGORITHMS[kind], name=COPY))
+
+    return enter
+
+
+@pytest.fixture(scope="module")
+def recorded(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Trace]:
+    """Return a caching function that simulates a trial with rank 0 as a straggler."""
+
+    @functools.cache
+    def once(kind: str, factor: float, warm_up: int | None) -> Trace:
+        settings = {} if warm_up is None else {"warmup": warm_up}
+        trial = Trial(
+            ranks=RANKS,
+            algorithm=AlgorithmSpec(kind, settings),
+            problem=ProblemSpec("quadratic", settings={"dimension": 200}),
+            compute=ComputeSpec("emulated", 0.01),
+            slowdown=SlowdownSpec("constant", (0,), factor),
+            budget=BudgetSpec(steps=12),
+            measure=MeasureSpec(target_loss=1e-3, copies=8),
+        )
+        folder = tmp_path_factory.mktemp(kind)
+        return simulated(trial, folder, World(RANKS, NETWORK))
+
+    def run(kind: str, factor: float, warm_up: int | None) -> Trace:
+        if kind == COPY:  # the copy is a different algorithm in each test
+            return once.__wrapped__(kind, factor, warm_up)
+        return once(kind, factor, warm_up)
+
+    return run
+
+
+def told(kind: str, recorded: Callable[..., Trace], *, copy: bool) -> dict[str, Any]:
+    """Return all analysis results for the runs of an algorithm or of its copy."""
+    warm_up = 3 if "warmup" in ALGORITHMS[kind].settings else None
+    own = [recorded(COPY if copy else kind, factor, warm_up) for factor in FACTORS]
+    rows = [summarize(trace) for trace in own]
+    lines = compare(combine(rows))
+    return {
+        "verification": [verify(trace).checks for trace in own],
+        "expectations": judge(lines),
+        "bounds": [bound(trace.trial, 1000, LINKS) for trace in own],
+        "counted": [counted_bytes(trace) for trace in own],
+        "lines": [results.results(lines).cells, results.work(lines).cells],
+    }
+
+
+@pytest.mark.parametrize("kind", ALGORITHMS)
+@pytest.mark.slow
+def test_the_same_is_said_of_an_algorithm_and_of_its_copy_under_another_name(
+    kind: str, recorded: Callable[..., Trace], copied: Any
+) -> None:
+    copied(kind)
+    original, copy = told(kind, recorded, copy=False), told(kind, recorded, copy=True)
+    assert all(check.passed for checks in copy["verification"] for check in checks)
+    for name in original:
+        assert repr(copy[name]).replace(COPY, kind) == repr(original[name]), name
+
+
+def test_a_copy_takes_the_same_steps_everywhere(
+    world: Ranks, size: int, copied: Any
+) -> None:
+    copied("dpsgd")
+
+    def work(kind: str) -> Any:
+        def both(fabric: Fabric) -> Any:
+            return walk(fabric, kind, steps=4)
+
+        return world.together(size, both)
+
+    for one, other in zip(work("dpsgd"), work(COPY), strict=True):
+        np.testing.assert_array_equal(one.models, other.models)
+        assert one.handed_over == other.handed_over
+
+
+@pytest.mark.slow
+def test_no_algorithm_is_named_outside_its_room() -> None:
+    """This applies to code only; messages and documentation may name any algorithm."""
+    package = Path(dsgd_bench.__file__).parent
+    found = []
+    for path in sorted(package.rglob("*.py")):
+        room = path.relative_to(package).parts[0]
+        for node in ast.walk(ast.parse(path.read_text())):
+            if not isinstance(node, ast.Constant):
+                continue
+            named = room != "algorithms" and node.value in ALGORITHMS
+            if named and (room, node.value) not in EXCEPTIONS:
+                place = f"{path.relative_to(package)}:{node.lineno}"
+                found.append(f"{place}: {node.value!s}")
+    assert found == []
+
+
+@pytest.mark.slow
+def test_every_fact_is_one_that_somebody_asks_for() -> None:
+    """An unused field could be wrong without anyone noticing."""
+    package = Path(dsgd_bench.__file__).parent
+    asked = {
+        node.attr
+        for path in package.rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Attribute)
+    }
+    assert {field.name for field in fields(ALGORITHMS["allreduce"])} <= asked

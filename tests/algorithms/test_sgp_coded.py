@@ -1,0 +1,130 @@
+"""Quantized push-sum: the recursion, and invariants that hold for every codec.
+
+The star and the epidemic graph are irregular, so they need the push-sum weights. The
+epidemic and one-peer graphs are time-varying.
+"""
+
+from typing import Any, get_args
+
+import numpy as np
+import pytest
+
+from dsgd_bench import graphs
+from dsgd_bench.algorithms.sgp_coded import Codec
+from dsgd_bench.arrays import Array
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.spec.trial import OptimizerSpec
+from dsgd_bench.testing.harness import Slope, Walk, bowl, flat, start_of, walk
+from tests.algorithms.test_choco import SHARE, read
+from tests.support.worlds import Ranks
+
+LR, STEPS = 0.1, 9
+
+every = pytest.mark.parametrize("codec", get_args(Codec))
+on_graphs = pytest.mark.parametrize(
+    "graph", ["star", "epidemic", "one-peer-exponential"]
+)
+
+
+def run(
+    world: Ranks,
+    size: int,
+    kind: str = "sgp-coded",
+    steps: int = STEPS,
+    **settings: Any,
+) -> list[Walk]:
+    """Run the algorithm from different initial models."""
+
+    def work(fabric: Fabric) -> Walk:
+        start = start_of(fabric.rank)
+        return walk(fabric, kind, steps=steps, start=start, settings=settings)
+
+    return world.together(size, work)
+
+
+@every
+@on_graphs
+@pytest.mark.slow
+def test_models_follow_the_recursion(
+    world: Ranks, size: int, codec: Codec, graph: str
+) -> None:
+    """Q = C(X - Xh); Xh <- Xh + Q; X <- X + gamma (P - I) Xh; w alike; Z = X / w."""
+    gamma = 0.4
+    walks = run(world, size, codec=codec, share=SHARE, gamma=gamma, graph=graph)
+    edges = graphs.make(graph, size)
+    x, w = np.array([each.models[0] for each in walks]), np.ones(size)
+    known = np.zeros((edges.period, *x.shape))
+    for step in range(STEPS):
+        x = x - LR * np.array([each.gradients[step] for each in walks])
+        turn, phase = divmod(step, edges.period)
+        lazy = gamma * (edges.shares(phase) - np.eye(size))
+        known[phase] += read(codec, x - known[phase], turn)
+        x, w = x + lazy @ known[phase], w + lazy @ w
+        # rounding error of a dozen steps on models of order one
+        models = [each.models[step + 1] for each in walks]
+        np.testing.assert_allclose(models, x / w[:, None], rtol=0, atol=1e-13)
+
+
+@every
+def test_both_ends_remember_the_same(world: Ranks, size: int, codec: Codec) -> None:
+    """So only gradients change the sum of the numerators, and weights sum to n."""
+    walks = run(world, size, codec=codec, share=SHARE, graph="star")
+    known = np.array([each.state.arrays["sent"] for each in walks])
+    around = [each.state.arrays["sent around"] for each in walks]
+    expected = graphs.make("star", size).shares() @ known
+    np.testing.assert_allclose(around, expected, rtol=0, atol=1e-14)
+    mass: Any = sum(each.state.arrays["mass"] for each in walks)
+    moved = mass[:-1] - sum(each.models[0] for each in walks)
+    spent: Any = sum(each.spent for each in walks)
+    np.testing.assert_allclose(moved, -LR * spent, rtol=0, atol=1e-13)
+    np.testing.assert_allclose(mass[-1], size, rtol=0, atol=1e-13)
+
+
+@on_graphs
+def test_sent_whole_it_is_sgp(world: Ranks, size: int, graph: str) -> None:
+    ours = run(world, size, codec="whole", graph=graph)
+    theirs = run(world, size, "sgp", graph=graph)
+    for one, other in zip(ours, theirs, strict=True):
+        # rounding error from summing differences instead of numerators
+        np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
+
+
+def ends(codec: str, graph: str, slope: Slope, steps: int) -> Array:
+    """Return five workers' models after `steps` steps from different initial models."""
+    settings = {"codec": codec, "share": SHARE, "graph": graph}
+    more: dict[str, Any] = {"compute": 0.0, "optimizer": OptimizerSpec(lr=0.05)}
+
+    def work(fabric: Fabric) -> Walk:
+        start = start_of(fabric.rank)
+        return walk(
+            fabric,
+            "sgp-coded",
+            slope=slope,
+            steps=steps,
+            start=start,
+            settings=settings,
+            **more,
+        )
+
+    return np.array([each.final for each in World(5).run(work)])
+
+
+@on_graphs
+@every
+@pytest.mark.slow
+def test_models_meet_at_the_true_mean(codec: str, graph: str) -> None:
+    mean = np.mean([start_of(rank) for rank in range(5)], axis=0)
+    away = ends(codec, graph, flat, 800) - mean
+    # slowest case: an edge is used every 16th step, and carries an element every third
+    # use
+    assert np.abs(away).max() < 1e-3
+
+
+@every
+@pytest.mark.slow
+def test_on_uneven_shards_the_mean_model_is_the_optimum(codec: str) -> None:
+    """f_i = 1/4 ||x - c_i||^2: the optimum is the mean of the c_i, for any lr."""
+    optimum = np.mean([np.cos(np.arange(7) + rank) for rank in range(5)], axis=0)
+    missed = ends(codec, "star", bowl, 800).mean(axis=0) - optimum
+    assert np.abs(missed).max() < 1e-6

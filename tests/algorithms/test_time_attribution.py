@@ -1,0 +1,110 @@
+"""Time attribution: every algorithm records its arithmetic under `update`."""
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms.facts import amount
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.columns import SPANS
+from dsgd_bench.fabric.virtual.fabric import World, _Averaging
+from dsgd_bench.testing import harness
+from dsgd_bench.testing.harness import walk
+from dsgd_bench.trial.worker import Worker
+from tests.support.worlds import Ranks
+
+ARITHMETIC = 1e-3
+"""Seconds per update in these tests; updates normally take no virtual time."""
+
+STEPS = 24
+"""A multiple of all communication periods that the algorithms are checked with."""
+
+every = pytest.mark.parametrize("kind", ALGORITHMS)
+
+
+def slowed(arithmetic: Callable[..., None], fabric: Fabric, calls: Counter[int]) -> Any:
+    """Wrap arithmetic so that it takes `ARITHMETIC` seconds; count calls per rank."""
+
+    def slow(*arguments: Any) -> None:
+        arithmetic(*arguments)
+        calls[fabric.rank] += 1
+        fabric.pause(ARITHMETIC)
+
+    return slow
+
+
+def slow_workers(calls: Counter[int]) -> type[Worker]:
+    """Return a worker factory whose optimizers are slowed down.
+
+    Install it before any rank runs: simulated ranks share a process and would undo each
+    other's patches in the wrong order.
+    """
+
+    class SlowWorker(Worker):
+        def __init__(self, *arguments: Any) -> None:
+            super().__init__(*arguments)
+            for name in ("update", "descend"):
+                quick = getattr(self.optimizer, name)
+                setattr(self.optimizer, name, slowed(quick, self.fabric, calls))
+
+    return SlowWorker
+
+
+def booked(
+    fabric: Fabric, kind: str, calls: Counter[int]
+) -> tuple[int, float, float, float]:
+    """Run one rank; return its update count, its update time and two residuals.
+
+    The residuals are the largest time over-attributed in a step and the largest time
+    left in `other`, in seconds.
+    """
+    settings = {"warmup": 2} if kind == "odsgd" else ALGORITHMS[kind].checked_with
+    walked = walk(fabric, kind, steps=6, settings=settings)
+    ledger = fabric.ledger
+    spent = sum(walked.column(name) for name in SPANS)
+    other = walked.column("duration") - spent
+    seconds = ledger.training.update + ledger.overlapped.update
+    return calls[fabric.rank], seconds, -other.min(), other.max()
+
+
+@every
+@pytest.mark.slow
+def test_every_algorithm_books_its_updates_once(
+    world: Ranks, size: int, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls = Counter[int]()
+    monkeypatch.setattr(harness, "Worker", slow_workers(calls))
+    found = world.together(size, lambda fabric: booked(fabric, kind, calls))
+    assert any(count for count, *_ in found)
+    for count, seconds, overbooked, other in found:
+        assert seconds >= count * ARITHMETIC * (1 - 1e-9)
+        assert overbooked <= 1e-9
+        if world.kind == "virtual":  # nothing else takes virtual time
+            assert other < ARITHMETIC / 2, "an update is left in the rest of a step"
+
+
+@every
+@pytest.mark.slow
+def test_the_share_that_all_reduces_sum_is_what_the_algorithm_says(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Links carry 2(n - 1)/n of those bytes, which the report's byte check uses."""
+    summed = Counter[int]()
+    leave = _Averaging.__exit__
+
+    def counted(self: Any, *exception: Any) -> None:
+        summed[self._fabric.rank] += self._x.nbytes
+        leave(self, *exception)
+
+    def sent(fabric: Fabric) -> float:
+        walk(fabric, kind, steps=STEPS, settings=settings)
+        return float(fabric.ledger.traffic.bytes_out)
+
+    monkeypatch.setattr(_Averaging, "__exit__", counted)
+    entry, settings = ALGORITHMS[kind], ALGORITHMS[kind].checked_with
+    sent_by = World(4).run(sent)
+    share = amount(entry.all_reduced, entry.setup(settings, 4))
+    assert sum(summed.values()) == pytest.approx(share * sum(sent_by))

@@ -1,0 +1,371 @@
+"""The HTML report in a real browser: no errors, and working interactions.
+
+A wrapper page embeds the report in a frame of a given width, performs a reader's
+actions, and writes its findings where the browser prints them.
+"""
+
+import functools
+import json
+import re
+import shutil
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dsgd_bench import report
+from dsgd_bench.analysis.summary import summarize
+from dsgd_bench.report.collect import Collected
+from dsgd_bench.report.html import page
+from dsgd_bench.report.study import Study
+from dsgd_bench.report.tables.numbers import number
+from tests.support import synthetic
+
+BROWSER = next(filter(None, map(shutil.which, ("chromium", "google-chrome"))), None)
+
+pytestmark = [
+    pytest.mark.browser,
+    pytest.mark.skipif(BROWSER is None, reason="there is no Chromium here"),
+]
+
+REPEATS = 25
+KINDS = ("allreduce", "adpsgd", "dpsgd", "sgp", "asgd", "dasgd")
+FACTORS = (1.0, 10.0)
+TRIALS = len(KINDS) * len(FACTORS) * REPEATS
+WIDTHS = (1280, 390)
+
+VISIT = """<!doctype html><title>visit</title>
+<iframe src="%s" width="%d" height="900"></iframe><pre id="found"></pre>
+<script>
+const against = (page) => [...page.querySelectorAll("th")].find(
+  (head) => head.textContent.includes("against"));
+document.querySelector("iframe").addEventListener("load", async (event) => {
+  const view = event.target.contentWindow, page = view.document;
+  const found = await (async () => { %s })();
+  document.querySelector("#found").textContent = JSON.stringify(found);
+});
+</script>"""
+
+FOLLOW = """
+const follow = async (link) => {
+  const arrived = new Promise((done) => {
+    view.addEventListener("hashchange", done, { once: true });
+  });
+  link.focus();  // as the keyboard reaches it
+  const reached = page.activeElement === link;
+  link.click();
+  await arrived;
+  const target = page.querySelector(":target"), place = target.getBoundingClientRect();
+  return [target, reached && place.height > 0
+    && place.top >= 0 && place.top < view.innerHeight];
+};
+const filter = (field, words) => {
+  field.value = words;
+  field.dispatchEvent(new view.Event("input"));
+};
+"""
+
+CONTRAST = """
+const light = (color) => {
+  const [r, g, b] = color.match(/[\\d.]+/g).map((value) => {
+    const part = value / 255;
+    return part <= 0.04045 ? part / 12.92 : ((part + 0.055) / 1.055) ** 2.4;
+  });
+  return 0.2126 * r + 0.7152 * g + 0.0722 * b;
+};
+const behind = (element) => {
+  const color = view.getComputedStyle(element).backgroundColor;
+  return color === "rgba(0, 0, 0, 0)" ? behind(element.parentElement) : color;
+};
+return [...page.querySelectorAll("p, td, th, li, h1, h2, h3, a, button, small")]
+  .filter((element) => element.textContent.trim())
+  .map((element) => {
+    const [a, b] = [view.getComputedStyle(element).color, behind(element)].map(light);
+    return [(Math.max(a, b) + 0.05) / (Math.min(a, b) + 0.05), element.textContent];
+  })
+  .sort((a, b) => a[0] - b[0])[0];
+"""
+
+UNCLIPPED = """
+// Return the text of an element if all of it is visible without scrolling sideways.
+const unclipped = (element) => {
+  const range = page.createRange();
+  range.selectNodeContents(element);
+  const text = range.getBoundingClientRect();
+  const frame = element.closest(".scroll, main").getBoundingClientRect();
+  return text.width > 0 && text.left >= frame.left
+    && text.right <= Math.min(frame.right, view.innerWidth) && element.textContent;
+};
+const leaders = () => [...page.querySelectorAll(
+  "tr[data-badge=fastest], tr[data-badge=tied]"
+)].map((row) => [".algorithm", ".result"].map((c) => unclipped(row.querySelector(c))));
+"""
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the folder of a study of 300 trials, with its report."""
+    folder: Path = tmp_path_factory.mktemp("results") / "papers"
+    for kind in KINDS:
+        for factor in FACTORS:
+            for repeat in range(REPEATS):
+                trial = synthetic.trial(kind, factor=factor, ranks=8, repeat=repeat)
+                synthetic.save(synthetic.run(trial, moments=50), folder)
+    report.write_report(folder)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def visit(folder: Path) -> Iterator[Callable[..., Any]]:
+    """Return a function that opens the page and returns the result of a script."""
+    quiet = type("Quiet", (SimpleHTTPRequestHandler,), {"log_message": lambda *_: None})
+    server = ThreadingHTTPServer(
+        ("127.0.0.1", 0), functools.partial(quiet, directory=str(folder))
+    )
+    serving = threading.Thread(target=server.serve_forever)
+    serving.start()
+
+    def look(script: str, width: int = 1280, file: str = "report.html") -> Any:
+        (folder / "visit.html").write_text(VISIT % (file, width, script))
+        done = subprocess.run(
+            [
+                str(BROWSER),
+                *("--headless", "--no-sandbox", "--disable-gpu", "--dump-dom"),
+                *("--enable-logging=stderr", "--virtual-time-budget=20000"),
+                f"--user-data-dir={folder.parent / 'browser'}",
+                f"http://127.0.0.1:{server.server_port}/visit.html",
+            ],
+            capture_output=True,
+            text=True,
+            timeout=300,  # takes seconds, but much longer under load
+            check=True,
+        )
+        said = [line for line in done.stderr.splitlines() if ":CONSOLE" in line]
+        assert said == []
+        (found,) = re.findall(r'<pre id="found">(.*)</pre>', done.stdout)
+        return json.loads(found)
+
+    yield look
+    server.shutdown()
+    serving.join()
+    server.server_close()
+
+
+@pytest.mark.parametrize("width", WIDTHS)
+def test_the_page_shows_all_without_an_error_and_fits(visit, width):
+    found = visit(
+        """return [page.querySelectorAll("tbody tr").length,
+            page.documentElement.scrollWidth, view.innerWidth,
+            view.performance.now()];""",
+        width,
+    )
+    rows, needed, room, milliseconds = found
+    assert rows > 2 * len(KINDS)
+    assert needed <= room == width
+    assert milliseconds > 0
+
+
+def test_every_text_stands_out_from_what_is_behind_it(visit):
+    """WCAG 2.2 requires a contrast ratio of 4.5 for small text."""
+    worst, text = visit(CONTRAST)
+    assert worst >= 4.5, text
+
+
+def test_a_column_is_sorted_by_its_number_one_way_and_the_other(visit):
+    script = """
+        const head = against(page), table = head.closest("table");
+        const cells = () => [...table.tBodies[0].rows].map(
+            (row) => row.cells[head.cellIndex].dataset.key
+                || row.cells[head.cellIndex].textContent);
+        const button = head.querySelector("button");
+        button.focus();  // as the keyboard reaches it
+        const reached = page.activeElement === button;
+        button.click();
+        const up = [cells(), head.ariaSort];
+        button.click();
+        return [reached, up, [cells(), head.ariaSort]];
+    """
+    reached, (up, rising), (down, falling) = visit(script)
+    assert reached
+    assert (rising, falling) == ("ascending", "descending")
+    numbers = [float(value) for value in up if value != "None"]
+    assert len(numbers) > len(KINDS)
+    assert numbers == sorted(numbers)
+    assert up.index("None") == len(numbers) if "None" in up else True
+    assert [value for value in reversed(down) if value != "None"] == [
+        value for value in up if value != "None"
+    ]
+
+
+def test_rows_are_filtered_by_all_of_the_words(visit):
+    shown = visit("""
+        const field = against(page).closest(".scroll").previousElementSibling;
+        field.value = "SGP 10x";
+        field.dispatchEvent(new view.Event("input"));
+        const rows = field.nextElementSibling.querySelectorAll("tbody tr");
+        return [...rows].filter((row) => !row.hidden).map((row) => row.textContent);
+    """)
+    assert len(shown) == 1
+    assert shown[0].startswith("sgp")
+
+
+def test_a_figure_is_enlarged_and_fits_again(visit):
+    before, large, after = visit("""
+        const figure = page.querySelector("figure.card");
+        const width = () => figure.querySelector("img").clientWidth;
+        const button = figure.querySelector("button"), found = [width()];
+        button.click(); found.push(width());
+        button.click(); found.push(width());
+        return found;
+    """)
+    assert large > 1.5 * before
+    assert after == before
+
+
+def test_a_trial_unfolds_and_fits_a_telephone(visit):
+    """A focused summary element expands on a key press just as on a click."""
+    reached, trials, heights, needed, room = visit(
+        """
+        const all = page.querySelector(".trials"), one = all.querySelector("details");
+        const reached = [all, one].map((folded) => {
+          const summary = folded.querySelector("summary");
+          summary.focus();
+          const has = page.activeElement === summary;
+          summary.click();
+          return has && folded.open;
+        });
+        const shown = [...one.querySelectorAll(".map, pre")];
+        return [reached, all.querySelectorAll("details").length,
+          shown.map((each) => each.clientHeight),
+          page.documentElement.scrollWidth, view.innerWidth];""",
+        width=390,
+    )
+    assert reached == [True, True]
+    assert trials == TRIALS
+    assert len(heights) == 3
+    assert min(heights) > 20
+    assert needed <= room
+
+
+def test_trials_are_filtered_by_their_settings(visit):
+    shown = visit("""
+        const trials = page.querySelector(".trials");
+        const field = trials.querySelector("input");
+        field.value = 'kind = "sgp" 10x';
+        field.dispatchEvent(new view.Event("input"));
+        return [...trials.querySelectorAll("details")]
+          .filter((trial) => !trial.hidden)
+          .map((trial) => trial.querySelector("summary").textContent);
+    """)
+    assert len(shown) == REPEATS
+    assert all(name.startswith("sgp, 10x on rank 0, repeat ") for name in shown)
+
+
+@pytest.mark.parametrize("width", WIDTHS)
+def test_a_row_leads_to_its_trials_and_each_of_them_back(visit, width):
+    """This also holds when the table is sorted or a filter hides the link target."""
+    row, names, there, again, back = visit(
+        FOLLOW
+        + """
+        const head = against(page), table = head.closest("table");
+        const rows = table.closest(".scroll").previousElementSibling;
+        head.querySelector("button").click();
+        filter(rows, "adpsgd 10x");
+        filter(page.querySelector(".trials input"), 'kind = "sgp"');
+        const row = [...table.tBodies[0].rows].find((row) => !row.hidden);
+        const [point, there] = await follow(row.querySelector("a"));
+        const trials = [...point.querySelectorAll("details")];
+        const last = trials.at(-1);
+        last.querySelector("summary").click();
+        filter(rows, "dasgd");
+        const [again, back] = await follow(last.querySelector("a"));
+        return [row.textContent, trials.filter((trial) => trial.checkVisibility())
+          .map((trial) => trial.querySelector("summary").textContent),
+          there, again === row, back];""",
+        width,
+    )
+    assert row.startswith("adpsgd10x on rank 0")
+    assert len(names) == REPEATS
+    assert all(name.startswith("adpsgd, 10x on rank 0, repeat ") for name in names)
+    assert there
+    assert again
+    assert back
+
+
+@pytest.mark.parametrize("width", WIDTHS)
+def test_the_page_opens_with_the_winner_and_a_readable_loss_figure(visit, width):
+    sentences, leaders, tops, scale, caption = visit(
+        UNCLIPPED
+        + """
+        const image = page.querySelector(".opening img");
+        const svg = await (await view.fetch(image.currentSrc)).text();
+        const points = parseFloat(svg.match(/width="([\\d.]+)pt"/)[1]);
+        return [[...page.querySelectorAll(".verdicts li")].map(unclipped), leaders(),
+          [".verdicts", ".opening", ".results", ".papers", ".trials"].map(
+            (part) => page.querySelector(part).getBoundingClientRect().top),
+          image.getBoundingClientRect().width / points, image.alt];""",
+        width,
+    )
+    assert len(sentences) == len(FACTORS)
+    assert all(sentences)
+    assert len(leaders) >= len(FACTORS)
+    assert all(name and time for name, time in leaders)
+    name, time = leaders[0]
+    assert name in sentences[0]
+    assert f"{time.split()[0]} s" in sentences[0]
+    assert tops == sorted(tops)
+    assert tops[0] < 200
+    assert "loss of the average model" in caption
+    assert 10 * scale >= 11, "height in pixels of the figure's 10-point labels"
+
+
+@pytest.mark.parametrize("target", [0.5, None])
+def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
+    rows = [
+        summarize(synthetic.run(trial, noise=0.05 * trial.repeat, moments=200))
+        for trial in (
+            synthetic.trial(kind, factor=10.0, ranks=ranks, repeat=i, target=target)
+            for kind in ("allreduce", "adpsgd-overlapped", "independent")
+            for ranks in (4, 8)
+            for i in range(6)
+        )
+    ]
+    rows = [replace(row, trial=replace(row.trial, slowdown="s" * 80)) for row in rows]
+    study = Study.of(Collected(Path("n" * 80), rows=rows))
+    (folder / "long.html").write_text(page.render([study], "", []))
+    leaders, sentences, first, conditions, needed = visit(
+        UNCLIPPED
+        + """
+        return [leaders(), [...page.querySelectorAll(".verdicts li")].map(unclipped),
+          unclipped(page.querySelector("h1 + section h2, h1 + p")),
+          [...page.querySelectorAll("tr[data-badge=fastest] .algorithm")].map(
+            (cell) => view.getComputedStyle(cell, "::before").content),
+          page.documentElement.scrollWidth];""",
+        390,
+        "long.html",
+    )
+    assert needed <= 390
+    assert sentences == [verdict.text for verdict in study.verdicts]
+    assert bool(study.control_warning) == bool(target)
+    assert first == (study.control_warning or study.name)
+    for (name, time), verdict in zip(leaders, study.verdicts, strict=True):
+        assert name == verdict.winner.algorithm
+        assert time.startswith(number(verdict.seconds))
+    assert conditions[0] == f'"{study.verdicts[0].condition}"'
+
+
+def test_the_link_below_the_verdicts_leads_to_the_caveats(visit):
+    title, arrived = visit(
+        FOLLOW
+        + """
+        const failures = page.querySelector("[id^=verification] input");
+        filter(failures, "adpsgd");
+        const [target, arrived] = await follow(page.querySelector(".verdicts a"));
+        return [target.querySelector("h3").textContent, arrived];"""
+    )
+    assert (title, arrived) == ("Verification", True)

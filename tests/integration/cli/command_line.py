@@ -1,0 +1,120 @@
+"""Helpers that run the CLI with real subprocesses and ranks in a temporary folder."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from dsgd_bench.config import read_study
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.host import processes
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import launch
+from tests.support import process_table, warm_command
+from tests.support.small_study import small_study
+
+HERE = Path(__file__).parent
+SECONDS = 300
+
+
+@dataclass
+class Command:
+    """Runner of ``dsgd-bench`` in its own folder."""
+
+    folder: Path
+
+    def study(self, name: str = "tiny", text: str = "") -> Path:
+        path = self.folder / f"{name}.toml"
+        path.write_text(text or small_study())
+        return path
+
+    def folder_of(self, study: Path, *changes: str) -> Path:
+        """Return the results folder of a study's only trial."""
+        (trial,) = read_study(study, changes).trials
+        return self.folder / "results" / study.stem / trial_id(trial)
+
+    def machine(self, text: str) -> Path:
+        path = self.folder / "machine.toml"
+        path.write_text(text)
+        return path
+
+    def words(self, *words: object) -> list[str]:
+        return [sys.executable, "-m", "dsgd_bench", *map(str, words)]
+
+    def environment(self, **more: str) -> dict[str, str]:
+        return {**os.environ, "COLUMNS": "200", **more}
+
+    def start(self, *words: object, **more: str) -> subprocess.Popen[str]:
+        return subprocess.Popen(
+            self.words(*words),
+            cwd=self.folder,
+            env=self.environment(**more),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            # Tests run in the background inherit an ignored SIGINT. `preexec_fn` is
+            # safe because pytest has no other thread here that could hold a lock.
+            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
+        )
+
+    def __call__(self, *words: object, **more: str) -> subprocess.CompletedProcess[str]:
+        """Run the command to completion."""
+        env = self.environment(**more)
+        if "PYTHONPATH" not in more:  # a forked command would ignore it
+            return warm_command.run(words, self.folder, env, SECONDS)
+        return subprocess.run(
+            self.words(*words),
+            cwd=self.folder,
+            env=env,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=SECONDS,
+            check=False,
+        )
+
+    def in_job(self, ranks: int, *words: object) -> subprocess.CompletedProcess[str]:
+        """Run the command on the ranks of an MPI job."""
+        python = sys.executable
+        return subprocess.run(
+            [*launch.starter(ranks, Machine(), python), *self.words(*words)],
+            cwd=self.folder,
+            env=launch.variables(ranks, Machine(), python, self.environment()),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=SECONDS,
+            check=False,
+        )
+
+    def sabotage(self, how: str, rank: int, file: Path) -> dict[str, str]:
+        """Return the environment that makes `rank` fail once `file` exists."""
+        folders = [str(HERE / "sabotage"), os.environ.get("PYTHONPATH", "")]
+        return {
+            "PYTHONPATH": os.pathsep.join(filter(None, folders)),
+            "DSGD_TEST_SABOTAGE": f"{how}:{rank}:{file}",
+        }
+
+
+def wait_until(condition: Callable[[], object], seconds: float = 240.0) -> None:
+    """Wait for a condition that is normally met at once, but may be slow under load."""
+    end = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > end:
+            pytest.fail(f"nothing happened within {seconds} s")
+        time.sleep(0.05)
+
+
+def launched_by(pid: int) -> Iterator[tuple[int, str]]:
+    """Yield every process that a run has started, with its command line."""
+    mark = f"{processes.MARK}={pid}-"
+    for entry in process_table.entries():
+        if any(variable.startswith(mark) for variable in entry.variables):
+            yield entry.pid, " ".join(entry.words)

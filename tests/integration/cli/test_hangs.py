@@ -1,0 +1,156 @@
+"""Hangs of any process at any stage are detected, terminated and reported."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from dsgd_bench.config import read_study
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.io.trial_folder import ERROR, READY
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import launch
+from tests.integration.cli.command_line import launched_by, wait_until
+from tests.support import process_table
+
+MACHINE = "watchdog = 8.0\n"  # also the time limit for building the problem
+LONG = "study.budget={seconds=60}"
+SOON = 240.0
+"""Timeout in seconds: far above the watchdog timeout and its margins on a busy machine,
+but less than twice the default watchdog timeout.
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.library
+def test_a_rank_that_hangs_after_all_was_done_does_not_spoil_the_trial(dsgd_bench):
+    study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
+    folder = dsgd_bench.folder_of(study)
+    broken = dsgd_bench.sabotage("stop-leaving", 1, folder / "rank-0001.h5")
+    running = dsgd_bench.start("run", study, "--machine", machine, **broken)
+    wait_until((folder / READY).exists)
+    _, errors = running.communicate(timeout=SOON)
+    assert running.returncode == 0, errors
+    assert "completed and its results are kept, but" in errors
+    assert not (folder / ERROR).exists()
+    assert list(launched_by(running.pid)) == []
+
+
+@pytest.mark.slow
+@pytest.mark.library
+def test_a_launcher_that_was_stopped_does_not_hold_up_the_study(dsgd_bench):
+    study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
+    change = "study.budget={seconds=5}"  # time to find the launcher
+    folder = dsgd_bench.folder_of(study, change)
+    running = dsgd_bench.start("run", study, "--machine", machine, "--set", change)
+    wait_until((folder / "rank-0001.h5").exists)
+    launched = {pid for pid, _ in launched_by(running.pid)}
+    (launcher,) = process_table.children(running.pid) & launched
+    os.kill(launcher, signal.SIGSTOP)
+    _, errors = running.communicate(timeout=SOON)
+    assert running.returncode == 0, errors
+    assert "completed and its results are kept, but" in errors
+    assert "sent no heartbeat" in errors
+    assert list(launched_by(running.pid)) == []
+
+
+@pytest.mark.slow
+@pytest.mark.library
+def test_ranks_that_all_stop_are_ended_with_their_launcher(dsgd_bench):
+    study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
+    folder = dsgd_bench.folder_of(study, LONG)
+    running = dsgd_bench.start("run", study, "--machine", machine, "--set", LONG)
+    wait_until((folder / "rank-0001.h5").exists)
+    ranks = [pid for pid, words in launched_by(running.pid) if " worker " in words]
+    process_table.send(signal.SIGSTOP, ranks)
+    _, errors = running.communicate(timeout=SOON)
+    assert running.returncode == 1
+    assert "sent no heartbeat" in (folder / ERROR).read_text()
+    assert "sent no heartbeat" in errors
+    assert "Traceback" not in errors
+    assert list(launched_by(running.pid)) == []
+
+
+@pytest.mark.library
+@pytest.mark.slow
+def test_ctrl_c_to_a_single_rank_ends_the_trial_without_a_traceback(dsgd_bench):
+    study = dsgd_bench.study()
+    folder = dsgd_bench.folder_of(study, LONG)
+    running = dsgd_bench.start("run", study, "--set", LONG)
+    wait_until((folder / "rank-0001.h5").exists)
+    ranks = [
+        pid
+        for pid, words in launched_by(running.pid)
+        if " worker " in words and Path(words.split()[0]).name.startswith("python")
+    ]
+    os.kill(max(ranks), signal.SIGINT)
+    _, errors = running.communicate(timeout=SOON)
+    assert running.returncode == 1, errors
+    assert "the launcher exited with status" in (folder / ERROR).read_text()
+    assert "Traceback" not in (folder / "log.txt").read_text() + errors
+    assert list(launched_by(running.pid)) == []
+
+
+@pytest.mark.slow
+@pytest.mark.library
+def test_a_rank_that_stops_between_the_trials_of_one_job_ends_it(dsgd_bench):
+    study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
+    broken = dsgd_bench.sabotage("stop-between", 1, study)
+    words = launch.starter(2, Machine(), sys.executable)
+    words += launch.program(sys.executable, "run", str(study))
+    environment = launch.variables(2, Machine(), sys.executable)
+    done = subprocess.run(
+        [*words, "--machine", str(machine)],
+        cwd=dsgd_bench.folder,
+        env=environment | dsgd_bench.environment(**broken),
+        capture_output=True,
+        text=True,
+        timeout=SOON,
+        check=False,
+    )
+    assert done.returncode != 0
+    said = done.stdout + done.stderr
+    assert "rank 0 has made no progress for 10 s" in said
+    assert "Traceback" not in said
+
+
+@pytest.mark.slow
+def test_a_job_that_stood_still_as_a_whole_goes_on(dsgd_bench):
+    """As with ``scontrol suspend``, all processes are silent for the same time."""
+    study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
+    change = "study.budget={seconds=2}"
+    folder = dsgd_bench.folder_of(study, change)
+    running = dsgd_bench.start("run", study, "--machine", machine, "--set", change)
+    wait_until((folder / "rank-0001.h5").exists)
+    everybody = [running.pid, *(pid for pid, _ in launched_by(running.pid))]
+    process_table.send(signal.SIGSTOP, everybody)
+    time.sleep(20.0)  # exceeds the watchdog, fallback and listener timeouts
+    process_table.send(signal.SIGCONT, everybody)
+    _, errors = running.communicate(timeout=SOON)
+    assert running.returncode == 0, errors
+
+
+OURS = ("ERROR", "STOPPED", "job.json", "log.txt", "rank-0000.h5", "READY")
+
+
+def test_a_fifo_where_a_file_of_ours_belongs_holds_up_nothing(dsgd_bench):
+    study, repeats = dsgd_bench.study(), f"study.repeats={len(OURS)}"
+    results = dsgd_bench.folder / "results" / study.stem
+    pipes = [
+        results / trial_id(trial) / name
+        for trial, name in zip(read_study(study, [repeats]).trials, OURS, strict=True)
+    ]
+    for pipe in pipes:
+        pipe.parent.mkdir(parents=True)
+        os.mkfifo(pipe)
+    done = dsgd_bench("run", study, "--set", repeats)
+    assert done.returncode == 1, done.stderr
+    assert all(pipe.is_fifo() for pipe in pipes)  # neither read nor removed
+    assert "Traceback" not in done.stderr
+    for name in OURS[:-1]:
+        assert f"{name} is in the way (it is a FIFO, not a file)" in done.stderr
+    assert "FOM trials_unreadable 1" in done.stdout  # READY marks it as finished

@@ -1,0 +1,276 @@
+"""Unusual machines: clock offsets, CPU quotas, small /dev/shm and host names."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from dsgd_bench import trace
+from dsgd_bench.host import cgroups, shared_memory
+from tests.integration.cli.command_line import SECONDS, Command
+from tests.support.small_study import small_study
+
+LONG = small_study(budget="seconds = 60", seconds=0.01)
+
+STEADY = small_study(budget="seconds = 1.5", seconds=0.03)
+
+
+def possible(*words: str) -> bool:
+    """Return whether the kernel permits a command."""
+    try:
+        done = subprocess.run(words, check=False, capture_output=True, timeout=SECONDS)
+    except FileNotFoundError:
+        return False
+    return done.returncode == 0
+
+
+def value(said: str, name: str) -> float:
+    (found,) = re.findall(rf"^FOM {name}\[\S+ (\S+) \S+$", said, re.MULTILINE)
+    return float(found)
+
+
+def apart(dsgd_bench: Command, name: str, *unshare: str) -> Path:
+    """Write a machine file that starts all ranks except rank 0 through ``unshare``."""
+    script = dsgd_bench.folder / f"{name}.sh"
+    script.write_text(
+        "#!/bin/sh\n"
+        'test "${PMI_RANK:-$OMPI_COMM_WORLD_RANK}" = 0 && exec "$@"\n'
+        f"exec unshare {' '.join(unshare)} " + '"$@"\n'
+    )
+    script.chmod(0o755)
+    path = dsgd_bench.folder / f"{name}.toml"
+    path.write_text(f'launcher = ["mpiexec", "-n", "{{ranks}}", "{script}"]\n')
+    return path
+
+
+def run(dsgd_bench: Command, machine: Path) -> tuple[str, trace.Trace]:
+    results = dsgd_bench.folder / machine.stem
+    study = dsgd_bench.study(text=STEADY)
+    done = dsgd_bench("run", study, "--machine", machine, "--results", results)
+    assert done.returncode == 0, done.stdout + done.stderr
+    (path,) = results.glob("tiny/*/trace.h5")
+    return done.stdout, trace.open_trace(path)
+
+
+@pytest.mark.slow
+@pytest.mark.library
+def test_two_machines_of_one_name_are_measured_as_two_of_two_names(dsgd_bench):
+    shifted = ("--time", "--monotonic", "5000")
+    if not possible("unshare", *shifted, "--uts", "hostname", "other"):
+        pytest.skip("time namespaces cannot be made here")
+    named = ("--uts", "sh", "-c", "'hostname other; exec \"$@\"'", "sh")
+    one, of_one = run(dsgd_bench, apart(dsgd_bench, "one", *shifted))
+    two, of_two = run(dsgd_bench, apart(dsgd_bench, "two", *shifted, *named))
+    for found in (of_one, of_two):
+        assert found.provenance["clocks"] == [0, 1]
+        offsets = found["clock_offset_start"]
+        assert offsets[0] == 0
+        assert offsets[1] == pytest.approx(5000, abs=1)
+    assert len(set(of_one.provenance["hosts"])) == 1
+    assert len(set(of_two.provenance["hosts"])) == 2
+    # Steps are long, so machine load hardly matters. Staleness would be 0 if the clock
+    # offset were ignored.
+    typical = [np.nanmedian(found["waiting"]) for found in (of_one, of_two)]
+    assert typical[0] == pytest.approx(typical[1], abs=0.005), "seconds of a step"
+    for said in (one, two):
+        assert value(said, "staleness_mean") == pytest.approx(1, abs=0.5)
+        assert "DSGD_BENCH_RESULT OK" in said
+
+
+@pytest.mark.slow
+def test_links_of_a_host_that_is_not_there_are_refused(dsgd_bench):
+    machine = dsgd_bench.machine("[links]\nrate = 1e9\nhosts = { nowhere = 1e8 }\n")
+    done = dsgd_bench("run", dsgd_bench.study(), "--machine", machine)
+    assert done.returncode == 1
+    said = done.stdout + done.stderr
+    assert "links.hosts in the machine file lists nowhere, but the ranks of" in said
+    assert "Traceback" not in said
+
+
+@pytest.fixture
+def half_a_core():
+    """Return a command prefix that applies a real cgroup quota of half a core."""
+    for group in cgroups.groups("cpu"):
+        folder = group.folder / f"dsgd-bench-test-{os.getpid()}"
+        try:
+            folder.mkdir()
+            if group.version == 1:
+                (folder / "cpu.cfs_period_us").write_text("100000")
+                (folder / "cpu.cfs_quota_us").write_text("50000")
+            else:
+                (folder / "cpu.max").write_text("50000 100000")
+        except OSError:
+            if folder.exists():
+                folder.rmdir()
+            continue
+        yield ["sh", "-c", f'echo 0 > {folder}/cgroup.procs; exec "$@"', "sh"]
+        folder.rmdir()
+        return
+    pytest.skip("no control group with a CPU quota can be made here")
+
+
+@pytest.mark.slow
+def test_cpu_quota_is_told_by_doctor_plan_and_report(dsgd_bench, half_a_core):
+    def said(*words: object) -> str:
+        done = subprocess.run(
+            [*half_a_core, *dsgd_bench.words(*words)],
+            cwd=dsgd_bench.folder,
+            env=dsgd_bench.environment(),
+            capture_output=True,
+            text=True,
+            timeout=SECONDS,
+            check=False,
+        )
+        return " ".join((done.stdout + done.stderr).split())
+
+    measured = small_study().partition("[compute]")[0]
+    study = dsgd_bench.study(text=measured)
+    crowded = "2 ranks on 0.5 cores: the cores are oversubscribed"
+    assert crowded in said("doctor")
+    assert "2 ranks on 0.5 cores (cgroup CPU quota: 0.5)" in said("plan", study)
+    assert crowded in said("run", study, "--results", "r")
+    (path,) = (dsgd_bench.folder / "r").glob("tiny/*/trace.h5")
+    found = trace.open_trace(path)
+    assert found.provenance["host"]["cpu_quota"] == 0.5
+    assert found["shares_core"].tolist() == [1, 1]
+
+
+@pytest.fixture
+def small_shm(dsgd_bench):
+    """Return a function that runs a command with a /dev/shm of the given MiB."""
+    mount = "mount -t tmpfs -o size={}m none /dev/shm"
+    if not possible("unshare", "--mount", "sh", "-c", mount.format(1)):
+        pytest.skip("no file system can be mounted on /dev/shm here")
+
+    def small(mib: int, *words: str) -> str:
+        script = f'{mount.format(mib)}; exec "$@"'
+        done = subprocess.run(
+            ["unshare", "--mount", "sh", "-c", script, "sh", *words],
+            cwd=dsgd_bench.folder,
+            env=dsgd_bench.environment(),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=SECONDS,
+            check=False,
+        )
+        return done.stdout + done.stderr
+
+    return small
+
+
+@pytest.mark.library
+@pytest.mark.slow
+def test_a_shared_memory_that_is_too_small_is_named_with_need_and_room(
+    dsgd_bench, small_shm
+):
+    study = dsgd_bench.study()
+    named = "2 ranks on one host need about 16 MiB of shared memory, but /dev/shm has"
+    assert named in small_shm(1, *dsgd_bench.words("plan", study))
+    doctor = " ".join(small_shm(1, *dsgd_bench.words("doctor")).split())
+    assert named in doctor
+    run = small_shm(1, *dsgd_bench.words("run", study))
+    # Open MPI continues without shared memory, so there is no error to explain.
+    assert named in run or "DSGD_BENCH_RESULT OK" in run
+
+
+INTERRUPTED = """
+import os, signal, subprocess, sys, time
+from pathlib import Path
+from dsgd_bench.host import shared_memory
+how, *command = sys.argv[1:]
+
+def ranks():
+    return sorted(Path("/dev/shm").glob(shared_memory.NOTE + "*"))
+
+run = subprocess.Popen(command, stdout=subprocess.DEVNULL,
+    preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL))
+end = time.monotonic() + 60
+while time.monotonic() < end:
+    if len(ranks()) == 2 and all('"files": [[' in p.read_text() for p in ranks()):
+        break
+    time.sleep(0.05)
+else:
+    sys.exit("the ranks never came")
+before = sorted(os.listdir("/dev/shm"))
+noted = "".join(p.name + p.read_text() for p in ranks())
+first = int(ranks()[0].name.removeprefix(shared_memory.NOTE))
+if how == "rank":
+    os.kill(first, signal.SIGKILL)
+elif how == "launcher":
+    children = Path(f"/proc/{run.pid}/task/{run.pid}/children").read_text().split()
+    os.kill(int(children[0]), signal.SIGKILL)
+else:
+    os.kill(run.pid, signal.SIGKILL if how == "run" else signal.SIGINT)
+run.wait()
+if how == "run":  # it could remove nothing: whoever comes next does
+    notes = lambda: shared_memory._notes(Path("/dev/shm"))
+    while any(shared_memory._lives(note) for _, note in notes()):
+        time.sleep(0.05)
+    shared_memory.sweep()
+after = sorted(os.listdir("/dev/shm"))
+if not shared_memory.sees_all_processes():  # a container keeps what no note names
+    after = [name for name in after if name in noted]
+print(before, "->", after)
+"""
+
+
+@pytest.mark.library
+@pytest.mark.parametrize("how", ["rank", "launcher", "run", "interrupt"])
+@pytest.mark.slow
+def test_nothing_is_left_in_shared_memory_whatever_is_killed(
+    dsgd_bench, small_shm, how
+):
+    study = dsgd_bench.study(text=LONG)
+    command = dsgd_bench.words("run", study)
+    said = small_shm(64, sys.executable, "-c", INTERRUPTED, how, *command)
+    assert "-> []" in said, said
+    assert "dsgd-bench-rank-" in said  # there was a segment to remove
+
+
+# A window's backing file has a name for less than a millisecond. To hit that interval
+# reliably, limit the file size: the kernel kills the rank when MPI enlarges the file.
+ALLOCATING = """
+import resource, signal, sys
+from dsgd_bench.study import rank_process
+fabric = rank_process.connect(2)
+from mpi4py import MPI
+fabric.comm.Barrier()
+signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
+for limit in resource.RLIMIT_CORE, resource.RLIMIT_FSIZE:
+    resource.setrlimit(limit, (0, 0))
+getattr(MPI.Win, sys.argv[1])(2**20, comm=fabric.comm)
+"""
+
+SWEPT = """
+import os, sys
+from pathlib import Path
+from dsgd_bench.host import processes, shared_memory
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import launch
+two = 2, Machine(), sys.executable
+sweep, shared_memory.sweep = shared_memory.sweep, list  # not before we have looked
+processes.run(launch.starter(*two) + sys.argv[1:], launch.variables(*two), Path("log"))
+empty = [path for path in shared_memory.SHM.iterdir() if not path.stat().st_size]
+sweep()
+print(len(empty), "unfinished ->", os.listdir(shared_memory.SHM))
+"""
+
+
+@pytest.mark.library
+@pytest.mark.skipif(
+    not shared_memory.sees_all_processes(),
+    reason="this container does not see all processes of its machine",
+)
+@pytest.mark.parametrize("call", ["Allocate", "Allocate_shared"])
+@pytest.mark.slow
+def test_a_rank_that_is_killed_while_it_allocates_a_window_leaves_nothing(
+    small_shm, call
+):
+    rank = [sys.executable, "-m", "mpi4py", "-c", ALLOCATING, call]
+    said = small_shm(64, sys.executable, "-c", SWEPT, *rank)
+    assert "1 unfinished -> []" in said, said

@@ -1,0 +1,156 @@
+"""Recorder of the stored data of one version: results, checkpoints, archive, bundle.
+
+    PYTHONPATH=TREE python tests/integration/compat/record_data.py NAME [--release]
+
+TREE is an unpacked source tree. Its own commands write the data into the current
+directory, which must be empty; the result is packed as ``NAME.tar.xz``. Traces record
+host names and paths, so run it in a container or under neutral names.
+"""
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+import time
+from pathlib import Path
+
+import dsgd_bench
+from tests.integration.compat import released_names
+
+TREE = Path(dsgd_bench.__file__).parents[1]
+COMMAND = [sys.executable, "-P", "-m", "dsgd_bench"]
+TIMEOUT = 600
+STOPPED = 75
+
+STUDY = """\
+[study]
+ranks = 3
+budget = {{ steps = {steps} }}
+
+[problem]
+kind = "quadratic"
+dimension = 6
+
+[optimizer]
+lr = 0.05
+momentum = 0.5
+
+[compute]
+mode = "emulated"
+seconds = {seconds}
+
+[measure]
+target = {{ loss = 1.7 }}
+copies = 4
+"""
+
+ALGORITHMS = {
+    "allreduce": 'kind = "allreduce"',
+    "adpsgd": 'kind = "adpsgd"',
+    "asgd": 'kind = "asgd"',
+    "sgp": 'kind = "sgp"',
+    "osgp": 'kind = "osgp"\n{ablation}',
+}
+
+
+def write_study(name, kinds, *, steps=8, seconds=0.002):
+    source = TREE / "dsgd_bench/algorithms/osgp.py"
+    current = source.exists() and "weights: bool" in source.read_text()
+    ablation = "weights = false" if current else "biased = true"
+    tables = "".join(f"\n[[algorithm]]\n{ALGORITHMS[kind]}\n" for kind in kinds)
+    text = STUDY.format(steps=steps, seconds=seconds) + tables.format(ablation=ablation)
+    Path(f"{name}.toml").write_text(text)
+    return f"{name}.toml"
+
+
+def run(*arguments):
+    command = [*COMMAND, *arguments]
+    return subprocess.check_output(command, text=True, timeout=TIMEOUT)
+
+
+def record_results(command, name, kinds):
+    """Run a study to its end; keep its FOM lines and machine-readable results."""
+    lines = run(command, write_study(name, kinds)).splitlines()
+    figures = "".join(f"{line}\n" for line in lines if line.startswith("FOM "))
+    Path(f"{name}.fom").write_text(figures)
+
+
+def record_checkpoint(kind):
+    """Stop a trial halfway; keep its folder, and the trace of this version's resume."""
+    name = f"stopped-{kind}"
+    study = write_study(name, [kind], steps=16, seconds=0.1)
+    stop, folder = Path("stop").resolve(), Path("results", name)
+    environment = os.environ | {"DSGD_BENCH_STOP": str(stop)}
+    with subprocess.Popen([*COMMAND, "run", study], env=environment) as process:
+        while process.poll() is None and not any(folder.glob("*/rank-0000.h5")):
+            time.sleep(0.02)
+        time.sleep(0.3)
+        stop.touch()
+        if process.wait(TIMEOUT) != STOPPED:
+            sys.exit(f"{study} was not stopped")
+    stop.unlink()
+    shutil.copytree(folder, Path("resumed", name))
+    run("run", study, "--results", "resumed")
+
+
+def record_release():
+    """Record measured and simulated results, their tables, and checkpoints."""
+    record_results("run", "measured", ALGORITHMS)
+    record_results("simulate", "simulated", ALGORITHMS)
+    released_names.write_tables(run)
+    record_checkpoints()
+
+
+def record_checkpoints():
+    for kind in ("allreduce", "sgp", "asgd"):
+        record_checkpoint(kind)
+
+
+def record_other_formats():
+    """Record a machine profile, an archive, a bundle, and the shipped files."""
+    probe = ["probe", "-m", "8:64K", "-i", "3"]
+    subprocess.run(
+        ["mpiexec", "-n", "2", *COMMAND, *probe], check=True, timeout=TIMEOUT
+    )
+    if "archive" in run("--help"):
+        run("archive", "results/measured")
+        run("bundle", "results/measured", "--out", "bundle.tar.gz")
+        shutil.copytree(TREE / "dsgd_bench/algorithms", "algorithms")
+    for folder in ("configs", "jobs"):
+        shutil.copytree(TREE / folder, folder)
+
+
+def portable(member):
+    """Drop rendered reports, logs and caches, and the owner of every other file."""
+    path = Path(member.name)
+    unneeded = {".png", ".svg", ".html", ".md", ".txt", ".pyc", ".sh", ".xz"}
+    if path.suffix in unneeded or path.name in ("__pycache__", ".lock"):
+        return None
+    return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
+
+
+def pack(name):
+    paths = sorted(Path().iterdir())
+    with tarfile.open(f"{name}.tar.xz", "w:xz") as archive:
+        for path in paths:
+            archive.add(path, filter=portable)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("name", help="commit or tag of the tree")
+    parser.add_argument("--release", action="store_true", help="record every format")
+    arguments = parser.parse_args()
+    if arguments.release:
+        record_release()
+        record_other_formats()
+    else:
+        record_results("run", "measured", ["allreduce", "adpsgd"])
+        record_checkpoints()
+    pack(arguments.name)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,310 @@
+"""Results with the legacy time to target, alone and beside current results."""
+
+import csv
+import io
+import json
+import lzma
+import shutil
+import sqlite3
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench import cli, report
+from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis.metrics import trace_metrics
+from dsgd_bench.analysis.summary import labeled
+from dsgd_bench.config import networks
+from dsgd_bench.errors import TraceError
+from dsgd_bench.history import archive, run_set, trends
+from dsgd_bench.history.regression_report import Compared
+from dsgd_bench.report.export import bundle, summary_files
+from dsgd_bench.study import legacy_trials, lock
+from dsgd_bench.trace.trials import SUPERSEDED
+from tests.support.bundle_files import read_members, repack
+from tests.support.paths import DATA
+
+RELEASED = DATA / "published"
+BUNDLE = RELEASED / "fbbef06-target-bundle.tar.gz"
+OPTION = "--rerun-legacy"
+
+STUDY = """
+[study]
+ranks = 3
+repeats = 3
+budget = { steps = 12 }
+[problem]
+kind = "softmax"
+data = "digits"
+[optimizer]
+lr = 1.0
+[algorithm]
+kind = ["allreduce", "swift"]
+[compute]
+mode = "emulated"
+seconds = 0.01
+[measure]
+target = { loss = 1.025 }
+"""
+"""The study of `BUNDLE`."""
+
+
+def unpack(path, home):
+    """Write the results of a bundle below `home`; return the study's folder."""
+    for name, content in read_members(path).items():
+        if name.startswith("results/"):
+            (home / name).parent.mkdir(parents=True, exist_ok=True)
+            (home / name).write_bytes(content)
+    (folder,) = (home / "results").iterdir()
+    return folder
+
+
+def traces(folder):
+    return {path.parent.name: path.read_bytes() for path in folder.glob("*/trace.h5")}
+
+
+def simulate(home, *options):
+    words = ["simulate", str(home / "aimed.toml"), "--results", str(home / "results")]
+    assert cli.main([*words, *options]) in (0, 4)
+
+
+def simulated_study(home, changes=()):
+    return networks.simulated(db.read_study(home / "aimed.toml", changes), None, None)
+
+
+@pytest.fixture(autouse=True)
+def no_figures(monkeypatch):
+    monkeypatch.setattr(report, "find_spec", lambda _: None)
+
+
+@pytest.fixture
+def old(tmp_path):
+    (tmp_path / "aimed.toml").write_text(STUDY)
+    return unpack(BUNDLE, tmp_path)
+
+
+@pytest.fixture(scope="module")
+def new(tmp_path_factory):
+    """Return the results of the same study with a fourth repeat, by this version."""
+    home = tmp_path_factory.mktemp("new")
+    (home / "aimed.toml").write_text(STUDY)
+    study = db.read_study(home / "aimed.toml", {"study.repeats": 4})
+    db.simulate(study, results=home / "results", progress=False)
+    return home / "results" / "aimed"
+
+
+@pytest.fixture
+def mixed(old, new):
+    """Return the old results together with the new trials that they lack."""
+    for trace in new.glob("*/trace.h5"):
+        if not (old / trace.parent.name).exists():
+            shutil.copytree(trace.parent, old / trace.parent.name)
+    return old
+
+
+def test_legacy_runs_keep_their_times_and_are_marked(old):
+    stored = json.loads(read_members(BUNDLE)["report/summary.json"])["studies"][0]
+    times = {
+        run["trial_id"]: run["time_to_target"]
+        for point in stored["points"]
+        for run in point["each"]
+    }
+    results = db.load(old)
+    (study,) = results.report.studies
+    assert {row.trial.id: row.target.seconds for row in study.rows} == times
+    assert set(results.trials["target_definition"]) == {"legacy"}
+    assert set(results.points["target_definition"]) == {"legacy"}
+    assert all(definitions.MARK in " ".join(row) for row in study.results.cells)
+    assert any("6 of 6 runs" in text and OPTION in text for text in results.warnings)
+
+
+@pytest.mark.slow
+def test_current_runs_are_not_marked_and_export_their_details(new):
+    results = db.load(new)
+    assert "legacy" not in repr(results)
+    studies = results.report.studies
+    point = next(csv.DictReader(io.StringIO(summary_files.comma_separated(studies))))
+    assert (point["algorithm"], point["target_definition"]) == ("allreduce", "causal")
+    assert point["target_rule"] == "all-workers"
+    assert point["free_average_time [s]"] == point["time_to_target [s]"]
+    text = summary_files.as_json(studies, "")
+    stored = json.loads(text, parse_constant=pytest.fail)["studies"][0]["points"][0]
+    assert stored["free_average_time"] == float(point["free_average_time [s]"])
+    assert results.points["final_all_reduce"][1] > 0  # SWIFT's average must be formed
+    assert stored["target_gap"] == max(run["target_gap"] or 0 for run in stored["each"])
+
+
+def test_the_columns_of_the_release_keep_their_positions(old):
+    released = read_members(BUNDLE)["report/summary.csv"].decode().partition("\n")[0]
+    text = summary_files.comma_separated(report.read_report(old).studies)
+    assert text.startswith(f"{released},")
+
+
+def test_a_mixed_folder_pools_and_compares_nothing_across_definitions(mixed):
+    (study,) = report.read_report(mixed).studies
+    assert [len(group.rows) for group in study.groups] == [1, 4, 3, 3]
+    for line in study.lines:
+        assert not definitions.is_mixed(line.group.rows + line.reference.rows)
+        assert ("legacy" in line.case) == line.group.first.target.legacy
+    for verdict in study.verdicts:
+        rows = [row for line in verdict.lines for row in line.group.rows]
+        assert not definitions.is_mixed(rows)
+    assert any("not comparable" in c.text and OPTION in c.text for c in study.cautions)
+
+
+def test_fom_lines_of_legacy_runs_are_the_same_in_a_mixed_folder(mixed, tmp_path):
+    alone = report.read_report(unpack(BUNDLE, tmp_path / "alone")).standing().lines()
+    per_trial = {line for line in alone if "[" in line}
+    # the released name of rule 1 belongs to the current rule once that is present
+    released = {line for line in per_trial if "[swift,ranks" in line}
+    assert released
+    per_trial -= released
+    assert "FOM target_legacy[allreduce,ranks=3,slowdown=none,seed=0] 1 1" in per_trial
+    assert per_trial < set(report.read_report(mixed).standing().lines())
+
+
+def test_a_crashed_run_stays_with_the_legacy_runs_of_its_configuration(old, new):
+    legacy = [
+        row for row in run_set.read(old).rows if row.trial.algorithm == "allreduce"
+    ]
+    causal = [row for row in run_set.read(new).rows if row.trial.algorithm == "swift"]
+    trial = db.load(old).traces[legacy[0].trial.id].trial
+    crashed = labeled(trial, study="aimed", status="crashed", reason="")
+    rows = definitions.separated([crashed, *legacy, *causal])
+    assert rows[0].trial.factors == rows[1].trial.factors
+
+
+def test_compare_uses_time_per_epoch_across_definitions(old, new):
+    compared = Compared.of(run_set.read(old), run_set.read(new))
+    (change,) = compared.changes
+    assert not change.to_target
+    assert change.found.ratio.value == pytest.approx(1.0)
+    assert "only the time per epoch" in compared.terminal()
+    assert OPTION in compared.terminal()
+
+
+def test_compare_uses_time_to_target_within_a_definition(old, new):
+    for folder, warns in ((old, True), (new, False)):
+        compared = Compared.of(run_set.read(folder), run_set.read(folder))
+        kinds = {c.after.first.trial.algorithm for c in compared.changes if c.to_target}
+        assert "allreduce" in kinds
+        assert (OPTION in compared.terminal()) == warns
+
+
+def test_history_does_not_judge_a_change_of_definition(old, new, tmp_path, capsys):
+    path = tmp_path / "archive.db"
+    for folder in (old, new):
+        archive.add(path, run_set.read(folder))
+    (allreduce,) = trends.histories(archive.read(path), ["allreduce"])
+    assert [entry.change for entry in allreduce.entries] == [None, None]
+    assert cli.main(["history", "allreduce", "--of", str(path)]) == 0
+    table, _, warning = capsys.readouterr().out.partition("Warning")
+    assert table.count(definitions.MARK) == 1
+    assert OPTION in warning
+
+
+def test_an_archive_keeps_definition_and_resolution(mixed, tmp_path):
+    source = run_set.read(mixed)
+    archive.add(tmp_path / "archive.db", source)
+    stored = {r.trial.id: r.target for r in archive.read(tmp_path / "archive.db").rows}
+    assert stored == {r.trial.id: replace(r.target, epochs=None) for r in source.rows}
+
+
+def test_runs_of_a_schema_1_archive_are_legacy_before_and_after_adding(
+    old, new, tmp_path
+):
+    path = tmp_path / "released.db"
+    path.write_bytes(lzma.decompress((RELEASED / "fbbef06-archive.db.xz").read_bytes()))
+    archive.add(tmp_path / "old.db", run_set.read(old))
+    columns = ", ".join(c for c in archive.COLUMNS if c not in archive.ADDED_IN_2)
+    with closing(sqlite3.connect(path)) as base, base:
+        base.execute("ATTACH ? AS other", [str(tmp_path / "old.db")])
+        base.execute(f"INSERT INTO run SELECT {columns} FROM other.run")
+    content, before = path.read_bytes(), archive.read(path).rows
+    assert path.read_bytes() == content
+    assert all(row.target.legacy == bool(row.trial.target) for row in before)
+    assert archive.add(path, run_set.read(new)) == 8
+    after = archive.read(path).rows
+    kept = {(row.trial.id, row.target) for row in after}
+    assert all((row.trial.id, row.target) in kept for row in before)
+    assert [definitions.definition(row) for row in after].count("causal") == 8
+
+
+@pytest.mark.slow
+def test_legacy_trials_are_rerun_only_on_request_and_are_kept(old, tmp_path):
+    before = traces(old)
+    simulate(tmp_path)
+    kept = traces(old)
+    assert before.items() < kept.items()  # SWIFT's current rule is another trial
+    simulate(tmp_path, OPTION)
+    assert traces(old / SUPERSEDED) == before
+    assert all(traces(old)[name] == kept[name] for name in kept.keys() - before.keys())
+    assert list(db.load(old.parent).trials["target_definition"]) == ["causal"] * 6
+    assert list(db.load(old / SUPERSEDED).trials["target_definition"]) == ["legacy"] * 6
+    rerun = traces(old)
+    simulate(tmp_path, OPTION)
+    assert (traces(old), traces(old / SUPERSEDED)) == (rerun, before)
+
+
+def test_python_reruns_only_the_trials_of_its_study(old, tmp_path, capsys):
+    study = db.read_study(tmp_path / "aimed.toml", {"study.repeats": 1})
+    results = db.simulate(study, results=old.parent, progress=False, rerun_legacy=True)
+    assert list(results.trials["target_definition"]) == ["causal"] * 2
+    assert len(traces(old / SUPERSEDED)) == 2
+    assert "does not select: 4" in capsys.readouterr().err
+
+
+def test_trials_without_a_target_are_not_rerun(tmp_path):
+    folder = unpack(RELEASED / "fbbef06-bundle.tar.gz", tmp_path)
+    study = db.read_study(next(folder.glob("*/trace.h5")))
+    assert not study.trials[0].measure.has_target
+    assert legacy_trials.set_aside(study, folder.parent) == set()
+    assert not (folder / SUPERSEDED).exists()
+
+
+def test_setting_aside_overwrites_nothing(old, tmp_path):
+    before, study = traces(old), simulated_study(tmp_path)
+    legacy_trials.set_aside(study, old.parent)
+    unpack(BUNDLE, tmp_path)
+    legacy_trials.set_aside(study, old.parent)
+    assert traces(old / SUPERSEDED) == traces(old / SUPERSEDED / "2") == before
+
+
+def test_a_linked_trial_stays_readable_and_a_held_one_stays_in_place(old, tmp_path):
+    before = traces(old)
+    linked, held = (old / name for name in sorted(before)[:2])
+    linked.rename(tmp_path / "elsewhere")
+    linked.symlink_to("../../elsewhere")
+    with lock.held(held):
+        legacy_trials.set_aside(simulated_study(tmp_path), old.parent)
+    assert list(traces(old)) == [held.name]
+    assert traces(old) | traces(old / SUPERSEDED) == before
+
+
+def test_a_file_in_the_way_is_reported_and_nothing_moves(old, tmp_path):
+    before = traces(old)
+    (old / SUPERSEDED).touch()
+    with pytest.raises(TraceError, match="cannot be moved"):
+        legacy_trials.set_aside(simulated_study(tmp_path), old.parent)
+    assert traces(old) == before
+
+
+@pytest.mark.slow
+def test_a_released_bundle_with_misses_and_an_earlier_rule_passes(tmp_path):
+    assert bundle.check(BUNDLE).differences == ()
+    members = read_members(BUNDLE)
+    summary = json.loads(members["report/summary.json"])
+    summary["studies"][0]["points"][0]["each"][0]["time_to_target"] /= 2
+    members["report/summary.json"] = json.dumps(summary).encode()
+    (difference,) = bundle.check(repack(members, tmp_path / "edit.tar.gz")).differences
+    assert "time_to_target" in difference
+
+
+def test_a_released_synchronous_plugin_keeps_its_time_per_epoch(tmp_path):
+    results = db.load(unpack(RELEASED / "fbbef06-plugin-bundle.tar.gz", tmp_path))
+    (trace,) = (t for t in results.traces.values() if t.trial.sources)
+    assert trace_metrics.time_per_epoch(trace) == pytest.approx(0.0625)
+    trace["steps_done"][0] += 1  # as in an asynchronous run, whose rates add up
+    assert trace_metrics.time_per_epoch(trace) == pytest.approx(0.0571, rel=1e-3)

@@ -1,0 +1,125 @@
+"""The first promise: every name that a release offered keeps working."""
+
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+import dsgd_bench
+from dsgd_bench import cli
+from dsgd_bench.config import read_machine, read_study
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import DsgdError
+from dsgd_bench.report.export.records import comma_separated
+from dsgd_bench.report.figures.drawing import Drawing
+from tests.integration.compat import released_names
+from tests.integration.compat.released_data import NAMES, RAISED_RULES, RELEASES, unpack
+from tests.support.paths import ROOT
+
+pytestmark = pytest.mark.parametrize("release", RELEASES)
+
+
+@pytest.fixture
+def stored(release, tmp_path, monkeypatch):
+    """Work in a copy of the release's data."""
+    monkeypatch.chdir(unpack(release, tmp_path))
+    released_names.write_inputs()
+
+
+def missing(released, current):
+    return sorted(set(released) - set(current))
+
+
+def write_data(plan, formats):
+    """Stand in for `drawing.draw`: write the CSV file of a figure, but no picture."""
+    path = plan.path.with_suffix(".csv")
+    path.write_text(comma_separated(plan.records()))
+    return Drawing(plan.path, (path,), plan.caption, "<svg></svg>")
+
+
+def released_id(trial):
+    """Return the id of a trial with the rule of its algorithm that was released."""
+    rule = RAISED_RULES.get(trial.algorithm.kind, trial.algorithm.rule)
+    return trial_id(replace(trial, algorithm=replace(trial.algorithm, rule=rule)))
+
+
+def changed_ids(recorded, read):
+    """Return the studies that are rejected, or whose trial ids have changed."""
+    breaks = {}
+    for name, ids in recorded.items():
+        try:
+            current = sorted(map(released_id, read(name).trials))
+        except DsgdError as error:
+            breaks[name] = str(error)
+            continue
+        # The id of a trial with an input file includes the hash of that file.
+        if ids and ids != current and "edges.txt" not in name:
+            breaks[name] = f"ids {missing(ids, current)} are gone"
+    return breaks
+
+
+def test_commands_flags_and_choices_are_accepted(release):
+    current = released_names.command_line(cli.parser())
+    assert missing(NAMES[release]["command line"], current) == []
+
+
+@pytest.mark.usefixtures("stored")
+def test_study_keys_and_kinds_give_the_same_trials(release):
+    def read(overrides):
+        return read_study("base.toml", overrides.split("; "))
+
+    assert changed_ids(NAMES[release]["study overrides"], read) == {}
+
+
+@pytest.mark.usefixtures("stored")
+def test_the_study_files_of_the_release_give_the_same_trials(release):
+    def read(name):
+        return read_study(Path("configs", name))
+
+    assert changed_ids(NAMES[release]["trial ids"], read) == {}
+
+
+@pytest.mark.usefixtures("stored")
+def test_machine_keys_and_machine_files_are_accepted(release):
+    for number, keys in enumerate(NAMES[release]["machine keys"]):
+        Path(f"jobs/example-{number}.toml").write_text(keys.replace("; ", "\n"))
+    paths = sorted(Path("jobs").rglob("*.toml"))
+    machines = [read_machine(path) for path in paths]
+    assert len(machines) > len(NAMES[release]["machine keys"]) > 0
+
+
+def test_shipped_files_are_at_their_paths(release):
+    assert [
+        path for path in NAMES[release]["files"] if not (ROOT / path).is_file()
+    ] == []
+
+
+def test_imports_keep_their_members_and_parameters(release):
+    lost = {
+        path: missing(members, released_names.interface(released_names.resolve(path)))
+        for path, members in NAMES[release]["imports"].items()
+    }
+    assert {path: members for path, members in lost.items() if members} == {}
+
+
+@pytest.mark.usefixtures("stored")
+def test_trace_variables_and_python_columns_exist(release):
+    trace = dsgd_bench.open_trace(min(Path("results/measured").glob("*/trace.h5")))
+    assert all(trace[name].ndim > 0 for name in NAMES[release]["trace variables"])
+    results = dsgd_bench.load("results/measured")
+    for table, columns in NAMES[release]["python columns"].items():
+        assert missing(columns, getattr(results, table)) == []
+
+
+@pytest.mark.usefixtures("stored")
+def test_csv_columns_and_json_keys_are_written(release, command, monkeypatch):
+    monkeypatch.setattr("dsgd_bench.report.figures.drawing.draw", write_data)
+    Path("combined").rename("released")
+    Path("replay.json").unlink()
+    released_names.write_tables(command)
+    current = released_names.columns(".")
+    lost = {
+        file: missing(columns, current.get(file, ()))
+        for file, columns in NAMES[release]["columns"].items()
+    }
+    assert {file: columns for file, columns in lost.items() if columns} == {}

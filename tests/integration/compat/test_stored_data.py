@@ -1,0 +1,227 @@
+"""The second promise: stored data opens, and finished trials are not run again."""
+
+import json
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import h5py
+import numpy as np
+import pytest
+
+import dsgd_bench
+from dsgd_bench import cli, report, trace
+from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.config import read_study
+from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.host import environment
+from dsgd_bench.trace.legacy import CAUSAL
+from dsgd_bench.trace.trials import Places
+from dsgd_bench.trial.run import Run
+from tests.integration.compat.released_data import (
+    CHECKPOINT_FORMATS,
+    DATA,
+    RAISED_RULES,
+    RELEASES,
+    TRACE_FORMATS,
+    unpack,
+)
+from tests.integration.compat.released_names import csv_rows, figures_of_merit
+
+COMMANDS = {"measured": "run", "simulated": "simulate"}
+
+
+@pytest.fixture(autouse=True)
+def stored(version, tmp_path, monkeypatch):
+    """Work in a copy of the data that `version` has written; draw no figures."""
+    monkeypatch.chdir(unpack(version, tmp_path))
+    monkeypatch.setattr("dsgd_bench.report.figures.registry.planned", lambda *_: ())
+    for name in environment.THREADS:  # commands set them
+        monkeypatch.setenv(name, "1")
+
+
+def traces(folder):
+    paths = sorted(Path(folder).glob("*/trace.h5"))
+    assert paths
+    return paths
+
+
+def numbers(row):
+    return {
+        key: float(text)
+        for key, text in row.items()
+        if re.match(r"-?\d[\d.e+-]*$", text)
+    }
+
+
+@pytest.mark.parametrize("version", ["fbbef06"])
+def test_every_format_has_stored_data():
+    """A new format version needs a fixture; see the README beside this file."""
+    assert set(TRACE_FORMATS.values()) == set(range(1, trace.SCHEMA + 1))
+    assert set(CHECKPOINT_FORMATS.values()) == set(
+        range(1, trace.checkpoint.SCHEMA + 1)
+    )
+    assert {path.name for path in DATA.glob("*.tar.xz")} == {
+        f"{version}.tar.xz" for version in (*TRACE_FORMATS, *RELEASES)
+    }
+
+
+@pytest.mark.parametrize("version", TRACE_FORMATS)
+def test_every_variable_of_a_trace_is_read_under_its_stored_name(version):
+    schema = TRACE_FORMATS[version]
+    for path in traces("results/measured"):
+        opened = dsgd_bench.open_trace(path)
+        assert not verify(opened).failed
+        with h5py.File(path) as file:
+            assert file.attrs["dsgd_schema_version"] == schema
+            stored = {name: file[name][()] for name in file if not file[name].is_scale}
+        if schema == 1:  # its staleness had another definition
+            stored["changes"] = stored.pop("staleness")
+        if schema < 8:  # a matrix, of which the non-zero entries are listed
+            stored["exchanges"] = stored["exchanges"][stored["exchanges"] > 0]
+        assert len(stored) > 30
+        for name, values in stored.items():
+            np.testing.assert_array_equal(opened[name], values, err_msg=name)
+
+
+@pytest.mark.parametrize(
+    ("version", "study"),
+    [
+        *((each, "measured") for each in TRACE_FORMATS),
+        *((r, "simulated") for r in RELEASES),
+    ],
+)
+@pytest.mark.slow
+def test_finished_trials_are_skipped_and_give_the_same_numbers(version, study, capsys):
+    folder = Path("results", study)
+    before = {path: path.read_bytes() for path in traces(folder)}
+    rows = csv_rows(folder / "summary.csv")
+    arguments = [COMMANDS[study], f"{study}.toml"]
+    if (version, study) == ("cf87a62", "simulated"):  # see the README beside this file
+        arguments += ["--set", 'network={preset="ethernet-10", model="ports"}']
+    released = figures_of_merit(Path(f"{study}.fom").read_text())
+    if version in RELEASES:
+        assert cli.main(["report", str(folder)]) == 0
+        printed = figures_of_merit(capsys.readouterr().out)
+        assert {name: printed.get(name) for name in released} == released
+        for old, new in zip(rows, csv_rows(folder / "summary.csv"), strict=True):
+            current = {column: numbers(new).get(column) for column in numbers(old)}
+            assert current == pytest.approx(numbers(old), rel=1e-6)
+    assert cli.main(arguments) == 0
+    assert {path: path.read_bytes() for path in before} == before
+    added = [path for path in traces(folder) if path not in before]
+    kinds = {dsgd_bench.open_trace(path).trial.algorithm.kind for path in added}
+    assert kinds <= RAISED_RULES.keys()  # another method, so another trial
+    if version in RELEASES or TRACE_FORMATS[version] >= CAUSAL:
+        printed = figures_of_merit(capsys.readouterr().out)
+        assert released.keys() <= printed.keys()
+        kept = [name for name in released if not any(f"[{k}," in name for k in kinds)]
+        assert [printed[name] for name in kept] == [released[name] for name in kept]
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_report_prints_the_released_fom_names_and_replaces_the_summary(capsys):
+    summary = Path("results/measured/summary.json")
+    written = summary.read_text()
+    assert cli.main(["report", "results/measured"]) == 0
+    printed = figures_of_merit(capsys.readouterr().out)
+    assert figures_of_merit(Path("measured.fom").read_text()).keys() <= printed.keys()
+    assert summary.read_text() != written
+
+
+def check_resumed(study, folder):
+    """Compare a resumed trial with the release's own continuation of it."""
+    resumed = dsgd_bench.open_trace(folder / "trace.h5")
+    (path,) = traces(Path("resumed", study))
+    expected = dsgd_bench.open_trace(path)
+    assert not verify(resumed).failed
+    assert resumed.interruptions == expected.interruptions != []
+    before_stop = expected["start"] < expected.interruptions[0]["seconds"] - 0.05
+    assert before_stop.any()
+    for name in ("loss", "compute", "samples", "bytes_out", "staleness", "dropped"):
+        steps = np.nonzero(before_stop)
+        np.testing.assert_array_equal(resumed[name][steps], expected[name][steps])
+    if "asgd" not in study:  # otherwise the order of the updates is not deterministic
+        np.testing.assert_allclose(resumed["loss"], expected["loss"], rtol=1e-5)
+
+
+@pytest.mark.parametrize("kind", ["allreduce", "sgp", "asgd"])
+@pytest.mark.parametrize("version", CHECKPOINT_FORMATS)
+@pytest.mark.slow
+def test_a_checkpoint_is_resumed(version, kind):
+    study = f"stopped-{kind}"
+    (trial,) = read_study(f"{study}.toml").trials
+    folder = Places(Path("results", study)).of(trial).path
+    with h5py.File(folder / "checkpoint/rank-0000.h5") as file:
+        assert json.loads(file.attrs["facts"])["schema"] == CHECKPOINT_FORMATS[version]
+    for shard in folder.glob("rank-*.h5"):
+        shard.unlink()
+    assert all(World(trial.ranks).run(Run(trial, folder, study, "none", {})))
+    check_resumed(study, folder)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", CHECKPOINT_FORMATS)
+def test_the_same_command_resumes_a_checkpoint_on_mpi():
+    command = [sys.executable, "-m", "dsgd_bench", "run", "stopped-sgp.toml"]
+    subprocess.run(command, check=True, timeout=100)
+    (path,) = traces("results/stopped-sgp")
+    check_resumed("stopped-sgp", path.parent)
+
+
+@pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.slow
+def test_a_machine_profile_can_be_simulated():
+    arguments = ["measured.toml", "--profile", "profile.json", "--results", "new"]
+    assert cli.main(["simulate", *arguments, "--set", "study.ranks=2"]) == 0
+    assert len(traces("new/measured")) == len(traces("results/measured"))
+
+
+@pytest.mark.parametrize("version", ["fbbef06"])
+def test_an_archive_is_read_and_extended(capsys):
+    assert cli.main(["history", "adpsgd"]) == 0
+    assert "adpsgd" in capsys.readouterr().out
+    assert cli.main(["archive", "results/measured"]) == 0
+    assert cli.main(["compare", "archive.db", "results/measured"]) == 0
+    printed = figures_of_merit(capsys.readouterr().out)
+    ratios = [
+        v for name, (v, _) in printed.items() if name.startswith("after_over_before[")
+    ]
+    assert ratios == [1.0] * len(traces("results/measured"))
+
+
+@pytest.mark.parametrize("version", ["fbbef06"])
+def test_a_bundle_is_verified():
+    assert cli.main(["verify", "bundle.tar.gz"]) == 0
+
+
+def simulate_plugins(names):
+    """Simulate and verify copies of released algorithm files."""
+    for name in names:
+        shutil.copy(f"algorithms/{name}.py", f"copied_{name}.py")
+    kinds = [f"copied_{name}.py:{name}" for name in names]
+    study = {
+        "study": {"ranks": 4, "budget": {"steps": 6}},
+        "problem": {"kind": "quadratic", "dimension": 6},
+        "optimizer": {"lr": 0.01},
+        "algorithm": {"kind": kinds},
+        "compute": {"mode": "emulated", "seconds": 0.002},
+    }
+    dsgd_bench.simulate(study, results="plugins")
+    (simulated,) = report.read_report(Path("plugins")).studies
+    assert [row.status for row in simulated.rows] == ["exhausted"] * len(names)
+    assert not any(trial.failed for trial in simulated.verified)
+
+
+@pytest.mark.parametrize("version", ["fbbef06"])
+def test_copies_of_released_algorithms_run_as_plugins():
+    simulate_plugins(["osgp", "asgd"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["fbbef06"])
+def test_copies_of_all_released_algorithms_run_as_plugins():
+    paths = sorted(Path("algorithms").glob("*.py"))
+    simulate_plugins([p.stem for p in paths if "\n@algorithm(" in p.read_text()])

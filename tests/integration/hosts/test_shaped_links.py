@@ -1,0 +1,151 @@
+"""Ranks on several hosts: traffic volume, bandwidth and RMA progress."""
+
+import math
+
+import numpy as np
+import pytest
+
+from dsgd_bench.fabric.traffic import FORMS
+from tests.integration.hosts.virtual_hosts import ROOT, up
+
+MIB = 2**20
+RATE = 200e6
+"""Bandwidth of the hosts' links, in bit/s."""
+PAYLOAD = 3948 / 4014
+"""Payload fraction of a frame: a 4000-byte packet has 52 bytes of IP, TCP and timestamp
+headers, and Ethernet adds 14 bytes.
+"""
+
+
+@pytest.fixture(scope="module")
+def met(all_hosts, tmp_path_factory):
+    """Return the results of four ranks that averaged a 4 MiB vector."""
+    up(all_hosts, "-n", 4, "--rate", "200mbit")
+    return all_hosts.answer(tmp_path_factory.mktemp("met"), "meet", 4 * MIB)
+
+
+def test_an_average_over_hosts_crosses_their_links(met):
+    hosts = [f"host{number}" for number in (1, 2, 3, 4)]
+    assert [rank["host"] for rank in met] == hosts
+    for rank in met:
+        assert rank["nodes"] == hosts
+        assert rank["mean"] == [1.5, 1.5]
+        # With any algorithm, each rank must send at least one full vector.
+        assert rank["sent"] > 4 * MIB
+        assert rank["received"] > 4 * MIB
+    # The total is at least 2(n - 1) vectors, and at most that of an all-to-all.
+    sent = PAYLOAD * sum(rank["sent"] for rank in met)
+    assert 6 * 4 * MIB < sent < 1.05 * 12 * 4 * MIB
+
+
+def test_bare_traffic_crosses_the_links_as_its_form_says(job):
+    ranks = job("bare", 2 * MIB)
+    chosen_by_the_library = {"all-reduce"}
+    for name in FORMS.keys() - chosen_by_the_library:
+        models = FORMS[name].models(4)
+        counted = np.array([rank[name] for rank in ranks]) * PAYLOAD / (2 * MIB)
+        # control words and TCP retransmissions add at most 20 %
+        assert np.round(counted[:, 0]).tolist() == models.sum(axis=1).tolist(), name
+        assert np.round(counted[:, 1]).tolist() == models.sum(axis=0).tolist(), name
+
+
+def test_a_long_vector_that_is_put_in_pieces_arrives_whole(job):
+    assert job("put_around", 300_001) == [[], [], [], []]
+
+
+def test_ranks_on_emulated_hosts_know_that_they_share_cores(met):
+    assert all(rank["crowded"] for rank in met)
+
+
+def test_clocks_of_hosts_are_compared_and_these_are_one(met):
+    first, *others = met
+    assert first["offset"] == [0.0, 0.0]
+    for rank in others:
+        offset, error = rank["offset"]
+        assert abs(offset) <= error  # all hosts share one clock
+        assert 0.0 < error < 0.1
+
+
+def rate(seconds, nbytes):
+    """Return the wire bandwidth in bit/s from the best time, to discount CPU load."""
+    return 8 * 2 * nbytes / PAYLOAD / min(seconds)
+
+
+def test_a_link_is_as_fast_as_it_was_made(job):
+    # initiators time the round trip
+    first, _, third, _ = job("there_and_back", 2 * MIB, 12)
+    for seconds in (first, third):
+        # The token bucket sets the rate; TCP slow start and CPU contention lower it.
+        assert 0.7 * RATE < rate(seconds, 2 * MIB) < 1.1 * RATE
+
+
+def test_a_slow_host_slows_its_partner_and_nobody_else(hosts, job):
+    hosts.script("shape", "host3", "20mbit")
+    first, _, slow, _ = job("there_and_back", MIB, 8)
+    assert 0.7 * RATE / 10 < rate(slow, MIB) < 1.1 * RATE / 10
+    assert 0.7 * RATE < rate(first, MIB) < 1.1 * RATE
+
+
+# --- progress
+
+BUSY = 0.5
+OPERATIONS = {"put", "get", "accumulate", "fetch_and_op"}
+
+
+def preflight(job, mode):
+    """Return the preflight results for a busy remote target, by operation name."""
+    found = job("answering", mode, BUSY, ranks=2)
+    assert found[0] == found[1]
+    assert set(found[0]["pairs"]) == {"other_node"}
+    operations = found[0]["pairs"]["other_node"]["operations"]
+    assert set(operations) == OPERATIONS
+    return found[0]["thread"], operations
+
+
+def test_without_a_thread_every_operation_waits_for_a_busy_target(job):
+    thread, operations = preflight(job, "none")
+    assert not thread
+    for name, found in operations.items():
+        assert found["verdict"] == "waits", name
+        assert found["seconds"] > 0.6 * BUSY, name
+
+
+def test_with_a_thread_a_busy_target_answers_in_milliseconds(job):
+    thread, operations = preflight(job, "thread")
+    assert thread
+    for name, found in operations.items():
+        assert found["verdict"] == "passive", name
+        assert found["seconds"] < BUSY / 10, name
+
+
+def test_the_preflight_finds_by_itself_that_a_thread_is_needed(job):
+    thread, operations = preflight(job, "auto")
+    assert thread
+    for name, found in operations.items():
+        assert found["verdict"] == "with-thread", name
+        assert found["seconds_without_thread"] > 10 * found["seconds"], name
+        assert math.isfinite(found["seconds"])
+
+
+@pytest.mark.timeout(300)
+def test_exchanges_over_links_are_whole_and_lose_nothing(hosts, tmp_path):
+    """Run the replica, inbox and fabric tests over TCP.
+
+    Reusing a buffer too early loses a message between hosts, but goes unnoticed on a
+    single host.
+    """
+    for name in ("host1", "host2", "host3", "host4"):
+        hosts.script("shape", name, "none")
+    log = tmp_path / "log.txt"
+    tests = ["unit/exchanges/test_replicas.py", "unit/exchanges/test_inbox.py"]
+    tests += ["integration/mpi/test_fabric.py"]
+    words = [str(ROOT / "tests/run.py"), "rank", "3", str(tmp_path)]
+    words += [str(ROOT / "tests" / name) for name in tests]
+    # Testing every graph would take minutes. The preflight is tested above.
+    words += ["-k", "not mpi-1 and not many_exchanges and not preflight"]
+    words += [f"--rootdir={ROOT}"]
+    # takes half a minute on an idle machine, and minutes on a busy one
+    status = hosts.start(3, words, log, seconds=280)
+    said = log.read_text()
+    assert status == 0, said[-4000:]
+    assert "passed" in said

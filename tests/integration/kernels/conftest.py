@@ -1,0 +1,73 @@
+"""Kernel backends: a host build with two thread orders, or a real GPU."""
+
+import os
+from collections.abc import Callable
+from typing import Any
+
+import numpy as np
+import pytest
+
+from dsgd_bench import arrays
+from dsgd_bench.arrays import layers, updates
+from dsgd_bench.arrays.kernels import Kernels
+from dsgd_bench.exchanges import codecs
+from tests.integration.kernels import on_host
+
+Operation = Callable[..., None]
+
+
+class OnHost:
+    """The public functions, dispatched to kernels that were compiled for the host."""
+
+    def __init__(self, kernels: Kernels, patch: pytest.MonkeyPatch) -> None:
+        self.kernels, self._patch = kernels, patch
+
+    def put(self, x: np.ndarray) -> np.ndarray:
+        return x.copy()
+
+    def get(self, x: Any) -> np.ndarray:
+        return x
+
+    def run(self, operate: Operation, *vectors: Any) -> None:
+        with self._patch.context() as patch:
+            for module in (arrays, updates, layers, codecs):
+                patch.setattr(module, "on_gpu", lambda x: True)
+                patch.setattr(module, "gpu", lambda: self.kernels)
+            operate(*vectors)
+
+
+class OnGpu:
+    """The public functions, unmodified."""
+
+    def __init__(self, device: arrays.Host) -> None:
+        self._device, self.kernels = device, arrays.gpu()
+
+    def put(self, x: np.ndarray) -> Any:
+        return self._device.put(x)
+
+    def get(self, x: Any) -> np.ndarray:
+        return arrays.host(x)
+
+    def run(self, operate: Operation, *vectors: Any) -> None:
+        operate(*vectors)
+
+
+@pytest.fixture(scope="session")
+def library(tmp_path_factory):
+    if on_host.COMPILER is None:
+        pytest.skip("there is no g++ to compile the kernels for the host")
+    folder = tmp_path_factory.getbasetemp()
+    if "PYTEST_XDIST_WORKER" in os.environ:  # all xdist workers share one build
+        folder = folder.parent
+    return on_host.build(folder)
+
+
+@pytest.fixture(
+    params=["ascending", "descending", pytest.param("gpu", marks=pytest.mark.gpu)]
+)
+def place(request, monkeypatch):
+    if request.param == "gpu":
+        return OnGpu(request.getfixturevalue("device"))
+    library = request.getfixturevalue("library")
+    ascending = request.param == "ascending"
+    return OnHost(on_host.kernels(library, ascending), monkeypatch)

@@ -1,0 +1,36 @@
+"""Kernel compilation for the oldest and the newest GPU architectures in use."""
+
+import pytest
+
+from dsgd_bench.arrays import kernels, maps
+from tests.integration.kernels import nvrtc, on_host
+
+
+@pytest.fixture(scope="module")
+def compiler():
+    library = nvrtc.load()
+    if library is None:
+        pytest.skip("there is no NVRTC: pip install 'dsgd-bench[kernels]'")
+    return library
+
+
+TEXTS = {
+    "kernels": (kernels.FILES, list(kernels.expressions())),
+    "layers": ((on_host.LAYERS,), list(maps.expressions())),
+}
+
+
+@pytest.mark.parametrize("arch", ["sm_70", "sm_90"])
+@pytest.mark.parametrize("text", TEXTS)
+def test_the_kernels_compile_without_a_gpu(compiler, arch, text):
+    files, names = TEXTS[text]
+    source = "".join(path.read_text() for path in files)
+    binary, symbols = nvrtc.compile_for(compiler, source, arch, names)
+    assert binary.startswith(b"\x7fELF")
+    assert len(set(symbols)) == len(names)
+    assert all(symbol.encode() in binary for symbol in symbols)
+
+
+def test_a_mistake_in_a_kernel_is_found(compiler):
+    with pytest.raises(nvrtc.CompileError, match="undefined"):
+        nvrtc.compile_for(compiler, "__global__ void k() { no_such(); }", "sm_90", [])

@@ -1,0 +1,113 @@
+"""GPU transport selection and its use of MPI, on an emulated GPU."""
+
+import threading
+
+import numpy as np
+import pytest
+from mpi4py import MPI
+
+from dsgd_bench.fabric.mpi.fabric import MpiFabric
+from tests.support import stand_in_gpu
+
+pytestmark = pytest.mark.mpi
+
+
+@pytest.fixture
+def on_gpus():
+    with stand_in_gpu.installed():
+        from dsgd_bench.fabric.gpu.fabric import on_gpus
+
+        yield on_gpus
+
+
+@pytest.fixture
+def fabric():
+    """Return a fabric of the first two ranks, or of the remaining ones."""
+    comm = MPI.COMM_WORLD.Split(int(MPI.COMM_WORLD.rank >= 2))
+    fabric = MpiFabric(comm)
+    yield fabric
+    fabric.close()
+    comm.Free()
+
+
+@pytest.mark.parametrize("asked", ["auto", "gpu-aware"])
+def test_iallreduce_gets_host_memory_only(on_gpus, fabric, asked):
+    stand_in_gpu.make_gpu_aware(fabric)
+    device = on_gpus(fabric, stand_in_gpu.Gpu(), asked)
+    assert device.transport.messages == "gpu-aware"
+    x = device.gpu.put(np.full(11, float(fabric.rank)))
+    with pytest.raises(TypeError), fabric.averaging(x):  # where Open MPI crashes
+        pass
+    with device.averaging(x):
+        pass
+    np.testing.assert_allclose(x.get(), (fabric.size - 1) / 2)
+
+
+def test_ipc_is_chosen_if_additions_are_atomic(on_gpus, fabric):
+    assert on_gpus(fabric, stand_in_gpu.Gpu(), "auto").transport.windows == "ipc"
+
+
+@pytest.mark.mpi(min_size=2)
+def test_two_ranks_detect_peer_additions_that_are_not_atomic(
+    on_gpus, fabric, monkeypatch
+):
+    """A peer reads before the owner's additions of a round, and writes after them."""
+    from dsgd_bench.fabric.gpu import fabric as module
+
+    opened, stale, barrier = [], {}, fabric.barrier
+
+    class Peer(stand_in_gpu.Opened):
+        def __init__(self, *arguments):
+            super().__init__(*arguments)
+            opened.append(self.vector)
+
+    def start_round():
+        barrier()
+        stale.update({id(vector): vector.get() for vector in opened})
+        barrier()
+
+    def accumulate(factor, x, y, scratch):
+        total = stale.get(id(y), y.values)
+        total += factor * x.get()
+
+    def end_round():
+        if stale:
+            barrier()
+            for vector in opened:
+                vector.values[:] = stale.pop(id(vector))
+
+    monkeypatch.setattr(module.memory, "Opened", Peer)
+    monkeypatch.setattr(module, "accumulate", accumulate)
+    monkeypatch.setattr(module.cuda, "finish", end_round)
+    monkeypatch.setattr(fabric, "barrier", start_round)
+    transport = on_gpus(fabric, stand_in_gpu.Gpu(), "auto").transport
+    assert transport.windows == ("staged" if fabric.size > 1 else "ipc")
+    assert ("not atomic" in transport.why) == (fabric.size > 1)
+
+
+@pytest.mark.mpi(min_size=2)
+def test_all_ranks_fall_back_if_one_cannot_open_a_peer(on_gpus, fabric, monkeypatch):
+    from dsgd_bench.arrays import memory
+
+    def refuse(*_):
+        raise RuntimeError("no peer access")
+
+    if fabric.rank == 1:
+        monkeypatch.setattr(memory, "Opened", refuse)
+    transport = on_gpus(fabric, stand_in_gpu.Gpu(), "auto").transport
+    assert ("no peer access" in transport.why) == (fabric.size > 1)
+
+
+@pytest.mark.parametrize("started_before", [False, True])
+def test_the_progress_thread_selects_the_ranks_gpu(on_gpus, fabric, started_before):
+    selected = threading.Event()
+
+    class Gpu(stand_in_gpu.Gpu):
+        def use(self):
+            if threading.current_thread() is not threading.main_thread():
+                selected.set()
+
+    if started_before:
+        fabric.start_progress()
+    on_gpus(fabric, Gpu(), "staged").start_progress()
+    assert selected.wait(30)

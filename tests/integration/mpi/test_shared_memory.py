@@ -1,0 +1,152 @@
+"""Shared memory on the installed MPI library: torn reads, multiple nodes, errors."""
+
+import os
+from types import SimpleNamespace
+from typing import Any, cast
+
+import numpy as np
+import pytest
+from mpi4py import MPI
+
+from dsgd_bench.arrays import Array
+from dsgd_bench.errors import ConfigError, FabricError
+from dsgd_bench.exchanges.replicas import Replicas
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.mpi import node_memory
+from dsgd_bench.fabric.mpi.fabric import MpiFabric, Transport
+from dsgd_bench.fabric.mpi.node import NodeFabric, on_nodes
+from dsgd_bench.fabric.mpi.window import mapped
+from dsgd_bench.host import shared_memory
+from tests.support.worlds import MpiRanks, Ranks
+
+pytestmark = pytest.mark.mpi(min_size=2)
+
+AVERAGINGS = int(os.environ.get("DSGD_BENCH_TEST_AVERAGINGS", "3000"))
+"""Total averagings in the search for a torn element; manual runs use 100,000."""
+
+LENGTH = 5_000
+
+
+def test_no_read_finds_part_of_an_averaging(world: Ranks) -> None:
+    """Averaging keeps constant models constant, so a non-constant read is torn."""
+
+    def work(fabric: Fabric) -> tuple[int, float]:
+        x = np.full(LENGTH, 1.0 + fabric.rank)
+        out, torn = np.empty_like(x), 0
+        draws = np.random.default_rng(fabric.rank)
+        with Replicas(fabric, x, lambda _x, _g: None) as replicas:
+            for _ in range(-(-AVERAGINGS // fabric.size)):
+                other = (fabric.rank + draws.integers(1, fabric.size)) % fabric.size
+                replicas.average_with(int(other))
+                replicas.read(out)
+                torn += int((out != out[0]).any())
+        return torn, float(x[0])
+
+    found = world.together(world.most, work)
+    assert [torn for torn, _ in found] == [0] * len(found)
+    total = sum(value for _, value in found)  # conserved
+    assert total == pytest.approx(len(found) * (len(found) + 1) / 2, rel=1e-12)
+
+
+def test_ranks_of_several_nodes_have_one_mean() -> None:
+    """Emulate two ranks per node; with an odd rank count, the last rank is alone."""
+
+    def work(fabric: Any) -> tuple[Array, bool]:
+        mpi = getattr(fabric, "_fabric", fabric)
+        node = cast(MPI.Intracomm, mpi.comm.Split(mpi.rank // 2, mpi.rank))
+        nodes = NodeFabric(mpi, node, Transport("shared", "for this test"))
+        x = nodes.zeros_like(np.zeros(LENGTH))
+        x[:] = np.arange(LENGTH) + 10.0 * mpi.rank
+        nodes.average(x)
+        found, reach = x.copy(), nodes.reach
+        window = nodes.vectors(3, np.zeros(0))
+        far = [rank for rank in range(mpi.size) if rank not in reach]
+        reached = [window.within_reach(rank) is None for rank in far]
+        mpi.barrier()
+        window.free()
+        nodes.close()
+        return found, all(reached)
+
+    size = MPI.COMM_WORLD.size
+    for found, reached in MpiRanks().together(size, work):
+        expected = np.arange(LENGTH) + 10.0 * (size - 1) / 2
+        np.testing.assert_allclose(found, expected, rtol=1e-12)
+        assert reached
+
+
+@pytest.mark.parametrize("told", [0, 16, 4096])
+def test_only_a_vector_that_is_mapped_as_a_whole_is_in_reach(told: int) -> None:
+    """MPI libraries report 0 bytes for unmapped memory, or round up to whole pages."""
+    win = SimpleNamespace(Shared_query=lambda _rank: (bytearray(told), 1))
+    vector = mapped(cast(Any, win), 1, 3, np.dtype(np.float64))
+    assert (None if vector is None else vector.shape) == ((3,) if told > 16 else None)
+
+
+def test_too_little_room_is_a_sentence_or_the_library(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(shared_memory, "left", lambda *_: 2**20)
+    fabric = MpiFabric(MPI.COMM_WORLD)
+    model = 2**20
+    with pytest.raises(ConfigError) as refused:
+        on_nodes(fabric, "shared", model)
+    sentence = str(refused.value)
+    need = 4 * fabric.size
+    assert sentence.startswith("transport is 'shared', but its ")
+    assert f"need about {need} MiB of shared memory" in sentence
+    assert "has only 1.0 MiB free" in sentence
+    by_library = on_nodes(fabric, "auto", model)
+    assert by_library is fabric
+    assert fabric.transport.vectors == "mpi"
+    assert "has only 1.0 MiB free" in fabric.transport.why
+    with pytest.raises(FabricError, match="MiB free"):
+        by_library.vectors(2**20, np.zeros(0))
+    fabric.close()
+
+
+def test_memory_that_is_not_the_same_is_noticed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Containers may share a host name without sharing memory."""
+    from dsgd_bench.fabric.mpi import node
+
+    class Private(node.Segment):
+        def __init__(self, *arguments: Any) -> None:
+            super().__init__(*arguments)
+            self.vectors = [vector.copy() for vector in self.vectors]
+
+    monkeypatch.setattr(node, "Segment", Private)
+    fabric = MpiFabric(MPI.COMM_WORLD)
+    by_library = on_nodes(fabric, "auto", 0)
+    assert by_library is fabric
+    assert "do not see each other's writes" in fabric.transport.why
+    with pytest.raises(ConfigError, match="use 'mpi', or 'auto'"):
+        on_nodes(fabric, "shared", 0)
+    fabric.close()
+
+
+def test_where_one_rank_cannot_share_memory_all_go_on_without(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def failing(node: MPI.Intracomm, nbytes: int, unit: int) -> MPI.Win:
+        found = shared(node, nbytes, unit)
+        if node.rank == 1:
+            raise MPI.Exception(MPI.ERR_NO_MEM)
+        return found
+
+    shared = node_memory.shared
+    monkeypatch.setattr(node_memory, "shared", failing)
+    fabric = MpiFabric(MPI.COMM_WORLD)
+    assert on_nodes(fabric, "auto", 0) is fabric
+    assert "MPI cannot allocate shared memory" in fabric.transport.why
+    with pytest.raises(ConfigError, match="cannot allocate shared memory"):
+        on_nodes(fabric, "shared", 0)
+    fabric.close()
+
+
+def test_ranks_that_share_no_node_say_so() -> None:
+    alone = MpiFabric(MPI.COMM_SELF)
+    with pytest.raises(ConfigError, match="no two ranks share a node"):
+        on_nodes(alone, "shared", 0)
+    assert on_nodes(alone, "auto", 0) is alone
+    alone.close()

@@ -1,0 +1,118 @@
+"""The ten commands of docs/cluster.md, run as written."""
+
+import re
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from dsgd_bench.study import launch
+from tests.integration.slurm.virtual_cluster import FAMILY, GOOD, ROOT, Slurm, until
+
+PAGE = ROOT / "docs" / "cluster.md"
+LEFT_OUT = shutil.ignore_patterns(
+    ".git", ".venv*", ".*_cache", "__pycache__", "build", "data", "results"
+)
+
+
+def commands() -> list[str]:
+    section = PAGE.read_text().partition("## From login node to report")[2]
+    section = section.partition("\n## ")[0]
+    return re.findall(r"^    (\S.*)$", section, re.MULTILINE)
+
+
+class Newcomer:
+    """A new user who types commands on the login node, in order."""
+
+    def __init__(self, slurm: Slurm) -> None:
+        self.slurm = slurm
+        self.folder = slurm.folder / "dsgd-bench"
+        self.left = commands()
+
+    def type(self, beginning: str) -> str:
+        """Run the page's next command, checking its prefix; return its output."""
+        command = self.left.pop(0)
+        assert command.startswith(beginning)
+        line = f"cd {self.folder} && source .venv/bin/activate && {command}"
+        ours = {"EDITOR": "true", "PYTHONPATH": str(self.folder)}
+        done = self.slurm("bash", "-c", line, **ours)
+        said = done.stdout + done.stderr
+        assert done.returncode == 0, f"{command}\n{said}"
+        return said
+
+    def clone_and_install(self) -> None:
+        """Emulate the first two commands using the existing checkout and environment.
+
+        The clone is a copy, so that uncommitted changes are tested too. The environment
+        is the one that runs the tests, which `make install` created.
+        """
+        assert self.left.pop(0) == "git clone ADDRESS dsgd-bench && cd dsgd-bench"
+        shutil.copytree(ROOT, self.folder, ignore=LEFT_OUT, symlinks=True)
+        assert self.left.pop(0) == "make install && source .venv/bin/activate"
+        bin_ = self.folder / ".venv" / "bin"
+        bin_.mkdir(parents=True)
+        (bin_ / "activate").write_text(
+            f"PATH={bin_}:{Path(sys.executable).parent}:$PATH\n"
+        )
+        program = bin_ / "dsgd-bench"
+        program.write_text(f'#!/bin/sh\nexec {sys.executable} -m dsgd_bench "$@"\n')
+        program.chmod(0o755)
+
+
+def shorten(study: Path) -> None:
+    """Reduce the ten trials to five short ones; the submit tests run all ten."""
+    text = study.read_text()
+    for found, short in (("seconds = 3.0", "seconds = 0.5"), ("[1, 10]", "1")):
+        assert found in text
+        text = text.replace(found, short)
+    study.write_text(text)
+
+
+def give_up_cores(machine: Path) -> None:
+    """Edit the machine file for a two-core site, so that waiting ranks yield."""
+    lines = [f'{name} = "{value}"' for name, value in launch.SHARING[FAMILY].items()]
+    machine.write_text("\n".join([machine.read_text(), "[env]", *lines, ""]))
+
+
+def job_in(said: str) -> str:
+    found = re.search(r"^job (\d+):", said, re.MULTILINE)
+    assert found, said
+    return found[1]
+
+
+@pytest.mark.skipif(FAMILY != "mpich", reason="the page takes the environment of MPICH")
+@pytest.mark.timeout(400, method="signal")
+def test_the_ten_commands_lead_from_login_node_to_report(slurm):
+    newcomer = Newcomer(slurm)
+    assert len(newcomer.left) == 10
+    newcomer.clone_and_install()
+    shorten(newcomer.folder / "configs" / "smoke.toml")
+    newcomer.type("dsgd-bench new machine")
+    give_up_cores(newcomer.folder / "mine.toml")
+    assert "4 started in one MPI job" in newcomer.type("salloc")
+    assert "trials" in newcomer.type("dsgd-bench plan")
+    dry = newcomer.type("dsgd-bench submit")
+    assert "#SBATCH --ntasks=4" in dry
+    assert "nothing was submitted" in dry
+    first = job_in(newcomer.type("dsgd-bench submit"))
+
+    # cancel the job as soon as one of the five trials has finished
+    results = newcomer.folder / "results" / "smoke"
+    until(lambda: len([*results.glob("*/READY")]) > 0, 60, slurm.report(first))
+    slurm.ask("scancel", first)
+    assert slurm.wait(first, seconds=30)["JobState"] == "CANCELLED"
+    until(lambda: not slurm.jobs(), 30)
+    told = newcomer.type("dsgd-bench status")
+    assert re.search(r"\d +finished", told)
+    finished = len([*results.glob("*/READY")])
+    assert 0 < finished < 5
+
+    second = job_in(newcomer.type("dsgd-bench submit"))
+    ended = slurm.wait(second, seconds=200)
+    assert ended["ExitCode"] in GOOD, slurm.report(second)()
+    assert slurm.output(second).count(": finished") == 5 - finished
+    assert len([*results.glob("*/READY")]) == 5
+    assert "allreduce" in newcomer.type("dsgd-bench report")
+    assert (results / "report.html").exists()
+    assert newcomer.left == []

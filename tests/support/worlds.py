@@ -1,0 +1,112 @@
+"""Simulated and MPI ranks on which the contract tests run."""
+
+import os
+import sys
+import time
+import traceback
+from functools import cache
+from typing import Any, Protocol, cast
+
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.testing import ranks
+from dsgd_bench.testing.ranks import Work
+from dsgd_bench.testing.search import SIZES
+
+NAP = 1e-3
+
+DEVICE = "DSGD_BENCH_TEST_DEVICE"
+"""Environment variable that selects the device and transport of the contract tests,
+such as ``stand-in:ipc`` or ``cuda:staged``. The default is the host.
+"""
+
+
+class Ranks(ranks.Ranks, Protocol):
+    """The interface of the `world` fixture."""
+
+    @property
+    def most(self) -> int:
+        """The maximum number of ranks."""
+
+
+class VirtualRanks(ranks.VirtualRanks):
+    most = max(SIZES)
+
+
+@cache
+def first_ranks(size: int) -> Any:
+    """Return a communicator of the first ranks, cached because many tests reuse it."""
+    from mpi4py import MPI
+
+    return MPI.COMM_WORLD.Split(int(MPI.COMM_WORLD.rank >= size))
+
+
+class MpiRanks:
+    kind = "mpi"
+
+    @property
+    def most(self) -> int:
+        from mpi4py import MPI
+
+        return int(MPI.COMM_WORLD.size)
+
+    def some(self, cases: list[Any]) -> list[Any]:
+        chosen = sorted({0, len(cases) // 2, len(cases) - 1})
+        return [cases[index] for index in chosen]
+
+    def together(
+        self, size: int, work: Work, *, seed: int = 0, **network: Any
+    ) -> list[Any]:
+        from mpi4py import MPI
+
+        everybody = MPI.COMM_WORLD
+        group, results = first_ranks(size), None
+        if everybody.rank < size:
+            results = self._work(group, work)
+        request = everybody.Ibarrier()
+        while not request.Test():  # do not spin: the ranks share cores
+            time.sleep(NAP)
+        return everybody.bcast(results)
+
+    def _work(self, group: Any, work: Work) -> list[Any]:
+        from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+        try:
+            fabric = MpiFabric(group)
+            reaching = on_device(fabric)
+            results = fabric.gather(work(reaching))
+            if reaching is not fabric:
+                reaching.close()
+            fabric.close()
+        except BaseException:  # the other ranks would wait for this one
+            traceback.print_exc(file=sys.__stderr__)
+            group.Abort(1)
+            raise
+        return results
+
+
+def on_device(fabric: Fabric) -> Any:
+    """Return a fabric for the device that `DEVICE` selects, by default the host.
+
+    On the host, ranks use shared memory, or only MPI calls if `DEVICE` is ``mpi``.
+    """
+    way = os.environ.get(DEVICE, "")
+    if way in ("", "mpi"):
+        from dsgd_bench.fabric.mpi.node import on_nodes
+
+        asked = "mpi" if way or len(fabric.near) == 1 else "shared"
+        return on_nodes(cast(Any, fabric), cast(Any, asked), 0)
+    device, _, transport = way.partition(":")
+    if device == "stand-in":
+        from tests.support import stand_in_gpu
+
+        stand_in_gpu.install()
+        gpu: Any = stand_in_gpu.Gpu()
+        if transport == "gpu-aware":
+            stand_in_gpu.make_gpu_aware(fabric)
+    else:
+        from dsgd_bench import arrays
+
+        gpu = arrays.device(device, fabric.rank)
+    from dsgd_bench.fabric.gpu.fabric import on_gpus
+
+    return on_gpus(fabric, gpu, cast(Any, transport))

@@ -1,0 +1,154 @@
+"""Bucketed all-reduce: the same updates as a single all-reduce, in less time."""
+
+from typing import Any
+
+import numpy as np
+import pytest
+
+from dsgd_bench.errors import FabricError
+from dsgd_bench.exchanges.buckets import Buckets
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.slow_links import SlowLinks
+from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.problems import Problem
+from dsgd_bench.problems.mlp import MLP
+from dsgd_bench.spec.trial import SlowdownSpec, SlowLinksSpec
+from dsgd_bench.testing.harness import Walk, bowl, walk
+from tests.support.worlds import Ranks
+
+COMPUTE = 0.03
+"""Emulated gradient time in seconds."""
+
+ELEMENTS = 900
+
+
+def start(rank: int = 0) -> np.ndarray:
+    return np.sin(np.arange(float(ELEMENTS)))
+
+
+def network() -> MLP:
+    return MLP(
+        data="generated", samples=1024, features=9, hidden=(8, 7), dtype="float64"
+    )
+
+
+@pytest.mark.parametrize("nbytes", [1, 400, 10**9])
+def test_the_steps_are_those_of_one_piece(world: Ranks, size: int, nbytes: int) -> None:
+    def work(fabric: Fabric) -> tuple[Walk, Walk]:
+        problem: Problem = network()
+        one = walk(fabric, "allreduce", problem=problem)
+        settings = {"bucket_bytes": nbytes}
+        return one, walk(
+            fabric, "allreduce-bucketed", problem=problem, settings=settings
+        )
+
+    for one, other in world.together(size, work):
+        for expected, found in zip(one.models, other.models, strict=True):
+            if world.kind == "virtual":
+                np.testing.assert_array_equal(found, expected)
+            else:  # MPI may sum a bucket in a different order than the whole vector
+                np.testing.assert_allclose(found, expected, rtol=1e-12)
+        np.testing.assert_array_equal(
+            other.column("bytes_out"), one.column("bytes_out")
+        )
+
+
+def buckets_of(nbytes: int) -> float:
+    """Return the messages of a step with one hidden layer: 9 x 8 + 8, 8 x 10 + 10."""
+
+    def work(fabric: Fabric) -> Walk:
+        problem: Problem = MLP(
+            data="generated", samples=1024, features=9, hidden=(8,), dtype="float64"
+        )
+        settings = {"bucket_bytes": nbytes}
+        return walk(fabric, "allreduce-bucketed", problem=problem, settings=settings)
+
+    return float(World(2, Network()).run(work)[0].column("messages_out")[0])
+
+
+def test_layers_share_a_bucket_until_it_is_full() -> None:
+    assert buckets_of(8 * 90) == 2
+    assert buckets_of(8 * 90 + 1) == 1
+
+
+def step_times(kind: str, transfer: float, **more: Any) -> np.ndarray:
+    """Return the step times on two ranks if the all-reduce takes `transfer` seconds."""
+    bandwidth = 8 * ELEMENTS / transfer
+    settings = {"bucket_bytes": 1} if kind == "allreduce-bucketed" else {}
+
+    def work(fabric: Fabric) -> Walk:
+        return walk(
+            fabric, kind, start=start(), settings=settings, compute=COMPUTE, **more
+        )
+
+    walks = World(2, Network(latency=0.0, bandwidth=bandwidth)).run(work)
+    return np.array([walked.column("duration") for walked in walks])
+
+
+def test_what_is_ready_early_hides_behind_the_rest() -> None:
+    """Half of the gradient is ready after two thirds of the gradient time.
+
+    In units of the gradient time, the all-reduce takes 1/2. With one bucket a step
+    takes 1 + 1/2. With two, the first ends at 2/3 + 1/4, and the second starts at 1 and
+    ends at 1 + 1/4.
+    """
+    one = step_times("allreduce", COMPUTE / 2)
+    two = step_times("allreduce-bucketed", COMPUTE / 2)
+    np.testing.assert_allclose(one, 1.5 * COMPUTE, rtol=1e-6)
+    np.testing.assert_allclose(two, 1.25 * COMPUTE, rtol=1e-6)
+
+
+def test_buckets_share_the_network_one_after_the_other() -> None:
+    """Each bucket takes 1; the second waits for the first, which ends at 2/3 + 1."""
+    two = step_times("allreduce-bucketed", 2 * COMPUTE)
+    np.testing.assert_allclose(two, (2 / 3 + 2) * COMPUTE, rtol=1e-6)
+
+
+def test_a_slow_rank_is_late_with_every_bucket() -> None:
+    """A 3x straggler has its buckets ready at times 2 and 3, and all ranks wait."""
+    slow = SlowdownSpec(kind="constant", ranks=(1,), factor=3.0)
+    two = step_times("allreduce-bucketed", COMPUTE / 2, slowdown=slow)
+    np.testing.assert_allclose(two, 3.25 * COMPUTE, rtol=1e-6)
+
+
+def test_slow_links_carry_one_bucket_after_the_other() -> None:
+    """A ring sends 2 (n - 1) / n vectors over the slow link: one vector for n = 2."""
+    rate, seconds, elements = 8e6, 0.001, 1000
+
+    def work(fabric: Fabric) -> float:
+        settings = SlowLinksSpec(rate=rate, seconds=seconds)
+        links = SlowLinks(fabric, settings)
+        x = np.ones(elements)
+        began = fabric.now()
+        with Buckets(links, x, 8) as ready:
+            ready(slice(elements // 2, elements))
+            ready(slice(0, elements // 2))
+        return fabric.now() - began
+
+    network = Network(latency=0.0, bandwidth=1e15)
+    for took in World(2, network).run(work):
+        # serialization time of all bytes, plus the latency of two messages
+        expected = 8 * elements * 8 / rate + 2 * seconds
+        assert took == pytest.approx(expected, rel=1e-6)
+
+
+def test_parts_out_of_order_are_refused() -> None:
+    def work(fabric: Fabric) -> None:
+        with Buckets(fabric, np.zeros(10), 8) as ready:
+            ready(slice(5, 10))
+            ready(slice(3, 10))
+
+    with pytest.raises(FabricError, match=r"3 to 10.*next slice must end at 5"):
+        World(1, Network()).run(work)
+
+
+def test_computing_is_booked_without_what_the_buckets_take() -> None:
+    def work(fabric: Fabric) -> Walk:
+        settings = {"bucket_bytes": 1}
+        return walk(fabric, "allreduce-bucketed", settings=settings, slope=bowl)
+
+    for walked in World(3, Network(latency=1e-4)).run(work):
+        spans = walked.column("compute") + walked.column("transfer")
+        np.testing.assert_allclose(
+            spans + walked.column("update"), walked.column("duration"), rtol=1e-9
+        )

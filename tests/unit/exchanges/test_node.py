@@ -1,0 +1,132 @@
+"""Intra-node exchanges through shared memory: synchronization and identical results."""
+
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import pytest
+from numpy.typing import DTypeLike
+
+from dsgd_bench import graphs
+from dsgd_bench.arrays import BLOCK_BYTES, Array
+from dsgd_bench.exchanges.combination import Combination, together
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.testing.harness import bowl, start_of
+from tests.support.worlds import Ranks
+from tests.unit.exchanges.test_replicas import Hasty
+
+HOSTILE = Network(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
+
+LONG = 3 * BLOCK_BYTES // 8 + 5
+"""Length of a model with several blocks, the last one partial."""
+
+SCHEDULES = 200
+
+IN_STEP = ("dpsgd", "dpsgd-atc", "gossip-pga", "sgp")
+"""Algorithms whose synchronous exchanges have a shared-memory implementation."""
+
+
+class InStep(Hasty):
+    """A variant of `Hasty` for graph-based algorithms."""
+
+    def graph(self, name: str) -> graphs.Graph:
+        return graphs.make(name, self.size)
+
+
+@pytest.mark.parametrize("dtype", ["float32", "float64"])
+def test_the_mean_of_vectors_in_memory_is_that_of_any_others(
+    world: Ranks, dtype: DTypeLike
+) -> None:
+    def work(fabric: Fabric) -> tuple[Array, Array]:
+        anywhere = np.sin(np.arange(LONG, dtype=dtype) + fabric.rank)
+        lent = fabric.zeros_like(anywhere)
+        assert not lent.any()
+        for _ in range(3):
+            lent[:] = np.sin(np.arange(LONG, dtype=dtype) + fabric.rank)
+            fabric.average(lent)
+        fabric.average(anywhere)
+        return lent.copy(), anywhere
+
+    results = world.together(world.most, work)
+    for lent, anywhere in results:
+        np.testing.assert_allclose(lent, anywhere, atol=10 * np.finfo(dtype).eps)
+        np.testing.assert_array_equal(lent, results[0][0])  # bit for bit on all ranks
+
+
+def test_a_vector_that_is_lent_again_is_zeros(world: Ranks) -> None:
+    def work(fabric: Fabric) -> bool:
+        for _ in range(3):
+            x = fabric.zeros_like(np.ones(LONG))
+            if x.any():
+                return False
+            x[:] = 1.0
+            fabric.reclaim()
+        return True
+
+    assert all(world.together(world.most, work))
+
+
+@pytest.mark.parametrize("kind", IN_STEP)
+@pytest.mark.slow
+def test_steps_in_memory_are_those_by_messages_under_hostile_schedules(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A vector that is read too early or too late would show in a later model."""
+    add_up = Combination._sum_blocks
+
+    def later(sums: Any, *arguments: Any) -> None:
+        sums._fabric.pause(1e-4 * (sums._fabric.rank == 0))  # its neighbors run ahead
+        add_up(sums, *arguments)
+
+    monkeypatch.setattr(Combination, "_sum_blocks", later)
+
+    def work(fabric: Fabric) -> list[Array]:
+        x = start_of(fabric.rank, 6)
+        return [*InStep(fabric, x.size, bowl).walk(kind, x, steps=5), x]
+
+    for seed in range(SCHEDULES):
+        size = 2 + seed % 4
+        near, far = (
+            World(size, replace(HOSTILE, one_node=one_node), seed).run(work)
+            for one_node in (True, False)
+        )
+        np.testing.assert_allclose(near, far, rtol=1e-13, err_msg=f"schedule {seed}")
+
+
+def test_a_sum_waits_for_its_vectors_and_for_its_readers(world: Ranks) -> None:
+    """Ranks of very different speeds sum the vectors published for each step."""
+
+    def work(fabric: Fabric) -> list[float]:
+        if not together(fabric):
+            return []
+        found = []
+        after, before = (fabric.rank + 1) % fabric.size, (fabric.rank - 1) % fabric.size
+        with Combination(fabric, np.full(LONG, float(fabric.rank))) as sums:
+            for step in range(20):
+                if step % fabric.size == fabric.rank:
+                    fabric.pause(1e-3)
+                sums.local[:] = 100.0 * step + fabric.rank
+                sums.publish()
+                sums.combine({fabric.rank: 0.5, before: 0.5}, [after])
+                found += np.unique(sums.local).tolist()
+        return found
+
+    for rank, found in enumerate(world.together(world.most, work)):
+        if found:
+            mean = (rank + (rank - 1) % world.most) / 2
+            assert found == [100.0 * step + mean for step in range(20)]
+
+
+def test_peers_are_the_vectors_of_the_ranks_in_reach(world: Ranks) -> None:
+    def work(fabric: Any) -> dict[int, float]:
+        x = fabric.zeros_like(np.zeros(3))
+        x[:] = fabric.rank
+        fabric.barrier()
+        seen = {rank: vector[0].item() for rank, vector in fabric.peers(x).items()}
+        fabric.barrier()
+        return seen if set(seen) == fabric.reach else {}
+
+    for rank, seen in enumerate(world.together(world.most, work)):
+        assert seen[rank] == rank
+        assert seen == {other: other for other in seen}

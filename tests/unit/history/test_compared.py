@@ -1,0 +1,229 @@
+"""Regression detection between two sets of runs of the same configurations."""
+
+import re
+from dataclasses import replace
+from functools import cache
+
+import msgspec
+import numpy as np
+import pytest
+
+from dsgd_bench import cli
+from dsgd_bench.analysis.metrics.run_record import Target
+from dsgd_bench.analysis.regressions import between
+from dsgd_bench.analysis.stats.paired import Told
+from dsgd_bench.analysis.summary import summarize
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.history.regression_report import Compared
+from dsgd_bench.history.run_set import Runs, read
+from tests.support import synthetic
+
+POINTS, REPEATS = 16, 10
+SHARED, NOISE = 0.1, 0.02
+"""Standard deviations of the log time: per seed and per run."""
+
+END = 4.0
+"""Duration of a run on the toy cluster, in seconds."""
+
+
+@cache
+def point(kind="allreduce", **settings):
+    """Return identical runs of one configuration."""
+    row = summarize(synthetic.run(synthetic.trial(kind, **settings)))
+    trials = (
+        replace(row.trial, id=f"{row.trial.id}-{k}", repeat=k, seed=k)
+        for k in range(REPEATS)
+    )
+    return [replace(row, trial=trial) for trial in trials]
+
+
+def timed(rows, seconds, **changes):
+    """Return the runs with new times to target; None means never reached."""
+    return [
+        replace(row, target=Target(at), **changes)
+        for row, at in zip(rows, seconds, strict=True)
+    ]
+
+
+def studies(stream, slower=()):
+    """Return configurations before and after a change that slows some by a factor."""
+    before, after = [], []
+    for place in range(POINTS):
+        rows = point(factor=1.0 + place)
+        seeds = stream.normal(0.0, SHARED, REPEATS)
+        old, new = np.exp(seeds + stream.normal(0.0, NOISE, (2, REPEATS)))
+        before += timed(rows, old)
+        after += timed(rows, new * dict(slower).get(place, 1.0))
+    return before, after
+
+
+@pytest.mark.slow
+def test_runs_of_the_same_commit_hardly_ever_differ():
+    stream, wrong = np.random.default_rng(1), 0
+    for _ in range(100):
+        found = between(*studies(stream))
+        assert len(found) == POINTS
+        wrong += any(change.told is not Told.OPEN for change in found)
+    assert wrong <= 9  # at an error rate of 5 %, more has a probability of 3 %
+
+
+def test_a_point_that_takes_a_tenth_longer_is_named_and_no_other():
+    stream, found = np.random.default_rng(2), []
+    for _ in range(20):
+        before, after = studies(stream, {7: 1.1})
+        changes = between(before, after, allowed=0.02)
+        found.append([i for i, change in enumerate(changes) if change.beyond])
+        assert changes[7].told is Told.SLOWER
+        assert changes[7].found.ratio.value == pytest.approx(1.1, abs=0.04)
+    assert found.count([7]) >= 18
+
+
+def test_what_is_surely_slower_by_less_than_is_allowed_is_not_beyond():
+    before, after = studies(np.random.default_rng(3), {7: 1.1})
+    change = between(before, after, allowed=0.15)[7]
+    assert (change.told, change.beyond) == (Told.SLOWER, False)
+
+
+def test_only_the_same_point_is_compared_whatever_its_study_is_called():
+    rows = point()
+    other = [replace(row, trial=replace(row.trial, study="new")) for row in rows]
+    (change,) = between([*rows, *point(ranks=8)], [*other, *point("adpsgd")])
+    assert change.after.first.trial.study == "new"
+    simulated = [replace(row, fabric="virtual") for row in rows]
+    assert between(rows, simulated) == []
+    batch = msgspec.structs.replace(synthetic.trial().problem, batch=64)
+    trial = msgspec.structs.replace(synthetic.trial(), problem=batch)
+    assert between(rows, [summarize(synthetic.run(trial))]) == []
+
+
+def test_repeats_are_paired_by_number_and_seed_and_the_last_run_counts():
+    rows = timed(point(), np.arange(1.0, REPEATS + 1))
+    again = [replace(rows[3], target=Target(99.0))]
+    (change,) = between(rows, [*again, *reversed(rows)][:-1])
+    assert change.found.ratio.count == REPEATS - 1
+    assert change.found.ratio.low == change.found.ratio.high == 1.0
+    later = {**rows[3].provenance, "time_utc": "2025-06-01T00:00:00Z"}
+    (change,) = between(
+        rows, [*(replace(row, provenance=later) for row in again), *rows]
+    )
+    assert change.found.ratio.high > 1.0
+
+
+def test_runs_that_no_longer_reach_the_target_are_slower():
+    rows = timed(point(), [1.0] * REPEATS)
+    never = timed(rows, [None] * REPEATS)
+    (change,) = between(rows, never, allowed=0.5)
+    assert change.beyond
+    assert change.found.ratio.high == np.inf
+    # a diverged run ends immediately, which must not count as faster
+    soon = replace(rows[0].quality, curve=((0.1, 2.3),))
+    lost = [replace(row, quality=soon, status="diverged") for row in never[:-1]]
+    (change,) = between(rows, [*lost, never[-1]])
+    assert change.told is Told.SLOWER
+
+
+def test_without_a_target_that_any_run_reached_epochs_are_compared():
+    (change,) = between(point(target=1e-9), point(target=1e-9))
+    assert not change.to_target
+    assert change.found.ratio.value == 1.0
+
+
+def test_sets_without_a_common_point_are_refused_by_what_differs():
+    before, after = Runs("a", tuple(point())), Runs("b", tuple(point(factor=3.0)))
+    with pytest.raises(ConfigError, match=r"slowdown\.factor is 1 vs\. 3$") as caught:
+        Compared.of(before, after)
+    assert str(caught.value).startswith("a and b have no configuration in common")
+    with pytest.raises(ConfigError, match="b has no valid finished run"):
+        Compared.of(before, Runs("b", ()))
+
+
+@pytest.mark.usefixtures("any_trace_is_valid")
+def test_every_trial_is_a_run_or_counted_as_left_out(tmp_path):
+    folders = []
+    for repeat in range(4):
+        toy = synthetic.run(synthetic.trial(repeat=repeat))
+        toy.status = "crashed" if repeat == 0 else toy.status
+        folders.append(synthetic.save(toy, tmp_path / "toy"))
+    (folders[1] / "trace.h5").write_text("no trace")
+    (folders[2] / "READY").unlink()
+    found = read(tmp_path)
+    assert [row.trial.repeat for row in found.rows] == [3]
+    assert (found.failed, found.invalid, found.unfinished) == (1, 1, 1)
+    assert len(list(found.left_out())) == 3
+
+
+# ---------------------------------------------------------------- the command
+
+
+def saved(folder, *, noise=0.0, kinds=("allreduce", "adpsgd"), repeats=6, commit="a"):
+    """Write a study with several repeats; return its folder."""
+    for kind in kinds:
+        for repeat in range(repeats):
+            trial = synthetic.trial(kind, repeat=repeat)
+            toy = synthetic.run(trial, noise=noise, moments=200)
+            toy.provenance["commit"] = {"hash": commit * 40, "dirty": False}
+            synthetic.save(toy, folder / "toy")
+    return folder / "toy"
+
+
+@pytest.fixture
+def compare(capsys, any_trace_is_valid):
+    def run(*words):
+        code = cli.main(["compare", *map(str, words)])
+        said = capsys.readouterr()
+        return code, said.out, said.err
+
+    return run
+
+
+@pytest.mark.slow
+def test_the_command_shows_what_changed_and_what_else_differs(tmp_path, compare):
+    before = saved(tmp_path / "old", kinds=["allreduce", "ssgd"])
+    after = saved(
+        tmp_path / "new", noise=0.2, commit="b", kinds=["allreduce", "adpsgd"]
+    )
+    code, said, _ = compare(before, after)
+    assert code == 0
+    assert re.search(
+        r"^FOM after_over_before\[allreduce,ranks=4,\S+\] 1\.\d+ 1$", said, re.M
+    )
+    assert "FOM points_slower 1 count\n" in said
+    assert re.search(r"^allreduce .* slower$", said, re.M)
+    assert re.search(rf"^commit.hash +{'a' * 40} +{'b' * 40}$", said, re.M)
+    assert "software.python" not in said, "it is the same"
+    assert f"Only in {before}: ssgd,ranks=4" in said
+    assert f"Only in {after}: adpsgd,ranks=4" in said
+
+
+@pytest.mark.slow
+def test_the_gate_closes_for_what_is_surely_slower_by_more_than_is_allowed(
+    tmp_path, compare
+):
+    before = saved(tmp_path / "old", kinds=["allreduce"])
+    after = saved(tmp_path / "new", kinds=["allreduce"], noise=0.3)
+    assert compare(before, after)[0] == 0
+    code, said, _ = compare(before, after, "--fail-above", "10%")
+    assert code == 5
+    assert said.splitlines()[-1].startswith(
+        "Significantly slower by more than 10 %: allreduce,"
+    )
+    code, said, _ = compare(before, after, "--fail-above", "80%")
+    assert code == 0
+    assert said.endswith("Significantly slower by more than 80 %: none.\n")
+    failed = after / next(iter(after.iterdir())).name
+    (failed / "READY").unlink()
+    (failed / "ERROR").write_text("rank 1 was killed")
+    code, said, _ = compare(before, after, "--fail-above", "80%")
+    assert code == 1
+    assert f"Excluded from {after}: 1 trial that failed." in said
+
+
+@pytest.mark.slow
+def test_a_gate_that_could_never_close_is_refused(tmp_path, compare):
+    few = saved(tmp_path / "old", kinds=["allreduce"], repeats=5)
+    code, _, said = compare(few, few, "--fail-above", "5%")
+    assert code == 2
+    assert "--fail-above could never fail: with 5 repeats of 1 configuration" in said
+    assert said.endswith("it takes 6 (study.repeats)\n")
+    with pytest.raises(SystemExit, match="2"):
+        compare(few, few, "--fail-above", "0.05")

@@ -1,0 +1,178 @@
+"""Energy counters, read from fake sysfs folders and a mock GPU driver."""
+
+import ctypes
+import math
+import shutil
+import subprocess
+
+import pytest
+
+from dsgd_bench.analysis.summary import summarize
+from dsgd_bench.fabric.ledger import Ledger
+from dsgd_bench.host import energy
+from tests.support import synthetic
+
+FULL = 1000
+
+DRIVER = """
+int nvmlInit_v2(void) { return 0; }
+int nvmlDeviceGetCount_v2(unsigned *count) { *count = 2; return 0; }
+int nvmlDeviceGetHandleByIndex_v2(int number, void **device) {
+    if (number == FORBIDDEN) return 4;
+    *device = (void *)(long)(number + 1);
+    return 0;
+}
+static long joules = 7;
+void consume(int more) { joules += more; }
+int nvmlDeviceGetTotalEnergyConsumption(void *device, unsigned long long *used) {
+    if (!device) return 2;
+    if ((long)device - 1 == UNSUPPORTED) return 3;
+    *used = 1000 * joules * (long)device;
+    return 0;
+}
+"""
+
+
+@pytest.fixture
+def system(tmp_path):
+    class System:
+        powercap = tmp_path / "powercap"
+
+        def zone(self, place, name, used):
+            folder = self.powercap / place
+            folder.mkdir(parents=True, exist_ok=True)
+            (folder / "name").write_text(f"{name}\n")
+            (folder / "max_energy_range_uj").write_text(f"{FULL * 1_000_000}\n")
+            (folder / "energy_uj").write_text(f"{int(used * 1e6)}\n")
+
+        def meter(self, library="none.so"):
+            return energy.Meter(self.powercap, str(library))
+
+    return System()
+
+
+def test_packages_and_memory_add_up_and_their_parts_do_not(system):
+    for place, name in (
+        ("intel-rapl:0", "package-0"),
+        ("intel-rapl:0:0", "core"),
+        ("intel-rapl:0:1", "dram"),
+        ("intel-rapl:1", "package-1"),
+        ("intel-rapl:2", "psys"),
+    ):
+        system.zone(place, name, 100)
+    meter = system.meter()
+    assert meter.read() == 0.0
+    system.zone("intel-rapl:0", "package-0", 110)
+    system.zone("intel-rapl:0:0", "core", 109)
+    system.zone("intel-rapl:0:1", "dram", 101)
+    system.zone("intel-rapl:1", "package-1", 120)
+    assert meter.read() == pytest.approx(31.0)
+    assert energy.why_not(system.powercap) == ""
+
+
+def test_a_counter_that_begins_anew_goes_on(system):
+    system.zone("intel-rapl:0", "package-0", 990)
+    meter = system.meter()
+    for used, total in ((995, 5), (15, 25), (900, 910), (10, 1020)):
+        system.zone("intel-rapl:0", "package-0", used)
+        assert meter.read() == pytest.approx(total)
+
+
+def test_what_is_not_counted_or_closed_is_unknown_and_said(system):
+    assert math.isnan(system.meter().read())
+    assert "no CPU energy counters" in energy.why_not(system.powercap)
+    system.zone("intel-rapl:0", "package-0", 1)
+    (system.powercap / "intel-rapl:0/energy_uj").unlink()
+    assert math.isnan(system.meter().read())
+    assert "cannot be read: many systems" in energy.why_not(system.powercap)
+
+
+@pytest.mark.parametrize(
+    "drivers", [("intel-rapl", "intel-rapl-mmio"), ("intel-rapl-mmio",)]
+)
+def test_a_zone_exposed_by_several_drivers_counts_once(system, drivers):
+    def set_counters(joules):
+        for driver in drivers:
+            system.zone(f"{driver}:0", "package-0", joules)
+            system.zone(f"{driver}:0:0", "dram", joules / 10)
+
+    set_counters(0)
+    meter = system.meter()
+    set_counters(100)
+    assert meter.read() == pytest.approx(110)
+
+
+def test_an_unreadable_counter_range_is_reported(system):
+    system.zone("intel-rapl:0", "package-0", 1)
+    (system.powercap / "intel-rapl:0/max_energy_range_uj").unlink()
+    assert math.isnan(system.meter().read())
+    assert "max_energy_range_uj cannot be read" in energy.why_not(system.powercap)
+
+
+@pytest.fixture
+def nvml(tmp_path):
+    """Return a function that builds a mock NVML with two GPUs."""
+    if shutil.which("cc") is None:
+        pytest.skip("there is no C compiler here")
+
+    def build(*, forbidden=-1, unsupported=-1, symbol=True):
+        source, library = tmp_path / "nvml.c", tmp_path / "libnvml.so"
+        source.write_text(DRIVER if symbol else DRIVER.replace("TotalEnergy", "Other"))
+        flags = [f"-DFORBIDDEN={forbidden}", f"-DUNSUPPORTED={unsupported}"]
+        command = ["cc", "-shared", "-fPIC", *flags, source, "-o", library]
+        subprocess.run(command, check=True)
+        return str(library)
+
+    return build
+
+
+@pytest.mark.parametrize(
+    ("driver", "cpu_run", "gpu_run", "missing"),
+    [
+        ({}, 310, 310, ""),
+        ({"forbidden": 0}, 210, 210, ""),
+        ({"unsupported": 1}, 110, math.nan, "GPU 1 "),
+        ({"symbol": False}, 10, math.nan, "GPU 0, 1 "),
+    ],
+)
+def test_a_gpu_without_a_counter_affects_gpu_runs_only(
+    system, nvml, driver, cpu_run, gpu_run, missing
+):
+    library = nvml(**driver)
+    system.zone("intel-rapl:0", "package-0", 1)
+    meter = system.meter(library)
+    system.zone("intel-rapl:0", "package-0", 11)
+    ctypes.CDLL(library).consume(100)
+    assert meter.read() == pytest.approx(cpu_run)
+    meter.require_gpus()
+    assert meter.read() == pytest.approx(gpu_run, nan_ok=True)
+    reason = energy.why_not(system.powercap, library)
+    assert missing in reason
+    assert bool(reason) == bool(missing)
+
+
+def test_a_gpu_run_without_nvml_reports_no_energy(system):
+    system.zone("intel-rapl:0", "package-0", 1)
+    meter = system.meter()
+    meter.require_gpus()
+    assert math.isnan(meter.read())
+
+
+def test_a_ledger_tells_what_was_used_since_the_clock_started():
+    used = iter([100.0, 160.0])
+    ledger = Ledger(lambda: 0.0, energy=lambda: next(used))
+    ledger.open()
+    assert ledger.drained()["energy"] == 60.0
+
+
+@pytest.mark.parametrize("target", [0.5, None])
+def test_every_host_counts_once_and_by_the_time_it_took(target):
+    toy = synthetic.run(synthetic.trial(ranks=4, target=target), moments=50)
+    assert summarize(toy).energy is None
+    toy.arrays["node_rank"][:] = [0, 1, 0, 1]
+    toy.arrays["energy"][:] = [300.0, 300.0, 500.0, 500.0]
+    row = summarize(toy)
+    seconds = row.target.seconds if target else row.times.per_epoch
+    assert row.energy == pytest.approx(800 / toy["elapsed"].max() * seconds)
+    toy.arrays["energy"][0] = math.nan
+    assert summarize(toy).energy is None

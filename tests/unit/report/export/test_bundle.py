@@ -1,0 +1,123 @@
+"""Result bundles: they are complete on another machine, and rejected if modified."""
+
+import gzip
+import hashlib
+import io
+import tarfile
+
+import pytest
+
+from dsgd_bench.errors import TraceError
+from dsgd_bench.report.export import bundle
+from tests.support import synthetic
+
+pytestmark = pytest.mark.usefixtures("few_figures", "any_trace_is_valid")
+
+
+@pytest.fixture(scope="module")
+def results(tmp_path_factory):
+    """Return the results of two studies with the same name."""
+    home = tmp_path_factory.mktemp("results")
+    for place, factor in (("first", 1.0), ("second", 10.0)):
+        for kind in ("allreduce", "adpsgd"):
+            trial = synthetic.trial(kind, factor=factor)
+            synthetic.save(synthetic.run(trial, moments=30), home / place / "papers")
+    return home
+
+
+@pytest.fixture(scope="module")
+def whole(results, tmp_path_factory):
+    out = tmp_path_factory.mktemp("bundle") / "papers.tar.gz"
+    bundle.write([results], out)
+    return out
+
+
+def contents(path):
+    with tarfile.open(path) as archive:
+        return {m.name: archive.extractfile(m).read() for m in archive}
+
+
+def packed(files, path):
+    with tarfile.open(path, "w:gz") as archive:
+        for name, content in files.items():
+            member = tarfile.TarInfo(name)
+            member.size = len(content)
+            archive.addfile(member, io.BytesIO(content))
+    return path
+
+
+@pytest.mark.slow
+def test_a_bundle_gives_the_same_tables_elsewhere(whole):
+    found = bundle.check(whole)
+    assert found.differences == ()
+    assert found.files == len(contents(whole)) - 1
+    names = [study.name for study in found.report.studies]
+    assert names == ["papers in first", "papers in second"]
+
+
+def test_it_says_what_it_holds_and_how_to_repeat_it(whole):
+    about = contents(whole)["papers/README.md"].decode()
+    assert "for trace in results/second/papers/*/trace.h5" in about
+    assert "host.cpu: a CPU" in about
+    assert "| adpsgd |" in about
+
+
+@pytest.mark.parametrize("change", ["another", "missing", "more"])
+def test_what_was_changed_is_named(whole, tmp_path, change):
+    files = contents(whole)
+    name = next(each for each in files if each.endswith("trace.h5"))
+    if change == "another":
+        files[name] = files[name][:-1] + b"x"
+    elif change == "missing":
+        del files[name]
+    else:
+        name = "papers/results/more.txt"
+        files[name] = b"more"
+    with pytest.raises(TraceError, match=name.partition("/")[2]):
+        bundle.check(packed(files, tmp_path / "papers.tar.gz"))
+
+
+def test_a_table_that_its_traces_do_not_give_is_named(whole, tmp_path):
+    files = contents(whole)
+    table, sums = "papers/report/summary.csv", "papers/SHA256SUMS"
+    before = hashlib.sha256(files[table]).hexdigest()
+    files[table] = files[table].replace(b"allreduce", b"allreduced", 1)
+    after = hashlib.sha256(files[table]).hexdigest()
+    files[sums] = files[sums].replace(before.encode(), after.encode())
+    (found,) = bundle.check(packed(files, tmp_path / "papers.tar.gz")).differences
+    assert (
+        found == "configuration 1, algorithm: stored allreduced, recomputed allreduce"
+    )
+
+
+@pytest.mark.parametrize("kind", ["empty", "text", "packed text"])
+def test_other_files_are_refused(tmp_path, kind):
+    text = b"" if kind == "empty" else b"no archive" * 200
+    path = tmp_path / "papers.tar.gz"
+    path.write_bytes(gzip.compress(text) if kind == "packed text" else text)
+    with pytest.raises(TraceError, match="not a complete bundle"):
+        bundle.check(path)
+
+
+def test_half_a_bundle_is_refused(whole, tmp_path):
+    path = tmp_path / "half.tar.gz"
+    path.write_bytes(whole.read_bytes()[: whole.stat().st_size // 2])
+    with pytest.raises(TraceError, match="not a complete bundle"):
+        bundle.check(path)
+
+
+@pytest.mark.parametrize("name", ["papers/../../out", "/out", "out"])
+def test_nothing_is_written_outside_of_the_folder(tmp_path, name):
+    path = packed({name: b"x"}, tmp_path / "papers.tar.gz")
+    with pytest.raises(TraceError, match="not a regular file in the bundle"):
+        bundle.check(path)
+    assert [*tmp_path.iterdir()] == [path]
+
+
+def test_the_commands_write_and_check(results, tmp_path, command, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    assert command("bundle", results / "first") == (0, "")
+    assert command("verify", "first.tar.gz") == (0, "")
+    status, errors = command("verify", "none.tar.gz")
+    assert status == 2
+    assert "none.tar.gz" in errors

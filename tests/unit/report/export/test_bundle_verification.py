@@ -1,0 +1,263 @@
+"""`verify` on forged, damaged, oversized and earlier bundles."""
+
+import gzip
+import json
+import re
+import subprocess
+import tarfile
+import zlib
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from dsgd_bench import cli, report
+from dsgd_bench.errors import TraceError
+from dsgd_bench.report.export import bundle, bundle_unpacking, records
+from dsgd_bench.report.html import table_parser
+from dsgd_bench.report.tables import results as tables
+from dsgd_bench.trace import reading
+from tests.support.bundle_files import STUDY, checksums, read_members, repack
+from tests.support.paths import DATA
+
+RELEASED = DATA / "published" / "fbbef06-bundle.tar.gz"
+NAME = "my study's $HOME & <b>"
+PAGES = ("report/report.md", "report/report.html")
+
+
+@pytest.fixture(scope="module")
+def fresh(tmp_path_factory):
+    home = tmp_path_factory.mktemp("fresh")
+    study, results = home / f"{NAME}.toml", home / "results"
+    study.write_text(STUDY)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(report, "find_spec", lambda _: None)
+        assert cli.main(["simulate", str(study), "--results", str(results)]) == 0
+        bundle.write([results], home / "fresh.tar.gz")
+    return home / "fresh.tar.gz"
+
+
+@pytest.fixture(params=["this version", "fbbef06"])
+def members(request, fresh):
+    return read_members(RELEASED if request.param == "fbbef06" else fresh)
+
+
+def differences(members, tmp_path):
+    return bundle.check(repack(members, tmp_path / "edited.tar.gz")).differences
+
+
+def test_an_unchanged_bundle_passes(members, tmp_path):
+    checked = bundle.check(repack(members, tmp_path / "same.tar.gz"))
+    assert checked.differences == ()
+    assert checked.values > 300
+    assert not checked.report.standing().invalid
+
+
+def test_a_released_bundle_with_a_plugin_passes_without_running_it(tmp_path):
+    path = RELEASED.with_name("fbbef06-plugin-bundle.tar.gz")
+    checked = bundle.check(path)
+    assert checked.differences == ()
+    assert any("plug-in" in part for part in checked.skipped)
+    members = read_members(path)
+    table = members["report/summary.csv"]
+    members["report/summary.csv"] = table.replace(b",allreduce,", b",other,")
+    assert "stored other, recomputed allreduce" in differences(members, tmp_path)[0]
+
+
+def test_a_released_bundle_passes_after_columns_are_added_and_reworded(monkeypatch):
+    point, results = records._point, tables.results
+
+    def reworded(lines):
+        table = results(lines)
+        columns = [
+            replace(column, name="time per epoch") if column.name == "epoch" else column
+            for column in table.columns
+        ]
+        cells = [
+            (*(cell.replace("reference", "baseline") for cell in row), "1.5")
+            for row in table.cells
+        ]
+        added = tables.Column("throughput", "1/s", str)
+        return replace(table, columns=(*columns, added), cells=tuple(cells))
+
+    monkeypatch.setattr(tables, "results", reworded)
+    monkeypatch.setattr(tables, "notes", lambda *_: ["A new note with 3 numbers."])
+    monkeypatch.setattr(
+        records, "_point", lambda *each: point(*each) | {records.Heading("new"): 1}
+    )
+    checked = bundle.check(RELEASED)
+    assert checked.differences == ()
+    assert "the text of the pages, which another version wrote" in checked.skipped
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        lambda rows: ["winner", *["mine"] * (len(rows) - 1)],
+        lambda rows: [row.partition(",")[0] for row in rows],
+        lambda rows: [rows[0], *(row[:20] for row in rows[1:])],
+        lambda rows: [rows[0], *(row + ",1" for row in rows[1:])],
+        lambda rows: [rows[0].replace("time_per_epoch", "speed"), *rows[1:]],
+        lambda rows: [rows[0], *reversed(rows[1:])],
+        lambda rows: rows[:-1],
+        lambda rows: [rows[0], "x" * 200_000, rows[2]],
+        lambda _: [],
+    ],
+)
+@pytest.mark.slow
+def test_a_table_that_the_traces_do_not_give_differs(members, tmp_path, edit):
+    rows = members["report/summary.csv"].decode().splitlines()
+    members["report/summary.csv"] = "\n".join(edit(rows)).encode()
+    assert differences(members, tmp_path)
+
+
+@pytest.mark.parametrize("content", [None, b"100 x faster", b"\xff\x00", b"[" * 10**5])
+@pytest.mark.parametrize("name", ["report/summary.csv", "report/summary.json", *PAGES])
+@pytest.mark.slow
+def test_a_replaced_or_missing_report_file_differs(members, tmp_path, name, content):
+    del members[name]
+    if content is not None:
+        members[name] = content
+    assert Path(name).name in differences(members, tmp_path)[0]
+
+
+@pytest.mark.parametrize("name", PAGES)
+@pytest.mark.slow
+def test_a_changed_number_or_swapped_label_in_a_page_differs(members, tmp_path, name):
+    table = table_parser.markdown_tables(members[PAGES[0]].decode())[0]
+    (epoch,) = [each.cells[0] for each in table if each.header == "epoch [s]"]
+    page = members[name]
+    members[name] = page.replace(epoch.encode(), b"0.00001")
+    assert f"stored 0.00001, recomputed {epoch}" in differences(members, tmp_path)[0]
+    members[name] = re.sub(rb"(\| |>)allreduce( \||</a>)", rb"\1asgd\2", page)
+    assert "stored asgd, recomputed allreduce" in differences(members, tmp_path)[0]
+
+
+def test_a_changed_number_in_the_json_summary_differs(members, tmp_path):
+    summary = json.loads(members["report/summary.json"])
+    summary["studies"][0]["points"][0]["time_per_epoch_s"]["value"] /= 2
+    members["report/summary.json"] = json.dumps(summary).encode()
+    (difference,) = differences(members, tmp_path)
+    assert "time_per_epoch_s.value" in difference
+
+
+@pytest.mark.parametrize("name", [*PAGES, "README.md"])
+@pytest.mark.slow
+def test_changed_text_differs_if_this_code_wrote_the_bundle(fresh, tmp_path, name):
+    members = read_members(fresh)
+    members[name] = members[name].replace(b"may be chance", b"are certain")
+    (difference,) = differences(members, tmp_path)
+    assert "are certain" in difference
+
+
+def test_the_command_exits_with_3_on_a_difference(fresh, tmp_path, command):
+    members = read_members(fresh) | {PAGES[0]: b"100 x faster"}
+    assert command("verify", repack(members, tmp_path / "x.tar.gz")) == (3, "")
+
+
+def test_the_readme_is_markdown_with_a_working_loop(fresh, tmp_path):
+    bundle_unpacking.unpack(fresh, tmp_path)
+    readme = (tmp_path / "README.md").read_text()
+    (table,) = table_parser.markdown_tables(readme)
+    assert table[0].cells == ("allreduce", "asgd")
+    assert "## my study's \\$HOME &amp; &lt;b>" in readme
+    loop = re.search(r"^    for trace.*?done$", readme, re.M | re.S)[0]
+    script = re.sub(r"dsgd-bench .*", 'ls "$trace"', loop)
+    listed = subprocess.check_output(["sh", "-ec", script], cwd=tmp_path, timeout=60)
+    assert len(listed.splitlines()) == 2
+
+
+def header(name, kind=tarfile.REGTYPE, size=0, **pax):
+    member = tarfile.TarInfo(name)
+    member.type, member.size, member.linkname = kind, size, "README.md"
+    member.pax_headers = pax
+    return member
+
+
+@pytest.mark.parametrize(
+    ("member", "message"),
+    [
+        (header("top/unlisted", size=10), "unlisted does not match SHA256SUMS"),
+        (header("top/README.md"), "contains README.md twice"),
+        (header("top/SHA256SUMS"), "contains SHA256SUMS twice"),
+        (header("other/file"), "more than one top-level folder"),
+        (header("top/link", tarfile.SYMTYPE), "not a regular file"),
+        (header("top/link", tarfile.LNKTYPE), "not a regular file"),
+        (header("top/pipe", tarfile.FIFOTYPE), "not a regular file"),
+        (header("top/" + "a/" * 2000 + "b"), "not a regular file"),
+        (header("top/x", comment="x" * 2**21), "a header claims"),
+        (header("top/\x1b[31m"), r"\\x1b\[31m does not match"),
+    ],
+)
+def test_a_bad_member_is_rejected_before_anything_is_written(
+    fresh, tmp_path, member, message
+):
+    path = repack(read_members(fresh), tmp_path / "bad.tar.gz", extra=[member])
+    with pytest.raises(TraceError, match=message):
+        bundle_unpacking.unpack(path, tmp_path / "out")
+    assert not (tmp_path / "out").exists()
+
+
+def test_a_huge_member_is_rejected_by_its_header(tmp_path):
+    path = tmp_path / "huge.tar.gz"
+    path.write_bytes(gzip.compress(header("top/zeros", size=10**12).tobuf()))
+    with pytest.raises(TraceError, match="more than the limit of 64 MB"):
+        bundle.check(path)
+
+
+def test_the_size_limit_counts_all_listed_members_and_can_be_set(fresh, command):
+    megabytes = sum(map(len, read_members(fresh).values())) / 1e6
+    status, errors = command("verify", fresh, "--max-size", 0.9 * megabytes)
+    assert (status, "raise --max-size" in errors) == (2, True)
+    assert command("verify", fresh, "--max-size", 2 * megabytes) == (0, "")
+    assert command("verify", fresh, "--max-size", "nan")[0] == 2
+
+
+@pytest.mark.parametrize("line", [b"\xff  x\n", b"no checksum\n", b"0" * 10**5])
+def test_a_damaged_list_of_checksums_is_rejected(fresh, tmp_path, line):
+    members = read_members(fresh)
+    path = repack(members, tmp_path / "x.tar.gz", sums=checksums(members) + line)
+    with pytest.raises(TraceError, match=r"line \d+ of SHA256SUMS is damaged"):
+        bundle.check(path)
+
+
+def test_a_flipped_bit_anywhere_in_the_compressed_data_is_rejected(fresh, tmp_path):
+    content = fresh.read_bytes()
+    for position in [*range(100, len(content), len(content) // 20), len(content) - 6]:
+        damaged = bytearray(content)
+        damaged[position] ^= 0x10
+        with suppress(OSError, EOFError, zlib.error):
+            if gzip.decompress(damaged) == gzip.decompress(content):
+                continue  # another encoding of the same bytes
+        (tmp_path / "x.tar.gz").write_bytes(damaged)
+        with pytest.raises(TraceError, match="copy it again"):
+            bundle.check(tmp_path / "x.tar.gz")
+
+
+def test_a_bundle_that_tar_has_repacked_passes(fresh, tmp_path):
+    bundle_unpacking.unpack(fresh, tmp_path / "top")
+    with tarfile.open(tmp_path / "x.tar", "w") as archive:
+        archive.add(tmp_path / "top", "./top")
+    assert bundle.check(tmp_path / "x.tar").differences == ()
+
+
+def test_a_damaged_trace_with_a_valid_seal_is_not_given_to_hdf5(
+    fresh, tmp_path, monkeypatch
+):
+    members, forged = read_members(fresh), tmp_path / "forged.h5"
+    name = next(name for name in members if name.endswith("trace.h5"))
+    forged.write_bytes(members[name][:3000])
+    reading.seal(forged)
+    members[name] = forged.read_bytes()
+    opened, open_file = [], reading.h5py.File
+
+    def recording(path, *args, **kwargs):
+        opened.append(str(path))
+        return open_file(path, *args, **kwargs)
+
+    monkeypatch.setattr(reading.h5py, "File", recording)
+    checked = bundle.check(repack(members, tmp_path / "x.tar.gz"))
+    assert checked.report.standing().invalid
+    assert opened
+    assert name not in opened

@@ -1,0 +1,267 @@
+"""Bundles and archives publish by allow-list; every secret here is a dummy."""
+
+import json
+import lzma
+import re
+import shutil
+
+import h5py
+import msgspec
+import numpy as np
+import pytest
+
+from dsgd_bench import cli, report
+from dsgd_bench.analysis.regressions import between
+from dsgd_bench.history import archive, provenance_diff, run_set
+from dsgd_bench.host import provenance
+from dsgd_bench.io.redaction import WITHHELD, redact_setting, redact_text
+from dsgd_bench.report.export import bundle, publishing
+from dsgd_bench.report.export.publishing import Policy
+from dsgd_bench.spec.batch import SlurmSpec
+from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.source import Source
+from dsgd_bench.spec.trial import ProblemSpec
+from dsgd_bench.trace import VARIABLES, open_trace, rewriting
+from tests.support import synthetic
+from tests.support.bundle_files import STUDY, read_members
+from tests.support.paths import DATA
+
+MACHINE = Machine(
+    launcher=(
+        *("/home/NAMEa/bin/mpirun", "-n", "{ranks}", "-x", "A=SECRETa", "-genv", "B"),
+        *("SECRETb", "-ASECRETc", "--mpi=SECRETd", "--bind-to", "core"),
+    ),
+    env={
+        "HF_TOKEN": "SECRETe",
+        "HTTPS_PROXY": "http://NAMEb:SECRETf@proxy.invalid:3128",
+        "INNOCENT": "SECRETg",
+        "UCX_LICENSE": "SECRETh",
+        "UCX_TLS": "rc,sm",
+        "OMP_NUM_THREADS": "4",
+    },
+    slurm=SlurmSpec(
+        time="10",
+        preamble=("export X=SECRETi",),
+        template="/home/NAMEc/job.j2",
+        ranks_per_node=4,
+        account="NAMEaccount",
+        partition="NAMEd",
+        modules=("NAMEe/env",),
+        options=("--comment=SECRETj", "--mail-user=NAMEf@mail.invalid"),
+    ),
+)
+PROVENANCE = {
+    "time_utc": "2026-01-01T00:00:00Z",
+    "host": {"name": "node1", "cpu": "a CPU", "added_later": "SECRETk"},
+    "mpi_library": "Open MPI v5.0.1, package: Open MPI NAMEg@login1 Distribution",
+    "software": {"executable": "/scratch/NAMEh/python", "libmpi": "/u/NAMEi/libmpi.so"},
+    "libmpi_path": "/u/NAMEi/libmpi.so",
+    "transport": "mpi",
+    "transport_why": "cannot map '/dev/shm/NAMEj/segment'",
+    "environment": {
+        "SLURM_JOB_USER": "NAMEk",
+        "SLURM_JOB_COMMENT": "SECRETl",
+        "LD_LIBRARY_PATH": "/home/NAMEl/lib",
+        "OMPI_MCA_orte_precondition_transports": "SECRETm",
+        "OMP_NUM_THREADS": "4",
+    },
+}
+SETTINGS = {"file": "/data/NAMEm/my data/train.csv", "hf_token": "SECRETn"}
+SOURCES = {"0" * 8: Source("/home/NAMEn/mine.py", "# /usr/bin is kept\n")}
+
+
+@pytest.fixture(autouse=True)
+def _no_figures(monkeypatch):
+    monkeypatch.setattr(report, "find_spec", lambda _: None)
+
+
+def save(study, *, machine=MACHINE, settings=SETTINGS, repeat=0, reason=None):
+    trial = msgspec.structs.replace(
+        synthetic.trial(repeat=repeat),
+        problem=ProblemSpec(kind="softmax", settings=settings),
+        sources=SOURCES,
+    )
+    toy = synthetic.run(trial, moments=10)
+    toy.provenance = PROVENANCE
+    if reason:
+        toy.status, toy.reason = "crashed", reason
+    folder = synthetic.save(toy, study)
+    Job(study.name, trial, machine).write(folder / "job.json")
+    (folder / "log.txt").write_text("SECRETo")
+    with h5py.File(folder / "trace.h5", "r+") as file:
+        file.attrs["added_later"] = file["start"].attrs["note"] = "SECRETp"
+    if reason:
+        (folder / "READY").unlink()
+        (folder / "ERROR").write_text(reason)
+    return folder
+
+
+@pytest.fixture
+def results(tmp_path, any_trace_is_valid):
+    """Return a study with finished, failed, unreadable and unfinished trials."""
+    study = tmp_path / "NAMEo" / "toy"
+    save(study)
+    other = msgspec.structs.replace(MACHINE, env=MACHINE.env | {"INNOCENT": "SECRETr"})
+    save(study, machine=other, repeat=1)
+    save(study, repeat=2, reason="no access to /home/NAMEp/x with ERRORtext")
+    (save(study, repeat=3) / "trace.h5").write_text("SECRETs")
+    (save(study, repeat=4) / "READY").unlink()
+    (save(study, repeat=5) / "job.json").write_text('{"machine": "SECRETt"')
+    (study / "jobs").mkdir()
+    (study / "jobs" / "job.sh").write_text("SECRETu")
+    return study
+
+
+def private(*contents):
+    return set(re.findall(rb"(?:SECRET|NAME|ERROR)[a-z]+", b"\n".join(contents)))
+
+
+@pytest.mark.slow
+def test_no_member_of_a_bundle_has_a_secret_or_a_name(results, tmp_path, command):
+    assert command("bundle", results) == (0, "")
+    members = read_members(tmp_path / "toy.tar.gz")
+    assert private(*members.values(), *map(str.encode, members)) == set()
+    assert not [name for name in members if bytes(tmp_path) in members[name]]
+    checked = bundle.check(tmp_path / "toy.tar.gz")
+    assert checked.differences == ()
+    states = sorted(state for _, state in checked.report.standing().states)
+    assert states == ["failed", *["finished"] * 3, "missing", "unreadable"]
+    assert b"env.INNOCENT" in members["report/report.md"], "the warning is kept"
+
+
+@pytest.mark.slow
+def test_names_and_errors_are_published_on_request(results, tmp_path, command):
+    assert command("bundle", results, "--include-names") == (0, "")
+    assert command("archive", results, "--include-names") == (0, "")
+    members = read_members(tmp_path / "toy.tar.gz").values()
+    for words in (private(*members), private((tmp_path / "archive.db").read_bytes())):
+        assert {b"NAMEaccount", b"NAMEm"} <= words
+        assert all(word.startswith(b"NAME") for word in words)
+    assert command("bundle", results, "--include-errors") == (0, "")
+    assert private(*read_members(tmp_path / "toy.tar.gz").values()) == {b"ERRORtext"}
+
+
+@pytest.mark.slow
+def test_the_command_lists_the_contents(results, tmp_path, capsys):
+    assert cli.main(["bundle", str(results), "--out", str(tmp_path / "b.tgz")]) == 0
+    printed = capsys.readouterr().out
+    assert re.search(r"^ +5 .* kB  results/toy/\*/trace.h5$", printed, re.M)
+    counts = re.findall(r"^ +(\d+) .* kB  ", printed, re.M)
+    assert sum(map(int, counts)) == len(read_members(tmp_path / "b.tgz"))
+    assert "the source code of mine.py" in printed
+
+
+def test_an_archive_has_no_secret_and_still_matches_its_results(results, tmp_path):
+    path, original = tmp_path / "archive.db", run_set.read(results)
+    assert archive.add(path, original) == 3
+    assert private(path.read_bytes()) == set()
+    assert archive.count_unfiltered(path) == 0
+    assert archive.add(path, original, Policy(names=True)) == 0
+    stored = archive.read(path).rows
+    assert len(between(stored, original.rows)) == 1
+    assert provenance_diff.between(stored, original.rows) == {}
+
+
+def test_tuning_settings_are_kept_and_the_machine_file_stays_valid():
+    published = msgspec.convert(Policy().machine(msgspec.to_builtins(MACHINE)), Machine)
+    assert [word for word in published.launcher if word != WITHHELD] == [
+        *("mpirun", "-n", "{ranks}", "--bind-to", "core")
+    ]
+    kept = {name: value for name, value in published.env.items() if value != WITHHELD}
+    assert kept == {"UCX_TLS": "rc,sm", "OMP_NUM_THREADS": "4"}
+    assert published.slurm.ranks_per_node == 4
+    assert (
+        msgspec.convert(Policy().machine(msgspec.to_builtins(Machine())), Machine)
+        == Machine()
+    )
+
+
+@pytest.mark.slow
+def test_files_of_one_name_and_studies_of_one_path_stay_distinct(
+    tmp_path, any_trace_is_valid
+):
+    for top in ("a", "b"):
+        for user in ("NAMEa", "NAMEb"):
+            study = tmp_path / top / "home" / "NAMEc" / "toy"
+            save(study, settings={"file": f"/home/{user}/train.csv"})
+    bundle.write([tmp_path / "a", tmp_path / "b"], tmp_path / "b.tar.gz")
+    members = read_members(tmp_path / "b.tar.gz")
+    assert private(*members.values()) == set()
+    checked = bundle.check(tmp_path / "b.tar.gz")
+    assert [len(study.lines) for study in checked.report.studies] == [2, 2]
+
+
+def test_a_real_trace_loses_only_private_metadata(tmp_path, command):
+    (tmp_path / "toy.toml").write_text(STUDY)
+    assert command("simulate", "toy.toml")[0] == 0
+    source, copy = sorted(tmp_path.glob("results/toy/*/trace.h5"))[0], tmp_path / "c.h5"
+    rewriting.copy_trace(source, copy, Policy().trace_attributes)
+    with h5py.File(source) as before, h5py.File(copy) as after:
+        assert set(before.attrs) == set(after.attrs), "list it in TRACE_ATTRIBUTES"
+        assert set(before) == set(after)
+        for name, (dimensions, unit, _) in VARIABLES.items():
+            np.testing.assert_array_equal(before[name], after[name])
+            assert after[name].attrs["units"] == unit
+            assert tuple(dim[0].name[1:] for dim in after[name].dims) == dimensions
+    assert open_trace(copy).trial == open_trace(source).trial
+    collected = provenance.collect() | {"environment": {}}
+    assert Policy(names=True).provenance(collected).keys() <= collected.keys()
+    for section in ("host", "software"):
+        assert (
+            Policy(names=True).provenance(collected)[section].keys()
+            == collected[section].keys()
+        )
+
+
+@pytest.mark.parametrize(
+    "packed",
+    sorted((DATA / "traces").glob("[1-7]-*.h5.xz")),
+    ids=lambda path: path.name,
+)
+@pytest.mark.slow
+def test_a_trace_of_an_earlier_format_is_copied_whole(packed, tmp_path):
+    source, copy = tmp_path / "source.h5", tmp_path / "copy.h5"
+    with lzma.open(packed) as content, source.open("wb") as file:
+        shutil.copyfileobj(content, file)
+    rewriting.copy_trace(source, copy, Policy(names=True).trace_attributes)
+    before, after = open_trace(source), open_trace(copy)
+    for name in VARIABLES:
+        np.testing.assert_array_equal(before[name], after[name])
+    assert before.trial == after.trial
+    assert before.provenance.keys() == after.provenance.keys()
+
+
+def test_plugin_source_code_is_not_altered():
+    trial = json.loads(synthetic.trial().to_json())
+    trial["sources"] = {"0": {"place": "/home/a/mine.py", "text": "/home/a"}}
+    source = publishing.DEFAULT_POLICY.trial(trial)["sources"]["0"]
+    assert source["text"] == "/home/a"
+    assert re.fullmatch(r"dir-\w{8}/mine\.py", source["place"])
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        ("/home/alice", "dir-#"),
+        ("/home/alice.smith", "dir-#"),
+        ("/scratch/alice/my data/x.npz", "dir-#/x.npz"),
+        ("~alice/x.csv", "dir-#/x.csv"),
+        ("edges:/home/alice/g.txt", "edges:dir-#/g.txt"),
+        ("/home/alice/net.py:make", "dir-#/net.py:make"),
+        ("https://a:p@ss@x.invalid/d?sig=1", "https://(withheld)@x.invalid/d"),
+        ("~/data", "~/data"),
+        ("data/x.csv", "data/x.csv"),
+        ("mine@3fa2c17b:3", "mine@3fa2c17b:3"),
+    ],
+)
+def test_a_setting_is_redacted_once(value, expected):
+    redacted = redact_setting("file", value)
+    assert re.sub(r"dir-[0-9a-f]{8}", "dir-#", redacted) == expected
+    assert redact_setting("file", redacted) == redacted
+
+
+def test_ordinary_text_is_not_redacted():
+    text = "200 Mbit/s, 1 / 2, and/or https://x.invalid/issues/1"
+    assert redact_text(text) == text
+    assert redact_setting("tokenizer", "bytes") == "bytes"

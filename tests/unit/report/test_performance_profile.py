@@ -1,0 +1,58 @@
+"""Performance profiles: how often each algorithm is within a factor of the fastest."""
+
+from math import inf
+
+import numpy as np
+import pytest
+
+from dsgd_bench import report
+from dsgd_bench.report.figures.performance_profile import profile, share_against_ratio
+from tests.support import synthetic
+
+FACTORS = (1.0, 2.0, 5.0, 10.0)
+
+
+def study(folder, kinds=("allreduce", "adpsgd"), factors=FACTORS, **settings):
+    for kind in kinds:
+        for factor in factors:
+            trial = synthetic.trial(kind, factor=factor, target=None, **settings)
+            synthetic.save(synthetic.run(trial, moments=20), folder)
+    (found,) = report.read_report(folder).studies
+    return found
+
+
+def test_ratios_are_those_to_the_fastest_under_each_condition(tmp_path):
+    found = study(tmp_path)
+    ratios = profile(found)
+    assert ratios["adpsgd"] == [1.0] * len(FACTORS)
+    times = {
+        (line.algorithm, line.group.first.trial.slow_factor): line.group.time_per_epoch
+        for line in found.lines
+    }
+    expected = [
+        times["allreduce", factor].value / times["adpsgd", factor].value
+        for factor in FACTORS
+    ]
+    assert ratios["allreduce"] == pytest.approx(sorted(expected))
+
+
+def test_what_never_arrives_stays_below_the_others():
+    figure = share_against_ratio({"a": [1.0, 1.0, 1.0, 2.0], "b": [1.0, 3.0, inf, inf]})
+    (axes,) = figure.axes
+    end = axes.get_xlim()[1]
+    curves = [np.asarray(line.get_xydata()) for line in axes.lines]
+    highest = [curve[curve[:, 0] <= end, 1].max() for curve in curves]
+    assert highest == [1.0, 0.5]
+
+
+@pytest.mark.parametrize(
+    "changes", [{"kinds": ["allreduce"]}, {"factors": FACTORS[:3]}]
+)
+def test_a_table_says_it_better_where_there_is_little(tmp_path, changes):
+    assert profile(study(tmp_path, **changes)) == {}
+
+
+def test_no_profile_if_algorithms_ran_under_different_conditions(tmp_path):
+    study(tmp_path, ["allreduce"], FACTORS)
+    mixed = study(tmp_path, ["adpsgd"], (*FACTORS[:3], 20.0))
+    assert profile(mixed) == {}

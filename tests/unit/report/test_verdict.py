@@ -1,0 +1,243 @@
+"""The verdict of a condition names a winner only as firmly as the runs allow."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from dsgd_bench.analysis.comparison import compare
+from dsgd_bench.analysis.definitions import separated
+from dsgd_bench.analysis.metrics.run_record import SPANS, Quality, Row, Target, Times
+from dsgd_bench.analysis.summary import asked, combine
+from dsgd_bench.report import verdict
+from dsgd_bench.report.verdict import Certainty
+from tests.support import synthetic
+
+MISS = None
+
+
+def runs(kind, *times, factor=1.0, target=0.5, epochs=1.0, spans=None, **fields):
+    """Return one row per time: seconds to the target, a miss, or a failed status."""
+    rows = []
+    for repeat, time in enumerate(times):
+        trial = synthetic.trial(kind, factor=factor, repeat=repeat, target=target)
+        if time == "crashed":
+            rows.append(Row(asked(trial, "toy"), time, "", "mpi"))
+            continue
+        reached = isinstance(time, float) and target is not None
+        status = "diverged" if time == "diverged" else "exhausted"
+        seconds = dict.fromkeys(SPANS, 0.0) | (spans or {"compute": 1.0})
+        rows.append(
+            Row(
+                asked(trial, "toy"),
+                "reached" if reached else status,
+                "",
+                "mpi",
+                target=Target(time, epochs, **fields) if reached else Target(),
+                times=Times(
+                    per_epoch=time / epochs if isinstance(time, float) else 1.0,
+                    seconds=seconds,
+                    waited_for=0,
+                ),
+                quality=Quality(loss=0.6, curve=((0.0, 2.0), (50.0, 0.6))),
+            )
+        )
+    return rows
+
+
+def decide(*groups, invalid=()):
+    rows = [row for group in groups for row in group]
+    return verdict.decide(compare(combine(rows)), invalid)
+
+
+def only(*groups, **options):
+    (result,) = decide(*groups, **options)
+    json.dumps(result.record(), allow_nan=False)
+    return result
+
+
+def spread(center, count=14):
+    return [center * (1.0 + 0.01 * repeat) for repeat in range(count)]
+
+
+def test_sentence_has_winner_margin_certainty_and_reason():
+    waits = {"compute": 0.33, "waiting": 0.67}
+    result = only(
+        runs("allreduce", 3.0, factor=10.0, spans=waits),
+        runs("adpsgd", 1.0, factor=10.0),
+    )
+    assert result.text == (
+        "10x on rank 0: adpsgd reaches the target first, in 1.00 s,"
+        " 3.00 \N{MULTIPLICATION SIGN} faster than allreduce (one run each, so"
+        " significance is untested); allreduce waited 67 % of the time for rank 0."
+    )
+    assert (result.winner.algorithm, result.seconds) == ("adpsgd", 1.0)
+    assert result.certainty is Certainty.SINGLE_RUN
+
+
+@pytest.mark.parametrize(
+    ("loser", "reason"),
+    [
+        ({"spans": {"compute": 1, "waiting": 1}}, "waited 50 % of the time for other"),
+        ({"spans": {"compute": 1, "transfer": 3}}, "75 % of the time transferring"),
+        ({"epochs": 2.0}, "as many samples"),
+        ({"rule": "all-reduce", "all_reduce": 1.5}, "1.50 s for the final all-reduce"),
+    ],
+)
+def test_reason_is_the_largest_contribution(loser, reason):
+    assert reason in only(runs("allreduce", 1.0), runs("dpsgd", 2.0, **loser)).sentence
+
+
+def test_clear_lead_over_all_is_significant():
+    result = only(runs("allreduce", *spread(2.0)), runs("adpsgd", *spread(1.0)))
+    assert result.certainty is Certainty.SIGNIFICANT
+    assert "(statistically significant, 14 runs each)" in result.sentence
+
+
+def test_few_runs_are_inconclusive():
+    result = only(runs("allreduce", 2.0, 2.1, 2.2), runs("adpsgd", 1.0, 1.1, 1.2))
+    assert result.certainty is Certainty.INCONCLUSIVE
+    assert "significant" not in result.sentence
+
+
+def test_lower_median_is_not_called_faster_against_the_paired_runs():
+    result = only(runs("allreduce", 1.0, 2.1, 3.0), runs("adpsgd", 1.5, 2.0, 4.0))
+    assert "no faster in paired runs than allreduce (inconclusive" in result.sentence
+
+
+def test_lead_over_the_reference_does_not_cover_a_close_runner_up():
+    close = [time * (1.1, 0.95)[i % 2] for i, time in enumerate(spread(1.0))]
+    result = only(
+        runs("allreduce", *spread(2.0)),
+        runs("adpsgd", *spread(1.0)),
+        runs("dpsgd", *close),
+    )
+    assert result.certainty is Certainty.INCONCLUSIVE
+    assert "inconclusive against dpsgd" in result.sentence
+
+
+@pytest.mark.parametrize("count", [1, 14])
+@pytest.mark.parametrize(("time", "gap"), [(1.02, 0.1), (1.0, 0.0)])
+def test_difference_below_the_resolution_is_a_tie(count, time, gap):
+    result = only(
+        runs("allreduce", *spread(time, count), gap=gap),
+        runs("adpsgd", *spread(1.0, count), gap=gap),
+    )
+    assert result.certainty is Certainty.TIE
+    assert " tie " in result.sentence
+    assert "faster" not in result.sentence
+
+
+@pytest.mark.parametrize(
+    ("reference", "other", "words"),
+    [
+        ([MISS], [MISS], "No algorithm reaches the target, so"),
+        (["diverged"], ["diverged"], "No algorithm reaches the target, so"),
+        ([MISS] * 3, [1.0, MISS, MISS], "adpsgd does in 1 of 3"),
+        ([0.0], [0.0], "initial model already meets the target"),
+        (["crashed"], ["crashed"], "Every algorithm has failed trials"),
+        (["crashed"], [MISS], "No algorithm without failed trials"),
+    ],
+)
+def test_no_winner(reference, other, words):
+    result = only(runs("allreduce", *reference), runs("adpsgd", *other))
+    assert (result.winner, result.seconds) == (None, None)
+    assert result.certainty is Certainty.NO_WINNER
+    assert words in result.sentence
+
+
+@pytest.mark.parametrize(
+    ("reference", "other", "words"),
+    [
+        ([MISS], [1.0], "while allreduce misses it within the budget"),
+        (["diverged"], [1.0], "while allreduce diverges"),
+        ([0.1, MISS, MISS], [1.0] * 3, "while allreduce misses it in 2 of 3 runs"),
+        ([5.0] * 3, [1.0, 2.0, MISS], "in 2.00 s (1 of its 3 runs missed)"),
+        (["crashed"], [1.0], "not ranked because of failed trials: allreduce"),
+        ([0.1, "crashed"], [1.0] * 2, "not ranked because of failed trials: allreduce"),
+    ],
+)
+def test_misses_and_failures_are_stated(reference, other, words):
+    result = only(runs("allreduce", *reference), runs("adpsgd", *other))
+    assert result.winner.algorithm == "adpsgd"
+    assert words in result.sentence
+    assert "inf " not in result.sentence
+
+
+def test_without_a_target_the_time_per_epoch_decides():
+    result = only(
+        runs("allreduce", 2.0, target=None),
+        runs("adpsgd", 1.0, target=None),
+        runs("independent", 0.5, target=None),
+    )
+    assert result.measure == "time per epoch"
+    assert result.sentence.startswith("adpsgd is fastest per epoch, at 1.00 s")
+    assert verdict.control_warning([result]) == verdict.note([result]) == ""
+
+
+def test_one_algorithm_is_unopposed():
+    result = only(runs("adpsgd", 1.0), runs("independent", MISS))
+    assert result.certainty is Certainty.UNOPPOSED
+    assert "no other algorithm to compare" in result.sentence
+    assert "untuned" not in verdict.note([result])
+
+
+def test_without_the_reference_the_margin_is_over_the_runner_up():
+    result = only(runs("sgp", 4.0), runs("dpsgd", 2.0), runs("adpsgd", 1.0))
+    assert "2.00 \N{MULTIPLICATION SIGN} faster than dpsgd" in result.sentence
+    assert [line.algorithm for line in result.lines] == ["adpsgd", "dpsgd", "sgp"]
+
+
+def test_old_and_new_traces_are_not_ranked_together():
+    old = runs("adpsgd", 1.0, legacy=True)
+    mixed = decide(separated([*runs("allreduce", 2.0), *old]))
+    assert [each.certainty for each in mixed] == [Certainty.UNOPPOSED] * 2
+    assert ["legacy" in each.sentence for each in mixed] == [False, True]
+    all_old = only(runs("allreduce", 2.0, legacy=True), old)
+    assert "Do not rely on this: the times use the legacy" in all_old.sentence
+
+
+def test_failed_verification_is_stated():
+    fast = runs("adpsgd", *spread(1.0))
+    result = only(runs("allreduce", *spread(2.0)), fast, invalid={fast[3].trial.id})
+    assert "runs of adpsgd fail verification" in result.sentence
+    assert result.certainty is not Certainty.SIGNIFICANT
+
+
+@pytest.mark.parametrize(
+    ("best", "control", "warned"),
+    [
+        (1.0, 0.5, True),
+        (1.0, 1.5, True),
+        (MISS, 9.0, True),
+        (1.0, 1.6, False),
+        (1.0, MISS, False),
+        (MISS, MISS, False),
+        (0.0, 0.0, False),
+        ("crashed", 1.0, False),
+    ],
+)
+def test_control_never_wins_and_warns_when_it_comes_close(best, control, warned):
+    result = only(runs("allreduce", best), runs("independent", control))
+    assert result.winner is None or result.winner.algorithm == "allreduce"
+    warning = verdict.control_warning([result])
+    assert warning.startswith("This workload does not need communication") == warned
+
+
+def test_control_warning_names_the_conditions_that_it_holds_for():
+    results = decide(
+        runs("allreduce", 1.0),
+        runs("independent", 3.0),
+        runs("allreduce", 9.0, factor=10.0),
+        runs("independent", 4.0, factor=10.0),
+    )
+    assert [each.condition for each in results] == ["no slowdown", "10x on rank 0"]
+    assert "communication (10x on rank 0):" in verdict.control_warning(results)
+
+
+def test_note_tells_simulated_from_measured_and_says_untuned():
+    rows = [*runs("allreduce", 2.0), *runs("adpsgd", 1.0)]
+    untuned = "The ranking is untuned: all algorithms share one learning rate."
+    assert verdict.note(decide(rows)) == untuned
+    simulated = decide([replace(row, fabric="virtual") for row in rows])
+    assert verdict.note(simulated) == f"{untuned} Times are simulated, not measured."

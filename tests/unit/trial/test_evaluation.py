@@ -1,0 +1,210 @@
+"""Evaluation: the same evaluation points on all ranks, and values that match theory."""
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+import pytest
+
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.problems import Evaluation
+from dsgd_bench.problems.sampling import drawn, estimated
+from dsgd_bench.spec.trial import MeasureSpec
+from dsgd_bench.testing.harness import Sloped, flat
+from dsgd_bench.trace import grid
+from dsgd_bench.trial.evaluation import Model, Scope, evaluate
+from dsgd_bench.trial.extent import LEAST, Extent, extent
+from dsgd_bench.trial.snapshots import Snapshots
+from tests.support.worlds import Ranks
+
+ROUNDING: dict[str, Any] = {"rtol": 1e-12, "atol": 1e-12}
+
+
+def evaluated(fabric, problem, models, times, scope):
+    """Evaluate a run that yields the given models at the given times; last is final."""
+    snapshots = Snapshots(models[0], 1024)
+    for steps, (x, time) in enumerate(zip(models, times, strict=True)):
+        snapshots.record(x, steps, float(time), np.nan, 0.0)
+    final = Model(models[-1], len(models) - 1, float(times[-1]))
+    return evaluate(problem, fabric, snapshots, final, scope)
+
+
+def by_squared_norm(fabric, models, times, scope):
+    models = np.array(models, float)
+    return evaluated(fabric, Sloped(fabric.rank, models[0], flat), models, times, scope)
+
+
+def test_the_mean_is_evaluated_once_and_the_distance_is_to_the_mean(
+    world: Ranks, size: int
+) -> None:
+    times = np.arange(11) * 1e-3
+
+    def work(fabric: Fabric):
+        models = [(time, fabric.rank) for time in times]
+        return by_squared_norm(fabric, models, times, Scope(MeasureSpec()))
+
+    middle = (size - 1) / 2
+    for rank, result in enumerate(world.together(size, work)):
+        np.testing.assert_allclose(
+            result.loss_of_mean, times**2 + middle**2, **ROUNDING
+        )
+        np.testing.assert_allclose(result.copy_time, times, **ROUNDING)
+        np.testing.assert_allclose(result.local_loss, times**2 + rank**2, **ROUNDING)
+        np.testing.assert_allclose(
+            result.distance_squared, (rank - middle) ** 2, **ROUNDING
+        )
+
+
+def test_every_rank_contributes_its_latest_model_to_a_limited_number_of_points(
+    world: Ranks, size: int
+) -> None:
+    def work(fabric: Fabric):
+        times = np.arange(13) * 0.02 * (1 + fabric.rank)
+        models = times[:, None]
+        return by_squared_norm(fabric, models, times, Scope(MeasureSpec(copies=10)))
+
+    for rank, result in enumerate(world.together(size, work)):
+        assert 8 <= len(result.time) <= 11
+        expected = np.floor(result.time / (0.02 * (1 + rank)) + 1e-9).clip(max=12)
+        assert result.copy_steps.tolist() == expected.tolist()
+
+
+def test_identical_workers_are_evaluated_at_a_step_that_all_have_reached() -> None:
+    """A grid time falls between the times at which the two ranks finish step 2."""
+    between = grid.time_after(2.0)
+
+    def work(fabric: Fabric):
+        times = [0.0, 1.5, between + (fabric.rank - 0.5) * 1e-3, 3.0]
+        scope = Scope(MeasureSpec(), identical=True)
+        return by_squared_norm(fabric, np.arange(4)[:, None], times, scope)
+
+    for result in World(2).run(work):
+        assert result.loss_of_mean.tolist() == [0.0, 1.0, 4.0, 9.0]
+        assert result.time[2] > between
+        assert not result.distance_squared.any()
+
+
+def test_snapshot_times_rise_although_the_clocks_of_identical_workers_differ() -> None:
+    """Rank 0 started its clock later, by more than a step."""
+
+    def work(fabric: Fabric):
+        times = [0.0, *(np.arange(1, 9) + 1.5 * fabric.rank)]
+        scope = Scope(MeasureSpec(), identical=True)
+        return by_squared_norm(fabric, np.arange(9)[:, None], times, scope)
+
+    for result in World(2).run(work):
+        assert (np.diff(result.copy_time) >= 0).all()
+        assert (result.copy_time <= result.time).all()
+        assert result.loss_of_mean.tolist() == (result.copy_steps**2).tolist()
+
+
+def test_with_servers_their_model_is_evaluated() -> None:
+    """Two servers each hold half of (3, 4); the three workers have other models."""
+    parts = {3: [3.0, 0.0], 4: [0.0, 4.0]}
+
+    def work(fabric: Fabric):
+        x = parts.get(fabric.rank, [3.0 + fabric.rank, 4.0])
+        return by_squared_norm(fabric, [x, x], [0, 2], Scope(MeasureSpec(), servers=2))
+
+    results = World(5).run(work)
+    for point in range(2):
+        losses = [result.loss_of_mean[point] for result in results]
+        assert losses == pytest.approx([25.0] * 5)
+        distances = [result.distance_squared[point] for result in results]
+        np.testing.assert_allclose(distances[:3], [0.0, 1.0, 4.0], atol=1e-12)
+        assert np.isnan(distances[3:]).all()
+        assert np.isnan([result.local_loss[point] for result in results[3:]]).all()
+
+
+# --- sampling error and the number of evaluations
+
+
+def test_the_standard_error_is_that_of_samples_without_repetition() -> None:
+    """The scatter over many samples matches the reported standard error."""
+    random = np.random.default_rng(1)
+    losses = random.exponential(size=400)
+    far = []
+    for seed in range(1000):
+        some = drawn(len(losses), 200, seed)
+        (estimate,) = estimated(losses[None, some], len(losses), [0.0], [0.0])
+        far.append((estimate.loss - losses.mean()) / estimate.error)
+    # a standard deviation estimated from 1000 values has a standard error of 2 %
+    assert np.std(far) == pytest.approx(1.0, rel=0.08)
+    assert np.mean(far) == pytest.approx(0.0, abs=0.15)
+
+
+def test_a_sample_is_drawn_once_for_all_and_the_whole_set_has_no_error() -> None:
+    np.testing.assert_array_equal(drawn(100, 10, 3), drawn(100, 10, 3))
+    some = drawn(100, 99, 3)
+    assert some is not None
+    assert len(set(some.tolist())) == 99
+    assert drawn(100, 100, 3) is None
+    assert drawn(100, 0, 3) is None
+    (exact,) = estimated(np.array([[1.0, 2.0]]), 2, [0.5], [0.25])
+    assert exact == Evaluation(loss=2.0, accuracy=0.25, error=0.0)
+
+
+class Course:
+    """A problem whose model is a time, used to look up a prescribed loss curve."""
+
+    held, samples, labels, optimum = 10, 100, None, None
+
+    def __init__(self, losses: np.ndarray) -> None:
+        self.losses = losses
+        self.evaluated: list[float] = []
+
+    def initial(self) -> np.ndarray:
+        return np.zeros(1)
+
+    def evaluate(self, models: Sequence[np.ndarray], sample: int) -> list[Evaluation]:
+        self.evaluated += [float(x[0]) for x in models]
+        return [Evaluation(self.losses[round(float(x[0]))], 0.0, 0.1) for x in models]
+
+
+def first_step_at_target(losses, extent, target):
+    """Return the first step at the target, and the problem with its evaluation log."""
+    problem, steps = Course(losses), np.arange(len(losses), dtype=float)
+    scope = Scope(MeasureSpec(target_loss=target, copies=10), extent, identical=True)
+    (result,) = World(1).run(
+        lambda fabric: evaluated(fabric, problem, steps[:, None], steps, scope)
+    )
+    assert (np.diff(result.time) > 0).all()
+    assert len(problem.evaluated) == len(result.time)
+    return result.copy_steps[result.loss_of_mean <= target][:1].tolist(), problem
+
+
+@pytest.mark.parametrize("target", [3.0, 2.0, 1.99, 1.0, 0.62, 0.5, 0.0])
+def test_bisection_finds_the_first_step_at_the_target(target: float) -> None:
+    losses = 0.5 + 1.5 * np.exp(-np.arange(81) / 16)
+    step, problem = first_step_at_target(losses, Extent(50, points=11, own=2), target)
+    assert step == np.flatnonzero(losses <= target)[:1].tolist()
+    assert len(problem.evaluated) <= 11 + 4
+
+
+@pytest.mark.parametrize("dip", range(50, 56))
+def test_a_single_dip_below_the_target_counts(dip: int) -> None:
+    losses = 1 + 8 / (8 + np.arange(81))
+    losses[dip] = 1.1
+    assert first_step_at_target(losses, Extent(), 1.11)[0] == [dip]
+
+
+@pytest.mark.parametrize("epochs", [1, 10, 100])
+def test_a_fifth_of_a_trials_passes_is_left_to_evaluation(epochs: int) -> None:
+    problem: Any = Course(np.zeros(0))
+    problem.samples, problem.held = 60_000, 10_000
+    measure = MeasureSpec(sample=5000)
+    found = extent(measure, problem, epochs * 60_000)
+    assert (found.sample, found.own, found.workers) == (5000, 2, 8)
+    evaluation, training = found.points * 15_000, 3 * epochs * 60_000
+    fifth = evaluation <= 0.2 * (evaluation + training) * (1 + 1e-12)
+    assert fifth or found.points == LEAST
+
+
+def test_what_is_small_or_known_by_a_formula_or_asked_for_is_exact() -> None:
+    problem: Any = Course(np.zeros(0))
+    assert extent(MeasureSpec(sample=100), problem, 1e9) == Extent()
+    assert extent(MeasureSpec(sample=99), problem, 1e9) != Extent()
+    assert extent(MeasureSpec(sample=0), problem, 1e9) == Extent()
+    problem.held = None
+    assert extent(MeasureSpec(sample=99), problem, 1e9) == Extent()

@@ -1,0 +1,100 @@
+"""Batched gradient computation, compared with computing gradients one at a time."""
+
+import numpy as np
+import pytest
+
+from dsgd_bench import problems
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.problems.base import Stackable
+from dsgd_bench.spec.trial import (
+    AlgorithmSpec,
+    BudgetSpec,
+    ComputeSpec,
+    ProblemSpec,
+    Trial,
+)
+from dsgd_bench.trial import in_flight
+from tests.support.simulated import simulated
+
+STACKED: dict[str, tuple[str, dict[str, object]]] = {
+    "quadratic": ("quadratic", {"dimension": 37}),
+    "softmax": ("softmax", {}),
+    "no penalty": ("softmax", {"regularization": 0.0}),
+    "mlp": ("mlp", {"hidden": (9, 5)}),
+}
+
+
+def stackable(name: str, dtype: str = "float32") -> Stackable:
+    kind, settings = STACKED[name]
+    problem = problems.PROBLEMS[kind](**settings, dtype=dtype)
+    assert isinstance(problem, Stackable)
+    return problem
+
+
+@pytest.mark.parametrize("dtype", ["float32", "float64"])
+@pytest.mark.parametrize(("count", "batch"), [(1, 1), (5, 1), (1, 7), (6, 33)])
+@pytest.mark.parametrize("name", STACKED)
+def test_every_row_has_the_bits_of_its_gradient_alone(name, count, batch, dtype):
+    problem, random = stackable(name, dtype), np.random.default_rng(1)
+    models = random.standard_normal((count, problem.dimension)).astype(dtype)
+    models.setflags(write=False)
+    batches = random.integers(problem.samples, size=(count, batch))
+    together, alone = np.full((2, *models.shape), np.nan, dtype)
+    losses = problem.gradients(models, batches, together)
+    assert losses.tolist() == [*map(problem.gradient, models, batches, alone)]
+    assert np.array_equal(together, alone)
+
+
+def test_models_are_read_at_the_start_and_computed_in_few_calls(monkeypatch):
+    problem = stackable("quadratic")
+    calls, compute = [], problem.gradients
+
+    def counted(models, batches, out):
+        calls.append(len(models))
+        return compute(models, batches, out)
+
+    monkeypatch.setattr(problem, "gradients", counted)
+    flight = in_flight.InFlight(problem, batch=1, capacity=4)
+    x, (found, expected) = problem.initial(), np.zeros((2, 7, 37), np.float32)
+    started, losses = [], []
+    for k in range(7):
+        losses.append(problem.gradient(x, np.array([k]), expected[k]))
+        started.append(flight.start(x, np.array([k]), found[k]))
+        x += 1.0
+    assert [flight.finish(each) for each in reversed(started)] == losses[::-1]
+    assert np.array_equal(found, expected)
+    assert calls == [4, 3]
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings", "together"),
+    [
+        ("softmax", {}, True),
+        ("mlp", {}, True),
+        ("mlp", {"hidden": (480, 480)}, False),
+        ("logistic", {}, False),
+        ("message", {"dimension": 1}, False),
+    ],
+)
+def test_large_models_and_other_problems_come_one_by_one(kind, settings, together):
+    problem = problems.PROBLEMS[kind](**settings)
+    assert (in_flight.of(problem, 16) is not None) == together
+
+
+@pytest.mark.parametrize("kind", ALGORITHMS)
+@pytest.mark.slow
+def test_a_trial_is_the_same_either_way(kind, tmp_path, monkeypatch):
+    trial = Trial(
+        ranks=4,
+        algorithm=AlgorithmSpec(kind),
+        problem=ProblemSpec("quadratic", batch=2),
+        compute=ComputeSpec("emulated", 1e-4, distribution="lognormal", variation=0.3),
+        budget=BudgetSpec(steps=10),
+    )
+    together = simulated(trial, tmp_path)
+    found = {name: together[name] for name in ("loss", "duration", "loss_of_mean")}
+    monkeypatch.setattr(in_flight, "STACK_BYTES", 0)
+    (tmp_path / "alone").mkdir()
+    alone = simulated(trial, tmp_path / "alone")
+    for name, values in found.items():
+        np.testing.assert_array_equal(values, alone[name])
