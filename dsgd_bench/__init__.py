@@ -9,6 +9,10 @@ algorithms for a machine and a workload by simulation. `load` reads existing res
 of one trial. These names are imported from `dsgd_bench.api.functions` on first use.
 """
 
+from dsgd_bench.compat import imports as _old_imports
+
+_old_imports.install()
+
 TYPE_CHECKING = False  # type checkers recognize this name; `typing` is slow to import
 
 if TYPE_CHECKING:

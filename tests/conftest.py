@@ -23,7 +23,7 @@ from tests.support.worlds import MpiRanks, VirtualRanks
 
 TESTS = Path(__file__).resolve().parent
 ON_REQUEST = {
-    TESTS / name
+    TESTS / "integration" / name
     for name in ("gpu", "hosts", "kernels", "mpi", "simgrid", "slurm", "wheel")
 }
 

@@ -1,1 +1,1 @@
-"""api."""
+"""The Python API: functions that run studies, and the objects that hold results."""

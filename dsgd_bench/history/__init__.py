@@ -1,1 +1,1 @@
-"""history."""
+"""Performance over time: the SQLite archive, regression detection and trends."""

@@ -1,1 +1,1 @@
-"""plugins."""
+"""Plug-ins: the component registry, and loading and pinning of user code."""

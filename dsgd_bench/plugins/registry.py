@@ -87,7 +87,7 @@ def _installed(group: str) -> dict[str, str]:
 
 
 def _load(package: str, place: str) -> Any:
-    module, _, attribute = place.partition(".")
+    module, _, attribute = place.rpartition(".")
     return getattr(import_module(f"{package}.{module}"), attribute)
 
 

@@ -1,1 +1,1 @@
-"""recommend."""
+"""Algorithm recommendation for a machine and a workload, by simulation."""

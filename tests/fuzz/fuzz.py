@@ -20,13 +20,7 @@ from pathlib import Path
 for _name in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
     os.environ.setdefault(_name, "1")  # before NumPy loads: workers are forked
 
-# With PYTHONSAFEPATH set, as for ranks, the script's folder is not on the path.
-
-from tests.fuzz import (
-    cases,  # noqa: E402
-    published,  # noqa: E402
-    workers,  # noqa: E402
-)
+from tests.fuzz import cases, published, workers  # noqa: E402
 
 SIZES = {
     "configurations": 5000,

@@ -16,11 +16,14 @@ PACKAGE = ROOT / "dsgd_bench"
 FILES = sorted(PACKAGE.rglob("*.py"))
 
 DIRECTION = """
-errors < io < spec < batch < arrays host < graphs problems slowdowns fabric
+errors < compat io < spec < plugins < batch < arrays host < graphs problems slowdowns fabric
 graphs problems slowdowns fabric < exchanges < algorithms
 algorithms < config < trace < trial < study
 trace < analysis < report
+report < history
 study report < bench < probe replay testing < cli
+bench < api < recommend < cli
+history < cli
 """
 """Packages may import from earlier layers, but not from others in the same layer."""
 

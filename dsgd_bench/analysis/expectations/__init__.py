@@ -1,1 +1,1 @@
-"""expectations."""
+"""Checks of results against the behavior that the papers describe."""

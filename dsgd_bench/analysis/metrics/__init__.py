@@ -1,1 +1,1 @@
-"""metrics."""
+"""Metrics of a single run or configuration, computed from traces."""

@@ -1,1 +1,1 @@
-"""stats."""
+"""Nonparametric statistics: confidence intervals, paired tests and alpha spending."""

@@ -1,1 +1,1 @@
-"""verification."""
+"""Verification of a trace against the invariants of a valid trial."""

@@ -1,1 +1,1 @@
-"""commands."""
+"""The subcommands of ``dsgd-bench``, one module each."""

@@ -1,1 +1,1 @@
-"""export."""
+"""Machine-readable output: CSV, JSON, FOM lines, MLPerf logs, timelines and bundles."""

@@ -158,7 +158,7 @@ def check(bundle: Path, max_bytes: int | None = None) -> Checked:
 @cache
 def code_digest() -> str:
     """Return a hash of the package's source, templates and the NumPy version."""
-    package = Path(__file__).parents[1]
+    package = Path(__file__).parents[2]
     digest = hashlib.sha256(np.__version__.encode())
     for path in sorted(package.rglob("*")):
         if path.suffix in (".py", ".jinja", ".css", ".js"):

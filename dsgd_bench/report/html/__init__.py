@@ -1,1 +1,1 @@
-"""html."""
+"""The report as a self-contained HTML page."""

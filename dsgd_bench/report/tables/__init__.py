@@ -1,1 +1,1 @@
-"""tables."""
+"""The tables of a report, and their rendering as text, Markdown and HTML."""

@@ -26,7 +26,7 @@ from dsgd_bench.report.tables.results import AGAINST, Column, Table
 if TYPE_CHECKING:
     import jinja2
 
-TEMPLATES = Path(__file__).parent / "templates"
+TEMPLATES = Path(__file__).parents[1] / "templates"
 
 GAP = "  "
 NO_TERMINAL = 220

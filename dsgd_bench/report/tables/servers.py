@@ -12,7 +12,7 @@ UNITS = {
     "bytes_in": "byte/s",
     "bytes_out": "byte/s",
 }
-"""Units of `analysis.metrics.servers.NUMBERS`; metrics not listed here are fractions."""
+"""Units of `analysis.metrics.servers.NUMBERS`; other metrics are fractions."""
 
 
 def records(loads: Sequence[Load]) -> list[Record]:

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from threadpoolctl import threadpool_info, threadpool_limits
 
-from dsgd_bench.problems.layers import Team, thread_pool
+from dsgd_bench.problems.layers import Team, team
 from dsgd_bench.problems.lenet import LeNet
 from dsgd_bench.problems.resnet20 import ResNet20
 
@@ -22,10 +22,10 @@ def threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[Threads]:
 
     def take(count: int) -> None:
         monkeypatch.setenv("OMP_NUM_THREADS", str(count))
-        thread_pool.cache_clear()
+        team.cache_clear()
 
     yield take
-    thread_pool.cache_clear()
+    team.cache_clear()
 
 
 def gradient(build: Any, batch: int, dtype: str) -> tuple[float, np.ndarray]:

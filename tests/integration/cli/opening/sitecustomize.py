@@ -1,4 +1,4 @@
-"""Hook that records every file a process opens, for tests/integration/cli/test_startup.py.
+"""Hook that records every file a process opens, for test_startup.py.
 
 Python imports this module at start-up if its folder is on PYTHONPATH. At exit, each
 rank writes the paths to a file named after its rank in the folder DSGD_TEST_OPENED.

@@ -1,0 +1,114 @@
+"""Import hook that serves the released module paths and names of `moved_names`.
+
+A module that has moved is served as a proxy for its replacement. A name that has left
+a module is served by the module's ``__getattr__``. The tables are read only when an
+import or an attribute lookup would otherwise fail.
+"""
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import ModuleType
+
+PREFIX = "dsgd_bench."
+
+
+def install() -> None:
+    """Add the hook to ``sys.meta_path``."""
+    sys.meta_path.insert(0, _Finder())
+
+
+def resolve(module: str, name: str) -> object:
+    """Return the object that a release offered as ``module.name``."""
+    from dsgd_bench.compat.moved_names import MODULES, NAMES
+
+    released = module.removeprefix(PREFIX)
+    replacement = MODULES.get(released, released)
+    if name in NAMES.get(released, ()):
+        home, _, current = NAMES[released][name].rpartition(".")
+        return getattr(import_module(PREFIX + (home or replacement)), current)
+    if f"{released}.{name}" in MODULES:
+        return import_module(f"{module}.{name}")
+    if replacement != released:
+        return getattr(import_module(PREFIX + replacement), name)
+    raise AttributeError(f"module {module!r} has no attribute {name!r}")
+
+
+def _star_names(module: ModuleType) -> list[str]:
+    """Return the current and the released names for ``from module import *``."""
+    from dsgd_bench.compat.moved_names import MODULES, NAMES
+
+    released = module.__name__.removeprefix(PREFIX)
+    namespace = vars(import_module(PREFIX + MODULES.get(released, released)))
+    public = [name for name in namespace if not name.startswith("_")]
+    return [*namespace.get("__current_all__", public), *NAMES.get(released, ())]
+
+
+def _add_fallback(module: ModuleType) -> None:
+    """Make a module look up the attributes that it lacks in the tables."""
+
+    def fallback(name: str) -> object:
+        if name == "__all__":
+            return _star_names(module)
+        # Python probes for attributes such as __path__, and for a submodule before it
+        # imports it. Neither should load the tables.
+        if name.startswith("_") or _is_submodule(module, name):
+            raise AttributeError(
+                f"module {module.__name__!r} has no attribute {name!r}"
+            )
+        return resolve(module.__name__, name)
+
+    namespace = vars(module)
+    namespace.setdefault("__getattr__", fallback)
+    if "__all__" in namespace:  # so that a star import reaches the fallback
+        namespace["__current_all__"] = namespace.pop("__all__")
+
+
+def _is_submodule(module: ModuleType, name: str) -> bool:
+    folders = vars(module).get("__path__")
+    return bool(folders) and _find(f"{module.__name__}.{name}", folders) is not None
+
+
+def _find(name: str, folders: list[str] | None) -> ModuleSpec | None:
+    """Find a module on disk, ignoring a stale folder that holds only bytecode."""
+    spec = PathFinder.find_spec(name, folders)
+    return spec if spec is not None and spec.origin is not None else None
+
+
+class _CurrentLoader(SourceFileLoader):
+    """Loader of the modules that exist today."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        _add_fallback(module)
+
+
+class _ProxyLoader:
+    """Loader of an empty module that forwards all lookups to its replacement."""
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        _add_fallback(module)
+
+
+class _Finder:
+    """Finder for the modules below ``dsgd_bench``."""
+
+    def find_spec(
+        self, name: str, folders: list[str] | None, _target: object = None
+    ) -> ModuleSpec | None:
+        if not name.startswith(PREFIX) or name.startswith(f"{PREFIX}compat"):
+            return None
+        if spec := _find(name, folders):
+            if isinstance(spec.loader, SourceFileLoader):
+                spec.loader = _CurrentLoader(name, spec.loader.path)
+            return spec
+        from dsgd_bench.compat.moved_names import MODULES
+
+        released = name.removeprefix(PREFIX)
+        if released not in MODULES:
+            return None
+        is_package = any(old.startswith(f"{released}.") for old in MODULES)
+        return ModuleSpec(name, _ProxyLoader(), is_package=is_package)  # type: ignore[arg-type]
