@@ -89,7 +89,10 @@ def command(launch: Launch, reports: Path) -> list[str]:
     words += ["-m", launch.markers, "-k", launch.keywords]
     words += [] if launch.torch else [f"--ignore-glob=*/{TORCH_FILES}"]
     for pattern in launch.paths:
-        words += sorted(str(p.relative_to(ROOT)) for p in ROOT.glob(f"tests/{pattern}"))
+        paths = sorted(ROOT.glob(f"tests/{pattern}"))
+        if not paths:
+            sys.exit(f"tests/suites.py names tests/{pattern}, which does not exist")
+        words += [str(path.relative_to(ROOT)) for path in paths]
     return [*words, "--continue-on-collection-errors"]
 
 

@@ -35,7 +35,9 @@ class Launch:
 
 TORCH_FILES = "test_torch*.py"
 
-WITHOUT_MPI = ("contracts", "plumbing", "compat")
+WITHOUT_MPI = ("unit", "algorithms", "meta", "fuzz", "integration/compat")
+CLI = "integration/cli"
+MPI = "integration/mpi"
 CONTRACTS = "algorithms/test_contracts.py"
 ON_DEVICE = (CONTRACTS, "algorithms/test_device.py")
 STAGED = (
@@ -70,9 +72,9 @@ MPI_QUICK = (
 # Three ranks expose code that assumes a power of two. With four ranks, some pairs are
 # not neighbors.
 MPI_ALL = (
-    Launch(("contracts", "mpi"), ranks=3),
-    Launch((CONTRACTS, "mpi"), keywords="not mpi-1", ranks=2),
-    Launch((CONTRACTS, "mpi"), keywords="not mpi-1", ranks=4),
+    Launch(("unit", "algorithms", MPI), ranks=3),
+    Launch((CONTRACTS, MPI), keywords="not mpi-1", ranks=2),
+    Launch((CONTRACTS, MPI), keywords="not mpi-1", ranks=4),
 )
 
 MPI_TRANSPORTS = (
@@ -82,33 +84,28 @@ MPI_TRANSPORTS = (
     Launch(GOSSIP, ranks=3, device="mpi"),
 )
 
-SLURM = Launch(("slurm",), parallel=False)
-HOSTS = Launch(("hosts",), parallel=False)
+SLURM = Launch(("integration/slurm",), parallel=False)
+HOSTS = Launch(("integration/hosts",), parallel=False)
 PAGE = Launch(("integration/browser/test_page.py",), parallel=False)
-WHEEL = Launch(("wheel",), parallel=False)
+WHEEL = Launch(("integration/wheel",), parallel=False)
 
 SUITES: dict[str, tuple[Launch, ...]] = {
     # make test
-    "quick": (Launch((*WITHOUT_MPI, "cli"), "not slow and not browser"), *MPI_QUICK),
+    "quick": (Launch((*WITHOUT_MPI, CLI), "not slow"), *MPI_QUICK),
     # make test-all, with "quick"
-    "slow": (Launch(WITHOUT_MPI, "slow and not browser"),),
-    "cli-slow": (Launch(("cli",), "slow"),),
+    "slow": (Launch(WITHOUT_MPI, "slow"),),
+    "cli-slow": (Launch((CLI,), "slow"),),
     "mpi-slow": MPI_ALL + MPI_TRANSPORTS,
-    "torch": (
-        Launch(
-            tuple(f"{folder}/{TORCH_FILES}" for folder in (*WITHOUT_MPI, "cli")),
-            torch=True,
-        ),
-    ),
-    "kernels": (Launch(("kernels",), "not gpu"),),
+    "torch": (Launch(("integration/torch",), torch=True),),
+    "kernels": (Launch(("integration/kernels",), "not gpu"),),
     "slurm": (SLURM,),
     "hosts": (HOSTS,),
-    "simgrid": (Launch(("simgrid",)),),
+    "simgrid": (Launch(("integration/simgrid",)),),
     "page": (PAGE,),
     "wheel": (WHEEL,),
     # the tests whose outcome depends on the MPI library
     "mpi-library": MPI_ALL,
-    "cli-library": (Launch(("cli",), "library"),),
+    "cli-library": (Launch((CLI,), "library"),),
     "slurm-library": (replace(SLURM, markers="library"),),
     # .ci/run
     "library-sample": (
@@ -117,7 +114,7 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     ),
     "slow-sample": (
         Launch(("fuzz/test_fuzz.py",), keywords="not folders-1"),
-        Launch(("compat",), "slow"),
+        Launch(("integration/compat",), "slow"),
         Launch(WHOLE_TRIALS, "slow", CORE),
         Launch((CONTRACTS,), keywords=f"{CORE} and not mpi-1", ranks=2),
         Launch(ON_DEVICE[1:], ranks=3, device="stand-in:gpu-aware"),
@@ -127,12 +124,17 @@ SUITES: dict[str, tuple[Launch, ...]] = {
     "page-sample": (replace(PAGE, keywords="without_an_error"),),
     "wheel-sample": (replace(WHEEL, keywords="runs_by_its_name"),),
     # subsets of the above, for working on one area
-    "serial": (Launch(WITHOUT_MPI, "not slow and not browser"),),
-    "cli": (Launch(("cli",), "not slow"),),
+    "serial": (Launch(WITHOUT_MPI, "not slow"),),
+    "cli": (Launch((CLI,), "not slow"),),
     "mpi": MPI_ALL[:1],
     # make test-gpu
     "gpu": (
-        Launch(("gpu", "kernels"), "gpu", parallel=False, torch=True),
+        Launch(
+            ("integration/gpu", "integration/kernels"),
+            "gpu",
+            parallel=False,
+            torch=True,
+        ),
         Launch(STAGED, ranks=3, device="cuda:staged"),
         Launch(IPC, ranks=3, device="cuda:ipc"),
     ),

@@ -14,8 +14,8 @@ PREFIX = "dsgd_bench."
 
 
 def install() -> None:
-    """Add the hook to ``sys.meta_path``."""
-    sys.meta_path.insert(0, _Finder())
+    """Add the hook to ``sys.meta_path``, just before the standard path finder."""
+    sys.meta_path.insert(sys.meta_path.index(PathFinder), _Finder())
 
 
 def resolve(module: str, name: str) -> object:

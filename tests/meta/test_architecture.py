@@ -16,7 +16,8 @@ PACKAGE = ROOT / "dsgd_bench"
 FILES = sorted(PACKAGE.rglob("*.py"))
 
 DIRECTION = """
-errors < compat io < spec < plugins < batch < arrays host < graphs problems slowdowns fabric
+errors < compat io < spec < plugins < batch < arrays host
+arrays host < graphs problems slowdowns fabric
 graphs problems slowdowns fabric < exchanges < algorithms
 algorithms < config < trace < trial < study
 trace < analysis < report
