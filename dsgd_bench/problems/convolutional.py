@@ -18,7 +18,7 @@ from dsgd_bench.problems.layers import (
     Maps,
     Network,
     Normalization,
-    thread_pool,
+    team,
 )
 
 JUDGED = 128
@@ -88,7 +88,7 @@ class Convolutional(Classifier):
         ready: Ready | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
-        with thread_pool().single_threaded_blas():
+        with team().single_threaded_blas():
             return super().gradient(x, indices, out, ready)
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
@@ -98,7 +98,7 @@ class Convolutional(Classifier):
         statistics, and compute dominates, so reusing cached images would gain nothing.
         """
         evaluations: list[Evaluation] = []
-        with thread_pool().single_threaded_blas():
+        with team().single_threaded_blas():
             for x in models:
                 self._estimate_statistics(x)
                 evaluations += super().evaluate([x], sample)

@@ -23,7 +23,7 @@ algorithms < config < trace < trial < study
 trace < analysis < report
 report < history
 study report < bench < probe replay testing < cli
-bench < api < recommend < cli
+bench < api < recommender < cli
 history < cli
 """
 """Packages may import from earlier layers, but not from others in the same layer."""

@@ -118,7 +118,7 @@ def test_a_changing_graph_is_refused_too(refusal, monkeypatch):
     assert not changing.directed
     monkeypatch.setitem(graphs.GRAPHS, "ring", lambda size: changing)
     # bypass the cache, which may hold a ring built earlier
-    monkeypatch.setattr(graphs, "_built", graphs._built.__wrapped__)
+    monkeypatch.setattr(graphs, "_built", graphs._build_cached.__wrapped__)
     assert "is time-varying over 4 workers" in refusal("both-ways", "graph = 'ring'")
 
 
