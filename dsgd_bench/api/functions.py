@@ -18,8 +18,8 @@ from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.host import environment
-from dsgd_bench.recommend.engine import Recommendation, results_of, simulated
-from dsgd_bench.recommend.engine import recommend as _recommend
+from dsgd_bench.recommender.engine import Recommendation, results_of, simulated
+from dsgd_bench.recommender.engine import recommend as _recommend
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.ranges import Few
 from dsgd_bench.spec.strict import read_value, show

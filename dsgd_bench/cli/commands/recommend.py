@@ -18,7 +18,7 @@ from dsgd_bench.spec.strict import nearest
 
 if TYPE_CHECKING:
     from dsgd_bench.config.conditions import Conditions
-    from dsgd_bench.recommend.engine import Simulate
+    from dsgd_bench.recommender.engine import Simulate
     from dsgd_bench.report import Report
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.study.runner import StudyOutcome
@@ -254,7 +254,7 @@ def _add_job(verb: argparse.ArgumentParser) -> None:
 def recommend(arguments: argparse.Namespace) -> int:
     """Simulate the algorithms, and print which reaches the target first and why."""
     environment.limit_threads()
-    from dsgd_bench.recommend import engine
+    from dsgd_bench.recommender import engine
 
     asked = _conditions(arguments)
 
@@ -273,7 +273,7 @@ def _draw_map(
 ) -> int:
     """Simulate the algorithms on a grid of two conditions and plot the winners."""
     from dsgd_bench.config import conditions
-    from dsgd_bench.recommend import engine
+    from dsgd_bench.recommender import engine
 
     asked = conditions.on_map(asked, arguments.map)
     study = conditions.map_of(asked, arguments.map, arguments.repeats or 1)

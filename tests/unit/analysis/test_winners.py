@@ -7,7 +7,7 @@ import pytest
 from dsgd_bench import report
 from dsgd_bench.analysis import summary, winners
 from dsgd_bench.analysis.comparison import compare
-from dsgd_bench.recommend import ranking
+from dsgd_bench.recommender import ranking
 from dsgd_bench.report.figures import winners as winners_figure
 from dsgd_bench.report.tables import winners as winners_table
 from dsgd_bench.report.tables.numbers import TIMES

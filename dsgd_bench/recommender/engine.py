@@ -16,7 +16,7 @@ from dsgd_bench.config import conditions, naming
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.recommend import ranking
+from dsgd_bench.recommender import ranking
 from dsgd_bench.report import legacy_warning, verdict, warnings
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.numbers import scaled
