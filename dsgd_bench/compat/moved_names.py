@@ -126,8 +126,5 @@ MODULES: dict[str, str] = {
 """Released module -> the module that replaces it."""
 
 NAMES: dict[str, dict[str, str]] = {
-    "problems.layers": {
-        "team": "thread_pool",
-    },
 }
 """Released module -> released name -> current name, with its module if that differs."""
