@@ -125,6 +125,5 @@ MODULES: dict[str, str] = {
 }
 """Released module -> the module that replaces it."""
 
-NAMES: dict[str, dict[str, str]] = {
-}
+NAMES: dict[str, dict[str, str]] = {}
 """Released module -> released name -> current name, with its module if that differs."""
