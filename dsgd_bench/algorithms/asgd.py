@@ -55,9 +55,9 @@ def asgd(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
     """
     g = np.zeros_like(x)
 
-    def answer(center: Array, gradient: Array, _sender: int) -> Array:
-        worker.update(center, gradient)
-        return center
+    def answer(shard: Array, gradient: Array, _sender: int) -> Array:
+        worker.update(shard, gradient)
+        return shard
 
     with Center(worker.fabric, x, answer, servers, worker.state) as center:
         if worker.serves:

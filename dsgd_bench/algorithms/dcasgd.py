@@ -76,11 +76,11 @@ def dcasgd(
     """
     g = np.zeros_like(x)
 
-    def answer(center: Array, gradient: Array, sender: int) -> Array:
-        compensate(gradient, center, sent[sender])
-        worker.update(center, gradient)
+    def answer(shard: Array, gradient: Array, sender: int) -> Array:
+        compensate(gradient, shard, sent[sender])
+        worker.update(shard, gradient)
         basis: Array = sent[sender]
-        np.copyto(basis, center)
+        np.copyto(basis, shard)
         return basis
 
     with Center(worker.fabric, x, answer, servers, worker.state) as center:

@@ -72,10 +72,10 @@ def eamsgd(
     ahead = np.zeros_like(x)
     alpha = beta / worker.workers
 
-    def answer(center: Array, model: Array, _sender: int) -> Array:
-        model -= center
+    def answer(c: Array, model: Array, _sender: int) -> Array:
+        model -= c
         model *= alpha
-        center += model
+        c += model
         return model
 
     with Center(worker.fabric, x, answer, servers, worker.state) as center:

@@ -69,10 +69,10 @@ def easgd(
     g, d = np.zeros_like(x), np.zeros_like(x)
     alpha = beta / worker.workers
 
-    def answer(center: Array, model: Array, _sender: int) -> Array:
-        model -= center
+    def answer(c: Array, model: Array, _sender: int) -> Array:
+        model -= c
         model *= alpha
-        center += model
+        c += model
         return model
 
     with Center(worker.fabric, x, answer, servers, worker.state) as center:

@@ -93,9 +93,9 @@ def odsgd(  # noqa: PLR0913 (every setting is an argument)
     compensate = Compensation(x, local, strength, memory, worker.state)
     under_way = False
 
-    def answer(center: Array, mean: Array, _last: int) -> Array:
-        worker.update(center, mean)
-        return center
+    def answer(shard: Array, mean: Array, _last: int) -> Array:
+        worker.update(shard, mean)
+        return shard
 
     with SynchronousCenter(worker.fabric, x, answer, servers, worker.state) as center:
         if worker.serves:

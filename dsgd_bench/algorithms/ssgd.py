@@ -52,9 +52,9 @@ def ssgd(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
     """
     g = np.zeros_like(x)
 
-    def answer(center: Array, mean: Array, _last: int) -> Array:
-        worker.update(center, mean)
-        return center
+    def answer(shard: Array, mean: Array, _last: int) -> Array:
+        worker.update(shard, mean)
+        return shard
 
     with SynchronousCenter(worker.fabric, x, answer, servers, worker.state) as center:
         if worker.serves:
