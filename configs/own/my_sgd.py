@@ -10,7 +10,13 @@ Edit it, check its declared properties, and compare it with other algorithms:
     dsgd-bench run smoke --set 'algorithm.kind=["allreduce", "my_sgd.py:my_sgd"]'
 """
 
-from dsgd_bench.algorithms.kit import Facts, GraphName, algorithm, mixing, to_neighbors
+from dsgd_bench.algorithms.kit import (
+    Facts,
+    GraphName,
+    algorithm,
+    create_mixer,
+    to_neighbors,
+)
 
 # Declared properties of the algorithm. All are optional, and omitted ones are neither
 # checked nor assumed. docs/adding-an-algorithm.md lists them.
@@ -33,7 +39,7 @@ def my_sgd(x, worker, *, graph: GraphName = "ring"):
     """
     # Code before the loop is not timed, so allocate vectors here.
     g = worker.fabric.zeros_like(x)
-    with mixing(worker.fabric, x, worker.graph(graph)) as mixer:
+    with create_mixer(worker.fabric, x, worker.graph(graph)) as mixer:
         while True:
             yield mixer.x  # ends a step; this model is evaluated
             worker.gradient(mixer.x, out=g)  # on the next mini-batch

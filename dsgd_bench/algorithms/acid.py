@@ -38,7 +38,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Bound, Case, Facts, OtherTraffic
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.accelerated import AcceleratedReplicas
+from dsgd_bench.exchanges.accelerated_replicas import AcceleratedReplicas
 from dsgd_bench.graphs import Graph
 from dsgd_bench.spec.ranges import GraphName, NotNegative
 

@@ -32,7 +32,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Bound, Case, Facts, Setup
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.coded_replicas import CodedReplicas, Word
+from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas, RemainderType
 from dsgd_bench.spec.ranges import GraphName, Positive
 
 
@@ -83,7 +83,7 @@ def adpsgd_coded(
     x: Array,
     worker: Worker,
     *,
-    word: Word = "int16",
+    word: RemainderType = "int16",
     theta: Positive = 1.0,
     graph: GraphName = "complete",
 ) -> Steps:
@@ -105,7 +105,7 @@ def adpsgd_coded(
     """
     g, state = np.zeros_like(x), worker.state
     neighbors = worker.neighbors(graph)
-    with CodedReplicas(
+    with QuantizedReplicas(
         worker.fabric, x, worker.update, state, word=word, theta=theta
     ) as replicas:
         while True:

@@ -28,7 +28,7 @@ from dsgd_bench.algorithms.adpsgd import PAPER_TIMES
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Bound, Case, Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.lock_free import DifferenceReplicas
+from dsgd_bench.exchanges.lock_free_replicas import LockFreeReplicas
 from dsgd_bench.spec.ranges import GraphName
 
 
@@ -67,7 +67,7 @@ def adpsgd_delta(x: Array, worker: Worker, *, graph: GraphName = "complete") -> 
     """
     g = np.zeros_like(x)
     neighbors = worker.neighbors(graph)
-    with DifferenceReplicas(worker.fabric, x, worker.update, worker.state) as replicas:
+    with LockFreeReplicas(worker.fabric, x, worker.update, worker.state) as replicas:
         while True:
             yield x
             worker.gradient(x, out=g)

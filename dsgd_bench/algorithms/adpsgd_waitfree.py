@@ -28,7 +28,7 @@ from dsgd_bench.algorithms.adpsgd import PAPER_TIMES
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.wait_free import HandoverReplicas
+from dsgd_bench.exchanges.wait_free_replicas import WaitFreeReplicas
 from dsgd_bench.spec.ranges import GraphName, Seconds
 
 
@@ -71,7 +71,7 @@ def adpsgd_waitfree(
     """
     g = np.zeros_like(x)
     neighbors = worker.neighbors(graph)
-    with HandoverReplicas(
+    with WaitFreeReplicas(
         worker.fabric, x, worker.optimizer.update, worker.descend, worker.state
     ) as replicas:
 

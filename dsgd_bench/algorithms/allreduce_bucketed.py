@@ -26,7 +26,7 @@ from dsgd_bench.algorithms.allreduce import PAPER_TIMES
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.buckets import Buckets
+from dsgd_bench.exchanges.bucketed_allreduce import BucketedAllReduce
 from dsgd_bench.spec.ranges import Many
 
 
@@ -62,7 +62,7 @@ def allreduce_bucketed(
         100 MiB and more. The default here gives ResNet-20 four buckets.
     """
     g = np.zeros_like(x)
-    averaging = Buckets(worker.fabric, g, bucket_bytes)
+    averaging = BucketedAllReduce(worker.fabric, g, bucket_bytes)
     while True:
         yield x
         with averaging as ready:

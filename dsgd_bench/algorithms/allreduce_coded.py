@@ -30,15 +30,15 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Bound, Case, Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.codecs import CodecName, share_of_bytes
-from dsgd_bench.exchanges.coded_mean import CodedMean
+from dsgd_bench.exchanges.codecs import CodecName, compressed_fraction
+from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
 from dsgd_bench.spec.ranges import Share
 
 
 def least_time(case: Case) -> Bound:
     """Return the bound for a gradient followed by a compressed all-reduce."""
     settings = case.setup.settings
-    share = share_of_bytes(settings["codec"], settings["share"], case.dtype)
+    share = compressed_fraction(settings["codec"], settings["share"], case.dtype)
     seconds = case.compute.max() + share * bounds.ring(case).max()
     return Bound(seconds, "t + 2(n-1)/n·c·M/B")
 
@@ -83,7 +83,9 @@ def allreduce_coded(
     """
     g = x.copy()
     state = worker.state
-    mean = CodedMean(worker.fabric, g, codec, share, feedback=feedback, state=state)
+    mean = CompressedAllReduce(
+        worker.fabric, g, codec, share, feedback=feedback, state=state
+    )
     while True:
         yield x
         worker.gradient(x, out=g)

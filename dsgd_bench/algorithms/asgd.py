@@ -24,7 +24,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.parameter_server import Center
+from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.spec.ranges import Servers
 
 
@@ -59,7 +59,7 @@ def asgd(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
         worker.update(shard, gradient)
         return shard
 
-    with Center(worker.fabric, x, answer, servers, worker.state) as center:
+    with ParameterServer(worker.fabric, x, answer, servers, worker.state) as center:
         if worker.serves:
             yield from center.serve()
             return

@@ -33,8 +33,8 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, one_per_period
 from dsgd_bench.arrays import Array, Rule, axpy, copy
 from dsgd_bench.arrays.updates import Pair, update
-from dsgd_bench.exchanges.minibatch import Minibatch
-from dsgd_bench.exchanges.parameter_server import Center
+from dsgd_bench.exchanges.minibatch import MinibatchAccumulator
+from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.spec.ranges import Count, Positive, Servers, ShareBelowOne
 
 
@@ -94,8 +94,8 @@ def async_localsgd(  # noqa: PLR0913 (every setting is an argument)
             update(part, mean, m, momentum, scratch)
         return part
 
-    with Center(worker.fabric, x, answer, servers, worker.state) as center:
-        ways = Minibatch(center.part, n, worker.state)
+    with ParameterServer(worker.fabric, x, answer, servers, worker.state) as center:
+        ways = MinibatchAccumulator(center.part, n, worker.state)
         m = worker.state.keep("outer velocity", np.zeros_like(center.part))
         if worker.serves:
             yield from center.serve()

@@ -30,7 +30,7 @@ from dsgd_bench import graphs
 from dsgd_bench.algorithms.facts import Facts, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.resumable import State
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.graphs import Graph
 from dsgd_bench.plugins import loader
@@ -55,7 +55,7 @@ class Worker(Protocol):
     lr : float
         Current learning rate. For algorithms with the trait ``per-gradient-lr``, it is
         divided by the number of workers.
-    state : State
+    state : CheckpointState
         Checkpointed arrays, and the number of steps taken before the run was resumed.
     updating : context manager
         Attributes the time of its ``with`` block to the `update` category, like calls
@@ -69,7 +69,7 @@ class Worker(Protocol):
     workers: int
     serves: bool
     epochs: float
-    state: State
+    state: CheckpointState
 
     @property
     def shapes(self) -> Sequence[tuple[int, ...]]:

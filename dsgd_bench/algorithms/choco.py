@@ -33,8 +33,8 @@ from dsgd_bench.algorithms.facts import (
     to_neighbors,
 )
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.codecs import CodecName, share_of_bytes
-from dsgd_bench.exchanges.coded_gossip import CodedGossip
+from dsgd_bench.exchanges.codecs import CodecName, compressed_fraction
+from dsgd_bench.exchanges.compressed_gossip import CompressedGossip
 from dsgd_bench.spec.ranges import GraphName, Share
 
 
@@ -58,7 +58,7 @@ def sent(setup: Setup) -> float | tuple[float, float]:
 def least_time(case: Case) -> Bound:
     """Return the bound for a gradient followed by a compressed neighbor exchange."""
     settings = case.setup.settings
-    share = share_of_bytes(settings["codec"], settings["share"], case.dtype)
+    share = compressed_fraction(settings["codec"], settings["share"], case.dtype)
     seconds = (case.compute + share * bounds.averaging(case)).max()
     return Bound(seconds, f"t + {bounds.degree(case)}c·M/B")
 
@@ -107,7 +107,7 @@ def choco(
     g, state, fabric = np.zeros_like(x), worker.state, worker.fabric
     weights = worker.graph(graph).weights_of(fabric.rank)
     step = careful(codec, share) if gamma is None else gamma
-    with CodedGossip(fabric, x, weights, codec, share, state) as gossip:
+    with CompressedGossip(fabric, x, weights, codec, share, state) as gossip:
         while True:
             yield x
             worker.gradient(x, out=g)

@@ -23,8 +23,8 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, Setup
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.delay_compensation import Compensation
-from dsgd_bench.exchanges.parameter_server import Center
+from dsgd_bench.exchanges.delay_compensation import DelayCompensation
+from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.spec.ranges import NotNegative, Servers, ShareBelowOne
 
 
@@ -83,8 +83,10 @@ def dcasgd(
         np.copyto(basis, shard)
         return basis
 
-    with Center(worker.fabric, x, answer, servers, worker.state) as center:
-        compensate = Compensation(center.part, variant, strength, memory, worker.state)
+    with ParameterServer(worker.fabric, x, answer, servers, worker.state) as center:
+        compensate = DelayCompensation(
+            center.part, variant, strength, memory, worker.state
+        )
         sent = worker.state.keep("sent", np.tile(center.part, (worker.workers, 1)))
         if worker.serves:
             yield from center.serve()

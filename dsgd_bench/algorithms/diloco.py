@@ -43,7 +43,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Bound, Case, Facts, one_per_period
 from dsgd_bench.arrays import Array, Rule, copy
 from dsgd_bench.arrays.updates import Pair, update
-from dsgd_bench.exchanges.late_means import LateMeans
+from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
 from dsgd_bench.spec.ranges import Count, Few, Index, Positive, Share, ShareBelowOne
 
 
@@ -110,7 +110,7 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
     worker.state.keep("outer gradient", d)
     rule, scratch = Rule(outer_lr, outer_momentum, 0.0, nesterov), Pair.like(x)
     due, late = in_turn(x.size, fragments, every), min(tau, every - 1)
-    with LateMeans(worker.fabric, d, late=late > 0) as means:
+    with DeferredAllReduce(worker.fabric, d, late=late > 0) as means:
         for k in count(worker.state.step + 1):
             yield x
             worker.gradient(x, out=g)

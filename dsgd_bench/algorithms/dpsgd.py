@@ -21,7 +21,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, dissemination_time, to_neighbors
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.mixer import mixing
+from dsgd_bench.exchanges.mixer import create_mixer
 from dsgd_bench.spec.ranges import GraphName
 
 
@@ -55,7 +55,7 @@ def dpsgd(x: Array, worker: Worker, *, graph: GraphName = "ring") -> Steps:
     """
     g = np.zeros_like(x)
     near, step = worker.graph(graph), worker.state.step
-    with mixing(worker.fabric, x, near, step=step) as mixer:
+    with create_mixer(worker.fabric, x, near, step=step) as mixer:
         while True:
             yield mixer.x
             with mixer.overlapped():

@@ -31,7 +31,7 @@ from dsgd_bench.algorithms.facts import (
     to_neighbors,
 )
 from dsgd_bench.arrays import Array, copy
-from dsgd_bench.exchanges.mixer import mixing
+from dsgd_bench.exchanges.mixer import create_mixer
 from dsgd_bench.spec.ranges import GraphName
 
 
@@ -72,7 +72,7 @@ def dsgt(x: Array, worker: Worker, *, graph: GraphName = "ring") -> Steps:
     copy(x, both[:size])
     g = worker.state.keep("last gradient", np.zeros_like(x))
     try:
-        with mixing(worker.fabric, both, near, step=step) as mixer:
+        with create_mixer(worker.fabric, both, near, step=step) as mixer:
             while True:
                 x_i, y_i = mixer.x[:size], mixer.x[size:]
                 yield x_i

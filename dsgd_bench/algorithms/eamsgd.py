@@ -23,7 +23,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, one_per_period
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.parameter_server import Center
+from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.spec.ranges import Count, NotNegative, Servers, ShareBelowOne
 
 
@@ -78,7 +78,7 @@ def eamsgd(
         c += model
         return model
 
-    with Center(worker.fabric, x, answer, servers, worker.state) as center:
+    with ParameterServer(worker.fabric, x, answer, servers, worker.state) as center:
         if worker.serves:
             yield from center.serve()
             return

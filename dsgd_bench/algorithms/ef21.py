@@ -32,7 +32,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array, copy
 from dsgd_bench.exchanges.codecs import CodecName
-from dsgd_bench.exchanges.coded_mean import CodedMean
+from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
 from dsgd_bench.spec.ranges import Share
 
 
@@ -70,7 +70,9 @@ def ef21(
     state, new = worker.state, np.zeros_like(x)
     g = state.keep("last gradient", np.zeros_like(x))
     h = state.keep("known mean", np.zeros_like(x))
-    mean = CodedMean(worker.fabric, new, codec, share, feedback=True, state=state)
+    mean = CompressedAllReduce(
+        worker.fabric, new, codec, share, feedback=True, state=state
+    )
     while True:
         yield x
         with worker.updating:

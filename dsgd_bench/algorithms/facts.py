@@ -15,7 +15,7 @@ import numpy as np
 from msgspec import Struct
 from numpy.typing import NDArray
 
-from dsgd_bench.fabric.traffic import FORMS
+from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.graphs import Graph
 
 Floats = NDArray[np.float64]
@@ -250,7 +250,8 @@ class Facts:
     bound : callable, optional
         Maps a `Case` to a lower bound on the step time, or to None if none is known.
     traffic : str
-        The closest communication pattern in `dsgd_bench.fabric.traffic.FORMS`, if any.
+        The closest communication pattern in
+        `dsgd_bench.fabric.traffic_patterns.TRAFFIC_PATTERNS`, if any.
     all_reduced : float or callable
         Fraction of the sent models that goes into an all-reduce. Links carry
         2(n - 1)/n times that volume.
@@ -340,7 +341,7 @@ class Facts:
             *sorted(self.claims - CLAIMS.keys()),
             *sorted({self.staleness} - STALENESS.keys()),
             *sorted({self.waits_for} - WAITS_FOR.keys() - {""}),
-            *sorted({self.traffic} - FORMS.keys() - {""}),
+            *sorted({self.traffic} - TRAFFIC_PATTERNS.keys() - {""}),
         ]
         if unknown:
             raise ValueError(

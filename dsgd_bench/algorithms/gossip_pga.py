@@ -31,7 +31,7 @@ from dsgd_bench.algorithms.facts import (
     to_neighbors,
 )
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.mixer import mixing
+from dsgd_bench.exchanges.mixer import create_mixer
 from dsgd_bench.spec.ranges import Count, GraphName
 
 
@@ -80,7 +80,7 @@ def gossip_pga(
         Steps H between two global averages.
     """
     g = np.zeros_like(x)
-    with mixing(worker.fabric, x, worker.graph(graph)) as mixer:
+    with create_mixer(worker.fabric, x, worker.graph(graph)) as mixer:
         for k in count(worker.state.step):
             yield mixer.x
             worker.gradient(mixer.x, out=g)

@@ -3,9 +3,9 @@
     from dsgd_bench.algorithms.kit import Facts, GraphName, algorithm, mixing
 
 It re-exports the metadata types (`algorithm`, `Facts` and their helpers), the
-communication building blocks (such as `mixing` and `SynchronousCenter`), and the types
-of settings (such as `Count` and `Share`). Built-in algorithms import each name from its
-defining module instead, so that a rank loads only the modules it needs.
+communication building blocks (such as `create_mixer` and `SynchronousParameterServer`),
+and the types of settings (such as `Count` and `Share`). Built-in algorithms import each
+name from its defining module instead, so that a rank loads only the modules it needs.
 """
 
 from dsgd_bench.algorithms import bounds
@@ -22,22 +22,25 @@ from dsgd_bench.algorithms.facts import (
     to_neighbors,
 )
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.codecs import CodecName, share_of_bytes
-from dsgd_bench.exchanges.coded_gossip import CodedGossip
-from dsgd_bench.exchanges.coded_mean import CodedMean
+from dsgd_bench.exchanges.codecs import CodecName, compressed_fraction
+from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
+from dsgd_bench.exchanges.compressed_gossip import CompressedGossip
+from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
+from dsgd_bench.exchanges.gated_server import GatedParameterServer
 from dsgd_bench.exchanges.gradient_table import GradientTable
-from dsgd_bench.exchanges.holding_center import HoldingCenter
 from dsgd_bench.exchanges.inbox import Inbox
-from dsgd_bench.exchanges.late_means import LateMeans
-from dsgd_bench.exchanges.low_rank_mean import LowRankMean
-from dsgd_bench.exchanges.minibatch import Minibatch
-from dsgd_bench.exchanges.mixer import mixing
-from dsgd_bench.exchanges.newest import Newest
-from dsgd_bench.exchanges.overlapped_push import OverlappedPush
-from dsgd_bench.exchanges.parameter_server import Center, SynchronousCenter
-from dsgd_bench.exchanges.push_sum import pushing
+from dsgd_bench.exchanges.latest_mailbox import LatestMailbox
+from dsgd_bench.exchanges.low_rank_allreduce import LowRankAllReduce
+from dsgd_bench.exchanges.minibatch import MinibatchAccumulator
+from dsgd_bench.exchanges.mixer import create_mixer
+from dsgd_bench.exchanges.overlapped_push_sum import OverlappedPushSum
+from dsgd_bench.exchanges.parameter_server import (
+    ParameterServer,
+    SynchronousParameterServer,
+)
+from dsgd_bench.exchanges.push_sum import push_sum
 from dsgd_bench.exchanges.replicas import Replicas
-from dsgd_bench.exchanges.restarting_center import RestartingCenter
+from dsgd_bench.exchanges.restarting_server import RestartingParameterServer
 from dsgd_bench.exchanges.sum_replicas import SumReplicas
 from dsgd_bench.spec.ranges import (
     Count,
@@ -55,43 +58,43 @@ __all__ = [
     "Array",
     "Bound",
     "Case",
-    "Center",
     "CodecName",
-    "CodedGossip",
-    "CodedMean",
+    "CompressedAllReduce",
+    "CompressedGossip",
     "Count",
+    "DeferredAllReduce",
     "Facts",
     "Few",
+    "GatedParameterServer",
     "GradientTable",
     "GraphName",
-    "HoldingCenter",
     "Inbox",
     "Index",
-    "LateMeans",
-    "LowRankMean",
-    "Minibatch",
-    "Newest",
+    "LatestMailbox",
+    "LowRankAllReduce",
+    "MinibatchAccumulator",
     "NotNegative",
-    "OverlappedPush",
+    "OverlappedPushSum",
     "PaperTimes",
+    "ParameterServer",
     "Positive",
     "Replicas",
-    "RestartingCenter",
+    "RestartingParameterServer",
     "Servers",
     "Setup",
     "Share",
     "ShareBelowOne",
     "Steps",
     "SumReplicas",
-    "SynchronousCenter",
+    "SynchronousParameterServer",
     "Worker",
     "algorithm",
     "bounds",
+    "compressed_fraction",
+    "create_mixer",
     "dissemination_time",
-    "mixing",
     "one_per_period",
     "period",
-    "pushing",
-    "share_of_bytes",
+    "push_sum",
     "to_neighbors",
 ]

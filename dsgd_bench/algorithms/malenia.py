@@ -27,8 +27,8 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.gradient_table import GradientTable
-from dsgd_bench.exchanges.parameter_server import Center
-from dsgd_bench.exchanges.restarting_center import RestartingCenter
+from dsgd_bench.exchanges.parameter_server import ParameterServer
+from dsgd_bench.exchanges.restarting_server import RestartingParameterServer
 from dsgd_bench.spec.ranges import Servers
 
 
@@ -78,7 +78,7 @@ def malenia(
             center.keep()
         return part
 
-    center_type = RestartingCenter if restart else Center
+    center_type = RestartingParameterServer if restart else ParameterServer
     with center_type(worker.fabric, x, answer, servers, worker.state) as center:
         table = GradientTable(center.part, worker.workers, worker.state)
         if worker.serves:
@@ -86,7 +86,7 @@ def malenia(
             return
         while True:
             yield x
-            if isinstance(center, RestartingCenter):
+            if isinstance(center, RestartingParameterServer):
                 center.step(worker.interruptible_gradient, x, g)
             else:
                 worker.gradient(x, out=g)

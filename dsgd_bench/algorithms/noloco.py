@@ -39,7 +39,7 @@ from dsgd_bench.algorithms.facts import (
 )
 from dsgd_bench.arrays import Array, Rule, copy
 from dsgd_bench.arrays.updates import Pair, update
-from dsgd_bench.exchanges.mixer import mixing
+from dsgd_bench.exchanges.mixer import create_mixer
 from dsgd_bench.spec.ranges import Count, GraphName, Positive, ShareBelowOne
 
 
@@ -103,7 +103,7 @@ def noloco(
     u = worker.state.keep("outer velocity", np.zeros_like(x))
     rule, scratch = Rule(outer_lr, outer_momentum, 0.0, False), Pair.like(x)
     near, step = worker.graph(graph), worker.state.step
-    with mixing(worker.fabric, x, near, step=step // every) as mixer:
+    with create_mixer(worker.fabric, x, near, step=step // every) as mixer:
         for k in count(step + 1):
             yield mixer.x
             worker.gradient(mixer.x, out=g)

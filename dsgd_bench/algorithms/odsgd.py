@@ -28,8 +28,8 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.delay_compensation import Compensation
-from dsgd_bench.exchanges.parameter_server import SynchronousCenter
+from dsgd_bench.exchanges.delay_compensation import DelayCompensation
+from dsgd_bench.exchanges.parameter_server import SynchronousParameterServer
 from dsgd_bench.spec.ranges import Index, NotNegative, Servers, ShareBelowOne
 
 
@@ -90,14 +90,16 @@ def odsgd(  # noqa: PLR0913 (every setting is an argument)
     y = worker.state.keep("local", x.copy())
     latest_two = worker.state.keep("global", np.stack([x, x]))
     g, sent = np.zeros_like(x), np.zeros_like(x)
-    compensate = Compensation(x, local, strength, memory, worker.state)
+    compensate = DelayCompensation(x, local, strength, memory, worker.state)
     under_way = False
 
     def answer(shard: Array, mean: Array, _last: int) -> Array:
         worker.update(shard, mean)
         return shard
 
-    with SynchronousCenter(worker.fabric, x, answer, servers, worker.state) as center:
+    with SynchronousParameterServer(
+        worker.fabric, x, answer, servers, worker.state
+    ) as center:
         if worker.serves:
             yield from center.serve()
             return

@@ -50,7 +50,7 @@ from dsgd_bench.algorithms.facts import (
     to_neighbors,
 )
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.overlapped_push import OverlappedPush
+from dsgd_bench.exchanges.overlapped_push_sum import OverlappedPushSum
 from dsgd_bench.spec.ranges import GraphName, Index
 
 
@@ -116,7 +116,7 @@ def osgp(
     g = np.zeros_like(z)
     every = max(tau, 1)
     topology = worker.graph(graph)
-    with OverlappedPush(
+    with OverlappedPushSum(
         worker.fabric, z, topology, tau=tau, weights=weights, state=worker.state
     ) as push:
         for k in count(worker.state.step):

@@ -32,7 +32,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, one_per_period
 from dsgd_bench.arrays import Array, Rule, axpy, copy
 from dsgd_bench.arrays.updates import Pair, update
-from dsgd_bench.exchanges.late_means import LateMeans
+from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
 from dsgd_bench.spec.ranges import Count, ShareBelowOne
 
 
@@ -82,7 +82,7 @@ def overlap_localsgd(
     v = worker.state.keep("anchor velocity", np.zeros_like(x))
     worker.state.keep("anchor gradient", d)
     rule, scratch, whole = Rule(1.0, beta, 0.0, False), Pair.like(x), slice(0, x.size)
-    with LateMeans(worker.fabric, d, late=True) as means:
+    with DeferredAllReduce(worker.fabric, d, late=True) as means:
         for k in count(worker.state.step + 1):
             yield x
             worker.gradient(x, out=g)

@@ -30,7 +30,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Bound, Case, Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.low_rank_mean import LowRankMean
+from dsgd_bench.exchanges.low_rank_allreduce import LowRankAllReduce
 from dsgd_bench.spec.ranges import Few
 
 SINGLE = 4
@@ -81,7 +81,7 @@ def powersgd(x: Array, worker: Worker, *, r: Few = 4, by_layer: bool = False) ->
     """
     g = np.zeros_like(x)
     parameters = worker.shapes if by_layer else ()
-    mean = LowRankMean(worker.fabric, g, r, worker.state, parameters)
+    mean = LowRankAllReduce(worker.fabric, g, r, worker.state, parameters)
     while True:
         yield x
         worker.gradient(x, out=g)

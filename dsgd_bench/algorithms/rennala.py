@@ -25,9 +25,9 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.minibatch import Minibatch
-from dsgd_bench.exchanges.parameter_server import Center
-from dsgd_bench.exchanges.restarting_center import RestartingCenter
+from dsgd_bench.exchanges.minibatch import MinibatchAccumulator
+from dsgd_bench.exchanges.parameter_server import ParameterServer
+from dsgd_bench.exchanges.restarting_server import RestartingParameterServer
 from dsgd_bench.spec.ranges import Count, Servers
 
 
@@ -74,15 +74,17 @@ def rennala(
     def answer(_part: Array, gradient: Array, _sender: int) -> Array:
         return minibatch.answer(center, gradient, worker)
 
-    center_type = RestartingCenter if restart else Center
+    center_type = RestartingParameterServer if restart else ParameterServer
     with center_type(worker.fabric, x, answer, servers, worker.state) as center:
-        minibatch = Minibatch(center.part, batch or worker.workers, worker.state)
+        minibatch = MinibatchAccumulator(
+            center.part, batch or worker.workers, worker.state
+        )
         if worker.serves:
             yield from center.serve()
             return
         while True:
             yield x
-            if isinstance(center, RestartingCenter):
+            if isinstance(center, RestartingParameterServer):
                 center.step(worker.interruptible_gradient, x, g)
             else:
                 worker.gradient(x, out=g)

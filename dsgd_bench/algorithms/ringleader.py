@@ -29,7 +29,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.gradient_table import GradientTable
-from dsgd_bench.exchanges.parameter_server import Center
+from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.spec.ranges import Servers
 
 
@@ -80,7 +80,7 @@ def ringleader(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
             rounds[0] += 1
         return part
 
-    with Center(worker.fabric, x, answer, servers, state) as center:
+    with ParameterServer(worker.fabric, x, answer, servers, state) as center:
         even = GradientTable(center.part, n, state, "even")
         tables = (even, GradientTable(center.part, n, state, "odd"))
         if worker.serves:

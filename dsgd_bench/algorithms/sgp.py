@@ -37,7 +37,7 @@ from dsgd_bench.algorithms.facts import (
     to_neighbors,
 )
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.push_sum import pushing
+from dsgd_bench.exchanges.push_sum import push_sum
 from dsgd_bench.spec.ranges import GraphName, NotNegative
 
 
@@ -107,7 +107,7 @@ def sgp(  # noqa: PLR0913 (every setting is an argument)
     g = worker.fabric.zeros_like(z)
     later = worker.graph(graph)
     earlier = worker.graph(early_graph) if early_graph else later
-    with pushing(
+    with push_sum(
         worker.fabric, z, earlier, later, weights=weights, state=worker.state
     ) as push:
         for k in count(worker.state.step):

@@ -34,7 +34,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.choco import least_time, sent
 from dsgd_bench.algorithms.facts import Facts, Setup, dissemination_time
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.coded_push import CodedPush
+from dsgd_bench.exchanges.compressed_push_sum import CompressedPushSum
 from dsgd_bench.spec.ranges import GraphName, Share
 
 Codec = Literal["whole", "bfloat16", "half", "top", "stride"]
@@ -100,7 +100,7 @@ def sgp_coded(
     g, state = worker.fabric.zeros_like(z), worker.state
     near = worker.graph(graph)
     step = careful(codec, share, near.period) if gamma is None else gamma
-    with CodedPush(worker.fabric, z, near, codec, share, state) as push:
+    with CompressedPushSum(worker.fabric, z, near, codec, share, state) as push:
         while True:
             yield z
             worker.gradient(z, out=g)

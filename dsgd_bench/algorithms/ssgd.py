@@ -21,7 +21,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.parameter_server import SynchronousCenter
+from dsgd_bench.exchanges.parameter_server import SynchronousParameterServer
 from dsgd_bench.spec.ranges import Servers
 
 
@@ -56,7 +56,9 @@ def ssgd(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
         worker.update(shard, mean)
         return shard
 
-    with SynchronousCenter(worker.fabric, x, answer, servers, worker.state) as center:
+    with SynchronousParameterServer(
+        worker.fabric, x, answer, servers, worker.state
+    ) as center:
         if worker.serves:
             yield from center.serve()
             return

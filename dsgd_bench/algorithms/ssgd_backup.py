@@ -23,8 +23,8 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.holding_center import HoldingCenter
-from dsgd_bench.exchanges.minibatch import Minibatch
+from dsgd_bench.exchanges.gated_server import GatedParameterServer
+from dsgd_bench.exchanges.minibatch import MinibatchAccumulator
 from dsgd_bench.spec.ranges import Index, Servers
 
 
@@ -62,9 +62,11 @@ def ssgd_backup(
     def answer(_part: Array, gradient: Array, _sender: int) -> Array:
         return minibatch.answer(center, gradient, worker)
 
-    with HoldingCenter(worker.fabric, x, answer, servers, worker.state) as center:
+    with GatedParameterServer(
+        worker.fabric, x, answer, servers, worker.state
+    ) as center:
         first = max(worker.workers - backups, 1)
-        minibatch = Minibatch(center.part, first, worker.state)
+        minibatch = MinibatchAccumulator(center.part, first, worker.state)
         if worker.serves:
             yield from center.serve()
             return

@@ -23,7 +23,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, Range, Setup
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.holding_center import HoldingCenter
+from dsgd_bench.exchanges.gated_server import GatedParameterServer
 from dsgd_bench.spec.ranges import Index, Servers
 
 
@@ -76,7 +76,7 @@ def ssp(x: Array, worker: Worker, *, servers: Servers = 1, slack: Index = 3) -> 
     def ready(sender: int) -> bool:
         return bool(clocks[sender] <= clocks[center.present].min() + slack)
 
-    with HoldingCenter(
+    with GatedParameterServer(
         worker.fabric, x, answer, servers, worker.state, ready=ready
     ) as center:
         if worker.serves:

@@ -45,7 +45,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, to_neighbors
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.newest import Newest
+from dsgd_bench.exchanges.latest_mailbox import LatestMailbox
 from dsgd_bench.spec.ranges import Count, GraphName
 
 
@@ -91,7 +91,7 @@ def swift(
     g = np.zeros_like(x)
     topology = worker.graph(graph)
     near, weights = topology.neighbors[worker.rank], topology.weights_of(worker.rank)
-    with Newest(worker.fabric, x, near, near, state=worker.state) as models:
+    with LatestMailbox(worker.fabric, x, near, near, state=worker.state) as models:
         for k in count(worker.state.step):
             yield x
             if send_first:

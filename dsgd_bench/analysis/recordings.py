@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from dsgd_bench.fabric.virtual.changes import Rates
+from dsgd_bench.fabric.virtual.varying_bandwidth import RecordedBandwidths
 from dsgd_bench.slowdowns.recorded import Recorded
 from dsgd_bench.spec.trial import SlowdownSpec
 
@@ -51,7 +51,7 @@ def starting_after(seconds: float, factors: Mapping[str, Any]) -> list[Recording
 def _recordings(factors: Mapping[str, Any]) -> list[Recording]:
     speeds, rates = "slowdown.speeds", "network.rates"
     ranks = Recorded(SlowdownSpec("recorded", speeds=factors.get(speeds) or ()))
-    ports = Rates(factors.get(rates) or ())
+    ports = RecordedBandwidths(factors.get(rates) or ())
     return [
         Recording(
             speeds, ranks.last, "every rank keeps its last slowdown factor", ranks.first

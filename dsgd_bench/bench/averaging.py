@@ -14,12 +14,12 @@ from dsgd_bench.bench.output import Row, command, fom, header, spread, table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.fabric import preflight
-from dsgd_bench.fabric.ledger import monotonic
+from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.io import printing
 
 if TYPE_CHECKING:
-    from dsgd_bench.fabric.mpi.bare import BarePair
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
+    from dsgd_bench.fabric.mpi.raw_averaging import RawPairAverage
 
 RATIO_AIM = 1.3
 """Target for the ratio of the framework's time to the raw-MPI baseline's."""
@@ -126,14 +126,14 @@ def _compare(
     fabric: "MpiFabric", nbytes: int, options: AverageOptions
 ) -> list[Comparison]:
     """Measure one size, first with one rank averaging and then with both."""
-    from dsgd_bench.fabric.mpi.bare import BarePair
+    from dsgd_bench.fabric.mpi.raw_averaging import RawPairAverage
 
     length = max(1, nbytes // 4)
     x = rng.generator(0, "bench", fabric.rank).random(length, np.float32)
     memcpy = _memcpy(x)
     compared = []
     with Replicas(fabric, x.copy(), _unmoved) as replicas:
-        bare = BarePair(fabric.comm, x)
+        bare = RawPairAverage(fabric.comm, x)
         for situation, interleaved in SITUATIONS.items():
             block = _best_block(fabric, bare, nbytes, interleaved)
             forms = (
@@ -169,7 +169,7 @@ def alone(
     fabric: "MpiFabric", forms: Sequence[Form], iterations: int, warm_up: int
 ) -> Times:
     """Time `forms` interleaved on rank 0 while rank 1 idles; broadcast the times."""
-    from dsgd_bench.fabric.mpi.bare import idle
+    from dsgd_bench.fabric.mpi.raw_averaging import sleeping_barrier
 
     times: Times = [[] for _ in forms]
     if fabric.rank == 0:
@@ -179,7 +179,7 @@ def alone(
                 started = fabric.now()
                 forms[k]()
                 times[k].append(fabric.now() - started)
-    idle(fabric.comm)
+    sleeping_barrier(fabric.comm)
     found: Times = fabric.gather([series[warm_up:] for series in times])[0]
     return found
 
@@ -206,7 +206,7 @@ SITUATIONS: dict[str, Callable[..., Times]] = {"alone": alone, "both": both}
 
 def _best_block(
     fabric: "MpiFabric",
-    bare: "BarePair",
+    bare: "RawPairAverage",
     nbytes: int,
     interleaved: Callable[..., Times],
 ) -> int:

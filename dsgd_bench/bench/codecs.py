@@ -19,7 +19,7 @@ from dsgd_bench.arrays import rng
 from dsgd_bench.bench import coded_means
 from dsgd_bench.bench.flags import MIB, Options, Parser, short
 from dsgd_bench.bench.output import Row, command, fom, header, spread, table
-from dsgd_bench.exchanges.codecs import CODECS, Top, buffer
+from dsgd_bench.exchanges.codecs import CODECS, TopKCodec, allocate_encoded
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.host import provenance
 from dsgd_bench.io import printing
@@ -146,10 +146,10 @@ def measure(nbytes: int, options: CodecOptions) -> list[Found]:
     made = {str(name): make(values, SHARE) for name, make in CODECS.items()}
     vectors = dict.fromkeys(made, values)
     # only the time of top-k selection depends on the values
-    made["top_sparse"] = Top(values, SHARE)
+    made["top_sparse"] = TopKCodec(values, SHARE)
     vectors["top_sparse"] = values * (stream.random(size, np.float32) >= ZEROS)
     for name, codec in made.items():
-        coded = buffer(codec, values)
+        coded = allocate_encoded(codec, values)
         codec.encode(vectors[name], coded, 0)
         forms[f"encode {name}"] = partial(codec.encode, vectors[name], coded, 0)
         forms[f"decode {name}"] = partial(codec.decode, coded, read, 0)

@@ -12,9 +12,9 @@ from dsgd_bench.arrays import rng
 from dsgd_bench.bench.exchange import Form, in_turns
 from dsgd_bench.bench.flags import Options, short
 from dsgd_bench.bench.output import Row, fom, spread, table
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.codecs import CODECS, CodecName
-from dsgd_bench.exchanges.coded_mean import CodedMean
-from dsgd_bench.exchanges.resumable import State
+from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -62,7 +62,9 @@ def measure(
     codec: CodecName
     for codec in CODECS:
         vector = x.copy()  # a previous codec may have made its vector sparse
-        mean = CodedMean(fabric, vector, codec, share, feedback=True, state=State())
+        mean = CompressedAllReduce(
+            fabric, vector, codec, share, feedback=True, state=CheckpointState()
+        )
         forms: dict[str, Form] = {
             PLAIN: partial(fabric.average, x),
             CODED: partial(mean.average, vector),

@@ -20,7 +20,7 @@ from dsgd_bench.arrays.blas import PRECISIONS
 from dsgd_bench.arrays.layers import matmul
 from dsgd_bench.bench.flags import MIB
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.fabric.ledger import monotonic
+from dsgd_bench.fabric.step_timers import monotonic
 
 COPIED = {"cpu": 128 * MIB, "cuda": 512 * MIB}
 """Size of the copied vector in bytes, far larger than any cache."""

@@ -30,7 +30,7 @@ from dsgd_bench.bench.output import (
 )
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.ledger import monotonic
+from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.host import provenance
 from dsgd_bench.io import printing
 

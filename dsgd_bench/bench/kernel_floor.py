@@ -32,7 +32,7 @@ from dsgd_bench.bench.output import (
     write_json,
 )
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.ledger import monotonic
+from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.host import provenance
 from dsgd_bench.io import printing
 

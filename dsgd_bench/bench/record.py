@@ -17,10 +17,10 @@ from dsgd_bench.arrays import rng
 from dsgd_bench.bench.flags import Options, Parser, count, seconds
 from dsgd_bench.bench.output import Row, command, fom, header, spread, table
 from dsgd_bench.errors import TraceError
-from dsgd_bench.exchanges.termination import Board
+from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.ledger import SPANS, Ledger
-from dsgd_bench.fabric.preflight import Verdict
+from dsgd_bench.fabric.preflight import PreflightResult
+from dsgd_bench.fabric.step_timers import TIME_CATEGORIES, StepTimers
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import shard_of
 from dsgd_bench.problems.message import Message
@@ -130,7 +130,7 @@ class Found:
 
 
 @dataclass
-class Witness(Ledger):
+class Witness(StepTimers):
     """Ledger that takes independent timestamps before and after closing each step.
 
     Attributes
@@ -216,7 +216,7 @@ def _run(fabric: Fabric, trial: Trial, folder: Path | None, found: Found) -> Non
     fabric.ledger = witness = Witness(fabric.now, recorded=folder is not None)
     problem = Message(dimension=DIMENSION)
     worker = Worker(trial, problem, fabric)
-    with Board(fabric) as board:
+    with TerminationCounters(fabric) as board:
         steps = adpsgd.steps(problem.initial(), worker)
         budget = Budget(
             trial.budget,
@@ -259,7 +259,7 @@ def _shard(
         trial=trial,
         study="recording",
         provenance={},
-        progress=Verdict(thread=False, pairs={}),
+        progress=PreflightResult(thread=False, pairs={}),
         epoch_samples=1,
         fabric=fabric.kind,
         servers=0,
@@ -298,7 +298,7 @@ def span_gaps(
         bounds its true duration even if the process was descheduled in between.
     """
     duration = columns["duration"]
-    spans = np.sum([columns[name] for name in SPANS], axis=0)
+    spans = np.sum([columns[name] for name in TIME_CATEGORIES], axis=0)
     overbooked = spans - duration  # where positive, 'other' would be negative
     shortest = stamps[1:, 0] - stamps[:-1, 1]
     longest = stamps[1:, 1] - stamps[:-1, 0]
@@ -307,7 +307,7 @@ def span_gaps(
     return gaps / duration
 
 
-def closing_cost(ledger: Ledger) -> float:
+def closing_cost(ledger: StepTimers) -> float:
     """Return the median seconds per `close_step` call. This reopens the ledger."""
     ledger.open()
     seconds = []

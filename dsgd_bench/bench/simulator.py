@@ -19,7 +19,7 @@ from dsgd_bench.arrays import rng
 from dsgd_bench.bench import bare_simulation
 from dsgd_bench.bench.flags import MIB, Options, Parser, count, rank_counts, ranks
 from dsgd_bench.bench.output import Row, fom, header, spread, table
-from dsgd_bench.exchanges.termination import Board
+from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Interconnect, World
 from dsgd_bench.io import printing
@@ -238,7 +238,7 @@ def _steps(world: World, options: SimulatorOptions, asked: ProblemSpec) -> float
     def work(fabric: Fabric) -> None:
         worker = Worker(trial, problem, fabric, together=together)
         x = problem.initial()
-        with Board(fabric) as board:
+        with TerminationCounters(fabric) as board:
             steps = algorithm.steps(x, worker)
             budget = Budget(
                 trial.budget,

@@ -17,9 +17,9 @@ from dsgd_bench.arrays import rng
 from dsgd_bench.bench.flags import Options, Parser
 from dsgd_bench.bench.output import Row, command, fom, header, spread, table
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.termination import Board
+from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.ledger import monotonic
+from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.io import printing
 from dsgd_bench.problems import Problem
@@ -28,8 +28,8 @@ from dsgd_bench.trial.budget import Budget
 from dsgd_bench.trial.worker import Worker, drive
 
 if TYPE_CHECKING:
-    from dsgd_bench.fabric.mpi.bare import BareMean, BarePair
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
+    from dsgd_bench.fabric.mpi.raw_averaging import RawAllReduce, RawPairAverage
 
 STRETCH = 200
 """Steps per timed run. Runs of the framework and of the baseline are interleaved."""
@@ -91,8 +91,8 @@ def steps(fabric: "MpiFabric", options: StepOptions) -> None:
     ConfigError
         If there are not exactly two ranks.
     """
-    from dsgd_bench.fabric.mpi.bare import BareMean, BarePair
-    from dsgd_bench.fabric.mpi.node import on_nodes
+    from dsgd_bench.fabric.mpi.raw_averaging import RawAllReduce, RawPairAverage
+    from dsgd_bench.fabric.mpi.shared_memory_fabric import create_host_fabric
 
     if fabric.size != 2:
         raise ConfigError(
@@ -100,7 +100,7 @@ def steps(fabric: "MpiFabric", options: StepOptions) -> None:
             "`dsgd-bench bench steps`"
         )
     problem = problems.make(SOFTMAX, seed=0)
-    node = on_nodes(fabric, "auto", problem.initial().nbytes)
+    node = create_host_fabric(fabric, "auto", problem.initial().nbytes)
     facts = {
         "MPI library": fabric.library,
         "Problem": f"softmax regression on digits, {problem.initial().size} "
@@ -112,7 +112,7 @@ def steps(fabric: "MpiFabric", options: StepOptions) -> None:
     }
     lines = header(fabric, "steps: framework overhead per step", facts)
     found = []
-    for algorithm, make in ((allreduce, BareMean), (adpsgd, BarePair)):
+    for algorithm, make in ((allreduce, RawAllReduce), (adpsgd, RawPairAverage)):
         with (
             closing(_Driven(node, algorithm, problem)) as driven,
             closing(make(fabric.comm, problem.initial())) as exchange,
@@ -161,7 +161,7 @@ class _Driven:
     def stretch(self) -> float:
         """Take `STRETCH` steps and return the median step time in seconds."""
         worker = self._worker
-        with Board(worker.fabric) as board:
+        with TerminationCounters(worker.fabric) as board:
             budget = Budget(
                 self._trial.budget,
                 board,
@@ -179,7 +179,7 @@ class _Driven:
 
 
 def _bare_stretch(
-    fabric: Fabric, problem: Problem, exchange: "BareMean | BarePair"
+    fabric: Fabric, problem: Problem, exchange: "RawAllReduce | RawPairAverage"
 ) -> float:
     """Take `STRETCH` raw-MPI steps and return the median step time in seconds."""
     x = problem.initial()

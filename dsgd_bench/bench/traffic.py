@@ -11,7 +11,7 @@ from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.bench.flags import MIB, Options, Parser, short
 from dsgd_bench.bench.output import Row, command, fom, header, spread, table
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.fabric.traffic import FORMS
+from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import LinksSpec, Machine
 
@@ -79,7 +79,7 @@ def links(fabric: "MpiFabric", options: LinkOptions) -> None:
     ConfigError
         If there is only one rank.
     """
-    from dsgd_bench.fabric.mpi.bare_traffic import measure
+    from dsgd_bench.fabric.mpi.raw_traffic import time_patterns
 
     if fabric.size < 2:
         raise ConfigError(
@@ -97,13 +97,13 @@ def links(fabric: "MpiFabric", options: LinkOptions) -> None:
         " per direction, from the machine file"
         if machine.links.rate
         else "bandwidth measured with one message, per direction and rank",
-        **{name: form.summary for name, form in FORMS.items()},
+        **{name: form.summary for name, form in TRAFFIC_PATTERNS.items()},
     }
     lines = header(fabric, "links: raw-MPI traffic vs. serialization time", facts)
     found = {
-        nbytes: measure(
+        nbytes: time_patterns(
             fabric,
-            list(FORMS),
+            list(TRAFFIC_PATTERNS),
             nbytes,
             iterations=options.iterations,
             warm_up=options.warm_up,
@@ -137,7 +137,7 @@ def report(
     figures: list[str] = []
     for nbytes, times in found.items():
         line = _line(hosts, spec, nbytes, median(times["message"]))
-        for name, form in FORMS.items():
+        for name, form in TRAFFIC_PATTERNS.items():
             seconds = times[name]
             least = float(line.busy(form.models(len(hosts)) * nbytes).max())
             over = median(seconds) / least if least else None  # None on a single host

@@ -23,7 +23,7 @@ from dsgd_bench.bench.output import (
     write_json,
 )
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.neighbors import Exchange
+from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange
 from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.io import printing
 
@@ -132,7 +132,7 @@ def _on_gpus(fabric: "MpiFabric", facts: dict[str, str]) -> dict[str, Any]:
     """Return a fabric per working transport; record why the others fail in `facts`."""
     gpu = arrays.device("cuda", fabric.rank)
     gpu.divide(fabric.gather(gpu.place).count(gpu.place), 1.0)
-    from dsgd_bench.fabric.gpu.fabric import on_gpus
+    from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
     about = gpu.describe()
     facts["GPU"] = (
@@ -142,7 +142,7 @@ def _on_gpus(fabric: "MpiFabric", facts: dict[str, str]) -> dict[str, Any]:
     fabrics: dict[str, Any] = {}
     for way in WAYS:
         try:
-            fabrics[way] = on_gpus(fabric, gpu, way)  # type: ignore[arg-type]
+            fabrics[way] = create_gpu_fabric(fabric, gpu, way)  # type: ignore[arg-type]
         except ConfigError as error:
             facts[way] = str(error)
     return fabrics
@@ -169,7 +169,7 @@ def _operations(fabric: Any, x: Array, way: str) -> Any:
             yield "average", partial(replicas.average_with, 1 - fabric.rank), alone
     if way != "ipc":
         out, into, other = x.copy(), np.empty_like(x), 1 - fabric.rank
-        with Exchange(fabric) as exchange:
+        with NeighborExchange(fabric) as exchange:
             run: Callable[[], None] = partial(
                 exchange.run, [(out, other)], [(into, other)]
             )

@@ -6,8 +6,8 @@ Each rule yields (violated, error message) pairs.
 from collections.abc import Iterator
 
 from dsgd_bench.exchanges.codecs import CODECS
-from dsgd_bench.fabric.virtual.cables import Cabling
-from dsgd_bench.fabric.virtual.changes import Rates
+from dsgd_bench.fabric.virtual.link_graph import LinkGraph
+from dsgd_bench.fabric.virtual.varying_bandwidth import RecordedBandwidths
 from dsgd_bench.spec.network import NetworkSpec, TopologySpec
 from dsgd_bench.spec.strict import keys_of
 from dsgd_bench.spec.trial import Trial
@@ -98,9 +98,9 @@ def _ports(trial: Trial) -> Iterator[tuple[object, str]]:
         n.cpu_rate and not n.far.rate,
         "network.cpu_rate needs the NIC bandwidth: set network.far.rate",
     )
-    Rates(n.rates)  # the constructors validate their input
+    RecordedBandwidths(n.rates)  # the constructors validate their input
     if n.topology.kind == "cables":
-        Cabling(n, trial.ranks)
+        LinkGraph(n, trial.ranks)
 
 
 def _slow_links(trial: Trial) -> Iterator[tuple[object, str]]:

@@ -5,9 +5,9 @@ sender can add the compression error to the next vector (error feedback). Codecs
 block by block and allocate no vector-sized temporaries.
 
 A GPU vector is encoded on the GPU into a GPU buffer, so only compressed bytes cross the
-bus. The bytes match the host encoding, except for the scale of `Sign`, which is summed
-in a different order. Codecs that only copy run the same code through CuPy; the others
-have CUDA kernels.
+bus. The bytes match the host encoding, except for the scale of `SignCodec`, which is
+summed in a different order. Codecs that only copy run the same code through CuPy; the
+others have CUDA kernels.
 
 Vectors are decoded and summed in their original precision, because most encodings
 cannot be added, and MPI libraries differ in how they reduce 16-bit floats.
@@ -21,22 +21,22 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, blocks, gpu, on_gpu
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.fabric.ledger import Ledger
+from dsgd_bench.fabric.step_timers import StepTimers
 
 Bytes = NDArray[np.uint8]
 
 CodecName = Literal["whole", "bfloat16", "half", "sign", "top", "stride"]
 
-PAIR = 8
+INDEX_VALUE_BYTES = 8
 """Bytes of one (index, value) pair."""
 
-SINGLE = 4
+FLOAT32_BYTES = 4
 """Bytes of a number in single precision."""
 
-MAX_TOP_ELEMENTS = 2**31 - 1
-"""Length of the longest vector that `Top` encodes: its indices are int32."""
+MAX_TOPK_ELEMENTS = 2**31 - 1
+"""Length of the longest vector that `TopKCodec` encodes: its indices are int32."""
 
-BITS = np.unpackbits(np.arange(256, dtype=np.uint8)).reshape(256, 8)
+BYTE_BITS = np.unpackbits(np.arange(256, dtype=np.uint8)).reshape(256, 8)
 """The eight bits of every byte."""
 
 
@@ -58,7 +58,7 @@ class Codec(Protocol):
         """Decode `encoded`, overwriting all of `out`."""
 
 
-class Whole:
+class IdentityCodec:
     """The identity codec: no compression."""
 
     def __init__(self, like: Array, share: float) -> None:
@@ -76,7 +76,7 @@ class Whole:
         out[:] = encoded.view(out.dtype)
 
 
-class Half:
+class Float16Codec:
     """IEEE half precision (fp16): 11 significant bits, largest value 65,504."""
 
     def __init__(self, like: Array, share: float) -> None:
@@ -101,7 +101,7 @@ class Half:
         out[:] = encoded.view(np.float16)
 
 
-class BFloat16:
+class BFloat16Codec:
     """The upper 16 bits of a float32: 8 significant bits, with the full range."""
 
     def __init__(self, like: Array, share: float) -> None:
@@ -138,12 +138,12 @@ class BFloat16:
             out[part] = words.view(np.float32)
 
 
-class Sign:
+class SignCodec:
     """Scaled sign compression: one bit per element, plus the mean absolute value."""
 
     def __init__(self, like: Array, share: float) -> None:
         del share
-        self.nbytes = SINGLE + -(-like.size // 8)
+        self.nbytes = FLOAT32_BYTES + -(-like.size // 8)
         self._parts = blocks(like)  # all but the last block pack into whole bytes
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
@@ -156,9 +156,9 @@ class Sign:
         for part in self._parts:
             total += float(np.abs(values[part]).sum())
             bits = np.packbits(values[part] > 0)
-            start = SINGLE + part.start // 8
+            start = FLOAT32_BYTES + part.start // 8
             out[start : start + bits.size] = bits
-        out[:SINGLE].view(np.float32)[0] = total / max(values.size, 1)
+        out[:FLOAT32_BYTES].view(np.float32)[0] = total / max(values.size, 1)
 
     def decode(self, encoded: Bytes, out: Array, turn: int) -> None:
         """Set each element to plus or minus the scale.
@@ -170,11 +170,11 @@ class Sign:
         if on_gpu(out):
             gpu().read_signs(encoded, out)
             return
-        scale = float(encoded[:SINGLE].view(np.float32)[0])
-        lookup = np.empty(BITS.shape, out.dtype)
-        np.multiply(BITS, 2 * scale, out=lookup)
+        scale = float(encoded[:FLOAT32_BYTES].view(np.float32)[0])
+        lookup = np.empty(BYTE_BITS.shape, out.dtype)
+        np.multiply(BYTE_BITS, 2 * scale, out=lookup)
         lookup -= scale
-        signs = encoded[SINGLE:]
+        signs = encoded[FLOAT32_BYTES:]
         for part in self._parts:
             start, end = part.start // 8, part.stop // 8
             rows = out[8 * start : 8 * end].reshape(-1, 8)
@@ -185,7 +185,7 @@ class Sign:
             out[-tail:] = lookup[signs[-1], :tail]
 
 
-class Top:
+class TopKCodec:
     """Top-k sparsification: the largest-magnitude elements, with their indices.
 
     k is the fraction `share` of all elements. Magnitudes are compared as bit patterns,
@@ -193,14 +193,14 @@ class Top:
     """
 
     def __init__(self, like: Array, share: float) -> None:
-        if like.size > MAX_TOP_ELEMENTS:
+        if like.size > MAX_TOPK_ELEMENTS:
             raise ConfigError(
                 f"the codec 'top' sends 32-bit indices and cannot encode {like.size:,} "
-                f"elements (at most {MAX_TOP_ELEMENTS:,}): use a smaller model or "
+                f"elements (at most {MAX_TOPK_ELEMENTS:,}): use a smaller model or "
                 "another algorithm.codec"
             )
         self._count = min(like.size, max(1, round(share * like.size)))
-        self.nbytes = PAIR * self._count
+        self.nbytes = INDEX_VALUE_BYTES * self._count
         self._parts = blocks(like)
         self._keys = np.empty(0 if on_gpu(like) else like.size, f"u{like.itemsize}")
         self._magnitude_mask = np.iinfo(f"i{like.itemsize}").max
@@ -261,7 +261,7 @@ class Top:
         return encoded[:half].view(np.int32), encoded[half:].view(np.float32)
 
 
-class Stride:
+class StrideCodec:
     """Strided sparsification: every m-th element for `share` = 1/m.
 
     The offset rotates with `turn`, which all ranks know, so no indices are sent.
@@ -269,7 +269,7 @@ class Stride:
 
     def __init__(self, like: Array, share: float) -> None:
         self._stride = max(1, round(1 / share)) if share else max(like.size, 1)
-        self.nbytes = SINGLE * -(-like.size // self._stride)
+        self.nbytes = FLOAT32_BYTES * -(-like.size // self._stride)
 
     def encode(self, values: Array, out: Bytes, turn: int) -> None:
         """Write the elements selected by `turn`."""
@@ -286,17 +286,17 @@ class Stride:
 
 
 CODECS: dict[CodecName, Callable[[Array, float], Codec]] = {
-    "whole": Whole,
-    "bfloat16": BFloat16,
-    "half": Half,
-    "sign": Sign,
-    "top": Top,
-    "stride": Stride,
+    "whole": IdentityCodec,
+    "bfloat16": BFloat16Codec,
+    "half": Float16Codec,
+    "sign": SignCodec,
+    "top": TopKCodec,
+    "stride": StrideCodec,
 }
 """Codec name -> constructor, which takes a template vector and the fraction to send."""
 
 
-class Priced:
+class TimedCodec:
     """A codec wrapper that reports its work to the simulator's cost model."""
 
     def __init__(
@@ -319,17 +319,17 @@ class Priced:
         self._report_work(self._name, 0, out.nbytes)
 
 
-def priced(codec: Codec, name: CodecName, ledger: Ledger) -> Codec:
-    """Return `codec`, wrapped in `Priced` if simulated; use it in `Ledger.updating`."""
-    return codec if ledger.coded is None else Priced(codec, name, ledger.coded)
+def with_simulated_cost(codec: Codec, name: CodecName, ledger: StepTimers) -> Codec:
+    """Return `codec`, wrapped in `TimedCodec` if simulated; use it in `StepTimers.updating`."""
+    return codec if ledger.coded is None else TimedCodec(codec, name, ledger.coded)
 
 
-def share_of_bytes(name: CodecName, share: float, dtype: str = "float32") -> float:
+def compressed_fraction(name: CodecName, share: float, dtype: str = "float32") -> float:
     """Return the ratio of compressed to uncompressed size for a long vector."""
     like = np.empty(1 << 16, dtype)
     return CODECS[name](like, share).nbytes / like.nbytes
 
 
-def buffer(codec: Codec, like: Array) -> Bytes:
+def allocate_encoded(codec: Codec, like: Array) -> Bytes:
     """Allocate a buffer for one encoded vector, on the same device as `like`."""
     return np.zeros_like(like, np.uint8, shape=codec.nbytes)

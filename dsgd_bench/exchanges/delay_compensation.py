@@ -18,12 +18,12 @@ import numpy as np
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.updates import Pair, compensate, compensate_adaptively
-from dsgd_bench.exchanges.resumable import State
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 
-Kind = Literal["none", "constant", "adaptive"]
+CompensationKind = Literal["none", "constant", "adaptive"]
 
 
-class Compensation:
+class DelayCompensation:
     """Delay compensation of gradients, in place and in one pass over memory.
 
     Parameters
@@ -36,19 +36,19 @@ class Compensation:
         lambda, or lambda_0 in the adaptive variant; 0 disables compensation.
     memory : float
         Decay rate m of the running mean square M; 0 uses only the current g * g.
-    state : State, optional
+    state : CheckpointState, optional
         This rank's checkpoint state.
     """
 
     def __init__(
         self,
         like: Array,
-        kind: Kind,
+        kind: CompensationKind,
         strength: float,
         memory: float = 0.0,
-        state: State | None = None,
+        state: CheckpointState | None = None,
     ) -> None:
-        state = state or State()
+        state = state or CheckpointState()
         self._strength = 0.0 if kind == "none" else strength
         self._memory = memory
         self._mean_square = (

@@ -3,7 +3,7 @@
 import numpy as np
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.resumable import State
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 
 
 class GradientTable:
@@ -15,7 +15,7 @@ class GradientTable:
         Template for the shape and dtype of a gradient.
     workers : int
         Number of rows in the table.
-    state : State
+    state : CheckpointState
         This rank's checkpoint state, in which the table is saved.
     name : str
         Key prefix in `state`, to distinguish several tables.
@@ -28,7 +28,7 @@ class GradientTable:
     """
 
     def __init__(
-        self, like: Array, workers: int, state: State, name: str = "table"
+        self, like: Array, workers: int, state: CheckpointState, name: str = "table"
     ) -> None:
         rows = np.zeros_like(like, shape=(workers, like.size))
         self._rows = state.keep(f"{name} rows", rows)

@@ -10,15 +10,15 @@ from collections.abc import Sequence
 import numpy as np
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.slots import ONE, Slots
-from dsgd_bench.fabric.base import ANY, Fabric
-from dsgd_bench.fabric.columns import Spans
+from dsgd_bench.exchanges.ring_buffers import ONE, EdgeRingBuffers
+from dsgd_bench.fabric.base import ANY_WORD, Fabric
+from dsgd_bench.fabric.columns import CategoryTimers
 
-LEFT = 1 << 62
+LEFT_FLAG = 1 << 62
 """Flag that a sender adds to its version counter when it will send no more messages."""
 
 
-class Inbox(Slots):
+class Inbox(EdgeRingBuffers):
     """Lossless message queues on directed edges, each in FIFO order.
 
     A receiver must take messages until `exhausted` is true before it closes the inbox;
@@ -27,14 +27,14 @@ class Inbox(Slots):
     Parameters
     ----------
     fabric, like, sources, targets
-        See `Slots`.
+        See `EdgeRingBuffers`.
     slots : int
         Maximum number of unread messages per edge.
 
     Raises
     ------
     FabricError
-        See `Slots`.
+        See `EdgeRingBuffers`.
     """
 
     def __init__(
@@ -57,7 +57,12 @@ class Inbox(Slots):
         self._turn = 0
 
     def push(
-        self, rank: int, values: Array, stamp: int, *, account: Spans | None = None
+        self,
+        rank: int,
+        values: Array,
+        stamp: int,
+        *,
+        account: CategoryTimers | None = None,
     ) -> bool:
         """Send `values` to `rank`, unless all slots of that edge are full.
 
@@ -69,7 +74,7 @@ class Inbox(Slots):
             The message. The buffer can be reused as soon as the call returns.
         stamp : int
             The step number, which is sent with the message.
-        account : Spans
+        account : CategoryTimers
             Timers to which the time is added; by default the training thread's.
 
         Returns
@@ -127,7 +132,7 @@ class Inbox(Slots):
 
     def rest(self, seconds: float) -> None:
         """Wait between two calls of `take`; `seconds` is the polling interval."""
-        self._versions.rest(self._rank, ANY, 0, seconds)
+        self._versions.rest(self._rank, ANY_WORD, 0, seconds)
 
     def _next_unread_source(self, source: int | None) -> int | None:
         """Return the index of a source with a known unread message, round-robin."""
@@ -142,11 +147,11 @@ class Inbox(Slots):
         return None
 
     def _unread_count(self, index: int) -> int:
-        return self._arrived.item(index) % LEFT - self._taken[index]
+        return self._arrived.item(index) % LEFT_FLAG - self._taken[index]
 
     def leave(self) -> None:
         """Notify all targets that no more messages follow; `push` is then forbidden."""
-        left_flag = np.full(1, LEFT, np.int64)
+        left_flag = np.full(1, LEFT_FLAG, np.int64)
         for target in self.targets:
             index = self._index_at_target[target]
             self._versions.accumulate(left_flag, target, slice(index, index + 1))
@@ -154,7 +159,7 @@ class Inbox(Slots):
 
     def left(self, source: int) -> bool:
         """Return whether `source` had left when `take` last polled for messages."""
-        return self._arrived.item(self._source_index[source]) >= LEFT
+        return self._arrived.item(self._source_index[source]) >= LEFT_FLAG
 
     def drained(self, source: int) -> bool:
         """Return whether `source` has left and all its messages have been taken."""

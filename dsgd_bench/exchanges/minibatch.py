@@ -4,11 +4,11 @@ import numpy as np
 
 from dsgd_bench.algorithms.base import Worker
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.parameter_server import Center
-from dsgd_bench.exchanges.resumable import State
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.parameter_server import ParameterServer
 
 
-class Minibatch:
+class MinibatchAccumulator:
     """An accumulator that averages `wanted` gradients, summed in arrival order.
 
     Parameters
@@ -17,11 +17,11 @@ class Minibatch:
         Template for the shape and dtype of a gradient.
     wanted : int
         Number of gradients per mean.
-    state : State
+    state : CheckpointState
         This rank's checkpoint state, in which the partial sum is saved.
     """
 
-    def __init__(self, like: Array, wanted: int, state: State) -> None:
+    def __init__(self, like: Array, wanted: int, state: CheckpointState) -> None:
         self._wanted = wanted
         self._sum = state.keep("sum", np.zeros_like(like))
         self._collected = state.keep("collected", np.zeros(1, np.int64))
@@ -42,7 +42,7 @@ class Minibatch:
         self._sum *= 1 / self._wanted
         return self._sum
 
-    def answer(self, center: Center, gradient: Array, worker: Worker) -> Array:
+    def answer(self, center: ParameterServer, gradient: Array, worker: Worker) -> Array:
         """Accumulate a fresh gradient or drop a stale one; return the server's shard.
 
         When the batch is complete, its mean is applied to the shard.

@@ -6,22 +6,22 @@ from contextlib import contextmanager
 import numpy as np
 
 from dsgd_bench.arrays import Array, Scratch, axpy, finish
-from dsgd_bench.exchanges.combination import Combination, together
-from dsgd_bench.exchanges.neighbors import Exchange
-from dsgd_bench.fabric.base import Fabric, Resource, check_vector
+from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange
+from dsgd_bench.exchanges.shared_memory_sum import SharedMemorySum, all_share_memory
+from dsgd_bench.fabric.base import CollectiveResource, Fabric, check_vector
 from dsgd_bench.graphs import Graph
 
-Weights = Mapping[int, float]
+MixingWeights = Mapping[int, float]
 """A row of the mixing matrix W: the weight of each averaged model, by rank."""
 
 
-def mixing(
+def create_mixer(
     fabric: Fabric,
     x: Array,
     graph: Graph,
-    weights: Weights | None = None,
+    weights: MixingWeights | None = None,
     step: int = 0,
-) -> "Mixer | MemoryMixer":
+) -> "MessageMixer | SharedMemoryMixer":
     """Return a mixer that averages `x` with the models of all neighbors.
 
     Parameters
@@ -43,12 +43,12 @@ def mixing(
         rows = [weights]
     else:
         rows = [graph.weights_of(fabric.rank, k) for k in range(graph.period)]
-    if together(fabric):
-        return MemoryMixer(fabric, x, rows, step)
-    return Mixer(fabric, x, rows, step)
+    if all_share_memory(fabric):
+        return SharedMemoryMixer(fabric, x, rows, step)
+    return MessageMixer(fabric, x, rows, step)
 
 
-class Mixer(Resource):
+class MessageMixer(CollectiveResource):
     """Gossip averaging over two-sided messages.
 
     It keeps one receive buffer per neighbor, for the step with the most neighbors.
@@ -56,7 +56,7 @@ class Mixer(Resource):
     Parameters
     ----------
     fabric, x, step
-        See `mixing`.
+        See `create_mixer`.
     rows : sequence of mappings
         This rank's row of W for each step of the graph's cycle.
 
@@ -67,7 +67,7 @@ class Mixer(Resource):
     """
 
     def __init__(
-        self, fabric: Fabric, x: Array, rows: Sequence[Weights], step: int
+        self, fabric: Fabric, x: Array, rows: Sequence[MixingWeights], step: int
     ) -> None:
         check_vector(x)
         self.x = x
@@ -79,7 +79,7 @@ class Mixer(Resource):
         ]
         self._sends = [[(x, rank) for rank in ranks] for ranks in neighbors]
         self._scratch = Scratch(x)
-        self._exchange = Exchange(fabric)
+        self._exchange = NeighborExchange(fabric)
 
     def mix(self) -> None:
         """Compute ``x_i <- sum_j w_ij x_j``; neighbors wait for each other."""
@@ -110,14 +110,14 @@ class Mixer(Resource):
         self._exchange.close()
 
 
-class MemoryMixer(Resource):
-    """A `Mixer` for a single node, which reads neighbors' models in shared memory."""
+class SharedMemoryMixer(CollectiveResource):
+    """A `MessageMixer` for a single node, which reads neighbors' models in shared memory."""
 
     def __init__(
-        self, fabric: Fabric, x: Array, rows: Sequence[Weights], step: int
+        self, fabric: Fabric, x: Array, rows: Sequence[MixingWeights], step: int
     ) -> None:
         self._fabric = fabric
-        self._models, self._step = Combination(fabric, x), step
+        self._models, self._step = SharedMemorySum(fabric, x), step
         rank = fabric.rank
         self._cycle = [
             ({rank: row[rank], **{j: row[j] for j in neighbors}}, neighbors)
@@ -151,6 +151,6 @@ class MemoryMixer(Resource):
         self._models.close()
 
 
-def _neighbors(rank: int, row: Weights) -> list[int]:
+def _neighbors(rank: int, row: MixingWeights) -> list[int]:
     """Return the other ranks of a row, ascending."""
     return sorted(j for j in row if j != rank)

@@ -4,12 +4,12 @@ A worker sends each server the matching shard of a vector and receives a reply o
 same size. The algorithm defines how a server handles a message and what it replies. A
 single rank acts as both worker and server, without sending messages.
 
-`Center`
+`ParameterServer`
     replies to each worker immediately, in arrival order.
-`SynchronousCenter`
+`SynchronousParameterServer`
     waits for all workers and sums their messages in rank order. It replies to one
     worker at a time, so the first workers can send again while others are answered.
-`HoldingCenter`, in `holding_center.py`
+`GatedParameterServer`, in `holding_center.py`
     replies to a worker as soon as a predicate allows it to continue.
 """
 
@@ -20,16 +20,16 @@ from functools import partial
 import numpy as np
 
 from dsgd_bench.arrays import Array, finish
-from dsgd_bench.exchanges.overlapped import Overlapped
-from dsgd_bench.exchanges.resumable import State
-from dsgd_bench.fabric.base import Fabric, Resource, check_vector
-from dsgd_bench.fabric.columns import Spans
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.communication_thread import CommunicationThread
+from dsgd_bench.fabric.base import CollectiveResource, Fabric, check_vector
+from dsgd_bench.fabric.columns import CategoryTimers
 
-Answer = Callable[[Array, Array, int], Array]
+MessageHandler = Callable[[Array, Array, int], Array]
 """``answer(center, message, sender)`` updates the server's shard `center` in place and
 returns the reply: the shard itself, the message, or another array."""
 
-SENT_AT, VERSION, STALENESS, LAST = range(4)
+SENT_AT, VERSION, STALENESS, LAST_WAITED_FOR = range(4)
 """Header fields. SENT_AT is the send time. VERSION is the model version that a worker's
 vector is based on, or a server's new version. In a reply, STALENESS is the staleness of
 the answered message, and LAST is the last rank that the server waited for."""
@@ -38,7 +38,7 @@ LEAVING = -1.0
 """The VERSION value by which a worker announces that it will send no more messages."""
 
 
-class Center(Resource):
+class ParameterServer(CollectiveResource):
     """An asynchronous, sharded parameter server; construction and close are collective.
 
     Parameters
@@ -49,10 +49,10 @@ class Center(Resource):
         Initial model, equal on all ranks. On a server, it is zeroed outside that
         server's shard, so that the sum over the servers is the whole model.
     answer : callable
-        The server's message handler; see `Answer`.
+        The server's message handler; see `MessageHandler`.
     servers : int
         Number of servers, which are the last ranks. A single rank has no servers.
-    state : State, optional
+    state : CheckpointState, optional
         This rank's checkpoint state.
 
     Attributes
@@ -70,17 +70,17 @@ class Center(Resource):
         self,
         fabric: Fabric,
         x: Array,
-        answer: Answer,
+        answer: MessageHandler,
         servers: int,
-        state: State | None = None,
+        state: CheckpointState | None = None,
     ) -> None:
         check_vector(x)
-        state = state or State()
+        state = state or CheckpointState()
         workers = fabric.size - servers if fabric.size > 1 else 1
         self._fabric, self._ledger, self._rank = fabric, fabric.ledger, fabric.rank
         self._handler = answer
         self.workers = workers
-        self._shards = _parts(x.size, range(workers, fabric.size))
+        self._shards = _split_into_shards(x.size, range(workers, fabric.size))
         if fabric.rank in self._shards:
             part = self._shards[fabric.rank]
             x[: part.start] = 0.0
@@ -104,7 +104,7 @@ class Center(Resource):
         # chosen one, and may reply on one thread while it receives on another.
         self._headers, self._messages = fabric.messages(), fabric.messages()
         self._replies = fabric.messages()
-        self._overlapped = Overlapped(fabric)
+        self._overlapped = CommunicationThread(fabric)
         self._active_workers = workers
         self._served_at, self._last_waited_for = -np.inf, fabric.rank
         self.delay, self._applied, self._dropped = 0, 1, 0
@@ -134,7 +134,7 @@ class Center(Resource):
             np.copyto(self._base_versions, self._next_base_versions)
             return nullcontext()
 
-        def work(timers: Spans) -> None:
+        def work(timers: CategoryTimers) -> None:
             started = self._fabric.now()
             self._transfer(out, into)
             timers.transfer += self._fabric.now() - started
@@ -174,7 +174,7 @@ class Center(Resource):
         self._known_versions[self.workers :] = reply_headers[:, VERSION]
         slowest = reply_headers[:, SENT_AT].argmax()
         self._served_at = reply_headers[slowest, SENT_AT].item() + clock_offset
-        self._last_waited_for = int(reply_headers[slowest, LAST])
+        self._last_waited_for = int(reply_headers[slowest, LAST_WAITED_FOR])
         self._ledger.staleness = reply_headers[:, STALENESS].max().item()
         self._ledger.traffic.sent(out.nbytes, len(reply_headers))
         self._ledger.traffic.received(into.nbytes, len(reply_headers))
@@ -274,7 +274,7 @@ class Center(Resource):
         header[SENT_AT] = self._fabric.now() - self._fabric.offsets[self._rank]
         header[VERSION] = self._versions.item(0) if version < 0 else version
         header[STALENESS] = delay
-        header[LAST] = last
+        header[LAST_WAITED_FOR] = last
         self._replies.send_words(header, worker)
         self._replies.send(reply, worker)
         self._ledger.traffic.sent(reply.nbytes)
@@ -297,8 +297,8 @@ class Center(Resource):
         self._replies.close()
 
 
-class SynchronousCenter(Center):
-    """A parameter server that waits for all workers; see `Center` for the parameters.
+class SynchronousParameterServer(ParameterServer):
+    """A parameter server that waits for all workers; see `ParameterServer` for the parameters.
 
     `answer` receives the mean of the workers' messages, and the rank that sent last. It
     must not return the mean, whose buffer is reused while the replies are in flight.
@@ -313,9 +313,9 @@ class SynchronousCenter(Center):
         self,
         fabric: Fabric,
         x: Array,
-        answer: Answer,
+        answer: MessageHandler,
         servers: int,
-        state: State | None = None,
+        state: CheckpointState | None = None,
     ) -> None:
         super().__init__(fabric, x, answer, servers, state)
         self._gradient = np.empty_like(self._message)
@@ -338,7 +338,7 @@ class SynchronousCenter(Center):
             for _ in range(self.workers):
                 yield self._x
 
-    def _reply_to_all(self, reply: Array, last: int, timers: Spans) -> None:
+    def _reply_to_all(self, reply: Array, last: int, timers: CategoryTimers) -> None:
         """Reply to one worker at a time, while the next gradients arrive."""
         started = self._fabric.now()
         for worker in self._reply_order:
@@ -377,7 +377,7 @@ class SynchronousCenter(Center):
         self._timed_until = self._fabric.now()
 
 
-def _parts(length: int, servers: range) -> dict[int, slice]:
+def _split_into_shards(length: int, servers: range) -> dict[int, slice]:
     """Return each server's slice of the model, split as evenly as possible."""
     count = len(servers)
     return {

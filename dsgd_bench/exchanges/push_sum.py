@@ -14,14 +14,14 @@ import numpy as np
 
 from dsgd_bench.arrays import Array, copy, finish
 from dsgd_bench.arrays.updates import debias
-from dsgd_bench.exchanges.combination import Combination, together
-from dsgd_bench.exchanges.neighbors import Exchange
-from dsgd_bench.exchanges.resumable import State
-from dsgd_bench.fabric.base import Fabric, Resource, check_vector
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange
+from dsgd_bench.exchanges.shared_memory_sum import SharedMemorySum, all_share_memory
+from dsgd_bench.fabric.base import CollectiveResource, Fabric, check_vector
 from dsgd_bench.graphs import Graph
 
 
-class WeightedSum:
+class PushSumMass:
     """Numerator x and weight w of one rank, in one vector of dim + 1 elements.
 
     A message is a scaled copy of this vector, so x and w go through the same
@@ -46,11 +46,11 @@ class WeightedSum:
 
     def debias(self, z: Array, weights: bool) -> None:
         """Compute ``z <- x / w``; without `weights` z is x itself."""
-        model_of(self.packet, z, weights)
+        debias_packet(self.packet, z, weights)
 
 
-def model_of(packet: Array, z: Array, weights: bool) -> None:
-    """Compute ``z <- x / w`` from a numerator and its weight; see `WeightedSum`."""
+def debias_packet(packet: Array, z: Array, weights: bool) -> None:
+    """Compute ``z <- x / w`` from a numerator and its weight; see `PushSumMass`."""
     if weights:
         debias(packet[:-1], packet[-1:], z)
     else:
@@ -58,7 +58,7 @@ def model_of(packet: Array, z: Array, weights: bool) -> None:
 
 
 @dataclass(frozen=True)
-class Phase:
+class PushSumPhase:
     """One rank's sends and receives in one step of a graph's cycle.
 
     Attributes
@@ -81,7 +81,7 @@ class Phase:
         return tuple(target for _, targets in self.sends for target in targets)
 
 
-def phases(graph: Graph, rank: int) -> tuple[Phase, ...]:
+def push_sum_phases(graph: Graph, rank: int) -> tuple[PushSumPhase, ...]:
     """Return the phases of `rank` over the graph's cycle, using ``graph.shares``."""
     cycle = []
     for step in range(graph.period):
@@ -92,24 +92,24 @@ def phases(graph: Graph, rank: int) -> tuple[Phase, ...]:
             (share, tuple(target for target in targets if fractions[target] == share))
             for share in shares
         )
-        cycle.append(Phase(fractions[rank], sends, graph.sources(rank, step)))
+        cycle.append(PushSumPhase(fractions[rank], sends, graph.sources(rank, step)))
     return tuple(cycle)
 
 
-class PushSum(Resource):
+class PushSumBase(CollectiveResource):
     """Base class for push-sum by messages: numerator, weight, send buffers, timing."""
 
     def __init__(
         self,
         fabric: Fabric,
         z: Array,
-        cycles: Sequence[Sequence[Phase]],
+        cycles: Sequence[Sequence[PushSumPhase]],
         weights: bool,
-        state: State,
+        state: CheckpointState,
     ) -> None:
         self._fabric, self._ledger = fabric, fabric.ledger
         self._z, self._weights = z, weights
-        self._sum = WeightedSum(z)
+        self._sum = PushSumMass(z)
         state.keep("mass", self._sum.packet)
         self.x = self._sum.x
         buffer_counts = [len(phase.sends) for cycle in cycles for phase in cycle]
@@ -118,7 +118,7 @@ class PushSum(Resource):
             for _ in range(max(buffer_counts, default=0))
         ]
 
-    def _split(self, phase: Phase) -> list[tuple[Array, int]]:
+    def _split(self, phase: PushSumPhase) -> list[tuple[Array, int]]:
         """Split off the outgoing shares, and return them with their targets."""
         local, messages = self._sum.packet, []
         with self._ledger.updating:
@@ -143,19 +143,19 @@ class PushSum(Resource):
             self._ledger.weight = self._sum.w
 
 
-def pushing(
+def push_sum(
     fabric: Fabric,
     z: Array,
     *graphs: Graph,
     weights: bool = True,
-    state: State | None = None,
-) -> "Push | MemoryPush":
-    """Return a `MemoryPush` if all ranks share memory, else a `Push`; see `Push`."""
-    implementation = MemoryPush if together(fabric) else Push
+    state: CheckpointState | None = None,
+) -> "MessagePushSum | SharedMemoryPushSum":
+    """Return a `SharedMemoryPushSum` if all ranks share memory, else a `MessagePushSum`; see `MessagePushSum`."""
+    implementation = SharedMemoryPushSum if all_share_memory(fabric) else MessagePushSum
     return implementation(fabric, z, *graphs, weights=weights, state=state)
 
 
-class Push(PushSum):
+class MessagePushSum(PushSumBase):
     """Synchronous push-sum: each rank waits only for its messages of the current step.
 
     Parameters
@@ -168,7 +168,7 @@ class Push(PushSum):
         All graphs that will be passed to `mix`.
     weights : bool
         Whether to de-bias. If false, z is the numerator, but weights are still sent.
-    state : State, optional
+    state : CheckpointState, optional
         This rank's checkpoint state.
 
     Attributes
@@ -183,14 +183,16 @@ class Push(PushSum):
         z: Array,
         *graphs: Graph,
         weights: bool = True,
-        state: State | None = None,
+        state: CheckpointState | None = None,
     ) -> None:
-        self._cycles = {graph.name: phases(graph, fabric.rank) for graph in graphs}
+        self._cycles = {
+            graph.name: push_sum_phases(graph, fabric.rank) for graph in graphs
+        }
         cycles = list(self._cycles.values())
-        super().__init__(fabric, z, cycles, weights, state or State())
+        super().__init__(fabric, z, cycles, weights, state or CheckpointState())
         max_sources = max(len(phase.sources) for cycle in cycles for phase in cycle)
         self._received = [np.empty_like(self._sum.packet) for _ in range(max_sources)]
-        self._exchange = Exchange(fabric)
+        self._exchange = NeighborExchange(fabric)
 
     def mix(self, graph: Graph, step: int) -> None:
         """Compute ``x_i <- sum_j p_ij x_j``, and likewise w, for `graph` at `step`."""
@@ -212,11 +214,11 @@ class Push(PushSum):
         self._exchange.close()
 
 
-class MemoryPush(Resource):
-    """A `Push` for a single node, which reads its sources' numerators in shared memory.
+class SharedMemoryPushSum(CollectiveResource):
+    """A `MessagePushSum` for a single node, which reads its sources' numerators in shared memory.
 
-    See `Push` for parameters and attributes. `x` is a different array after each
-    averaging.
+    See `MessagePushSum` for parameters and attributes. `x` is a different array after
+    each averaging.
     """
 
     def __init__(
@@ -225,14 +227,18 @@ class MemoryPush(Resource):
         z: Array,
         *graphs: Graph,
         weights: bool = True,
-        state: State | None = None,
+        state: CheckpointState | None = None,
     ) -> None:
         self._fabric, self._ledger, self._rank = fabric, fabric.ledger, fabric.rank
         self._z, self._weights = z, weights
         self._debiased = False
-        self._cycles = {graph.name: taken(graph, fabric.rank) for graph in graphs}
-        start = WeightedSum(z).packet
-        self._sums = Combination(fabric, (state or State()).keep("mass", start))
+        self._cycles = {
+            graph.name: incoming_weights(graph, fabric.rank) for graph in graphs
+        }
+        start = PushSumMass(z).packet
+        self._sums = SharedMemorySum(
+            fabric, (state or CheckpointState()).keep("mass", start)
+        )
 
     @property
     def x(self) -> Array:
@@ -259,7 +265,7 @@ class MemoryPush(Resource):
         """Compute ``z <- x / w``, and record the weight in the ledger."""
         if not self._debiased:  # `mix` was not called in this step
             with self._ledger.copying:
-                model_of(self._sums.local, self._z, self._weights)
+                debias_packet(self._sums.local, self._z, self._weights)
         self._debiased = False
         self._ledger.weight = self._sums.local.item(-1)
 
@@ -268,7 +274,7 @@ class MemoryPush(Resource):
         self._sums.close()
 
 
-def taken(
+def incoming_weights(
     graph: Graph, rank: int
 ) -> tuple[tuple[dict[int, float], Sequence[int]], ...]:
     """Return the incoming weights and the targets of `rank` for each step of a cycle.

@@ -16,8 +16,8 @@ The locking protocol has three properties:
   Otherwise it would always win if an exchange takes longer than a gradient, and its
   neighbors would starve.
 
-`lock_free.DifferenceReplicas` needs no locks, `accelerated.AcceleratedReplicas` adds a
-momentum variable, and `wait_free.HandoverReplicas` uses two threads per rank.
+`lock_free.LockFreeReplicas` needs no locks, `accelerated.AcceleratedReplicas` adds a
+momentum variable, and `wait_free.WaitFreeReplicas` uses two threads per rank.
 """
 
 from collections import deque
@@ -31,42 +31,42 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import Array, Scratch, average, blocks, copy
 from dsgd_bench.arrays.updates import average_both
 from dsgd_bench.errors import FabricError
-from dsgd_bench.exchanges.overlapped import Overlapped
-from dsgd_bench.exchanges.resumable import State
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.communication_thread import CommunicationThread
 from dsgd_bench.fabric.base import (
     BACK_OFF_SECONDS,
+    CollectiveResource,
     Fabric,
-    Resource,
     VectorWindow,
     check_vector,
 )
-from dsgd_bench.fabric.columns import Spans
+from dsgd_bench.fabric.columns import CategoryTimers
 
 LOCK, HISTORY = 0, 1  # indices of each rank's control words
-STEP = 1 << 32
+STEP_UNIT = 1 << 32
 """Unit of the owner's gradient count in a history word; lower bits count all changes.
 
 Both counts share one word, so counting an averaging also returns the model's age."""
 
-AHEAD = 4
+PIPELINE_DEPTH = 4
 """Pipeline depth: blocks in flight from another node, each with its own scratch buffer,
 so that the link never idles for a round trip. Within a node, a single block is faster
 because it stays in cache."""
 
-GIVES_WAY = 0.05
+BACK_OFF_FRACTION = 0.05
 """Back-off after holding contended locks, as a fraction of the holding time. It applies
 before two locks are next acquired, and outlasts a lock attempt on any network."""
 
-Block = tuple[slice, NDArray[Any]]
+RemoteBlock = tuple[slice, NDArray[Any]]
 """A slice of a remote vector, and the local buffer that receives it."""
 
 Update = Callable[[Array, Array], None]
 """``update(x, g)`` applies the gradient `g` to the model `x`, in place."""
 
 
-def arriving(
-    window: VectorWindow, rank: int, blocks_to_fetch: Sequence[Block], depth: int
-) -> Iterator[Block]:
+def fetch_blocks(
+    window: VectorWindow, rank: int, blocks_to_fetch: Sequence[RemoteBlock], depth: int
+) -> Iterator[RemoteBlock]:
     """Fetch blocks of the vector of `rank` in a pipeline, and yield each on arrival.
 
     Up to `depth` blocks are in flight, so a buffer can be reused `depth` blocks later,
@@ -80,7 +80,7 @@ def arriving(
             in_flight.append(window.getting(rank, *blocks_to_fetch[next_index]))
 
 
-class SharedModels(Resource):
+class ReplicaBase(CollectiveResource):
     """Base class of all replica variants: windows, timing and staleness tracking.
 
     See `Replicas` for the parameters. A subclass lists its history words in
@@ -92,9 +92,13 @@ class SharedModels(Resource):
     VECTORS = 1  # model-sized vectors in the window; the first is the model
 
     def __init__(
-        self, fabric: Fabric, x: Array, update: Update, state: State | None = None
+        self,
+        fabric: Fabric,
+        x: Array,
+        update: Update,
+        state: CheckpointState | None = None,
     ) -> None:
-        state = state or State()
+        state = state or CheckpointState()
         check_vector(x)
         self._fabric = fabric
         self._ledger = fabric.ledger
@@ -108,25 +112,25 @@ class SharedModels(Resource):
         self._model = self._models.local[: x.size]
         self._scratch = Scratch(self._local)
         for word in self.HISTORIES:
-            self._words.memory[word] = state.step * STEP
+            self._words.memory[word] = state.step * STEP_UNIT
         self._initialize_window(state)
         self._models.sync()
         self._words.sync()
         # the scratch buffer of each block, by pipeline depth
         parts = blocks(self._local)
-        max_depth = min(AHEAD, len(parts))
+        max_depth = min(PIPELINE_DEPTH, len(parts))
         scratch = [self._scratch, *(Scratch(self._local) for _ in range(max_depth - 1))]
         self._blocks = {
             depth: [
                 (part, scratch[index % min(depth, max_depth)][part])
                 for index, part in enumerate(parts)
             ]
-            for depth in (1, AHEAD)
+            for depth in (1, PIPELINE_DEPTH)
         }
         self._changes_read = 0
         self._steps = state.step  # local gradients applied to this rank's replica
         self._back_off_seconds = 0.0  # length of the next back-off, in seconds
-        self._overlapped = Overlapped(fabric)
+        self._overlapped = CommunicationThread(fabric)
         fabric.barrier()  # no replica may be read before it is initialized
 
     def _create_window(self, x: Array) -> VectorWindow:
@@ -136,7 +140,7 @@ class SharedModels(Resource):
             copy(x, models.local[start : start + x.size])
         return models
 
-    def _initialize_window(self, state: State) -> None:
+    def _initialize_window(self, state: CheckpointState) -> None:
         """Initialize any window contents other than the model; a subclass hook."""
 
     def average_with(self, neighbor: int | None) -> None:
@@ -160,7 +164,7 @@ class SharedModels(Resource):
 
         return self._overlapped.during(partial(self._average, neighbor), record_wait)
 
-    def _average(self, neighbor: int, timers: Spans) -> None:
+    def _average(self, neighbor: int, timers: CategoryTimers) -> None:
         raise NotImplementedError
 
     def close(self) -> None:
@@ -180,14 +184,14 @@ class SharedModels(Resource):
 
     def _pipeline_depth(self, neighbor: int) -> int:
         """Return the pipeline depth, in blocks, for fetching a neighbor's model."""
-        return 1 if neighbor in self._fabric.near else AHEAD
+        return 1 if neighbor in self._fabric.near else PIPELINE_DEPTH
 
     def _record_age(self, history: int) -> None:
         """Record how many steps a model with `history` lags this rank, at least 0."""
-        self._ledger.averaged(max(0, self._steps - history // STEP))
+        self._ledger.averaged(max(0, self._steps - history // STEP_UNIT))
 
 
-class Replicas(SharedModels):
+class Replicas(ReplicaBase):
     """Replicas with atomic pairwise averaging, protected by per-rank lock words.
 
     Parameters
@@ -198,7 +202,7 @@ class Replicas(SharedModels):
         Initial model; holds the final one after `close`.
     update : callable
         ``update(x, g)`` applies a gradient to the model in place.
-    state : State, optional
+    state : CheckpointState, optional
         This rank's checkpoint state.
     """
 
@@ -206,7 +210,7 @@ class Replicas(SharedModels):
         """Copy this rank's replica to `out` under its lock, to avoid a torn read."""
         with self._locking(self._ledger.training, self._rank), self._ledger.copying:
             copy(self._model, out)
-            self._changes_read = self._words.memory.item(HISTORY) % STEP
+            self._changes_read = self._words.memory.item(HISTORY) % STEP_UNIT
 
     def apply(self, g: Array, out: Array) -> None:
         """Apply `g` to this rank's replica and copy the result to `out`, atomically.
@@ -237,21 +241,21 @@ class Replicas(SharedModels):
         with self._ledger.updating:
             history = self._words.memory.item(HISTORY)
             self._update(self._model, g)
-            self._words.memory[HISTORY] = history + STEP + 1
+            self._words.memory[HISTORY] = history + STEP_UNIT + 1
         with self._ledger.copying:
             copy(self._model, out)
-        changes = history % STEP
+        changes = history % STEP_UNIT
         self._steps += 1
         self._ledger.changes = changes - self._changes_read
         self._changes_read = changes + 1
 
-    def _average(self, neighbor: int, timers: Spans) -> None:
+    def _average(self, neighbor: int, timers: CategoryTimers) -> None:
         """Lock both replicas and compute x_i, x_j <- (x_i + x_j) / 2 on this rank."""
         with self._locking(timers, self._rank, neighbor):
             history = self._average_locked(neighbor, timers)
         self._record_exchange(neighbor, history)
 
-    def _average_locked(self, neighbor: int, timers: Spans) -> int:
+    def _average_locked(self, neighbor: int, timers: CategoryTimers) -> int:
         """Average two locked replicas; return the neighbor's history word.
 
         The last transfer is flushed before a lock is released.
@@ -288,7 +292,7 @@ class Replicas(SharedModels):
             return 0.0
         models, now = self._models, self._fabric.now
         arithmetic, depth = 0.0, self._pipeline_depth(neighbor)
-        for part, remote in arriving(models, neighbor, self._blocks[depth], depth):
+        for part, remote in fetch_blocks(models, neighbor, self._blocks[depth], depth):
             local = self._local[part]
             arithmetic -= now()
             average(remote, local)
@@ -296,12 +300,12 @@ class Replicas(SharedModels):
             models.put(local, neighbor, part)
         return arithmetic
 
-    def _locking(self, timers: Spans, *ranks: int) -> "_Holding":
+    def _locking(self, timers: CategoryTimers, *ranks: int) -> "_ReplicaLocks":
         """Return a context manager that locks `ranks`; acquiring counts as waiting."""
-        return _Holding(self, timers, ranks)
+        return _ReplicaLocks(self, timers, ranks)
 
 
-class _Holding:
+class _ReplicaLocks:
     """Context manager for replica locks; a generator would add microseconds.
 
     A rank that holds its own lock may access its model and history as plain memory,
@@ -310,7 +314,9 @@ class _Holding:
 
     __slots__ = ("_acquired_at", "_ranks", "_replicas", "_timers")
 
-    def __init__(self, replicas: Replicas, timers: Spans, ranks: tuple[int, ...]):
+    def __init__(
+        self, replicas: Replicas, timers: CategoryTimers, ranks: tuple[int, ...]
+    ):
         self._replicas, self._timers = replicas, timers
         self._ranks = sorted(ranks)
 
@@ -380,6 +386,6 @@ class _Holding:
         for rank in ranks:
             self._ranks.remove(rank)
             if self._unlock(rank):
-                pause = GIVES_WAY * (started - self._acquired_at)
+                pause = BACK_OFF_FRACTION * (started - self._acquired_at)
                 replicas._back_off_seconds = max(replicas._back_off_seconds, pause)
         self._timers.transfer += replicas._fabric.now() - started

@@ -15,16 +15,16 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, copy
-from dsgd_bench.exchanges.overlapped import Overlapped
-from dsgd_bench.exchanges.resumable import State
-from dsgd_bench.fabric.base import Fabric, Resource, check_vector
-from dsgd_bench.fabric.columns import Spans
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.communication_thread import CommunicationThread
+from dsgd_bench.fabric.base import CollectiveResource, Fabric, check_vector
+from dsgd_bench.fabric.columns import CategoryTimers
 
-OWN = np.array([1, 0], np.int64)
+LOCAL_INCREMENT = np.array([1, 0], np.int64)
 """Counter increment for a local gradient: one gradient and no message."""
 
 
-class SumReplicas(Resource):
+class SumReplicas(CollectiveResource):
     """Replicas into which every rank accumulates its updates, without waiting.
 
     Each rank has counters of the gradients and messages received from each origin. A
@@ -37,7 +37,7 @@ class SumReplicas(Resource):
         This rank's fabric.
     x : array of shape (dim,)
         Initial model; holds the final one after `close`.
-    state : State, optional
+    state : CheckpointState, optional
         This rank's checkpoint state.
 
     Attributes
@@ -49,9 +49,11 @@ class SumReplicas(Resource):
         read. After `close`, the exact number in the final model.
     """
 
-    def __init__(self, fabric: Fabric, x: Array, state: State | None = None) -> None:
+    def __init__(
+        self, fabric: Fabric, x: Array, state: CheckpointState | None = None
+    ) -> None:
         check_vector(x)
-        resume_steps = fabric.gather((state or State()).step)
+        resume_steps = fabric.gather((state or CheckpointState()).step)
         size = fabric.size
         self._fabric, self._ledger, self._rank = fabric, fabric.ledger, fabric.rank
         self._x, self._whole = x, slice(0, x.size)
@@ -66,7 +68,7 @@ class SumReplicas(Resource):
         self.unsent = 0
         self._received = 0
         self._included, self._delivered = sum(resume_steps), resume_steps[self._rank]
-        self._overlapped = Overlapped(fabric)
+        self._overlapped = CommunicationThread(fabric)
         copy(x, self._models.local)
         self._models.sync()
         self._counters.memory[::2] = (
@@ -100,7 +102,7 @@ class SumReplicas(Resource):
         with self._ledger.updating:
             self._models.accumulate(movement, self._rank, self._whole)
             self._models.flush(self._rank)
-            self._counters.accumulate(OWN, self._rank, self._counter_slice)
+            self._counters.accumulate(LOCAL_INCREMENT, self._rank, self._counter_slice)
             self._counters.flush(self._rank)
             self._sum += movement
         self.unsent += 1
@@ -122,7 +124,7 @@ class SumReplicas(Resource):
         gradients, self.unsent = self.unsent, 0
         return gradients
 
-    def _send(self, gradients: int, timers: Spans) -> None:
+    def _send(self, gradients: int, timers: CategoryTimers) -> None:
         """Accumulate the send buffer into all other replicas, then count it there."""
         started = self._fabric.now()
         models, counters, traffic = self._models, self._counters, self._ledger.traffic

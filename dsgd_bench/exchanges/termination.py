@@ -5,19 +5,19 @@ from collections.abc import Callable
 
 import numpy as np
 
-from dsgd_bench.fabric.base import Fabric, Resource
+from dsgd_bench.fabric.base import CollectiveResource, Fabric
 
-COUNT_SHARE = 0.01
+REPORT_FRACTION = 0.01
 """Fraction of a gradient budget after which an asynchronous rank updates the count."""
 
-SUM_POLL_SECONDS = 1e-4
+COUNT_POLL_SECONDS = 1e-4
 """Polling interval in seconds while waiting for the shared count."""
 
 COUNT, LAST_STEP = 0, 1
 NEVER = np.iinfo(np.int64).max
 
 
-class Board(Resource):
+class TerminationCounters(CollectiveResource):
     """The gradient counter and last-step word; construction and close are collective.
 
     Parameters
@@ -57,7 +57,7 @@ class Board(Resource):
         while (
             self._known_total < limit <= self._known_total + self.size * self._uncounted
         ):
-            self._fabric.pause(SUM_POLL_SECONDS)
+            self._fabric.pause(COUNT_POLL_SECONDS)
             self._report()
         return self._known_total + self._uncounted
 
@@ -96,6 +96,6 @@ class Board(Resource):
     def close(self) -> None:
         """Free the window; collective."""
         while not self._collect_total():
-            self._fabric.pause(SUM_POLL_SECONDS)
+            self._fabric.pause(COUNT_POLL_SECONDS)
         self._fabric.barrier()
         self._words.free()

@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.fabric.ledger import Ledger
+from dsgd_bench.fabric.step_timers import StepTimers
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -23,7 +23,7 @@ BACK_OFF_SECONDS = (0.0, 0.0, 0.0, 5e-6, 10e-6, 20e-6, 50e-6, 100e-6)
 """Delays between successive attempts to acquire a lock; the last one repeats."""
 
 
-ANY = -1
+ANY_WORD = -1
 """Wildcard index that matches every control word of a rank."""
 
 
@@ -112,8 +112,8 @@ class WordWindow(Window, Protocol):
     def rest(self, rank: int, index: int, seen: int, seconds: float) -> None:
         """Back off before retrying a word whose last observed value was `seen`.
 
-        Implementations that poll sleep for `seconds`. If `index` is `ANY`, the wait
-        applies to all words of `rank` and `seen` is ignored.
+        Implementations that poll sleep for `seconds`. If `index` is `ANY_WORD`, the
+        wait applies to all words of `rank` and `seen` is ignored.
         """
 
 
@@ -169,7 +169,7 @@ class Notifications(Protocol):
         """Discard unread notifications and free the channel; collective."""
 
 
-class Helper(Protocol):
+class BackgroundWorker(Protocol):
     """A background worker: a thread under MPI, a greenlet in the simulator."""
 
     def start(self, work: Callable[[], None]) -> None:
@@ -194,7 +194,7 @@ class Fabric(Protocol):
         ``"mpi"`` (measured) or ``"virtual"`` (simulated).
     rank, size : int
         This rank's zero-based index, and the number of ranks.
-    ledger : Ledger
+    ledger : StepTimers
         Step timers and traffic counters, which the fabric updates.
     offsets : list of float
         Each rank's clock minus rank 0's, in seconds; zero until `clock_offset` runs.
@@ -210,7 +210,7 @@ class Fabric(Protocol):
     kind: str
     rank: int
     size: int
-    ledger: Ledger
+    ledger: StepTimers
     near: frozenset[int]
     reach: frozenset[int]
 
@@ -284,7 +284,7 @@ class Fabric(Protocol):
     def notifications(self) -> Notifications:
         """Open a channel for notifications; collective."""
 
-    def helper(self) -> Helper:
+    def helper(self) -> BackgroundWorker:
         """Create a helper that runs concurrently with the training thread."""
 
     def mutex(self) -> AbstractContextManager[object]:
@@ -320,7 +320,9 @@ class Fabric(Protocol):
         """
 
 
-def ends_well(fabric: Fabric, exc_type: type[BaseException] | None) -> bool:
+def can_close_collectively(
+    fabric: Fabric, exc_type: type[BaseException] | None
+) -> bool:
     """Return whether collective cleanup is safe after an exit with `exc_type`.
 
     A failed rank frees nothing, because freeing is collective and would block.
@@ -330,7 +332,7 @@ def ends_well(fabric: Fabric, exc_type: type[BaseException] | None) -> bool:
     )
 
 
-class Resource:
+class CollectiveResource:
     """Base class of context managers that all ranks close collectively on exit."""
 
     _fabric: Fabric
@@ -344,7 +346,7 @@ class Resource:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if ends_well(self._fabric, exc_type):
+        if can_close_collectively(self._fabric, exc_type):
             self.close()
 
     def close(self) -> None:

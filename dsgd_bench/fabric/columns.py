@@ -19,7 +19,7 @@ from msgspec import Struct
 NAN = float("nan")
 
 
-class Column(Struct, frozen=True):
+class StepColumn(Struct, frozen=True):
     """Metadata of a value that is recorded for every step.
 
     Attributes
@@ -60,12 +60,12 @@ def _column(
     return field(default=start, metadata=metadata)
 
 
-def _note(unit: str, doc: str, **metadata: Any) -> Any:
+def _step_value(unit: str, doc: str, **metadata: Any) -> Any:
     return _column(unit, doc, start=NAN, **metadata)
 
 
 @dataclass
-class Spans:
+class CategoryTimers:
     """Cumulative seconds spent in each time category."""
 
     compute: float = _column("s", "computing the gradient, emulated time included")
@@ -85,7 +85,7 @@ class Spans:
 
 
 @dataclass
-class Traffic:
+class TrafficCounters:
     """Byte and message counters, which count the payload submitted for transfer.
 
     ``out`` counts data that this rank sent or put, and ``in`` counts data that it
@@ -123,27 +123,37 @@ class Traffic:
 
 
 @dataclass(kw_only=True)
-class Notes:
+class StepValues:
     """Per-step values, which are reset after each step; NaN if unknown."""
 
     injected_asked: float = _column("s", "slowdown as asked for")
     dropped: float = _column("count", "messages that a server did not apply")
-    loss: float = _note("1", "loss of the mini-batch")
-    samples: float = _note("count", "samples of the mini-batch")
-    staleness: float = _note("count", "staleness of the step's gradient, by its family")
-    age: float = _note("count", "own step minus that of the oldest model averaged in")
-    changes: float = _note("count", "changes of the own replica from read to update")
-    included: float = _note("count", "gradients of all workers in the model read")
-    delivered: float = _note("count", "own gradients that have reached every worker")
-    weight: float = _note("1", "push-sum weight after the step")
-    waited_for: float = _note("1", "rank that was waited for longest")
-    meeting_start: float = _note("s", "entry into the first collective", stored=False)
-    meeting_end: float = _note("s", "exit from the last collective", stored=False)
+    loss: float = _step_value("1", "loss of the mini-batch")
+    samples: float = _step_value("count", "samples of the mini-batch")
+    staleness: float = _step_value(
+        "count", "staleness of the step's gradient, by its family"
+    )
+    age: float = _step_value(
+        "count", "own step minus that of the oldest model averaged in"
+    )
+    changes: float = _step_value(
+        "count", "changes of the own replica from read to update"
+    )
+    included: float = _step_value("count", "gradients of all workers in the model read")
+    delivered: float = _step_value(
+        "count", "own gradients that have reached every worker"
+    )
+    weight: float = _step_value("1", "push-sum weight after the step")
+    waited_for: float = _step_value("1", "rank that was waited for longest")
+    meeting_start: float = _step_value(
+        "s", "entry into the first collective", stored=False
+    )
+    meeting_end: float = _step_value("s", "exit from the last collective", stored=False)
 
 
-def _columns(record_type: type[Any]) -> tuple[Column, ...]:
+def _columns_of(record_type: type[Any]) -> tuple[StepColumn, ...]:
     return tuple(
-        Column(
+        StepColumn(
             name=definition.name,
             unit=definition.metadata["unit"],
             doc=definition.metadata["doc"],
@@ -152,31 +162,33 @@ def _columns(record_type: type[Any]) -> tuple[Column, ...]:
             start=definition.metadata["start"],
         )
         for definition in fields(record_type)
-        if definition.metadata  # skips `scale` and `growth` of `Traffic`
+        if definition.metadata  # skips `scale` and `growth` of `TrafficCounters`
     )
 
 
-ACCOUNTS, TRAFFIC, NOTES = map(_columns, (Spans, Traffic, Notes))
+TIME_COLUMNS, TRAFFIC_COLUMNS, STEP_VALUE_COLUMNS = map(
+    _columns_of, (CategoryTimers, TrafficCounters, StepValues)
+)
 
-OTHER = Column("other", "s", "the rest of the step")
+OTHER_COLUMN = StepColumn("other", "s", "the rest of the step")
 """Unattributed step time. It is computed when shards are merged, so rows omit it."""
 
-ROW = (
-    Column("start", "s", "start of the step since the common start"),
-    Column("duration", "s", "duration of the step: the sum of compute to other"),
-    *ACCOUNTS,
-    Column(
+ROW_COLUMNS = (
+    StepColumn("start", "s", "start of the step since the common start"),
+    StepColumn("duration", "s", "duration of the step: the sum of compute to other"),
+    *TIME_COLUMNS,
+    StepColumn(
         "overlapped",
         "s",
         "communication overlapped with the gradient, not in duration",
         ("hidden",),
     ),
-    Column("flushing", "s", "flushing the trace while training goes on"),
-    *TRAFFIC,
-    *NOTES,
+    StepColumn("flushing", "s", "flushing the trace while training goes on"),
+    *TRAFFIC_COLUMNS,
+    *STEP_VALUE_COLUMNS,
 )
 """The columns of a ledger row, in order."""
 
-COLUMNS = tuple(column.name for column in ROW)
-SPANS = tuple(column.name for column in ACCOUNTS)
+COLUMN_NAMES = tuple(column.name for column in ROW_COLUMNS)
+TIME_CATEGORIES = tuple(column.name for column in TIME_COLUMNS)
 """Time categories of the training thread; the remainder of a step is 'other'."""

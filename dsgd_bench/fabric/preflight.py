@@ -27,17 +27,17 @@ BUSY_SECONDS = 0.06
 HEAD_START_SECONDS = 0.005
 """Delay before the origin starts, so that the target is already computing."""
 
-PHASES = 2
+BUSY_PHASES = 2
 """Busy phases per operation. The fastest counts, since blocking delays all of them."""
 
-CHANCES = 3
+THREAD_ATTEMPTS = 3
 """Attempts with the progress thread before concluding that operations block. A lack of
 progress shows in every attempt, whereas a thread is only sometimes scheduled late."""
 
-LENGTH = 1024
+TEST_ELEMENTS = 1024
 """Number of 8-byte elements in the test vector."""
 
-MODES = ("auto", "thread", "none")
+PROGRESS_MODES = ("auto", "thread", "none")
 
 PASSIVE: Literal["passive"] = "passive"
 WITH_THREAD: Literal["with-thread"] = "with-thread"
@@ -45,7 +45,7 @@ WAITS: Literal["waits"] = "waits"
 """Verdicts: RMA progresses unaided, only with the progress thread, or not at all."""
 
 
-class Answer(Struct, frozen=True, omit_defaults=True):
+class OperationProgress(Struct, frozen=True, omit_defaults=True):
     """The result of timing one RMA operation against a busy target.
 
     Attributes
@@ -64,20 +64,20 @@ class Answer(Struct, frozen=True, omit_defaults=True):
     seconds_without_thread: float | None = None
 
 
-class Pair(Struct, frozen=True):
+class PairProgress(Struct, frozen=True):
     """The preflight results for one pair of ranks.
 
     Attributes
     ----------
     origin, target : int
         The rank that issues the operations, and the rank that computes.
-    operations : dict of str to Answer
+    operations : dict of str to OperationProgress
         Results for put, get, accumulate and fetch-and-op.
     """
 
     origin: int
     target: int
-    operations: dict[str, Answer]
+    operations: dict[str, OperationProgress]
 
     @property
     def waits(self) -> bool:
@@ -85,7 +85,7 @@ class Pair(Struct, frozen=True):
         return any(result.verdict == WAITS for result in self.operations.values())
 
 
-class Verdict(Struct, frozen=True, omit_defaults=True, kw_only=True):
+class PreflightResult(Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The preflight result, identical on all ranks and stored in the trace as JSON.
 
     Attributes
@@ -94,7 +94,7 @@ class Verdict(Struct, frozen=True, omit_defaults=True, kw_only=True):
         Whether the progress thread runs.
     busy_s : float or None
         Seconds for which targets computed; None, and omitted, if nothing was measured.
-    pairs : dict of str to Pair
+    pairs : dict of str to PairProgress
         Keyed by ``same_node`` or ``other_node``. Empty for one rank or a simulation.
     trial : str
         The earlier trial of the same run, on the same cores and hosts, whose result is
@@ -103,15 +103,15 @@ class Verdict(Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     thread: bool
     busy_s: float | None = None
-    pairs: dict[str, Pair]
+    pairs: dict[str, PairProgress]
     trial: str = ""
 
 
-Operations: TypeAlias = dict[str, Callable[[], object]]
+RmaOperations: TypeAlias = dict[str, Callable[[], object]]
 """Blocking RMA operations by name."""
 
 
-def preflight(fabric: Fabric, mode: str = "auto") -> Verdict:
+def preflight(fabric: Fabric, mode: str = "auto") -> PreflightResult:
     """Test asynchronous RMA progress and start a progress thread if needed; collective.
 
     Parameters
@@ -124,7 +124,7 @@ def preflight(fabric: Fabric, mode: str = "auto") -> Verdict:
 
     Returns
     -------
-    Verdict
+    PreflightResult
         Identical on all ranks.
 
     Raises
@@ -132,30 +132,34 @@ def preflight(fabric: Fabric, mode: str = "auto") -> Verdict:
     ConfigError
         If `mode` is unknown.
     """
-    if mode not in MODES:
+    if mode not in PROGRESS_MODES:
         raise ConfigError(
-            f"machine.progress is '{mode}': choose one of {', '.join(MODES)}"
+            f"machine.progress is '{mode}': choose one of {', '.join(PROGRESS_MODES)}"
         )
-    pairs = {} if fabric.kind == "virtual" else _pairs(fabric.nodes())
+    pairs = {} if fabric.kind == "virtual" else _select_pairs(fabric.nodes())
     if not pairs:
-        return Verdict(thread=False, pairs={})
+        return PreflightResult(thread=False, pairs={})
     if mode == "thread":
         fabric.start_progress()
-    results = {name: _measure(fabric, *pair) for name, pair in pairs.items()}
+    results = {name: _measure_pair(fabric, *pair) for name, pair in pairs.items()}
     waits = any(pair.waits for pair in results.values())
     if waits and mode == "auto" and not fabric.progress_running:
         fabric.start_progress()
-        for _ in range(CHANCES):
+        for _ in range(THREAD_ATTEMPTS):
             with_thread = {
-                name: _measure(fabric, *pair) for name, pair in pairs.items()
+                name: _measure_pair(fabric, *pair) for name, pair in pairs.items()
             }
             if not any(pair.waits for pair in with_thread.values()):
                 break
-        results = {name: _combine(results[name], with_thread[name]) for name in results}
-    return Verdict(thread=fabric.progress_running, busy_s=BUSY_SECONDS, pairs=results)
+        results = {
+            name: _combine_results(results[name], with_thread[name]) for name in results
+        }
+    return PreflightResult(
+        thread=fabric.progress_running, busy_s=BUSY_SECONDS, pairs=results
+    )
 
 
-def _pairs(nodes: list[str]) -> dict[str, tuple[int, int]]:
+def _select_pairs(nodes: list[str]) -> dict[str, tuple[int, int]]:
     """Pair rank 0 with the first other rank on its node and the first remote rank."""
     pairs: dict[str, tuple[int, int]] = {}
     for rank in range(1, len(nodes)):
@@ -164,13 +168,13 @@ def _pairs(nodes: list[str]) -> dict[str, tuple[int, int]]:
     return pairs
 
 
-def _combine(before: Pair, after: Pair) -> Pair:
+def _combine_results(before: PairProgress, after: PairProgress) -> PairProgress:
     """Combine the results from before and after starting the progress thread."""
     operations = {}
     for name, result in after.operations.items():
         without_thread = before.operations[name]
         fixed_by_thread = result.verdict == PASSIVE and without_thread.verdict == WAITS
-        operations[name] = Answer(
+        operations[name] = OperationProgress(
             result.seconds,
             WITH_THREAD if fixed_by_thread else result.verdict,
             without_thread.seconds,
@@ -178,9 +182,11 @@ def _combine(before: Pair, after: Pair) -> Pair:
     return replace(after, operations=operations)
 
 
-def _operations(window: VectorWindow, words: WordWindow, target: int) -> Operations:
-    part = slice(0, LENGTH)
-    buffer = np.zeros(LENGTH)
+def _rma_operations(
+    window: VectorWindow, words: WordWindow, target: int
+) -> RmaOperations:
+    part = slice(0, TEST_ELEMENTS)
+    buffer = np.zeros(TEST_ELEMENTS)
 
     def run_and_flush(operation: Callable[..., None], *arguments: object) -> None:
         operation(*arguments)
@@ -194,26 +200,30 @@ def _operations(window: VectorWindow, words: WordWindow, target: int) -> Operati
     }
 
 
-def _measure(fabric: Fabric, origin: int, target: int) -> Pair:
+def _measure_pair(fabric: Fabric, origin: int, target: int) -> PairProgress:
     """Time every operation against a busy target; the result is equal on all ranks."""
-    window, words = fabric.vectors(LENGTH, np.zeros(1)), fabric.words(1)
-    measured = answers(fabric, _operations(window, words, target), origin, target)
+    window, words = fabric.vectors(TEST_ELEMENTS, np.zeros(1)), fabric.words(1)
+    measured = time_against_busy_target(
+        fabric, _rma_operations(window, words, target), origin, target
+    )
     window.free()
     words.free()
     operations = {
-        name: Answer(seconds, WAITS if has_waited(seconds) else PASSIVE)
+        name: OperationProgress(
+            seconds, WAITS if blocked_on_target(seconds) else PASSIVE
+        )
         for name, seconds in measured.items()
     }
-    return Pair(origin, target, operations)
+    return PairProgress(origin, target, operations)
 
 
-def has_waited(seconds: float) -> bool:
+def blocked_on_target(seconds: float) -> bool:
     """Return whether a duration shows that an operation blocked on its busy target."""
     return seconds > BUSY_SECONDS / 2
 
 
-def answers(
-    fabric: Fabric, operations: Operations, origin: int, target: int
+def time_against_busy_target(
+    fabric: Fabric, operations: RmaOperations, origin: int, target: int
 ) -> dict[str, float]:
     """Time every operation against a busy target; collective.
 
@@ -233,11 +243,11 @@ def answers(
     """
     seconds: dict[str, list[float]] = {}
     for name, operation in operations.items():
-        for phase in range(PHASES + 1):
+        for phase in range(BUSY_PHASES + 1):
             fabric.barrier()
             elapsed = 0.0
             if fabric.rank == target and phase:
-                _compute(fabric, BUSY_SECONDS)
+                _keep_busy(fabric, BUSY_SECONDS)
             elif fabric.rank == origin:
                 fabric.pause(HEAD_START_SECONDS)
                 started = fabric.now()
@@ -250,7 +260,7 @@ def answers(
     return {name: min(times) for name, times in measured.items()}
 
 
-def _compute(fabric: Fabric, seconds: float) -> None:
+def _keep_busy(fabric: Fabric, seconds: float) -> None:
     """Keep the CPU busy without calling MPI, like a gradient computation."""
     matrix = np.eye(96)
     end = fabric.now() + seconds

@@ -40,7 +40,7 @@ from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.spec.trial import SlowLinksSpec
 
 
-def slowed(fabric: Fabric, settings: SlowLinksSpec) -> Fabric:
+def with_slow_links(fabric: Fabric, settings: SlowLinksSpec) -> Fabric:
     """Wrap `fabric` with slow links, or return it unchanged if no link is slow.
 
     Parameters
@@ -53,10 +53,10 @@ def slowed(fabric: Fabric, settings: SlowLinksSpec) -> Fabric:
     """
     if fabric.size == 1 or not (settings.seconds or settings.rate):
         return fabric
-    return SlowLinks(fabric, settings)
+    return SlowLinkFabric(fabric, settings)
 
 
-class SlowLinks(WrappedFabric):
+class SlowLinkFabric(WrappedFabric):
     """A fabric wrapper that delays transfers over the selected links.
 
     Parameters

@@ -12,10 +12,10 @@ import numpy as np
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.spec.trial import SlowLinksSpec
 
-WORD = 8
+WORD_BYTES = 8
 """Size of a control word in bytes."""
 
-BITS = 8
+BITS_PER_BYTE = 8
 
 OUT, IN = "out", "in"
 
@@ -42,7 +42,7 @@ class SlowPorts:
         self._fabric, self._rank = fabric, fabric.rank
         self.now = fabric.now
         self.seconds = settings.seconds
-        self.per_byte = BITS / settings.rate if settings.rate else 0.0
+        self.per_byte = BITS_PER_BYTE / settings.rate if settings.rate else 0.0
         self._ranks = frozenset(settings.ranks)
         self._pairs = frozenset(
             frozenset(map(int, pair.split("-"))) for pair in settings.pairs
@@ -107,7 +107,7 @@ class SlowPorts:
         """
         origin = self._rank
         request_arrival = (
-            self.reserve(origin, rank, request_bytes or WORD) + self.seconds
+            self.reserve(origin, rank, request_bytes or WORD_BYTES) + self.seconds
         )
         return (
             self.reserve(rank, origin, reply_bytes, request_arrival)

@@ -8,8 +8,8 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import (
+    BackgroundWorker,
     Fabric,
-    Helper,
     Messages,
     Notifications,
     R,
@@ -84,7 +84,7 @@ class WrappedFabric:
     def notifications(self) -> Notifications:
         return self._fabric.notifications()
 
-    def helper(self) -> Helper:
+    def helper(self) -> BackgroundWorker:
         return self._fabric.helper()
 
     def mutex(self) -> AbstractContextManager[object]:

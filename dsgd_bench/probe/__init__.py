@@ -213,7 +213,7 @@ class Probe:
 
         The sub-fabric inherits the waiting strategy (`crowded`) of the full fabric.
         """
-        from dsgd_bench.fabric.mpi.bare import idle
+        from dsgd_bench.fabric.mpi.raw_averaging import sleeping_barrier
 
         part = self._fabric.part(ranks)
         if part is not None:
@@ -223,7 +223,7 @@ class Probe:
         yield part
         if part is not None:
             part.close()
-        idle(self._fabric.comm)
+        sleeping_barrier(self._fabric.comm)
 
     def _series(
         self, who: str, ranks: Sequence[int], operations: dict[str, Any], stage: Stage

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 Seconds = dict[str, dict[str, float]]
 """Window flavor -> operation -> seconds."""
 
-LENGTH = 2 * preflight.LENGTH
+LENGTH = 2 * preflight.TEST_ELEMENTS
 """Vector length, chosen to transfer as many bytes as the preflight of a run."""
 
 OFFERS = {
@@ -49,21 +49,30 @@ def times(pair: "MpiFabric") -> Seconds:
 
     Both ranks return the same result.
     """
-    from dsgd_bench.fabric.mpi.bare import created
-    from dsgd_bench.fabric.mpi.window import MpiVectorWindow, MpiWordWindow, allocated
+    from dsgd_bench.fabric.mpi.raw_averaging import create_user_memory_window
+    from dsgd_bench.fabric.mpi.window import (
+        MpiVectorWindow,
+        MpiWordWindow,
+        allocate_window,
+    )
 
     found = {}
-    for flavor, making in {ALLOCATED: allocated, CREATED: created}.items():
+    for flavor, making in {
+        ALLOCATED: allocate_window,
+        CREATED: create_user_memory_window,
+    }.items():
         vectors = MpiVectorWindow(pair, LENGTH, np.dtype(np.float32), making)
         words = MpiWordWindow(pair, 2, making)
         operations = _operations(vectors, words)
-        found[flavor] = preflight.answers(pair, operations, origin=0, target=1)
+        found[flavor] = preflight.time_against_busy_target(
+            pair, operations, origin=0, target=1
+        )
         vectors.free()
         words.free()
     return found
 
 
-def _operations(vectors: VectorWindow, words: WordWindow) -> preflight.Operations:
+def _operations(vectors: VectorWindow, words: WordWindow) -> preflight.RmaOperations:
     x = np.zeros(LENGTH, np.float32)
 
     def flushed(name: str) -> None:
@@ -91,9 +100,9 @@ def answers(alone: Seconds, with_thread: Seconds) -> dict[str, dict[str, Answer]
 
 
 def _verdict(alone: float, with_thread: float) -> Verdict:
-    if not preflight.has_waited(alone):
+    if not preflight.blocked_on_target(alone):
         return PASSIVE
-    return NONE if preflight.has_waited(with_thread) else NEEDS_PROGRESS
+    return NONE if preflight.blocked_on_target(with_thread) else NEEDS_PROGRESS
 
 
 def remedies(busy: Busy, family: str) -> tuple[str, ...]:

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench import problems
 from dsgd_bench.arrays import rng
-from dsgd_bench.exchanges.codecs import CODECS, buffer
+from dsgd_bench.exchanges.codecs import CODECS, allocate_encoded
 from dsgd_bench.probe.samples import ProbeOptions, Sample, sampled
 from dsgd_bench.spec.machine_profile import GradientTime
 from dsgd_bench.spec.network import CodecSpec
@@ -68,7 +68,7 @@ def codecs(fabric: "MpiFabric", options: ProbeOptions) -> dict[str, CodecSpec]:
     found: dict[str, CodecSpec] = {}
     for name, make in CODECS.items():
         codec = make(values, SHARE)
-        coded = buffer(codec, values)
+        coded = allocate_encoded(codec, values)
         found[name] = CodecSpec(
             encode=rate(partial(codec.encode, values, coded, 0)),
             decode=rate(partial(codec.decode, coded, read, 0)),

@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench import graphs
 from dsgd_bench.arrays import Scratch, axpy
-from dsgd_bench.exchanges.neighbors import Exchange
+from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange
 from dsgd_bench.fabric.base import VectorWindow, WordWindow
 from dsgd_bench.probe.samples import (
     ITEM,
@@ -135,7 +135,7 @@ def neighborhood(group: "MpiFabric", options: ProbeOptions) -> Series:
     neighbors = graphs.make("ring", group.size).neighbors[group.rank]
     out = np.ones(longest, np.float32)
     into = {rank: np.empty(longest, np.float32) for rank in neighbors}
-    with Exchange(group) as exchange:
+    with NeighborExchange(group) as exchange:
 
         def run(n: int) -> None:
             sends = [(out[:n], rank) for rank in neighbors]
@@ -159,7 +159,7 @@ def busy_update(group: "MpiFabric", options: ProbeOptions) -> Series:
     descend = _descending(group, options)
     out, into = np.ones((2, max(options.lengths)), np.float32)
     after, before = (group.rank + 1) % group.size, (group.rank - 1) % group.size
-    with Exchange(group) as exchange:
+    with NeighborExchange(group) as exchange:
         transfer = partial(exchange.overlapped, [(out, after)], [(into, before)])
         for _ in range(2):  # the first round establishes the connections
             group.barrier()

@@ -13,11 +13,11 @@ from typing import TypeAlias
 
 import numpy as np
 
-from dsgd_bench.exchanges.neighbors import Exchange
+from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.flows import Flows
-from dsgd_bench.fabric.virtual.ports import BITS
-from dsgd_bench.fabric.virtual.shared_links import SharedInterconnect
+from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect
+from dsgd_bench.fabric.virtual.flows import FlowAllocator
+from dsgd_bench.fabric.virtual.ports import BITS_PER_BYTE
 from dsgd_bench.probe.samples import FEWEST, ITEM, ProbeOptions, Sample, sampled
 from dsgd_bench.spec.machine_profile import Measured, PatternTime, Sharing
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
@@ -77,7 +77,7 @@ def measure(group: Fabric, options: ProbeOptions) -> tuple[int, dict[str, float]
     length = max(1, 2 * max(options.lengths) // max(2, group.size - 1))
     out, *into = np.ones((group.size, length), np.float32)
     found = {}
-    with Exchange(group) as exchange:
+    with NeighborExchange(group) as exchange:
 
         def once(pattern: Pattern) -> Sample:
             sends = [(out, to) for source, to in pattern if source == group.rank]
@@ -103,7 +103,7 @@ def cpu_rate(group: Fabric, size: int, seconds: float) -> float:
     out, into = np.ones((2, size // ITEM), np.float32)
     after, before = (group.rank + 1) % group.size, (group.rank - 1) % group.size
     shares = []
-    with Exchange(group) as exchange:
+    with NeighborExchange(group) as exchange:
         for _ in range(FEWEST):
             group.barrier()
             alone = _speed(group, seconds)
@@ -112,7 +112,9 @@ def cpu_rate(group: Fabric, size: int, seconds: float) -> float:
                 beside = _speed(group, seconds)
             shares.append(1 - group.agree(beside, sum) / group.agree(alone, sum))
     lost = seconds * float(np.median(shares))
-    return min(max(2 * size * BITS / lost, SLOWEST), FASTEST) if lost > 0 else 0.0
+    return (
+        min(max(2 * size * BITS_PER_BYTE / lost, SLOWEST), FASTEST) if lost > 0 else 0.0
+    )
 
 
 def _speed(group: Fabric, seconds: float) -> float:
@@ -180,10 +182,10 @@ def _simulated(
     nodes: int, all_: Sequence[Pattern], duplex: float, crowded: float
 ) -> list[float]:
     """Return the simulated time of each pattern, relative to a single message."""
-    spec = NetworkSpec(far=LinkSpec(rate=BITS), duplex=duplex, crowded=crowded)
-    network, found = SharedInterconnect(spec, nodes), []
+    spec = NetworkSpec(far=LinkSpec(rate=BITS_PER_BYTE), duplex=duplex, crowded=crowded)
+    network, found = FlowInterconnect(spec, nodes), []
     for pattern in all_:
-        flows = Flows()
+        flows = FlowAllocator()
         for source, target in pattern:
             flows.start(network.route(source, target), 1.0, 0.0)
         found.append(flows.advance(np.inf)[-1].ended)

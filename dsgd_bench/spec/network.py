@@ -101,7 +101,7 @@ class TopologySpec(Struct, frozen=True, forbid_unknown_fields=True):
     spines : int
         Number of spine switches in a fat tree.
     cables : tuple of str
-        Lines "from,to,rate" for the kind ``cables``; see `fabric.virtual.cables`.
+        Lines "from,to,rate" for the kind ``cables``; see `fabric.virtual.link_graph`.
     """
 
     kind: Literal["switch", "two-level", "fat-tree", "dragonfly", "cables"] = "switch"

@@ -78,7 +78,7 @@ class Answer(msgspec.Struct, frozen=True):
     cores: int | float
     placement: list[Arranged]
     environment: dict[str, str]
-    progress: preflight.Verdict
+    progress: preflight.PreflightResult
     known_bugs: list[str]
     cma_forbidden: bool = False
 

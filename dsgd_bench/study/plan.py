@@ -14,7 +14,7 @@ from dsgd_bench.algorithms.facts import Setup, amount
 from dsgd_bench.batch import job_env
 from dsgd_bench.config import naming
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.fabric.columns import COLUMNS
+from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.graphs import Graph
 from dsgd_bench.host import environment
 from dsgd_bench.problems.classifier import Classifier
@@ -46,7 +46,7 @@ SIMULATED_VECTORS = 3
 SIMULATED_RANK_BYTES = 80 * 2**10
 """Approximate memory of a simulated rank, excluding its vectors and step records."""
 
-RECORD_BYTES = 8 * len(COLUMNS)
+RECORD_BYTES = 8 * len(COLUMN_NAMES)
 """Memory of one step record of a simulated rank while the trial runs."""
 
 TRACE_BYTES = 1.5 * RECORD_BYTES

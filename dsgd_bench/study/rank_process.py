@@ -107,7 +107,7 @@ def _watched(fabric: "MpiFabric", folder: TrialFolder | None = None) -> Watched:
         fabric.abort(FAILED)
 
     ledger = fabric.ledger
-    return lambda: (ledger.steps, fabric.beats), end, f"rank {fabric.rank}"
+    return lambda: (ledger.steps, fabric.heartbeats), end, f"rank {fabric.rank}"
 
 
 @contextmanager
@@ -295,13 +295,13 @@ def connect(ranks: int | None = None) -> "MpiFabric":
     shared_memory.begin()
     cma.disable_if_forbidden(os.environ)
     try:
-        from dsgd_bench.fabric.mpi.fabric import world
+        from dsgd_bench.fabric.mpi.fabric import create_world_fabric
     except (ImportError, RuntimeError) as error:
         raise LaunchError(
             f"no MPI library can be loaded ({error}): install one, for example `pip "
             "install mpich`, or load the site's MPI module"
         ) from None
-    fabric = world()
+    fabric = create_world_fabric()
     shared_memory.record()
     started = environment.started_ranks()
     wanted = ranks or started

@@ -17,7 +17,7 @@ from dsgd_bench import problems, trace
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import DsgdError, FabricError
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.fabric.virtual.shared_links import interconnect
+from dsgd_bench.fabric.virtual.flow_network import create_interconnect
 from dsgd_bench.host import provenance
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import TrialFolder
@@ -182,7 +182,7 @@ def world_of(trial: Trial, problem: Problem) -> World:
         raise FabricError(
             "a trial without a network cannot be simulated: add a [network] table"
         )
-    network = interconnect(
+    network = create_interconnect(
         spec,
         trial.ranks,
         model_bytes=problem.dimension * problem.dtype.itemsize,

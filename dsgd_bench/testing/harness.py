@@ -14,10 +14,10 @@ import numpy as np
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm, Steps
 from dsgd_bench.arrays import HOST, Array, copy, host
-from dsgd_bench.exchanges.resumable import State
-from dsgd_bench.exchanges.termination import Board
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.columns import COLUMNS
+from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.problems import Evaluation, Problem
 from dsgd_bench.problems.base import Ready
 from dsgd_bench.spec.trial import (
@@ -141,7 +141,7 @@ class Walk:
         Whether this rank is a server.
     handed_over : int
         Bytes submitted for sending, including those sent while closing.
-    state : State
+    state : CheckpointState
         Checkpoint state from which this rank can resume.
     """
 
@@ -153,11 +153,11 @@ class Walk:
     exchanges: dict[int, int]
     serves: bool = False
     handed_over: float = 0
-    state: State = field(default_factory=State)
+    state: CheckpointState = field(default_factory=CheckpointState)
 
     def column(self, name: str) -> Array:
         """Return the named ledger column, with one value per step."""
-        index = COLUMNS.index(name)
+        index = COLUMN_NAMES.index(name)
         return np.array([row[index] for row in self.rows], np.float64)
 
     @property
@@ -245,10 +245,10 @@ def walk(  # noqa: PLR0913 (each contract passes only the options it tests)
     """
     entry = ALGORITHMS[algorithm]
     start = start_of(0) if start is None else start
-    state = State()
+    state = CheckpointState()
     if before is not None:
         start = before.final
-        state = State(before.state.step, 1.0, before.state.arrays)
+        state = CheckpointState(before.state.step, 1.0, before.state.arrays)
         slope = later(slope, before)
     put = getattr(fabric, "gpu", HOST).put
     problem = problem or cast(Problem, Sloped(fabric.rank, start, slope, put))
@@ -257,7 +257,7 @@ def walk(  # noqa: PLR0913 (each contract passes only the options it tests)
     x = problem.initial()
     models: list[Array] = []
     ledger = fabric.ledger
-    with Board(fabric) as board:
+    with TerminationCounters(fabric) as board:
         until: Any = budget or Exactly(steps)
         if worker.serves:
             until = Service(1 / worker.problem.samples)
@@ -282,9 +282,9 @@ def walk(  # noqa: PLR0913 (each contract passes only the options it tests)
     )
 
 
-def saved(step: int, state: State) -> State:
+def saved(step: int, state: CheckpointState) -> CheckpointState:
     """Return a copy of a state, as if it were read back from a checkpoint."""
-    copied = State(step)
+    copied = CheckpointState(step)
     copied.arrays = {name: host(array).copy() for name, array in state.arrays.items()}
     return copied
 
@@ -296,7 +296,7 @@ def later(slope: Slope, before: Walk) -> Slope:
 
 
 def a_budget(
-    spec: BudgetSpec, board: Board, worker: Worker, algorithm: Algorithm
+    spec: BudgetSpec, board: TerminationCounters, worker: Worker, algorithm: Algorithm
 ) -> Budget:
     """Return a budget set up as in a real trial."""
     return Budget(

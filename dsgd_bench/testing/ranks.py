@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 
 Work = Callable[[Fabric], Any]
 """Function that each rank runs."""
@@ -49,4 +49,4 @@ class VirtualRanks:
     def together(
         self, size: int, work: Work, *, seed: int = 0, **network: Any
     ) -> list[Any]:
-        return World(size, Network(**network), seed).run(work)
+        return World(size, AdversarialNetwork(**network), seed).run(work)

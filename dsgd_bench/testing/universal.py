@@ -15,7 +15,7 @@ from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.columns import SPANS
+from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.base import Ready
 from dsgd_bench.spec.strict import REQUIRED
@@ -238,7 +238,7 @@ def traffic(case: Case) -> None:
 def accounts(case: Case) -> None:
     """Attribute the time of every step exactly once."""
     for rank, w in enumerate(case.walk(steps=case.steps(6))):
-        parts = sum(w.column(name) for name in SPANS)
+        parts = sum(w.column(name) for name in TIME_CATEGORIES)
         duration = w.column("duration")
         equal(
             "the time attributed twice",

@@ -10,7 +10,7 @@ import numpy as np
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import Bound, Case, Floats
-from dsgd_bench.fabric.traffic import FORMS
+from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.host.links import Links
 from dsgd_bench.host.provenance_lookup import fact
 from dsgd_bench.slowdowns.stored import slowdown_facts, slowed_workers
@@ -35,11 +35,13 @@ def _measured_links(
 ) -> Links | None:
     """Return the links, scaled to the bandwidth of the raw-MPI baseline."""
     baseline, ranks = fact(provenance, "bare_traffic"), len(links.hosts)
-    if not baseline or baseline["form"] not in FORMS:
+    if not baseline or baseline["form"] not in TRAFFIC_PATTERNS:
         return None
     if not baseline["seconds"] or ranks < 2:
         return None
-    nominal = links.busy(FORMS[baseline["form"]].models(ranks) * model_bytes).max()
+    nominal = links.busy(
+        TRAFFIC_PATTERNS[baseline["form"]].models(ranks) * model_bytes
+    ).max()
     measured = float(np.median(baseline["seconds"]))
     return links.slower(measured / float(nominal)) if nominal > 0 else None
 

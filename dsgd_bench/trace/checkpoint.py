@@ -16,7 +16,7 @@ from msgspec import Struct
 from numpy.typing import NDArray
 
 from dsgd_bench.errors import TraceError
-from dsgd_bench.fabric.columns import COLUMNS
+from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.io.trial_folder import TrialFolder, shard_of, shards_in
 from dsgd_bench.trace import disk, reading
 
@@ -26,7 +26,7 @@ versions 1 and 2 have no priorities."""
 
 READABLE = range(1, SCHEMA + 1)
 
-DROPPED = COLUMNS.index("dropped")
+DROPPED = COLUMN_NAMES.index("dropped")
 """Index of the column that is missing in version 1 and in early version 2 files."""
 
 Arrays = dict[str, NDArray[Any]]
@@ -202,9 +202,12 @@ def _with_all_columns(rows: NDArray[np.float64]) -> NDArray[np.float64]:
     ValueError
         If no version has written rows of this shape.
     """
-    if rows.ndim != 2 or rows.shape[1] not in (len(COLUMNS) - 1, len(COLUMNS)):
+    if rows.ndim != 2 or rows.shape[1] not in (
+        len(COLUMN_NAMES) - 1,
+        len(COLUMN_NAMES),
+    ):
         raise ValueError(f"its rows have the shape {rows.shape}")
-    if rows.shape[1] == len(COLUMNS):
+    if rows.shape[1] == len(COLUMN_NAMES):
         return rows
     return np.insert(rows, DROPPED, 0.0, axis=1)
 

@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.columns import COLUMNS
+from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.shard import Facts, Shard
 
@@ -34,12 +34,12 @@ class Packed:
         del self._numbers[:]
 
     def __len__(self) -> int:
-        return len(self._numbers) // len(COLUMNS)
+        return len(self._numbers) // len(COLUMN_NAMES)
 
     def table(self) -> NDArray[np.float64]:
         """Return all rows, shape (steps, columns); no row may be added afterwards."""
         numbers = np.frombuffer(self._numbers, np.float64)
-        return numbers.reshape(-1, len(COLUMNS))
+        return numbers.reshape(-1, len(COLUMN_NAMES))
 
 
 class ShardKeeper:

@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.errors import TraceError
-from dsgd_bench.fabric.columns import COLUMNS, SPANS
+from dsgd_bench.fabric.columns import COLUMN_NAMES, TIME_CATEGORIES
 from dsgd_bench.host import placement
 from dsgd_bench.host.placement import Arranged
 from dsgd_bench.io import files
@@ -172,7 +172,7 @@ def _trial(facts: dict[str, Any]) -> list[Any]:
 def _check_size(shards: dict[int, Shard], ranks: int) -> None:
     """Reject a rank count so far above the number of shards that it must be corrupt."""
     steps = max(shard.steps for shard in shards.values())
-    numbers = ranks * max(steps, 1) * len(COLUMNS)
+    numbers = ranks * max(steps, 1) * len(COLUMN_NAMES)
     if numbers > LARGE and ranks > RANKS_PER_SHARD * len(shards):
         raise ValueError(f"the trial has {ranks} ranks but only {len(shards)} shards")
 
@@ -189,7 +189,7 @@ def _assemble(shards: dict[int, Shard], facts: dict[str, Any]) -> Arrays:
     """Stack the ranks' columns, padded with NaN, on the common clock."""
     ranks = facts["trial"]["ranks"]
     steps = max(shard.steps for shard in shards.values())
-    arrays = {name: np.full((ranks, steps), np.nan) for name in COLUMNS}
+    arrays = {name: np.full((ranks, steps), np.nan) for name in COLUMN_NAMES}
     late = _lateness(shards)
     for rank, shard in shards.items():
         for name, column in shard.columns.items():
@@ -197,7 +197,7 @@ def _assemble(shards: dict[int, Shard], facts: dict[str, Any]) -> Arrays:
             arrays[name][rank, : shard.steps] = column + late[rank] * on_clock
     _split_meetings(arrays)
     arrays["staleness"] = staleness(facts["staleness"], arrays)
-    spent = sum(arrays[name] for name in SPANS)
+    spent = sum(arrays[name] for name in TIME_CATEGORIES)
     arrays["other"] = arrays["duration"] - spent
     _add_ranks(arrays, shards, ranks)
     _add_places(arrays, placement.read(facts["provenance"].get("placement")))

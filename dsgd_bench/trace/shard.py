@@ -16,9 +16,9 @@ from msgspec import Struct
 from numpy.typing import NDArray
 
 from dsgd_bench.errors import TraceError
-from dsgd_bench.fabric import ledger
+from dsgd_bench.fabric import step_timers
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.preflight import Verdict
+from dsgd_bench.fabric.preflight import PreflightResult
 from dsgd_bench.io.escape import utf8
 from dsgd_bench.io.trial_folder import shard_of
 from dsgd_bench.spec.trial import Trial
@@ -43,7 +43,7 @@ class Facts:
         Name of its study.
     provenance : dict
         Description of the hardware and software environment.
-    progress : Verdict
+    progress : PreflightResult
         Result of the preflight test for asynchronous (passive-target) RMA progress.
     epoch_samples : int
         Number of samples per epoch.
@@ -62,7 +62,7 @@ class Facts:
     trial: Trial
     study: str
     provenance: dict[str, Any]
-    progress: Verdict
+    progress: PreflightResult
     epoch_samples: int
     fabric: str
     servers: int
@@ -114,7 +114,7 @@ class ShardWriter:
         facts: Facts,
         before: Checkpoint | None = None,
     ) -> None:
-        columns = len(ledger.COLUMNS)
+        columns = len(step_timers.COLUMN_NAMES)
         empty = np.zeros((0, columns))
         self._before = before or Checkpoint(0, 0.0, {}, {}, empty)
         self._ledger, self._rank = fabric.ledger, fabric.rank
@@ -169,13 +169,13 @@ class ShardWriter:
 
     def _flush_often(self) -> None:
         while not self._ended.wait(FLUSH_PERIOD) and self._ledger.failure is None:
-            started = ledger.monotonic()
+            started = step_timers.monotonic()
             self._ledger.energy()  # read the energy counters before they wrap around
             try:
                 self._write_rows()
             except OSError as error:  # raised by the training thread, at its next step
                 self._ledger.failure = TraceError(self._explain(error))
-            self._ledger.flushing += ledger.monotonic() - started
+            self._ledger.flushing += step_timers.monotonic() - started
 
     def _write_rows(self) -> None:
         rows = self._ledger.rows
@@ -323,7 +323,7 @@ class Shard(Struct, frozen=True):
             return json.loads(attributes.get(name, "[]"))
 
         rows = data.pop("rows")
-        if rows.ndim != 2 or rows.shape[1] != len(ledger.COLUMNS):
+        if rows.ndim != 2 or rows.shape[1] != len(step_timers.COLUMN_NAMES):
             raise ValueError(f"its rows have the shape {rows.shape}")
         if "evaluations" in data:
             names = [field.name for field in fields(Evaluations)]
@@ -355,7 +355,7 @@ class Shard(Struct, frozen=True):
     @property
     def columns(self) -> dict[str, NDArray[np.float64]]:
         """The columns of `rows` by name, as views of shape (steps,)."""
-        return dict(zip(ledger.COLUMNS, self.rows.T, strict=True))
+        return dict(zip(step_timers.COLUMN_NAMES, self.rows.T, strict=True))
 
     @property
     def steps(self) -> int:

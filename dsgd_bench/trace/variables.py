@@ -1,6 +1,6 @@
 """The trace schema: dimensions, unit and description of every variable."""
 
-from dsgd_bench.fabric.columns import ACCOUNTS, OTHER, ROW
+from dsgd_bench.fabric.columns import OTHER_COLUMN, ROW_COLUMNS, TIME_COLUMNS
 
 SCHEMA = 9
 """Version of the trace format; incremented whenever readers have to change."""
@@ -20,10 +20,11 @@ Variable = tuple[tuple[str, ...], str, str]
 def _of_steps() -> dict[str, Variable]:
     """Return the per-step variables, which are the stored columns of the ledger.
 
-    `OTHER` follows the time categories, because together they sum to the step duration.
+    `OTHER_COLUMN` follows the time categories, because together they sum to the step
+    duration.
     """
-    accounts = ROW.index(ACCOUNTS[-1]) + 1
-    columns = (*ROW[:accounts], OTHER, *ROW[accounts:])
+    accounts = ROW_COLUMNS.index(TIME_COLUMNS[-1]) + 1
+    columns = (*ROW_COLUMNS[:accounts], OTHER_COLUMN, *ROW_COLUMNS[accounts:])
     return {
         column.name: (STEP, column.unit, column.doc)
         for column in columns
@@ -94,7 +95,7 @@ VARIABLES: dict[str, Variable] = {
 """Definitions of all trace variables, by name."""
 
 FORMER: dict[str, str] = {
-    **{old: column.name for column in ROW for old in column.former},
+    **{old: column.name for column in ROW_COLUMNS for old in column.former},
     "replica_distance": "consensus_distance",
 }
 """Mapping from variable names in older schemas to their current names."""

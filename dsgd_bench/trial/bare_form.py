@@ -45,13 +45,13 @@ def timed(
         return {}
     if not (form and bounded) or compute.device != "cpu":
         return {}
-    from dsgd_bench.fabric.mpi.bare_traffic import measure
+    from dsgd_bench.fabric.mpi.raw_traffic import time_patterns
 
-    seconds = measure(
+    seconds = time_patterns(
         cast("MpiFabric", fabric),
         [form],
         nbytes,
         iterations=SAMPLES,
-        enough=ENOUGH_SECONDS,
+        budget_seconds=ENOUGH_SECONDS,
     )
     return {"bare_traffic": {"form": form, "seconds": seconds[form]}}

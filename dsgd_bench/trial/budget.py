@@ -7,7 +7,7 @@ announces. Asynchronous ranks check the clock or a shared gradient counter.
 import math
 from collections.abc import Callable
 
-from dsgd_bench.exchanges.termination import COUNT_SHARE, NEVER, Board
+from dsgd_bench.exchanges.termination import NEVER, REPORT_FRACTION, TerminationCounters
 from dsgd_bench.spec.trial import BudgetSpec, Trial
 
 COUNT_PERIOD = 0.01
@@ -22,7 +22,7 @@ class Budget:
     settings : BudgetSpec
         The limits; the first one reached ends the run. `steps` is per rank, so an
         asynchronous run ends after that many gradients per rank on average.
-    board : Board
+    board : TerminationCounters
         Shared control words: the announced last step and the gradient counter.
     batch : int
         Samples per gradient.
@@ -55,7 +55,7 @@ class Budget:
     def __init__(  # noqa: PLR0913 (the arguments are independent run parameters)
         self,
         settings: BudgetSpec,
-        board: Board,
+        board: TerminationCounters,
         *,
         batch: int,
         epoch: int,
@@ -80,7 +80,7 @@ class Budget:
         self._synchronous = synchronous
         self._counted = counted or self._gradients < math.inf
         self._announced = False
-        share = COUNT_SHARE * self._gradients / size
+        share = REPORT_FRACTION * self._gradients / size
         self._report_every = max(1.0, share)
         self._counted_steps, self._counted_at = step, -math.inf
         self.epochs = board.counted * self._epochs_per_gradient

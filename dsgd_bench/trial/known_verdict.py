@@ -13,7 +13,7 @@ from msgspec import structs
 from dsgd_bench import trace
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.preflight import Verdict
+from dsgd_bench.fabric.preflight import PreflightResult
 from dsgd_bench.io.escape import utf8
 
 SAME = ("mpi_library", "thread_level", "placement", "gpu", "transport", "gpu_transport")
@@ -23,7 +23,9 @@ The machine file is not compared, since it is the same for all trials of one run
 """
 
 
-def known(fabric: Fabric, earlier: Path | None, here: dict[str, Any]) -> Verdict | None:
+def known(
+    fabric: Fabric, earlier: Path | None, here: dict[str, Any]
+) -> PreflightResult | None:
     """Return the preflight result of an earlier trial of the same run; collective.
 
     The progress thread is started if the earlier trial used it.
@@ -40,22 +42,22 @@ def known(fabric: Fabric, earlier: Path | None, here: dict[str, Any]) -> Verdict
 
     Returns
     -------
-    Verdict or None
+    PreflightResult or None
         Equal on every rank; None if hosts, cores, library or transport differ.
     """
     if fabric.kind == "virtual":
         return None
     read = _read(earlier, here) if fabric.rank == 0 and earlier else None
-    found: Verdict | None = fabric.gather(read)[0]
+    found: PreflightResult | None = fabric.gather(read)[0]
     if found is not None and found.thread:
         fabric.start_progress()
     return found
 
 
-def _read(earlier: Path, here: dict[str, Any]) -> Verdict | None:
+def _read(earlier: Path, here: dict[str, Any]) -> PreflightResult | None:
     try:
         before, progress = trace.origin_of(earlier)
-        verdict = msgspec.convert(progress, Verdict)
+        verdict = msgspec.convert(progress, PreflightResult)
     except (TraceError, msgspec.ValidationError):
         return None  # the preflight is then run again
     now = utf8(here)

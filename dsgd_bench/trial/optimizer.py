@@ -29,7 +29,7 @@ import math
 import numpy as np
 
 from dsgd_bench.arrays import AdamRule, Array, Rule, Scratch, updates
-from dsgd_bench.exchanges.resumable import State
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.spec.trial import OptimizerSpec, ScheduleSpec
 
 
@@ -58,7 +58,7 @@ class Optimizer:
     share : float
         Learning-rate multiplier for algorithms that apply each gradient individually
         instead of averaging them.
-    state : State, optional
+    state : CheckpointState, optional
         This rank's checkpointed state, if the trial may be stopped and resumed.
 
     Attributes
@@ -72,9 +72,9 @@ class Optimizer:
         settings: OptimizerSpec,
         like: Array,
         share: float = 1.0,
-        state: State | None = None,
+        state: CheckpointState | None = None,
     ) -> None:
-        state = state or State()
+        state = state or CheckpointState()
         self._settings = settings
         self._share = share
         self._constant = settings.schedule.kind == "constant"

@@ -45,12 +45,12 @@ def reaching(fabric: Fabric, place: Host, asked: str, model_bytes: int) -> Fabri
         return fabric
     mpi, way = cast(Any, fabric), cast(Any, asked)
     if place.kind == "cpu":
-        from dsgd_bench.fabric.mpi.node import on_nodes
+        from dsgd_bench.fabric.mpi.shared_memory_fabric import create_host_fabric
 
-        return on_nodes(mpi, way, model_bytes)
-    from dsgd_bench.fabric.gpu.fabric import on_gpus
+        return create_host_fabric(mpi, way, model_bytes)
+    from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
-    return on_gpus(mpi, cast(Any, place), way)
+    return create_gpu_fabric(mpi, cast(Any, place), way)
 
 
 def describe(fabric: Fabric, place: Host) -> dict[str, Any]:

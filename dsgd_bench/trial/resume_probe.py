@@ -14,10 +14,10 @@ import numpy as np
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.resumable import State
-from dsgd_bench.exchanges.termination import Board
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.io import input_files
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -60,7 +60,7 @@ class _Segment(NamedTuple):
     """Result of one rank between two stops."""
 
     model: Array
-    state: State
+    state: CheckpointState
 
 
 def resume_error(
@@ -101,7 +101,7 @@ def resume_error(
     error = _distance(whole, _final_models(trial, [*stops, end], launch))
     if not error:
         return 0.0
-    jittery = World(ranks, Network(latency=1e-3, jitter=3.0), 1)
+    jittery = World(ranks, AdversarialNetwork(latency=1e-3, jitter=3.0), 1)
     return 0.0 if _distance(whole, _final_models(trial, [end], jittery.run)) else error
 
 
@@ -127,7 +127,7 @@ def _distance(one: Array, other: Array) -> float:
 def _final_models(trial: Trial, ends: Sequence[int], launch: Launch) -> Array:
     """Run up to each step in `ends` in turn; return the last models, a row per rank."""
     problem = problems.make(trial.problem, trial.seed)
-    states = [State() for _ in range(trial.ranks)]
+    states = [CheckpointState() for _ in range(trial.ranks)]
     for end in ends:
         segments = launch(partial(_run_segment, trial, problem, states, end))
         states = [segment.state for segment in segments]
@@ -137,7 +137,7 @@ def _final_models(trial: Trial, ends: Sequence[int], launch: Launch) -> Array:
 def _run_segment(
     trial: Trial,
     problem: problems.Problem,
-    states: Sequence[State],
+    states: Sequence[CheckpointState],
     end: int,
     fabric: Fabric,
 ) -> _Segment:
@@ -146,7 +146,7 @@ def _run_segment(
     worker = Worker(trial, problem, fabric, state)
     x = state.keep("model", problem.initial())
     final = FinalModel(x, algorithm)
-    with Board(fabric) as board, np.errstate(all="ignore"):
+    with TerminationCounters(fabric) as board, np.errstate(all="ignore"):
         budget: Budget | Service = Service(1 / problem.samples)
         if not worker.serves:
             budget = Budget(
@@ -161,4 +161,4 @@ def _run_segment(
         elapsed = drive(steps, worker, budget, None, 1)
         model = final.close(steps, x if worker.serves else worker.last_yielded)
     saved = {name: array.copy() for name, array in state.arrays.items()}
-    return _Segment(model.copy(), State(fabric.ledger.steps, elapsed, saved))
+    return _Segment(model.copy(), CheckpointState(fabric.ledger.steps, elapsed, saved))

@@ -18,11 +18,11 @@ from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.arrays import Array, Host
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import AlgorithmError
-from dsgd_bench.exchanges.resumable import State
-from dsgd_bench.exchanges.termination import Board
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.fabric import preflight, slow_links
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.columns import COLUMNS
+from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.host import milestones
 from dsgd_bench.io import input_files, printing
@@ -57,7 +57,7 @@ class Ended(Struct, frozen=True):
         The model after the run.
     elapsed : float
         Seconds until the end of this rank's last step.
-    state : State
+    state : CheckpointState
         State needed to resume.
     stopped : bool
         Whether the rank was stopped before its budget was exhausted.
@@ -66,7 +66,7 @@ class Ended(Struct, frozen=True):
     snapshots: Snapshots | None
     final: Model
     elapsed: float
-    state: State
+    state: CheckpointState
     stopped: bool
 
 
@@ -92,7 +92,8 @@ class Run(Struct, frozen=True):
     gpu : GpuSpec
         GPU settings of the machine.
     transport : str
-        Intra-node transport for vectors in host memory; see `fabric.mpi.node`.
+        Intra-node transport for vectors in host memory; see
+        `fabric.mpi.shared_memory_fabric`.
     earlier : Path, optional
         Trace of an earlier trial of this run, whose preflight result may be reused.
     together : Together, optional
@@ -187,7 +188,7 @@ class Run(Struct, frozen=True):
         self,
         fabric: Fabric,
         problem: Problem,
-        verdict: preflight.Verdict,
+        verdict: preflight.PreflightResult,
         provenance: dict[str, Any],
     ) -> trace.Facts:
         """Return the trace metadata that is known before the trial starts."""
@@ -290,7 +291,7 @@ class Run(Struct, frozen=True):
         """Add the trial's slow links to a fabric, unless they are simulated already."""
         if self.trial.network is not None:
             return fabric
-        return slow_links.slowed(fabric, self.trial.slowdown.links)
+        return slow_links.with_slow_links(fabric, self.trial.slowdown.links)
 
     def _last_checkpoint(self, fabric: Fabric) -> Checkpoint | None:
         """Read this rank's part of the latest checkpoint that rank 0 finds."""
@@ -308,7 +309,7 @@ class Run(Struct, frozen=True):
             self.trial, slowdown=SlowdownSpec(), compute=ComputeSpec()
         )
         worker = Worker(trial, problem, fabric)
-        with Board(fabric) as board:
+        with TerminationCounters(fabric) as board:
             steps = algorithm.steps(problem.initial(), worker, **self._settings())
             budget = self._budget(WARM_UP, board, worker, algorithm)
             with np.errstate(all="ignore"):
@@ -326,9 +327,9 @@ class Run(Struct, frozen=True):
     ) -> Ended:
         """Run the timed phase, with any slow links, until it ends or is stopped."""
         trial, fabric = self.trial, self._slowed(fabric)
-        state = State()
+        state = CheckpointState()
         if before is not None:
-            state = State(before.step, before.elapsed, before.arrays)
+            state = CheckpointState(before.step, before.elapsed, before.arrays)
         worker = Worker(trial, problem, fabric, state, self.together)
         x = state.keep("model", problem.initial())
         snapshots, record = self._recorder(x, fabric.rank, before)
@@ -338,7 +339,7 @@ class Run(Struct, frozen=True):
             final_model = FinalModel(x, algorithm)
         if loader.is_pinned(trial.problem.kind):  # noise is independent between ranks
             seed_global_generators(trial.seed, 1 + fabric.rank, state.step)
-        with Board(fabric, taken) as board:
+        with TerminationCounters(fabric, taken) as board:
             steps = algorithm.steps(x, worker, **self._settings())
             budget = self._budget(
                 trial.budget, board, worker, algorithm, stop=self._stop(fabric)
@@ -405,14 +406,14 @@ class Run(Struct, frozen=True):
             duration=budget.seconds if by_time else None,
         )
         if before is not None:
-            columns = dict(zip(COLUMNS, before.rows.T, strict=True))
+            columns = dict(zip(COLUMN_NAMES, before.rows.T, strict=True))
             snapshots.unpack(before.copies, columns["start"] + columns["duration"] / 2)
         return snapshots, snapshots.record
 
     def _budget(
         self,
         settings: BudgetSpec,
-        board: Board,
+        board: TerminationCounters,
         worker: Worker,
         algorithm: Algorithm,
         *,

@@ -12,7 +12,7 @@ from dsgd_bench.algorithms.base import Steps
 from dsgd_bench.algorithms.facts import amount
 from dsgd_bench.arrays import Array, finish, rng
 from dsgd_bench.errors import AlgorithmError
-from dsgd_bench.exchanges.resumable import State
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.problems import Batches, Problem
 from dsgd_bench.problems.base import Ready
@@ -59,7 +59,7 @@ class Worker:
         Loss and gradient.
     fabric : Fabric
         Communication with the other ranks.
-    state : State, optional
+    state : CheckpointState, optional
         State restored from a checkpoint, if the trial is resumed.
     together : Together, optional
         State shared by all ranks, if they are simulated in this process.
@@ -73,11 +73,11 @@ class Worker:
         trial: Trial,
         problem: Problem,
         fabric: Fabric,
-        state: State | None = None,
+        state: CheckpointState | None = None,
         together: Together | None = None,
     ) -> None:
         algorithm = ALGORITHMS[trial.algorithm.kind]
-        self.state = state = state or State()
+        self.state = state = state or CheckpointState()
         self.fabric = fabric
         self.rank, self.size = fabric.rank, fabric.size
         servers = algorithm.servers(trial.algorithm.settings, self.size)

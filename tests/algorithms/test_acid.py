@@ -12,9 +12,9 @@ import pytest
 from dsgd_bench import graphs
 from dsgd_bench.algorithms.acid import constants
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.accelerated import TALLY, TIME, AcceleratedReplicas
+from dsgd_bench.exchanges.accelerated_replicas import TALLY, TIME, AcceleratedReplicas
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, VirtualFabric, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from dsgd_bench.fabric.virtual.strict_window import StrictWordWindow
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.harness import bowl, flat, start_of, walk
@@ -23,7 +23,7 @@ from tests.support.hostile import SCHEDULES, hostile
 from tests.support.worlds import Ranks
 from tests.unit.exchanges.test_replicas import Hasty, nothing, on_schedules
 
-QUICK = Network(latency=1e-12, bandwidth=1e18)
+QUICK = AdversarialNetwork(latency=1e-12, bandwidth=1e18)
 """A network so fast that exchanges never overlap; gradient times set the order."""
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.coded_replicas import CodedReplicas, Word
+from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas, RemainderType
 from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
@@ -63,7 +63,9 @@ def averaged(
 
     def work(fabric: Fabric) -> Array:
         x = far + steps * fabric.rank
-        with CodedReplicas(fabric, x, lambda x, g: None, word=word, theta=1.0) as both:
+        with QuantizedReplicas(
+            fabric, x, lambda x, g: None, word=word, theta=1.0
+        ) as both:
             for turn in range(times):
                 if turn % 2 == fabric.rank:
                     both.average_with(1 - fabric.rank)
@@ -123,9 +125,11 @@ def pushed(world: Ranks, kind: Any, steps: int = 12) -> tuple[Array, float]:
 
 
 @short
-def test_a_model_moves_far_while_its_owner_computes(world: Ranks, word: Word) -> None:
+def test_a_model_moves_far_while_its_owner_computes(
+    world: Ranks, word: RemainderType
+) -> None:
     """The model moves by 3 theta, but a residue only encodes +-theta."""
-    models, sent = pushed(world, partial(CodedReplicas, word=word, theta=1.0))
+    models, sent = pushed(world, partial(QuantizedReplicas, word=word, theta=1.0))
     expected, whole = pushed(world, Replicas)
     np.testing.assert_allclose(models, expected, rtol=0, atol=2.0**-6)
     np.testing.assert_allclose(models.sum(axis=0), 6.0, rtol=0, atol=1e-12)
@@ -139,7 +143,7 @@ def test_a_model_moves_far_while_its_owner_computes(world: Ranks, word: Word) ->
 @pytest.mark.parametrize("theta", [0.5, 1.0])
 @pytest.mark.slow
 def test_models_meet_though_one_worker_is_fifty_times_slower(
-    word: Word, theta: float
+    word: RemainderType, theta: float
 ) -> None:
     """All models start at 0, and the optimum is several theta away."""
     optimum, lr = np.linspace(1.0, 3.0, 5), 0.05
@@ -147,7 +151,7 @@ def test_models_meet_though_one_worker_is_fifty_times_slower(
     def work(fabric: Fabric) -> tuple[Array, Array]:
         x, read, moved = np.zeros(5), np.zeros(5), np.zeros(5)
         random, slow = Random(fabric.rank), 1 if fabric.rank else 50
-        with CodedReplicas(
+        with QuantizedReplicas(
             fabric,
             x,
             lambda x, g: np.subtract(x, lr * g, out=x),

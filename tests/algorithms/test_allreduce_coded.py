@@ -7,7 +7,12 @@ import pytest
 
 from dsgd_bench.arrays import BLOCK_BYTES, Array
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.codecs import CODECS, CodecName, buffer, share_of_bytes
+from dsgd_bench.exchanges.codecs import (
+    CODECS,
+    CodecName,
+    allocate_encoded,
+    compressed_fraction,
+)
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
@@ -22,7 +27,7 @@ every = pytest.mark.parametrize("name", CODECS)
 
 def there_and_back(name: CodecName, values: Array, turn: int = 0) -> Array:
     codec = CODECS[name](values, SHARE)
-    coded, out = buffer(codec, values), np.full_like(values, np.nan)
+    coded, out = allocate_encoded(codec, values), np.full_like(values, np.nan)
     codec.encode(values, coded, turn)
     codec.decode(coded, out, turn)
     return out
@@ -107,7 +112,7 @@ def test_strides_come_to_every_element_in_turn() -> None:
 
 
 def test_the_bytes_are_as_few_as_stated() -> None:
-    shares = {name: share_of_bytes(name, SHARE) for name in CODECS}
+    shares = {name: compressed_fraction(name, SHARE) for name in CODECS}
     expected = {
         "whole": 1.0,
         "bfloat16": 0.5,

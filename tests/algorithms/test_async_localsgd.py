@@ -7,7 +7,7 @@ import pytest
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import SlowdownSpec
 from dsgd_bench.testing.harness import Walk, walk
 
@@ -22,7 +22,7 @@ def run(kind: str, ranks: int, **settings: Any) -> list[Walk]:
         more: dict[str, Any] = {"compute": 0.01, "slowdown": SLOW, "steps": 13}
         return walk(fabric, kind, settings=settings, **more)
 
-    return World(ranks, Network(jitter=0.3)).run(work)
+    return World(ranks, AdversarialNetwork(jitter=0.3)).run(work)
 
 
 def arrivals(walks: list[Walk], every: int) -> list[Array]:

@@ -7,7 +7,7 @@ import pytest
 
 from dsgd_bench import graphs
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.codecs import CODECS, CodecName, buffer
+from dsgd_bench.exchanges.codecs import CODECS, CodecName, allocate_encoded
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.testing.harness import Walk, flat, start_of, walk
@@ -33,7 +33,7 @@ def read(codec: CodecName, rows: Array, turn: int) -> Array:
     out = np.empty_like(rows)
     for row, there in zip(rows, out, strict=True):
         coder = CODECS[codec](row, SHARE)
-        coded = buffer(coder, row)
+        coded = allocate_encoded(coder, row)
         coder.encode(row, coded, turn)
         coder.decode(coded, there, turn)
     return out

@@ -12,10 +12,10 @@ import pytest
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import FabricError
-from dsgd_bench.exchanges import coded_push
+from dsgd_bench.exchanges import compressed_push_sum
 from dsgd_bench.exchanges.codecs import CODECS, Codec, CodecName
-from dsgd_bench.exchanges.coded_gossip import Differences, Known
-from dsgd_bench.exchanges.coded_replicas import CodedReplicas
+from dsgd_bench.exchanges.compressed_gossip import DifferenceGossip, PhaseEstimates
+from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas
 from dsgd_bench.testing.broken import ContractError
 from tests.algorithms import test_adpsgd_coded, test_choco, test_sgp_coded
 from tests.support.worlds import VirtualRanks
@@ -33,14 +33,14 @@ def test_a_sender_that_remembers_more_than_it_sent_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The mutant adds the exact difference to its estimate, not the decoded one."""
-    add_up = Differences._update_estimates
+    add_up = DifferenceGossip._update_estimates
 
-    def exact(differences: Differences, known: Known, turn: int) -> None:
+    def exact(differences: DifferenceGossip, known: PhaseEstimates, turn: int) -> None:
         sent = known.estimate + differences._difference
         add_up(differences, known, turn)
         known.estimate[:] = sent
 
-    monkeypatch.setattr(Differences, "_update_estimates", exact)
+    monkeypatch.setattr(DifferenceGossip, "_update_estimates", exact)
     fails(test_choco.test_both_ends_remember_the_same, VirtualRanks(), 3, "top")
     fails(test_sgp_coded.test_both_ends_remember_the_same, VirtualRanks(), 3, "top")
 
@@ -49,9 +49,9 @@ def test_one_memory_for_all_that_ever_listen_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """This is correct only on a static graph; otherwise receivers miss differences."""
-    make = Differences.__init__
+    make = DifferenceGossip.__init__
 
-    def forgetful(differences: Differences, *arguments: Any) -> None:
+    def forgetful(differences: DifferenceGossip, *arguments: Any) -> None:
         make(differences, *arguments)
         first, cycle = differences._cycle[0], differences._cycle
         cycle[:] = [
@@ -59,7 +59,7 @@ def test_one_memory_for_all_that_ever_listen_is_caught(
             for known in cycle
         ]
 
-    monkeypatch.setattr(Differences, "__init__", forgetful)
+    monkeypatch.setattr(DifferenceGossip, "__init__", forgetful)
     whole = test_sgp_coded.test_sent_whole_it_is_sgp
     whole(VirtualRanks(), 3, "star")
     fails(whole, VirtualRanks(), 3, "one-peer-exponential")
@@ -71,7 +71,7 @@ def test_a_weight_that_is_coded_like_its_numerator_is_caught(
     def coded(packet: Array, codec: CodecName, share: float) -> Codec:
         return CODECS[codec](packet, share)
 
-    monkeypatch.setattr(coded_push, "BesideWeight", coded)
+    monkeypatch.setattr(compressed_push_sum, "PushSumCodec", coded)
     recursion = test_sgp_coded.test_models_follow_the_recursion
     fails(recursion, VirtualRanks(), 3, "bfloat16", "star")
 
@@ -85,7 +85,7 @@ def test_remainders_that_are_overwritten_unread_are_caught(
     """The mutant re-encodes its model without applying its neighbors' writes first."""
     once = test_adpsgd_coded.test_what_others_have_written_is_taken_in_once
     once("int16")
-    monkeypatch.setattr(CodedReplicas, "_apply_pending", lambda *_: None)
+    monkeypatch.setattr(QuantizedReplicas, "_apply_pending", lambda *_: None)
     fails(once, "int16")
 
 
@@ -93,12 +93,12 @@ def test_remainders_that_are_moved_by_more_than_they_tell_are_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The mutant works at similar speeds, but a straggler loses received updates."""
-    average = CodedReplicas._average_parts
+    average = QuantizedReplicas._average_parts
 
-    def careless(replicas: CodedReplicas, neighbor: int, full: bool) -> Any:
+    def careless(replicas: QuantizedReplicas, neighbor: int, full: bool) -> Any:
         return average(replicas, neighbor, False)
 
-    monkeypatch.setattr(CodedReplicas, "_average_parts", careless)
+    monkeypatch.setattr(QuantizedReplicas, "_average_parts", careless)
     test_adpsgd_coded.test_what_others_have_written_is_taken_in_once("int8")
     slow = test_adpsgd_coded.test_models_meet_though_one_worker_is_fifty_times_slower
     far = test_adpsgd_coded.test_a_model_moves_far_while_its_owner_computes
@@ -110,12 +110,14 @@ def test_a_model_that_becomes_what_others_know_of_it_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The mutant drops the quantization error instead of carrying it forward."""
-    add = CodedReplicas._add_grid_steps
+    add = QuantizedReplicas._add_grid_steps
 
-    def rounded(replicas: CodedReplicas, steps: Any, grid: float, model: Array) -> None:
+    def rounded(
+        replicas: QuantizedReplicas, steps: Any, grid: float, model: Array
+    ) -> None:
         model[:] = grid * np.rint(model / grid)
         add(replicas, steps, grid, model)
 
-    monkeypatch.setattr(CodedReplicas, "_add_grid_steps", rounded)
+    monkeypatch.setattr(QuantizedReplicas, "_add_grid_steps", rounded)
     meet = test_adpsgd_coded.test_models_meet_within_a_step_wherever_they_are
     fails(meet, "int8", 0.0)

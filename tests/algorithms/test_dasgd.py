@@ -12,7 +12,7 @@ import pytest
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.sum_replicas import SumReplicas
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, VirtualFabric, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from dsgd_bench.fabric.virtual.strict_window import StrictWindow
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
 from dsgd_bench.testing.harness import DIMENSION, Walk, bowl, start_of, walk
@@ -198,7 +198,7 @@ def test_in_lock_step_a_gradient_lacks_none_to_n_minus_one_others(
                     replicas.read(out=x)
         return applied
 
-    network = Network(latency=1e-9)
+    network = AdversarialNetwork(latency=1e-9)
     order = sorted(chain.from_iterable(World(size, network).run(work)))
     stale = [t - included for t, (_, _, included) in enumerate(order)]
     first, later = stale[:size], stale[size:]
@@ -251,7 +251,7 @@ def test_a_slow_worker_does_not_slow_the_others(every: int) -> None:
 def test_on_a_slow_network_sums_grow_and_computing_goes_on() -> None:
     """A message takes 100 gradient times, so few are sent, but no gradient is lost."""
     size, steps = 3, 1000
-    walks = World(size, Network(latency=100 * COMPUTE)).run(
+    walks = World(size, AdversarialNetwork(latency=100 * COMPUTE)).run(
         lambda fabric: walk(fabric, "dasgd", steps=steps)
     )
     expected = start_of(0) - 0.1 / size * sum(w.spent for w in walks)
@@ -283,7 +283,7 @@ def test_delivered_are_the_gradients_that_have_reached_everybody() -> None:
 
     # One gradient is sent at 2 s, arrives at 8 s and counts as delivered from 10 s (or
     # immediately, depending on the schedule). The next message has three gradients.
-    for delivered in World(2, Network(latency=3.0)).run(work):
+    for delivered in World(2, AdversarialNetwork(latency=3.0)).run(work):
         assert delivered[:3] == [0.0] * 3
         assert delivered[3:] in ([0.0, 1.0, 1.0, 1.0], [1.0, 1.0, 1.0, 4.0])
 

@@ -12,7 +12,7 @@ import numpy as np
 from dsgd_bench import arrays
 from dsgd_bench.arrays import HOST, on_gpu
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.slow_links import slowed
+from dsgd_bench.fabric.slow_links import with_slow_links
 from dsgd_bench.spec.trial import SlowLinksSpec
 from tests.support.worlds import Ranks
 
@@ -131,7 +131,7 @@ def test_a_window_takes_and_gives_vectors_from_where_they_lie(
 
 def test_slow_links_slow_down_whatever_carries_them(world: Ranks) -> None:
     def work(fabric: Fabric) -> float:
-        slow = slowed(fabric, SlowLinksSpec(seconds=0.01))
+        slow = with_slow_links(fabric, SlowLinksSpec(seconds=0.01))
         x = vector(fabric, fabric.rank)
         started = slow.now()
         slow.average(x)

@@ -157,9 +157,9 @@ def test_the_exchange_of_the_paper_form_hides_behind_the_gradient() -> None:
             more: dict[str, Any] = {"compute": 0.02, "settings": {"graph": "ring"}}
             return float(walk(fabric, kind, steps=5, **more).column("duration").mean())
 
-        from dsgd_bench.fabric.virtual.fabric import Network
+        from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork
 
-        return max(World(4, Network(latency=5e-3)).run(work))
+        return max(World(4, AdversarialNetwork(latency=5e-3)).run(work))
 
     assert step_of("dpsgd") == pytest.approx(0.020, rel=0.02)
     assert step_of("dpsgd-atc") == pytest.approx(0.025, rel=0.02)

@@ -7,7 +7,7 @@ import pytest
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.harness import Walk, bowl, flat, start_of, walk
 
@@ -41,7 +41,7 @@ def test_an_exchange_conserves_the_sum_of_models_and_center(kind: str) -> None:
             3 + seed % 4,
             kind,
             seed,
-            network=Network(latency=2e-6, bandwidth=2e7, jitter=3.0),
+            network=AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0),
             slowdown=SlowdownSpec("transient", factor=3.0, probability=0.5),
             steps=4,
             compute=1e-5,

@@ -19,7 +19,7 @@ from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import FabricError
 from dsgd_bench.exchanges.replicas import Replicas
-from dsgd_bench.exchanges.wait_free import HandoverReplicas
+from dsgd_bench.exchanges.wait_free_replicas import WaitFreeReplicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.strict_window import StrictWindow, StrictWordWindow
 from dsgd_bench.spec.ranges import GraphName
@@ -300,13 +300,13 @@ def test_gradients_left_in_the_accumulator_are_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The communication thread exits without applying its last gradient."""
-    take_over = HandoverReplicas.take_over
+    take_over = WaitFreeReplicas.take_over
 
-    def forget(self: HandoverReplicas) -> None:
+    def forget(self: WaitFreeReplicas) -> None:
         if self._handed_over < 7:
             take_over(self)
 
-    monkeypatch.setattr(HandoverReplicas, "take_over", forget)
+    monkeypatch.setattr(WaitFreeReplicas, "take_over", forget)
     fails(KEEPS_MEAN, "adpsgd-waitfree", 2)
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.harness import Walk, bowl, start_of, walk
 
@@ -15,7 +15,7 @@ LR = 0.2
 PLAIN: dict[str, Any] = {"warmup": 0, "local": "none"}
 
 
-def run(size: int, *, network: Network | None = None, **more: Any) -> Any:
+def run(size: int, *, network: AdversarialNetwork | None = None, **more: Any) -> Any:
     """Return the workers' results and every version of the global model."""
     more = {"compute": 0.01, "optimizer": OptimizerSpec(lr=LR), **more}
 
@@ -143,7 +143,7 @@ def test_a_run_may_end_with_its_warm_up(milliseconds: int) -> None:
     slow = SlowdownSpec("constant", ranks=(0,), factor=20.0)
     workers, center = run(
         4,
-        network=Network(latency=2e-3),
+        network=AdversarialNetwork(latency=2e-3),
         compute=1e-3,
         budget=BudgetSpec(seconds=milliseconds / 1000),
         slowdown=slow,
@@ -161,7 +161,7 @@ def test_communication_hides_behind_the_gradient() -> None:
         def work(fabric: Fabric) -> Walk:
             return walk(fabric, kind, steps=8, compute=0.02, settings=settings)
 
-        walks = World(4, Network(latency=5e-3)).run(work)
+        walks = World(4, AdversarialNetwork(latency=5e-3)).run(work)
         return float(np.median(walks[0].column("duration")))
 
     assert step_of("odsgd", PLAIN) == pytest.approx(0.02, rel=0.02)

@@ -8,7 +8,7 @@ import pytest
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.fabric.virtual.network import Network
+from dsgd_bench.fabric.virtual.network import AdversarialNetwork
 from dsgd_bench.testing.harness import Walk, walk
 from dsgd_bench.testing.ranks import Ranks
 
@@ -64,7 +64,7 @@ def test_a_mean_that_takes_as_long_as_the_steps_in_between_costs_no_time() -> No
             rows = walk(fabric, kind, steps=40, **more)
             return float(rows.column("duration").sum())
 
-        return max(World(4, Network(latency=0.035)).run(work))
+        return max(World(4, AdversarialNetwork(latency=0.035)).run(work))
 
     assert seconds(KIND) == pytest.approx(0.4, rel=0.01)
     assert seconds("localsgd") == pytest.approx(0.75, rel=0.01)

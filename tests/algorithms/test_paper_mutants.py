@@ -16,9 +16,12 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Steps
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import FabricError
-from dsgd_bench.exchanges.coded_mean import CodedMean
-from dsgd_bench.exchanges.mixer import Mixer
-from dsgd_bench.exchanges.parameter_server import Center, SynchronousCenter
+from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
+from dsgd_bench.exchanges.mixer import MessageMixer
+from dsgd_bench.exchanges.parameter_server import (
+    ParameterServer,
+    SynchronousParameterServer,
+)
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.graphs import Graph
 from dsgd_bench.spec.ranges import GraphName, Servers
@@ -68,7 +71,9 @@ def test_one_estimate_for_the_gradients_of_all_is_caught(breed: Breed) -> None:
         x: Array, worker: Any, *, codec: Any = "top", share: float = 0.1
     ) -> Steps:
         g, h, state = np.zeros_like(x), np.zeros_like(x), worker.state
-        coded = partial(CodedMean, worker.fabric, g, codec, share, state=state)
+        coded = partial(
+            CompressedAllReduce, worker.fabric, g, codec, share, state=state
+        )
         mean = coded(feedback=False)
         while True:
             yield x
@@ -105,7 +110,7 @@ def test_a_model_updated_while_it_is_being_sent_is_caught(breed: Breed) -> None:
         g = np.zeros_like(x)
         near = worker.graph(graph)
         row = near.weights_of(worker.rank)
-        with Mixer(worker.fabric, x, [row], 0) as mixer:
+        with MessageMixer(worker.fabric, x, [row], 0) as mixer:
             while True:
                 yield x
                 with mixer.overlapped():
@@ -120,7 +125,9 @@ def test_a_model_updated_while_it_is_being_sent_is_caught(breed: Breed) -> None:
 # --- servers
 
 
-def server(answer: Callable[..., Array], kind: type[Center] = Center) -> Any:
+def server(
+    answer: Callable[..., Array], kind: type[ParameterServer] = ParameterServer
+) -> Any:
     """Return a parameter server with a custom request handler."""
 
     def steps(x: Array, worker: Any, *, servers: Servers = 1) -> Steps:
@@ -147,7 +154,7 @@ def test_a_server_without_a_bug_passes(breed: Breed) -> None:
         return center
 
     breed("asgd", server(right))
-    breed("ssgd", server(right, SynchronousCenter))
+    breed("ssgd", server(right, SynchronousParameterServer))
     test_servers.test_in_lock_step_the_center_follows_the_delayed_recursion(3)
     test_servers.test_the_synchronous_server_walks_as_allreduce_does(2)
 
@@ -197,7 +204,7 @@ def test_parts_that_overlap_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
             for number, server in enumerate(servers)
         }
 
-    monkeypatch.setattr(parameter_server, "_parts", overlapping)
+    monkeypatch.setattr(parameter_server, "_split_into_shards", overlapping)
     same = test_servers.test_parts_on_several_servers_make_the_same_model
     fails(same, "asgd", 2)
 
@@ -222,7 +229,7 @@ def elastic(answer: Callable[[Array, Array, float], Array]) -> Any:
         def mutated(center: Array, model: Array, sender: int) -> Array:
             return answer(center, model, alpha)
 
-        with Center(worker.fabric, x, mutated, servers) as center:
+        with ParameterServer(worker.fabric, x, mutated, servers) as center:
             if worker.serves:
                 yield from center.serve()
                 return
@@ -266,7 +273,7 @@ def test_a_local_step_left_out_when_exchanging_is_caught(breed: Breed) -> None:
             center += model
             return model
 
-        with Center(worker.fabric, x, answer, servers) as center:
+        with ParameterServer(worker.fabric, x, answer, servers) as center:
             if worker.serves:
                 yield from center.serve()
                 return
@@ -295,7 +302,7 @@ def delayed(update: Callable[..., None], *, waits: bool = False) -> Any:
             worker.update(center, gradient)
             return center
 
-        with SynchronousCenter(worker.fabric, x, answer, servers) as center:
+        with SynchronousParameterServer(worker.fabric, x, answer, servers) as center:
             if worker.serves:
                 yield from center.serve()
                 return

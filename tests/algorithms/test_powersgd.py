@@ -10,8 +10,8 @@ import pytest
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.rng import generator
-from dsgd_bench.exchanges.low_rank_mean import LowRankMean
-from dsgd_bench.exchanges.resumable import State
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.low_rank_allreduce import LowRankAllReduce
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Interconnect, World
 from dsgd_bench.spec.network import NetworkSpec
@@ -127,7 +127,7 @@ def test_factors_grow_with_the_root_of_the_model_they_stand_for() -> None:
     """A 10 x 10 model that represents 100 x 100 sends the larger model's factors."""
 
     def work(fabric: Fabric, length: int) -> tuple[float, float]:
-        mean = LowRankMean(fabric, np.zeros(length), 2, State())
+        mean = LowRankAllReduce(fabric, np.zeros(length), 2, CheckpointState())
         started = fabric.now()
         mean.average(np.ones(length))
         traffic = fabric.ledger.traffic
@@ -146,7 +146,7 @@ def test_factors_grow_with_the_root_of_the_model_they_stand_for() -> None:
 def test_a_step_allocates_nothing_of_the_size_of_a_layer() -> None:
     def work(fabric: Fabric) -> float:
         g = np.cos(np.arange(300 * 300 + 300.0))
-        mean = LowRankMean(fabric, g, 2, State(), [(300, 300), (300,)])
+        mean = LowRankAllReduce(fabric, g, 2, CheckpointState(), [(300, 300), (300,)])
         mean.average(g)
         tracemalloc.start()
         mean.average(g)

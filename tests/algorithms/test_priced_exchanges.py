@@ -1,9 +1,9 @@
 """The simulator's whole-exchange cost model, compared with the detailed protocol.
 
 Over an `Interconnect`, which `simulate` uses, an operation is a single event and a
-whole model is exchanged at once. Over a `Network` the same algorithms use blocks,
-retries and polling, as on MPI. Both must give the same staleness distribution and the
-same step time.
+whole model is exchanged at once. Over a `AdversarialNetwork` the same algorithms use
+blocks, retries and polling, as on MPI. Both must give the same staleness distribution
+and the same step time.
 """
 
 import numpy as np
@@ -12,9 +12,9 @@ from numpy.typing import NDArray
 
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.fabric.columns import COLUMNS
+from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.fabric.virtual.network import Interconnect, Network
+from dsgd_bench.fabric.virtual.network import AdversarialNetwork, Interconnect
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import ProblemSpec, SlowdownSpec
 from dsgd_bench.testing.harness import walk
@@ -39,14 +39,17 @@ NETWORKS = {
 }
 """Latency of an operation between two ranks in seconds, and bytes per second.
 
-With locks, an exchange holds them for a tenth of a gradient time. On a `Network`,
-messages to several ranks are serialized and local operations take as long as remote
-ones, so both must be negligible for the algorithms that use slots.
+With locks, an exchange holds them for a tenth of a gradient time. On a
+`AdversarialNetwork`, messages to several ranks are serialized and local operations take
+as long as remote ones, so both must be negligible for the algorithms that use slots.
 """
 
 
 def gradients(
-    kind: str, network: Network | Interconnect, size: int, slowdown: SlowdownSpec
+    kind: str,
+    network: AdversarialNetwork | Interconnect,
+    size: int,
+    slowdown: SlowdownSpec,
 ) -> tuple[NDArray[np.float64], float]:
     """Return all gradients' staleness, sorted, and the mean step time in seconds."""
     problem = problems.make(MODEL, 0)
@@ -63,7 +66,7 @@ def gradients(
         )
     )
     rows = np.array([w.rows for w in walks])  # (ranks, steps, columns)
-    arrays = {name: rows[..., k] for k, name in enumerate(COLUMNS)}
+    arrays = {name: rows[..., k] for k, name in enumerate(COLUMN_NAMES)}
     found = staleness(ALGORITHMS[kind].staleness, arrays)
     return np.sort(found[np.isfinite(found)]), float(arrays["duration"].mean())
 
@@ -85,7 +88,7 @@ def test_a_priced_exchange_is_as_stale_as_the_protocol(
     latency, rate = NETWORKS[kind]
     far = LinkSpec(latency=latency / 2, rate=8 * rate)  # an operation is a round trip
     priced = Interconnect(NetworkSpec(far=far), size)
-    protocol = Network(latency=latency, bandwidth=rate)
+    protocol = AdversarialNetwork(latency=latency, bandwidth=rate)
     found, seconds = gradients(kind, priced, size, slowdown)
     expected, whole = gradients(kind, protocol, size, slowdown)
     assert distance(found, expected) <= 0.02

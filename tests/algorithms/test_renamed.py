@@ -20,7 +20,7 @@ from dsgd_bench.analysis.metrics.step_time import counted_bytes
 from dsgd_bench.analysis.summary import combine, summarize
 from dsgd_bench.analysis.verification.invariants import verify
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.report.tables import results
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -38,7 +38,7 @@ from tests.support.worlds import Ranks
 
 COPY = "under-another-name"
 RANKS, FACTORS = 4, (1.0, 5.0)
-NETWORK = Network(latency=20e-6, bandwidth=1e8)
+NETWORK = AdversarialNetwork(latency=20e-6, bandwidth=1e8)
 LINKS = Links(("a", "b", "c", "d"), 1e6, {})
 EXCEPTIONS = {("probe", "allreduce")}
 """Allowed (package, name) pairs: `probe` measures the MPI operation of that name."""

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from dsgd_bench.fabric.columns import SPANS
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.columns import TIME_CATEGORIES
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
 from dsgd_bench.testing.harness import Sloped, a_trial, bowl, start_of, walk
 from dsgd_bench.trial.budget import Budget
@@ -17,7 +17,7 @@ both = pytest.mark.parametrize("kind", ["rennala", "malenia"])
 
 
 def run(kind, ranks=5, network=None, seed=3, **more):
-    return World(ranks, network or Network(), seed).run(
+    return World(ranks, network or AdversarialNetwork(), seed).run(
         lambda fabric: walk(fabric, kind, **more)
     )
 
@@ -55,7 +55,7 @@ def test_an_abandoned_gradient_is_waiting_and_no_samples():
         assert w.counts["abandoned"] == 4
         np.testing.assert_allclose(w.column("compute"), 1.0)
         assert w.column("waiting").sum() == pytest.approx(4 * 0.5, rel=1e-3)
-        spans = sum(w.column(name) for name in SPANS)
+        spans = sum(w.column(name) for name in TIME_CATEGORIES)
         np.testing.assert_allclose(spans, w.column("duration"))
         assert w.column("messages_in").sum() == 4  # one model per update
     assert not server.column("dropped").any()
@@ -92,7 +92,7 @@ def test_every_update_is_a_mean_of_gradients_of_the_newest_model(kind, servers, 
     walks = run(
         kind,
         4 + servers,
-        Network(latency=1e-3, jitter=3.0),
+        AdversarialNetwork(latency=1e-3, jitter=3.0),
         seed,
         slope=lambda rank, step, x: x,
         compute=0.01,

@@ -18,7 +18,7 @@ from dsgd_bench.analysis.verification.invariants import verify
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.io import trial_folder
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -46,7 +46,7 @@ from dsgd_bench.trial.run import Run
 from tests.support.worlds import Ranks
 
 STEPS = 30
-NETWORK = Network(latency=20e-6, bandwidth=1e9, jitter=0.5)
+NETWORK = AdversarialNetwork(latency=20e-6, bandwidth=1e9, jitter=0.5)
 CLASSES = {
     "data": "generated",
     "samples": 400,

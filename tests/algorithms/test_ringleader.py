@@ -8,7 +8,7 @@ import pytest
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.harness import Walk, walk
 
@@ -21,7 +21,7 @@ def run(kind: str, workers: int, **more: Any) -> list[Walk]:
     def work(fabric: Fabric) -> Walk:
         return walk(fabric, kind, compute=0.01, slowdown=SLOW, **more)
 
-    return World(workers + 1, Network(jitter=0.3)).run(work)
+    return World(workers + 1, AdversarialNetwork(jitter=0.3)).run(work)
 
 
 def shares(n: int, mark: Callable[[int, Array], float]) -> Array:

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -33,7 +33,7 @@ SETTINGS: dict[str, dict[str, Any]] = {
     "async-localsgd": {"every": 2},
     "overlap-localsgd": {"every": 4},  # a stop is announced two exchanges ahead
 }
-NETWORK = Network(latency=20e-6, bandwidth=1e9, jitter=0.5)
+NETWORK = AdversarialNetwork(latency=20e-6, bandwidth=1e9, jitter=0.5)
 
 every = pytest.mark.parametrize("kind", ALGORITHMS)
 

@@ -7,9 +7,9 @@ import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.delay_compensation import Compensation
+from dsgd_bench.exchanges.delay_compensation import DelayCompensation
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.harness import DIMENSION, Walk, bowl, flat, start_of, walk
 from tests.support.worlds import Ranks
@@ -17,7 +17,9 @@ from tests.support.worlds import Ranks
 SERVED = [name for name, a in ALGORITHMS.items() if "center" in a.traits]
 
 
-def run(size: int, kind: str, *, network: Network | None = None, **more: Any) -> Any:
+def run(
+    size: int, kind: str, *, network: AdversarialNetwork | None = None, **more: Any
+) -> Any:
     """Return the workers' results and the server's model after each message."""
 
     def work(fabric: Fabric) -> Walk:
@@ -45,7 +47,7 @@ def test_the_synchronous_server_walks_as_allreduce_does(servers: int) -> None:
 
 def test_who_is_answered_first_sends_while_the_others_are_answered() -> None:
     """A model takes 10 ms; a step is three serial replies plus the last gradient."""
-    network = Network(latency=0.0, bandwidth=DIMENSION * 8 / 0.01)
+    network = AdversarialNetwork(latency=0.0, bandwidth=DIMENSION * 8 / 0.01)
     more: dict[str, Any] = {
         "network": network,
         "compute": 0.0,
@@ -162,7 +164,7 @@ def test_every_gradient_is_applied_once_under_hostile_schedules(kind: str) -> No
             }
             return walk(fabric, kind, steps=4, **more)
 
-        network = Network(latency=2e-6, bandwidth=2e7, jitter=3.0)
+        network = AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0)
         walks = World(size, network, seed).run(work)
         spent = np.mean([w.spent for w in walks if not w.serves], axis=0)
         center = np.sum([w.final for w in walks if w.serves], axis=0)
@@ -193,7 +195,7 @@ def test_a_slow_worker_holds_up_only_the_synchronous_server() -> None:
 
 def test_waiting_at_a_busy_server_is_booked_as_waiting() -> None:
     """Messages of 10 ms arrive simultaneously, so each queues behind earlier ones."""
-    network = Network(latency=0.0, bandwidth=DIMENSION * 8 / 0.01)
+    network = AdversarialNetwork(latency=0.0, bandwidth=DIMENSION * 8 / 0.01)
     workers, _ = run(5, "asgd", steps=4, network=network, slope=flat)
     for w in workers:
         assert (w.column("waiting") + w.column("transfer") > 0.019).all()
@@ -244,7 +246,7 @@ def test_a_sequence_of_two_workers_computed_by_hand() -> None:
 def test_the_adaptive_strength_is_scaled_by_the_mean_square(small_blocks: int) -> None:
     """Check two calls: M = 0.1 g^2 + 1e-7, then 0.9 M + 0.1 g'^2."""
     like = np.zeros(6)
-    compensate = Compensation(like, "adaptive", 2.0, memory=0.9)
+    compensate = DelayCompensation(like, "adaptive", 2.0, memory=0.9)
     x, before = np.full(6, 1.0), np.full(6, 0.5)
     mean = np.zeros(6)
     for scale in (1.0, -2.0):

@@ -18,10 +18,10 @@ from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.overlapped_push import OverlappedPush
-from dsgd_bench.exchanges.resumable import State
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.overlapped_push_sum import OverlappedPushSum
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, VirtualFabric, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from dsgd_bench.graphs import Graph
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.harness import Slope, Walk, bowl, flat, start_of, walk
@@ -30,7 +30,7 @@ from tests.support.worlds import Ranks
 
 LR = 0.1
 
-HOSTILE = Network(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
+HOSTILE = AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
 """A message takes about as long as a gradient of `Hasty`, and arrives in pieces."""
 
 
@@ -417,7 +417,7 @@ def test_osgp_with_split_first_splits_and_then_adds() -> None:
         settings = {"split_first": True}
         return walk(fabric, "osgp", steps=4, compute=0.01, settings=settings)
 
-    for w in World(2, Network(latency=1e-3)).run(work):
+    for w in World(2, AdversarialNetwork(latency=1e-3)).run(work):
         assert w.column("weight").tolist() == [0.5, 0.75, 0.625, 0.6875]
 
 
@@ -427,7 +427,7 @@ class Hasty:
     def __init__(self, fabric: Fabric, slope: Slope) -> None:
         self.fabric, self.rank, self.size = fabric, fabric.rank, fabric.size
         self.epochs = 0.0
-        self.state = State()
+        self.state = CheckpointState()
         self.spent: Any = 0.0
         self._slope = slope
         self._random = random.Random(fabric.rank)
@@ -523,22 +523,22 @@ def test_weights_held_and_in_flight_add_up_at_every_moment(
     size = 4
     flight: dict[str, Any] = {"w": 0.0, "x": np.zeros(7)}
     held: dict[int, Array] = {}
-    split, add = OverlappedPush._split, OverlappedPush._add
+    split, add = OverlappedPushSum._split, OverlappedPushSum._add
 
-    def splitting(push: OverlappedPush, phase: Any) -> Any:
+    def splitting(push: OverlappedPushSum, phase: Any) -> Any:
         parcels = split(push, phase)
         for packet, _ in parcels:
             flight["w"] += packet[-1]
             flight["x"] = flight["x"] + packet[:-1]
         return parcels
 
-    def adding(push: OverlappedPush, packet: Array) -> None:
+    def adding(push: OverlappedPushSum, packet: Array) -> None:
         add(push, packet)
         flight["w"] -= packet[-1]
         flight["x"] = flight["x"] - packet[:-1]
 
-    monkeypatch.setattr(OverlappedPush, "_split", splitting)
-    monkeypatch.setattr(OverlappedPush, "_add", adding)
+    monkeypatch.setattr(OverlappedPushSum, "_split", splitting)
+    monkeypatch.setattr(OverlappedPushSum, "_add", adding)
     sums = []
 
     def work(fabric: VirtualFabric) -> None:
@@ -603,7 +603,7 @@ def test_osgp_meets_the_mean_of_the_start_whatever_the_delays_biased_need_not(
 @pytest.mark.parametrize("tau", [1, 2, 3])
 def test_staleness_of_osgp_is_never_above_tau_and_reaches_it(tau: int) -> None:
     """A message takes 2.5 gradient times; workers block on overdue messages."""
-    network = Network(latency=2.5e-3)
+    network = AdversarialNetwork(latency=2.5e-3)
 
     def work(fabric: VirtualFabric) -> Walk:
         settings = {"tau": tau}
@@ -617,7 +617,7 @@ def test_staleness_of_osgp_is_never_above_tau_and_reaches_it(tau: int) -> None:
 
 def test_a_message_hides_behind_a_gradient_with_tau_1_and_not_with_tau_0() -> None:
     """A put, its stamp and its version word take 1 ms each, a gradient 10 ms."""
-    network = Network(latency=1e-3)
+    network = AdversarialNetwork(latency=1e-3)
 
     def durations(tau: int) -> Array:
         def work(fabric: VirtualFabric) -> Walk:
@@ -641,26 +641,28 @@ def test_messages_leave_when_those_of_tau_steps_before_have_arrived(
     """Otherwise two steps' messages share one rank's link while another link idles."""
     left: dict[tuple[int, int], float] = {}
     taken: dict[tuple[int, int], float] = {}
-    transfer, take = OverlappedPush._transfer, OverlappedPush._take
+    transfer, take = OverlappedPushSum._transfer, OverlappedPushSum._take
 
-    def transferring(push: OverlappedPush, parcels: Any, step: int, *more: Any) -> None:
+    def transferring(
+        push: OverlappedPushSum, parcels: Any, step: int, *more: Any
+    ) -> None:
         left[push._fabric.rank, step] = push._fabric.now()
         transfer(push, parcels, step, *more)
 
-    def taking(push: OverlappedPush, *source: Any) -> bool:
+    def taking(push: OverlappedPushSum, *source: Any) -> bool:
         found = take(push, *source)
         for stamp in push._newest_stamp.values():
             taken.setdefault((push._fabric.rank, stamp), push._fabric.now())
         return found
 
-    monkeypatch.setattr(OverlappedPush, "_transfer", transferring)
-    monkeypatch.setattr(OverlappedPush, "_take", taking)
+    monkeypatch.setattr(OverlappedPushSum, "_transfer", transferring)
+    monkeypatch.setattr(OverlappedPushSum, "_take", taking)
 
     def work(fabric: VirtualFabric) -> None:
         slow = SlowdownSpec("constant", ranks=(0,), factor=4.0)
         walk(fabric, "osgp", steps=12, compute=0.01, slowdown=slow)
 
-    World(4, Network(latency=1e-3)).run(work)
+    World(4, AdversarialNetwork(latency=1e-3)).run(work)
     assert len(left) == 4 * 12
     for (rank, step), when in left.items():
         assert not step or taken[rank, step - 1] <= when

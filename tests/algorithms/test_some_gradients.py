@@ -8,7 +8,7 @@ import pytest
 from numpy.typing import NDArray
 
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.harness import Walk, walk
 
@@ -24,7 +24,7 @@ def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[Walk
     def work(fabric: Fabric) -> Walk:
         return walk(fabric, kind, settings=settings, **more)
 
-    return World(workers + servers, Network(jitter=0.3)).run(work)
+    return World(workers + servers, AdversarialNetwork(jitter=0.3)).run(work)
 
 
 def moves(server: Walk) -> NDArray[np.bool_]:

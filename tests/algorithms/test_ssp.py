@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.harness import DIMENSION, Walk, walk
 
@@ -21,7 +21,7 @@ def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[Walk
     def work(fabric: Fabric) -> Walk:
         return walk(fabric, kind, settings=settings, compute=COMPUTE, **more)
 
-    return World(workers + servers, Network(jitter=0.3)).run(work)[:workers]
+    return World(workers + servers, AdversarialNetwork(jitter=0.3)).run(work)[:workers]
 
 
 @pytest.mark.parametrize("workers", [1, 2, 3, 4, 5, 8])

@@ -9,7 +9,7 @@ from dsgd_bench import graphs
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
 from dsgd_bench.testing.harness import Walk, bowl, settled, start_of, walk
 from tests.support.worlds import Ranks
@@ -51,7 +51,7 @@ def test_by_default_the_model_is_sent_between_the_gradient_and_the_averaging():
     def work(fabric):
         return walk(fabric, "swift", start=start_of(fabric.rank), steps=6)
 
-    walks = World(5, Network(latency=1e-5)).run(work)
+    walks = World(5, AdversarialNetwork(latency=1e-5)).run(work)
     w = graphs.make("ring", 5).weights()
     own = np.diag(np.diag(w))
     x = arrived = np.array([start_of(rank) for rank in range(5)])
@@ -87,7 +87,7 @@ def test_the_effective_learning_rate_depends_on_when_the_model_is_sent(
             settings=settings,
         )
 
-    moved = -settled(World(6, Network(latency=1e-4), 3).run(work)).mean()
+    moved = -settled(World(6, AdversarialNetwork(latency=1e-4), 3).run(work)).mean()
     assert moved == pytest.approx(expected, rel=0.07)
 
 
@@ -141,7 +141,7 @@ def test_stamps_give_the_age_of_the_models_averaged() -> None:
         settings = {"send_first": True}
         return walk(fabric, "swift", steps=13, compute=2e-3, settings=settings)
 
-    for walked in World(2, Network(latency=3e-3)).run(work):
+    for walked in World(2, AdversarialNetwork(latency=3e-3)).run(work):
         # in lockstep, models are sent in steps 0, 5 and 10, and arrive 9 ms later
         age = walked.column("age")
         assert age[0] == 0.0  # the initial model

@@ -9,8 +9,8 @@ import pytest
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import amount
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.columns import SPANS
-from dsgd_bench.fabric.virtual.fabric import World, _Averaging
+from dsgd_bench.fabric.columns import TIME_CATEGORIES
+from dsgd_bench.fabric.virtual.fabric import World, _VirtualAllReduce
 from dsgd_bench.testing import harness
 from dsgd_bench.testing.harness import walk
 from dsgd_bench.trial.worker import Worker
@@ -64,7 +64,7 @@ def booked(
     settings = {"warmup": 2} if kind == "odsgd" else ALGORITHMS[kind].checked_with
     walked = walk(fabric, kind, steps=6, settings=settings)
     ledger = fabric.ledger
-    spent = sum(walked.column(name) for name in SPANS)
+    spent = sum(walked.column(name) for name in TIME_CATEGORIES)
     other = walked.column("duration") - spent
     seconds = ledger.training.update + ledger.overlapped.update
     return calls[fabric.rank], seconds, -other.min(), other.max()
@@ -93,7 +93,7 @@ def test_the_share_that_all_reduces_sum_is_what_the_algorithm_says(
 ) -> None:
     """Links carry 2(n - 1)/n of those bytes, which the report's byte check uses."""
     summed = Counter[int]()
-    leave = _Averaging.__exit__
+    leave = _VirtualAllReduce.__exit__
 
     def counted(self: Any, *exception: Any) -> None:
         summed[self._fabric.rank] += self._x.nbytes
@@ -103,7 +103,7 @@ def test_the_share_that_all_reduces_sum_is_what_the_algorithm_says(
         walk(fabric, kind, steps=STEPS, settings=settings)
         return float(fabric.ledger.traffic.bytes_out)
 
-    monkeypatch.setattr(_Averaging, "__exit__", counted)
+    monkeypatch.setattr(_VirtualAllReduce, "__exit__", counted)
     entry, settings = ALGORITHMS[kind], ALGORITHMS[kind].checked_with
     sent_by = World(4).run(sent)
     share = amount(entry.all_reduced, entry.setup(settings, 4))

@@ -39,7 +39,7 @@ APART = {
 
 DOORS = {
     "mpi4py": {"fabric/mpi"},
-    "greenlet": {"fabric/virtual/mailbox.py", "fabric/virtual/scheduler.py"},
+    "greenlet": {"fabric/virtual/message_matching.py", "fabric/virtual/scheduler.py"},
     "h5py": {"trace"},
     "cupy": {"arrays/cuda.py", "arrays/memory.py"},
     "cupyx": {"arrays/cuda.py", "arrays/memory.py"},

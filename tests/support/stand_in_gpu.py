@@ -425,4 +425,4 @@ def make_gpu_aware(fabric: Any) -> None:
 
     methods = {name: accepting_vectors(name) for name in GPU_AWARE_CALLS}
     fabric.comm = type("GpuAwareComm", (MPI.Intracomm,), methods)(fabric.comm)
-    fabric.claims_gpu = lambda: True
+    fabric.reports_cuda_support = lambda: True

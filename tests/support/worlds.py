@@ -91,10 +91,10 @@ def on_device(fabric: Fabric) -> Any:
     """
     way = os.environ.get(DEVICE, "")
     if way in ("", "mpi"):
-        from dsgd_bench.fabric.mpi.node import on_nodes
+        from dsgd_bench.fabric.mpi.shared_memory_fabric import create_host_fabric
 
         asked = "mpi" if way or len(fabric.near) == 1 else "shared"
-        return on_nodes(cast(Any, fabric), cast(Any, asked), 0)
+        return create_host_fabric(cast(Any, fabric), cast(Any, asked), 0)
     device, _, transport = way.partition(":")
     if device == "stand-in":
         from tests.support import stand_in_gpu
@@ -107,6 +107,6 @@ def on_device(fabric: Fabric) -> Any:
         from dsgd_bench import arrays
 
         gpu = arrays.device(device, fabric.rank)
-    from dsgd_bench.fabric.gpu.fabric import on_gpus
+    from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
-    return on_gpus(fabric, gpu, cast(Any, transport))
+    return create_gpu_fabric(fabric, gpu, cast(Any, transport))

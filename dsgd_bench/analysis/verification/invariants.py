@@ -30,7 +30,7 @@ from dsgd_bench.analysis.verification.results import (
 from dsgd_bench.analysis.verification.value_ranges import RESOLUTION
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.exchanges.termination import COUNT_SHARE
+from dsgd_bench.exchanges.termination import REPORT_FRACTION
 from dsgd_bench.plugins import loader
 from dsgd_bench.trace import grid, time_to_target
 from dsgd_bench.trace.variables import VARIABLES
@@ -174,7 +174,7 @@ def _budget(s: _Subject) -> Iterator[Check]:
         over = n - 1
         if not (s.has_facts and s.algorithm.end_together):
             # A worker sees the global gradient count only when it next reports.
-            over = 2 * n * ceil(max(1.0, COUNT_SHARE * limit / n))
+            over = 2 * n * ceil(max(1.0, REPORT_FRACTION * limit / n))
         yield at_most(
             "within the budget",
             done,

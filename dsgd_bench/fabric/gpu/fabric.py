@@ -33,27 +33,27 @@ from dsgd_bench.arrays import Array, Scratch, cuda, memory, on_gpu
 from dsgd_bench.arrays.cuda import Gpu
 from dsgd_bench.arrays.updates import accumulate
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.fabric.base import Fabric, Helper, Messages, VectorWindow
-from dsgd_bench.fabric.gpu.ipc_window import PeerWindow
-from dsgd_bench.fabric.gpu.staging import MappedWindow, StagedMessages, Staging
+from dsgd_bench.fabric.base import BackgroundWorker, Fabric, Messages, VectorWindow
+from dsgd_bench.fabric.gpu.ipc_window import IpcWindow
+from dsgd_bench.fabric.gpu.staging import MappedWindow, StagedMessages, StagingBuffers
 from dsgd_bench.fabric.wrapped import WrappedFabric
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
-Asked = Literal["auto", "staged", "gpu-aware", "ipc"]
+GpuTransportSetting = Literal["auto", "staged", "gpu-aware", "ipc"]
 
-PROBE = 1024
+TEST_ELEMENTS = 1024
 """Number of elements sent to test a transport."""
 
-ROUNDS, ADDITIONS = 4, 25
+IPC_TEST_ROUNDS, ADDITIONS_PER_ROUND = 4, 25
 """Rounds of the IPC atomicity test, and additions by each rank to each vector in one.
 
 A barrier precedes every round, so that the kernels of different ranks overlap."""
 
 
 @dataclass(frozen=True)
-class Transport:
+class GpuTransport:
     """The transports for vectors in GPU memory.
 
     Attributes
@@ -71,7 +71,9 @@ class Transport:
     why: str
 
 
-def on_gpus(fabric: Fabric, gpu: Gpu, requested: Asked) -> "DeviceFabric":
+def create_gpu_fabric(
+    fabric: Fabric, gpu: Gpu, requested: GpuTransportSetting
+) -> "GpuFabric":
     """Return a fabric for vectors on this rank's `gpu`; collective.
 
     `fabric` must be an MPI fabric, because simulated ranks compute on the host.
@@ -82,10 +84,12 @@ def on_gpus(fabric: Fabric, gpu: Gpu, requested: Asked) -> "DeviceFabric":
         If the requested transport does not work on this system.
     """
     mpi = cast("MpiFabric", fabric)
-    return DeviceFabric(mpi, gpu, choose(mpi, gpu, requested))
+    return GpuFabric(mpi, gpu, choose_transport(mpi, gpu, requested))
 
 
-def choose(fabric: "MpiFabric", gpu: Gpu, requested: Asked) -> Transport:
+def choose_transport(
+    fabric: "MpiFabric", gpu: Gpu, requested: GpuTransportSetting
+) -> GpuTransport:
     """Test the transports between these ranks and choose among them; collective.
 
     Raises
@@ -94,16 +98,18 @@ def choose(fabric: "MpiFabric", gpu: Gpu, requested: Asked) -> Transport:
         If the requested transport does not work on this system.
     """
     if requested == "staged":
-        return Transport("staged", "staged", "requested")
-    ipc_failure = _no_ipc(fabric) if requested != "gpu-aware" else "not requested"
-    aware_failure = _unaware(fabric, gpu) if requested != "ipc" else "not requested"
+        return GpuTransport("staged", "staged", "requested")
+    ipc_failure = _test_ipc(fabric) if requested != "gpu-aware" else "not requested"
+    aware_failure = (
+        _test_gpu_aware_mpi(fabric, gpu) if requested != "ipc" else "not requested"
+    )
     failure = {"ipc": ipc_failure, "gpu-aware": aware_failure}.get(requested, "")
     if failure:
         raise ConfigError(
             f"gpu.transport is {requested!r}, but {failure}: use 'staged', or 'auto' "
             "to select a transport that works"
         )
-    return Transport(
+    return GpuTransport(
         windows="staged" if ipc_failure else "ipc",
         messages="staged" if aware_failure else "gpu-aware",
         why=f"windows: {ipc_failure or 'IPC works'}; "
@@ -111,7 +117,7 @@ def choose(fabric: "MpiFabric", gpu: Gpu, requested: Asked) -> Transport:
     )
 
 
-def _no_ipc(fabric: Fabric) -> str:
+def _test_ipc(fabric: Fabric) -> str:
     """Return why windows cannot be shared by IPC; empty if they can.
 
     A rank that fails reports the error but still takes part in every collective.
@@ -120,7 +126,7 @@ def _no_ipc(fabric: Fabric) -> str:
         return "the ranks are on several hosts"
     local, failure = None, ""
     try:
-        local = memory.Shared(PROBE, np.float32)
+        local = memory.Shared(TEST_ELEMENTS, np.float32)
     except RuntimeError as error:
         failure = f"the CUDA driver cannot export memory for IPC ({error})"
     handles = fabric.gather(local and local.handle)
@@ -128,7 +134,7 @@ def _no_ipc(fabric: Fabric) -> str:
         failure = _add_concurrently(fabric, local, handles)
     failures = fabric.gather(failure)  # every rank has added to every rank
     if local and not any(failures):
-        total = ROUNDS * ADDITIONS * fabric.size
+        total = IPC_TEST_ROUNDS * ADDITIONS_PER_ROUND * fabric.size
         correct = bool((arrays.host(local.vector) == total).all())
         failure = "" if correct else "additions to a peer's GPU memory are not atomic"
     failures += fabric.gather(failure)
@@ -148,12 +154,14 @@ def _add_concurrently(
     """
     with ExitStack() as mappings:
         try:
-            ones = mappings.enter_context(closing(memory.Shared(PROBE, np.float32)))
+            ones = mappings.enter_context(
+                closing(memory.Shared(TEST_ELEMENTS, np.float32))
+            )
             peers = [
                 local
                 if rank == fabric.rank
                 else mappings.enter_context(
-                    closing(memory.Opened(handle, PROBE, np.float32))
+                    closing(memory.Opened(handle, TEST_ELEMENTS, np.float32))
                 )
                 for rank, handle in enumerate(handles)
             ]
@@ -161,14 +169,16 @@ def _add_concurrently(
         except RuntimeError as error:
             failure = f"the CUDA driver cannot map a peer's memory ({error})"
         else:
-            failure = _add(0.0, ones, peers, 1)  # the first launch compiles the kernel
-        for _ in range(ROUNDS):
+            failure = _add_repeatedly(
+                0.0, ones, peers, 1
+            )  # the first launch compiles the kernel
+        for _ in range(IPC_TEST_ROUNDS):
             fabric.barrier()
-            failure = failure or _add(1.0, ones, peers, ADDITIONS)
+            failure = failure or _add_repeatedly(1.0, ones, peers, ADDITIONS_PER_ROUND)
     return failure
 
 
-def _add(
+def _add_repeatedly(
     factor: float,
     source: memory.Shared,
     targets: "Sequence[memory.Shared | memory.Opened]",
@@ -186,15 +196,15 @@ def _add(
     return ""
 
 
-def _unaware(fabric: "MpiFabric", gpu: Gpu) -> str:
+def _test_gpu_aware_mpi(fabric: "MpiFabric", gpu: Gpu) -> str:
     """Return why GPU buffers cannot be passed to MPI; empty if they can.
 
     A library that is not GPU-aware would crash on the first device buffer, so support
     is queried before it is tested.
     """
-    if not all(fabric.gather(fabric.claims_gpu())):
+    if not all(fabric.gather(fabric.reports_cuda_support())):
         return "the MPI library is not GPU-aware"
-    x = gpu.put(np.full(PROBE, fabric.rank + 1.0, np.float32))
+    x = gpu.put(np.full(TEST_ELEMENTS, fabric.rank + 1.0, np.float32))
     gpu.finish()
     fabric.average(x)
     mean = (fabric.size + 1) / 2
@@ -207,7 +217,7 @@ def _unaware(fabric: "MpiFabric", gpu: Gpu) -> str:
     return "" if all(fabric.gather(correct)) else failure
 
 
-class DeviceFabric(WrappedFabric):
+class GpuFabric(WrappedFabric):
     """A fabric for vectors in GPU memory.
 
     Parameters
@@ -216,16 +226,16 @@ class DeviceFabric(WrappedFabric):
         The fabric over all ranks.
     gpu : Gpu
         This rank's GPU.
-    transport : Transport
-        The result of `choose`, identical on all ranks.
+    transport : GpuTransport
+        The result of `choose_transport`, identical on all ranks.
     """
 
-    def __init__(self, fabric: "MpiFabric", gpu: Gpu, transport: Transport) -> None:
+    def __init__(self, fabric: "MpiFabric", gpu: Gpu, transport: GpuTransport) -> None:
         super().__init__(fabric)
         self._mpi, self.gpu = fabric, gpu
         self.transport = transport
         self._gpu_aware = transport.messages == "gpu-aware"
-        self._staging = Staging()
+        self._staging = StagingBuffers()
         fabric.attach_gpu(gpu.use)
 
     def average(self, x: Array) -> None:
@@ -311,22 +321,22 @@ class DeviceFabric(WrappedFabric):
         if not on_gpu(like):
             return self._fabric.vectors(length, like)
         if self.transport.windows == "ipc":
-            return PeerWindow(self._fabric, length, like.dtype)
+            return IpcWindow(self._fabric, length, like.dtype)
         on_host = np.empty(0, like.dtype)
         return MappedWindow(self._fabric.vectors(length, on_host))
 
     def messages(self) -> Messages:
         """Open a channel for two-sided messages; collective."""
         if self._gpu_aware:
-            return _Finished(self._fabric.messages(), self.gpu)
+            return _GpuAwareMessages(self._fabric.messages(), self.gpu)
         return StagedMessages(self._mpi)
 
-    def helper(self) -> Helper:
+    def helper(self) -> BackgroundWorker:
         """Create a helper thread with its own CUDA stream."""
-        return _FinishingHelper(self._fabric.helper(), self.gpu)
+        return _GpuWorker(self._fabric.helper(), self.gpu)
 
 
-class _Finished:
+class _GpuAwareMessages:
     """`base.Messages` for a GPU-aware MPI library, which uses its own CUDA streams.
 
     Each operation first synchronizes with the GPU, so that send buffers are complete
@@ -363,10 +373,10 @@ class _Finished:
         self._messages.close()
 
 
-class _FinishingHelper:
-    """`base.Helper` that synchronizes with the GPU before and after each task."""
+class _GpuWorker:
+    """`base.BackgroundWorker` that synchronizes with the GPU before and after each task."""
 
-    def __init__(self, helper: Helper, gpu: Gpu) -> None:
+    def __init__(self, helper: BackgroundWorker, gpu: Gpu) -> None:
         self._helper, self._gpu = helper, gpu
 
     def start(self, work: Callable[[], None]) -> None:

@@ -14,7 +14,7 @@ from dsgd_bench.arrays.updates import accumulate
 from dsgd_bench.fabric.base import Fabric
 
 
-class PeerWindow:
+class IpcWindow:
     """`base.VectorWindow` in GPU memory.
 
     Operations are enqueued on the calling thread's stream. Other threads and ranks may

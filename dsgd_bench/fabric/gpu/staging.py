@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.messages import MpiMessages
 
 
-Pair = tuple[NDArray[Any], NDArray[Any]]
+StagedPair = tuple[NDArray[Any], NDArray[Any]]
 """A pinned buffer and the GPU vector that it stages."""
 
 
-class Staging:
+class StagingBuffers:
     """A cache of pinned host buffers, one per staged GPU vector."""
 
     def __init__(self) -> None:
@@ -51,7 +51,7 @@ class StagedMessages:
 
     def __init__(self, fabric: "MpiFabric") -> None:
         self._messages: MpiMessages = fabric.messages()
-        self._staging = Staging()
+        self._staging = StagingBuffers()
         self._pending_copies: list[Callable[[], None] | None] = []
         self._buffers_in_flight: set[int] = set()
 
@@ -80,7 +80,7 @@ class StagedMessages:
         host = self._staging[out]
         for part in memory.chunks(out):
             self._messages.receive(host[part], rank)
-            self._pending_copies.append(_landing(host[part], out[part]))
+            self._pending_copies.append(_copy_callback(host[part], out[part]))
 
     def arrive(self) -> None:
         callbacks, self._pending_copies = self._pending_copies, []
@@ -118,8 +118,8 @@ class MappedWindow:
         self.memory = window.memory
         self._mapped = memory.Mapped(window.memory)
         self.local: NDArray[Any] = self._mapped.view
-        self._staging = Staging()
-        self._pending_copies: dict[tuple[int, int], list[Pair]] = {}
+        self._staging = StagingBuffers()
+        self._pending_copies: dict[tuple[int, int], list[StagedPair]] = {}
         self._readers: dict[int, set[int]] = {}  # buffer -> ranks that still read it
 
     def within_reach(self, rank: int) -> NDArray[Any] | None:
@@ -193,6 +193,6 @@ class MappedWindow:
         self._window.free()
 
 
-def _landing(host: NDArray[Any], out: NDArray[Any]) -> Callable[[], None]:
+def _copy_callback(host: NDArray[Any], out: NDArray[Any]) -> Callable[[], None]:
     """Return a callback that starts copying `host` into `out` on the GPU."""
     return lambda: cuda.start_copy(host, out)

@@ -11,14 +11,14 @@ from collections.abc import Callable
 
 from mpi4py import MPI
 
-from dsgd_bench.fabric.ledger import monotonic
+from dsgd_bench.fabric.step_timers import monotonic
 from dsgd_bench.host import cgroups, environment, identity, placement
 
 YIELD_SECONDS = 5e-3
 """Initial period in which a waiting rank on a shared core yields after each poll rather
 than sleeping. A rank that wakes up during this period can run immediately."""
 
-POLL_SECONDS, LONGEST_POLL_SECONDS = 0.2e-3, 20e-3
+MIN_POLL_SECONDS, MAX_POLL_SECONDS = 0.2e-3, 20e-3
 """Minimum and maximum sleep between polls after `YIELD_SECONDS`. Such a long wait means
 that some rank is slow and needs the cores.
 
@@ -27,7 +27,7 @@ mean step was 1 to 4 ms shorter than with busy-waiting in the library or with sl
 from the start.
 """
 
-POLL_SHARE = 0.01
+POLL_FRACTION = 0.01
 """Sleep between polls, as a fraction of the time already waited.
 
 Ranks that always poll at the minimum interval take CPU time from the awaited rank: with
@@ -63,7 +63,7 @@ class Communicator:
         Total number of cores available to the ranks on this machine.
     crowded : bool
         Whether those cores are oversubscribed.
-    beats : int
+    heartbeats : int
         Number of completed waits and collectives; a heartbeat for the watchdog.
     """
 
@@ -73,7 +73,7 @@ class Communicator:
         self._poll(comm.Ibarrier().Test)
         self.comm = comm.Dup()
         self.rank, self.size = self.comm.rank, self.comm.size
-        self.beats = 0
+        self.heartbeats = 0
         self.node_cores, self.crowded = self._count_cores()
         node = self.comm.Split_type(MPI.COMM_TYPE_SHARED)
         self.near = self._shared_memory_ranks(node)
@@ -85,7 +85,7 @@ class Communicator:
         """The name and version that the MPI library reports."""
         return MPI.Get_library_version().partition("\n")[0].strip("\0 ")
 
-    def claims_gpu(self) -> bool:
+    def reports_cuda_support(self) -> bool:
         """Return whether the MPI library reports that it is CUDA-aware.
 
         This checks the memory allocation kinds of MPI 4.1, and then the older
@@ -143,7 +143,7 @@ class Communicator:
             request.Wait(status)
         else:
             self._poll(lambda: request.Test(status))
-        self.beats += 1
+        self.heartbeats += 1
 
     def until(self, done: Callable[[], bool]) -> None:
         """Wait until other ranks' writes to shared memory make ``done()`` true.
@@ -170,7 +170,7 @@ class Communicator:
         else:
             while not poll():
                 os.sched_yield()  # helper threads of this rank may run
-        self.beats += 1
+        self.heartbeats += 1
 
     def next_source(self, comm: MPI.Intracomm) -> int:
         """Wait for an incoming message and return its source, without receiving it.
@@ -183,7 +183,7 @@ class Communicator:
             comm.Probe(MPI.ANY_SOURCE, MPI.ANY_TAG, status)
         else:
             self._poll(lambda: comm.Iprobe(MPI.ANY_SOURCE, MPI.ANY_TAG, status))
-        self.beats += 1
+        self.heartbeats += 1
         return status.source
 
     def _poll(self, done: Callable[[], bool]) -> None:
@@ -199,4 +199,4 @@ class Communicator:
 
 def poll_interval(waited: float) -> float:
     """Return the sleep before the next poll, after `waited` seconds of waiting."""
-    return min(max(POLL_SECONDS, POLL_SHARE * waited), LONGEST_POLL_SECONDS)
+    return min(max(MIN_POLL_SECONDS, POLL_FRACTION * waited), MAX_POLL_SECONDS)

@@ -25,19 +25,19 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import HOST, Array, finish
 from dsgd_bench.errors import FabricError
 from dsgd_bench.fabric.base import Notifications, R, T
-from dsgd_bench.fabric.ledger import Ledger
 from dsgd_bench.fabric.mpi.communicator import Communicator
-from dsgd_bench.fabric.mpi.counts import check_count
 from dsgd_bench.fabric.mpi.helper_thread import HelperThread
+from dsgd_bench.fabric.mpi.large_counts import check_count
 from dsgd_bench.fabric.mpi.messages import MpiMessages
 from dsgd_bench.fabric.mpi.notifications import MpiNotifications
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow, MpiWordWindow
+from dsgd_bench.fabric.step_timers import StepTimers
 from dsgd_bench.host import energy, identity, network_counters, placement
 
-SWITCH_SECONDS = 1e-3
+GIL_SWITCH_SECONDS = 1e-3
 """GIL switch interval: how long a thread may hold the GIL while another one waits."""
 
-ROUND_TRIPS = 50
+CLOCK_ROUND_TRIPS = 50
 """Number of ping-pong round trips used to estimate a clock offset."""
 
 ABORT_DELAY_SECONDS = 0.2
@@ -57,7 +57,7 @@ THREAD_LEVELS = {
 
 
 @dataclass(frozen=True)
-class Transport:
+class HostTransport:
     """The intra-node transport for vectors in host memory.
 
     Attributes
@@ -72,7 +72,7 @@ class Transport:
     why: str
 
 
-def world() -> "MpiFabric":
+def create_world_fabric() -> "MpiFabric":
     """Return a fabric over ``MPI_COMM_WORLD``."""
     return MpiFabric(MPI.COMM_WORLD)
 
@@ -102,13 +102,13 @@ class MpiFabric(Communicator):
         super().__init__(comm)
         self.broken = False
         self._meter = energy.Meter()
-        self.ledger = Ledger(self.now, network_counters.read, self._meter.read)
+        self.ledger = StepTimers(self.now, network_counters.read, self._meter.read)
         self.offsets = [0.0] * self.size
         self.reach = frozenset({self.rank})
-        self.transport = Transport("mpi", "default of the MPI library")
+        self.transport = HostTransport("mpi", "default of the MPI library")
         self._progress: _ProgressThread | None = None
         self._select_device: Callable[[], None] = HOST.use
-        sys.setswitchinterval(SWITCH_SECONDS)
+        sys.setswitchinterval(GIL_SWITCH_SECONDS)
 
     def attach_gpu(self, select_device: Callable[[], None]) -> None:
         """Declare that this rank computes on the GPU that `select_device` selects.
@@ -181,24 +181,24 @@ class MpiFabric(Communicator):
     def met(self, nbytes: int, entered: float, messages: int = 1) -> float:
         """Record a collective of `nbytes` entered at `entered`; return its end time."""
         done = self.now()
-        self.beats += 1
+        self.heartbeats += 1
         if self.size > 1:
             self.ledger.traffic.sent(nbytes, messages)
             self.ledger.traffic.received(nbytes, messages)
             self.ledger.met(entered, done)
         return done
 
-    def averaging(self, x: Array) -> "_Averaging":
+    def averaging(self, x: Array) -> "_MpiAllReduce":
         """Start averaging on entry (``MPI_Iallreduce``) and complete it on exit."""
         check_count(x.size)
-        return _Averaging(self, x)
+        return _MpiAllReduce(self, x)
 
     def zeros_like(self, x: Array) -> Array:
         """Return a vector of zeros like `x`."""
         return np.zeros_like(x)
 
     def peers(self, x: Array) -> dict[int, Array]:
-        """Return only `x`; shared memory is provided by `fabric.mpi.node`."""
+        """Return only `x`; shared memory is provided by `fabric.mpi.shared_memory_fabric`."""
         return {self.rank: x}
 
     def reclaim(self) -> None:
@@ -258,8 +258,8 @@ class MpiFabric(Communicator):
         """Return this rank's clock minus rank 0's, and its error; collective.
 
         Ranks that share rank 0's monotonic kernel clock need no measurement. Each other
-        rank uses the fastest of `ROUND_TRIPS` ping-pongs with rank 0, and reports half
-        of that round-trip time as the error.
+        rank uses the fastest of `CLOCK_ROUND_TRIPS` ping-pongs with rank 0, and reports
+        half of that round-trip time as the error.
         """
         clocks = identity.clocks(self._hosts)
         offset = (0.0, 0.0)
@@ -277,7 +277,7 @@ class MpiFabric(Communicator):
 
     def _serve_clock_requests(self, rank: int) -> None:
         stamp = np.zeros(1)
-        for _ in range(ROUND_TRIPS):
+        for _ in range(CLOCK_ROUND_TRIPS):
             self.comm.Recv(stamp, rank)
             stamp[0] = self.now()
             self.comm.Send(stamp, rank)
@@ -285,7 +285,7 @@ class MpiFabric(Communicator):
     def _measure_clock_offset(self) -> tuple[float, float]:
         stamp = np.zeros(1)
         offset, shortest = 0.0, float("inf")
-        for _ in range(ROUND_TRIPS):
+        for _ in range(CLOCK_ROUND_TRIPS):
             sent = self.now()
             self.comm.Send(stamp, 0)
             self.comm.Recv(stamp, 0)
@@ -369,7 +369,7 @@ class MpiFabric(Communicator):
         MPI.Finalize()
 
 
-class _Averaging:
+class _MpiAllReduce:
     """A non-blocking all-reduce; the array must not be touched inside the block."""
 
     def __init__(self, fabric: MpiFabric, x: Array) -> None:

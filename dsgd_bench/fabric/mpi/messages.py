@@ -8,7 +8,7 @@ from mpi4py import MPI
 from numpy.typing import NDArray
 
 from dsgd_bench.fabric.mpi.communicator import Communicator
-from dsgd_bench.fabric.mpi.counts import check_count
+from dsgd_bench.fabric.mpi.large_counts import check_count
 
 
 class MpiMessages:

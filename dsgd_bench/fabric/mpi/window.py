@@ -11,33 +11,33 @@ from numpy.typing import NDArray
 
 from dsgd_bench.errors import FabricError
 from dsgd_bench.fabric.mpi.communicator import Communicator
-from dsgd_bench.fabric.mpi.counts import MAX_INT_COUNT, check_count
+from dsgd_bench.fabric.mpi.large_counts import MAX_INT_COUNT, check_count
 from dsgd_bench.host import shared_memory
 
-LONG = 32 * 1024
+MIN_REQUEST_BYTES = 32 * 1024
 """Minimum size in bytes at which an inter-node transfer uses request-based RMA."""
 
-PIECE, PIECE_SECONDS = 256 * 1024, 5e-3
+INITIAL_CHUNK_BYTES, MIN_CHUNK_SECONDS = 256 * 1024, 5e-3
 """Initial chunk size of a large put in bytes, and the minimum time per chunk to which
 the size adapts. Shorter chunks cost more in calls than they save in queueing delay."""
 
-Making: TypeAlias = Callable[[Communicator, int, int], MPI.Win]
+WindowFactory: TypeAlias = Callable[[Communicator, int, int], MPI.Win]
 """Collective window factory, given the bytes per rank and the displacement unit."""
 
-NONE: frozenset[int] = frozenset()
+NO_RANKS: frozenset[int] = frozenset()
 
 
-def allocated(fabric: Communicator, nbytes: int, unit: int) -> MPI.Win:
+def allocate_window(fabric: Communicator, nbytes: int, unit: int) -> MPI.Win:
     """Create a window with ``MPI_Win_allocate``, which can use shared memory."""
     return MPI.Win.Allocate(nbytes, unit, comm=fabric.comm)
 
 
-def shared(fabric: Communicator, nbytes: int, unit: int) -> MPI.Win:
+def allocate_shared_window(fabric: Communicator, nbytes: int, unit: int) -> MPI.Win:
     """Create a shared-memory window; all ranks must be on one node."""
     return MPI.Win.Allocate_shared(nbytes, unit, comm=fabric.comm)
 
 
-def mapped(
+def query_shared_view(
     win: MPI.Win, rank: int, length: int, dtype: np.dtype[Any]
 ) -> NDArray[Any] | None:
     """Return a direct view of the vector of `rank`, or None if it is not mapped.
@@ -83,8 +83,8 @@ class MpiWindow:
         fabric: Communicator,
         length: int,
         dtype: np.dtype[Any],
-        create_window: Making = allocated,
-        reach: frozenset[int] = NONE,
+        create_window: WindowFactory = allocate_window,
+        reach: frozenset[int] = NO_RANKS,
     ) -> None:
         self._fabric = fabric
         self._check_shared_memory(length * dtype.itemsize)
@@ -96,14 +96,16 @@ class MpiWindow:
             )
         self.memory: NDArray[Any] = np.asarray(self._win.tomemory()).view(dtype)
         self.memory[:] = 0
-        self._mapped = {rank: mapped(self._win, rank, length, dtype) for rank in reach}
+        self._mapped = {
+            rank: query_shared_view(self._win, rank, length, dtype) for rank in reach
+        }
         self.within_reach: Callable[[int], NDArray[Any] | None] = self._mapped.get
         self._type = MPI.Datatype.fromcode(dtype.char)
         # These calls take about a microsecond, so an extra Python frame or mpi4py's
         # lookup of the buffer's datatype would be significant.
         self.flush: Callable[[int], None] = self._win.Flush
         self._pending: dict[int, list[MPI.Request]] = {}
-        self._chunk_length = PIECE // dtype.itemsize
+        self._chunk_length = INITIAL_CHUNK_BYTES // dtype.itemsize
         if len(fabric.near) < fabric.size:
             self.flush = self._flush_requests
         self.sync: Callable[[], None] = self._win.Sync
@@ -146,7 +148,7 @@ class MpiWindow:
                     self._fabric.now(),
                     self._fabric.now() - last_completion,
                 )
-                if elapsed < PIECE_SECONDS:  # a fast network allows larger chunks
+                if elapsed < MIN_CHUNK_SECONDS:  # a fast network allows larger chunks
                     self._chunk_length *= 2
             in_flight.append(self._win.Rput((chunk, self._type), rank, target))
             start += chunk.size
@@ -177,7 +179,7 @@ class MpiWindow:
         During a flush the library blocks this rank's other threads, and over a network
         the flush lasts as long as the transfer.
         """
-        return values.nbytes >= LONG and rank not in self._fabric.near
+        return values.nbytes >= MIN_REQUEST_BYTES and rank not in self._fabric.near
 
     def _track_request(self, rank: int, request: MPI.Request) -> None:
         self._pending.setdefault(rank, []).append(request)
@@ -218,8 +220,8 @@ class MpiWordWindow(MpiWindow):
         self,
         fabric: Communicator,
         count: int,
-        create_window: Making = allocated,
-        reach: frozenset[int] = NONE,
+        create_window: WindowFactory = allocate_window,
+        reach: frozenset[int] = NO_RANKS,
     ) -> None:
         super().__init__(fabric, count, np.dtype(np.int64), create_window, reach)
         self._value, self._result = np.zeros(1, np.int64), np.zeros(1, np.int64)

@@ -30,7 +30,7 @@ from typing import Literal
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.fabric.virtual.cables import Cabling
+from dsgd_bench.fabric.virtual.link_graph import LinkGraph
 
 Round = tuple[NDArray[np.int64], NDArray[np.int64], float, int]
 """A round: source ranks, target ranks, fraction of the vector sent, and repetitions."""
@@ -38,30 +38,30 @@ Round = tuple[NDArray[np.int64], NDArray[np.int64], float, int]
 Collective = Literal["all-reduce", "all-gather", "all-to-all"]
 """The supported collective operations."""
 
-ALGORITHMS: dict[Collective, tuple[str, ...]] = {
+COLLECTIVE_ALGORITHMS: dict[Collective, tuple[str, ...]] = {
     "all-reduce": ("ring", "recursive-doubling", "rabenseifner"),
     "all-gather": ("half-ring", "bruck"),
     "all-to-all": ("at-once",),
 }
 """The algorithms available for each collective."""
 
-DISTANCES = 64
+MAX_SAMPLED_OFFSETS = 64
 """Maximum number of rank offsets sampled to estimate an all-to-all's link load."""
 
-ROUNDING = 1e-12
+RELATIVE_TOLERANCE = 1e-12
 """Relative tolerance within which two times count as equal."""
 
 
 @dataclass(frozen=True)
-class Priced:
-    """An algorithm from `ALGORITHMS` and each rank's time for it, in seconds."""
+class CollectiveCost:
+    """An algorithm from `COLLECTIVE_ALGORITHMS` and each rank's time for it, in seconds."""
 
     algorithm: str
     seconds: NDArray[np.float64]
 
 
 @dataclass(frozen=True)
-class Links:
+class LinkParameters:
     """The link parameters that determine the cost of a round.
 
     Attributes
@@ -75,7 +75,7 @@ class Links:
         cost of an inter-node message.
     slow_pairs : mapping of (int, int) to (float, float)
         Extra latency and minimum seconds per byte of each slow pair of ranks.
-    link_graph : Cabling, optional
+    link_graph : LinkGraph, optional
         Links between switches, which the messages of a round share.
     """
 
@@ -87,7 +87,7 @@ class Links:
     slow_pairs: Mapping[tuple[int, int], tuple[float, float]] = field(
         default_factory=dict
     )
-    link_graph: Cabling | None = None
+    link_graph: LinkGraph | None = None
 
     def cost(
         self, sources: NDArray[np.int64], targets: NDArray[np.int64], nbytes: float
@@ -149,13 +149,14 @@ class Links:
         )
         return np.full(size, latency + nbytes * max(per_byte))
 
-    def _busiest_link_per_byte(self, link_graph: Cabling) -> float:
+    def _busiest_link_per_byte(self, link_graph: LinkGraph) -> float:
         """Return the seconds per byte of the busiest switch link in an all-to-all.
 
-        With many ranks, the load is extrapolated from `DISTANCES` rank offsets.
+        With many ranks, the load is extrapolated from `MAX_SAMPLED_OFFSETS` rank
+        offsets.
         """
         size, ranks = len(self.nodes), np.arange(len(self.nodes))
-        count = min(size - 1, DISTANCES)
+        count = min(size - 1, MAX_SAMPLED_OFFSETS)
         distances = np.linspace(1, size - 1, count).round().astype(int)
         sources = np.tile(ranks, count)
         targets = (sources + np.repeat(distances, size)) % size
@@ -167,22 +168,26 @@ class Links:
         return busiest * (size - 1) / count
 
 
-def seconds(algorithm: str, nbytes: float, links: Links) -> NDArray[np.float64]:
+def collective_seconds(
+    algorithm: str, nbytes: float, links: LinkParameters
+) -> NDArray[np.float64]:
     """Return each rank's time for a collective that all ranks start together.
 
     Parameters
     ----------
     algorithm : str
-        An algorithm name from `ALGORITHMS`.
+        An algorithm name from `COLLECTIVE_ALGORITHMS`.
     nbytes : float
         Size in bytes of each rank's result.
-    links : Links
+    links : LinkParameters
         The link parameters.
     """
     if algorithm == "at-once":
         return links.all_pairs(nbytes / len(links.nodes))
     done = np.zeros(len(links.nodes))
-    for sources, targets, fraction, repetitions in ROUNDS[algorithm](len(links.nodes)):
+    for sources, targets, fraction, repetitions in ROUND_GENERATORS[algorithm](
+        len(links.nodes)
+    ):
         cost = links.cost(sources, targets, nbytes * fraction)
         for repetition in range(repetitions):
             sent = done[sources] + cost
@@ -192,7 +197,7 @@ def seconds(algorithm: str, nbytes: float, links: Links) -> NDArray[np.float64]:
             durations = after - done
             done = after
             if (
-                np.ptp(durations) <= ROUNDING * durations[0]
+                np.ptp(durations) <= RELATIVE_TOLERANCE * durations[0]
             ):  # steady state: extrapolate
                 done += (repetitions - repetition - 1) * durations[0]
                 break
@@ -218,18 +223,22 @@ def _bruck(size: int) -> Iterator[Round]:
 
 
 def _recursive_doubling(size: int) -> Iterator[Round]:
-    yield from _folded(size, [(2**k, 1.0) for k in range(_log(size))])
+    yield from _fold_to_power_of_two(
+        size, [(2**k, 1.0) for k in range(_floor_log2(size))]
+    )
 
 
 def _rabenseifner(size: int) -> Iterator[Round]:
     # the largest messages go to the nearest partners
-    halving = [(2**k, 0.5 ** (k + 1)) for k in range(_log(size))]
-    yield from _folded(size, [*halving, *reversed(halving)])
+    halving = [(2**k, 0.5 ** (k + 1)) for k in range(_floor_log2(size))]
+    yield from _fold_to_power_of_two(size, [*halving, *reversed(halving)])
 
 
-def _folded(size: int, exchanges: list[tuple[int, float]]) -> Iterator[Round]:
+def _fold_to_power_of_two(
+    size: int, exchanges: list[tuple[int, float]]
+) -> Iterator[Round]:
     """Yield the rounds among 2**k ranks, with extra ranks folded in and out."""
-    core = 2 ** _log(size)
+    core = 2 ** _floor_log2(size)
     extra = np.arange(core, size)
     if len(extra):
         yield extra, extra - core, 1.0, 1
@@ -240,11 +249,11 @@ def _folded(size: int, exchanges: list[tuple[int, float]]) -> Iterator[Round]:
         yield extra - core, extra, 1.0, 1
 
 
-def _log(size: int) -> int:
+def _floor_log2(size: int) -> int:
     return size.bit_length() - 1
 
 
-ROUNDS = {
+ROUND_GENERATORS = {
     "ring": _ring,
     "recursive-doubling": _recursive_doubling,
     "rabenseifner": _rabenseifner,

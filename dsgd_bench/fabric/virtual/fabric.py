@@ -28,49 +28,46 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.updates import add_up
 from dsgd_bench.errors import FabricError
 from dsgd_bench.fabric.base import R, T, VectorWindow, WordWindow
-from dsgd_bench.fabric.ledger import Ledger, Updating
-from dsgd_bench.fabric.virtual.carrier import Carrier
+from dsgd_bench.fabric.step_timers import StepTimers, UpdateTimer
 from dsgd_bench.fabric.virtual.collective_cost import Collective
-from dsgd_bench.fabric.virtual.cores import Copying, SharedCores
+from dsgd_bench.fabric.virtual.cpu_costs import CopyTimer, CpuContention
+from dsgd_bench.fabric.virtual.flow_driver import FlowDriver
+from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect
 from dsgd_bench.fabric.virtual.messages import VirtualMessages
-from dsgd_bench.fabric.virtual.network import Interconnect, Network
+from dsgd_bench.fabric.virtual.network import AdversarialNetwork, Interconnect
 from dsgd_bench.fabric.virtual.notifications import VirtualNotifications
-from dsgd_bench.fabric.virtual.priced_window import (
-    PricedVectorWindow,
-    PricedWordWindow,
-)
 from dsgd_bench.fabric.virtual.rank import VirtualRank
-from dsgd_bench.fabric.virtual.scheduler import HelperGreenlet, Mutex, Schedule
-from dsgd_bench.fabric.virtual.shared_links import SharedInterconnect
+from dsgd_bench.fabric.virtual.scheduler import HelperGreenlet, Scheduler, VirtualMutex
 from dsgd_bench.fabric.virtual.strict_window import (
     StrictVectorWindow,
     StrictWordWindow,
 )
+from dsgd_bench.fabric.virtual.timed_window import TimedVectorWindow, TimedWordWindow
 
-GLANCE_SECONDS = 1e-6
+POLL_SECONDS = 1e-6
 """Virtual polling interval of a wait on shared memory."""
 
 __all__ = [
+    "AdversarialNetwork",
     "HelperGreenlet",
     "Interconnect",
-    "Network",
     "VirtualFabric",
     "World",
 ]
 
 
-class World(Schedule):
-    """A simulation of `size` ranks; see `Schedule` for the parameters."""
+class World(Scheduler):
+    """A simulation of `size` ranks; see `Scheduler` for the parameters."""
 
     def __init__(
         self,
         size: int,
-        network: Network | Interconnect | None = None,
+        network: AdversarialNetwork | Interconnect | None = None,
         seed: int = 0,
     ) -> None:
         super().__init__(size, network, seed)
-        if isinstance(network, SharedInterconnect):
-            network.flow_driver = Carrier(self)
+        if isinstance(network, FlowInterconnect):
+            network.flow_driver = FlowDriver(self)
 
     def run(self, work: Callable[["VirtualFabric"], Any]) -> list[Any]:
         """Run ``work(fabric)`` on every rank and return the results, ordered by rank.
@@ -89,18 +86,18 @@ class VirtualFabric(VirtualRank):
     kind = "virtual"
     progress_running = False
 
-    def __init__(self, world: Schedule, rank: int) -> None:
+    def __init__(self, world: Scheduler, rank: int) -> None:
         super().__init__(world, rank)
-        self.ledger = Ledger(self.now)
+        self.ledger = StepTimers(self.now)
         self.ledger.traffic.scale = world.network.scale
         network = world.network
         if isinstance(network, Interconnect) and network.models_update_cost:
-            self.ledger.updating = Updating(self.ledger, self._sleep_for_update)
-            self.ledger.copying = Copying(self.ledger.updating)
+            self.ledger.updating = UpdateTimer(self.ledger, self._sleep_for_update)
+            self.ledger.copying = CopyTimer(self.ledger.updating)
             self.ledger.coded = self._add_codec_time
-        if isinstance(network, SharedInterconnect) and network.spec.cpu_rate:
+        if isinstance(network, FlowInterconnect) and network.spec.cpu_rate:
             timers = self.ledger.training
-            self.ledger.computing = SharedCores(world, network, rank, timers)
+            self.ledger.computing = CpuContention(world, network, rank, timers)
         self.offsets = world.clock_offsets
         self.near = frozenset({rank})  # all other ranks count as remote
         self.reach = frozenset(range(self.size) if world.network.one_node else {rank})
@@ -135,9 +132,9 @@ class VirtualFabric(VirtualRank):
         with self.averaging(x):
             pass
 
-    def averaging(self, x: Array) -> "_Averaging":
+    def averaging(self, x: Array) -> "_VirtualAllReduce":
         """Average `x` during a ``with`` block; in strict mode it holds NaN inside."""
-        return _Averaging(self, x)
+        return _VirtualAllReduce(self, x)
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
         """Send block k of `values` to rank k and receive its block in `out`."""
@@ -156,7 +153,7 @@ class VirtualFabric(VirtualRank):
         self, kind: Collective, nbytes: int, contribution: NDArray[Any]
     ) -> NDArray[Any]:
         """Run a collective and return all contributions, stacked by rank."""
-        collective = _Collective(self, kind, nbytes, contribution)
+        collective = _CollectiveCall(self, kind, nbytes, contribution)
         values, state = collective.end(), collective.state
         if state.result is None:
             state.result = np.stack([values[rank] for rank in range(self.size)])
@@ -168,7 +165,7 @@ class VirtualFabric(VirtualRank):
     def until(self, done: Callable[[], bool]) -> None:
         """Wait until other ranks' writes to shared memory make ``done()`` true."""
         while not done():
-            self.world.sleep(GLANCE_SECONDS)
+            self.world.sleep(POLL_SECONDS)
 
     def zeros_like(self, x: Array) -> Array:
         """Allocate zeros like `x`; collective if the ranks share memory."""
@@ -193,7 +190,7 @@ class VirtualFabric(VirtualRank):
         parts = self._allocate_adjacent(length, like.dtype)
         network = self.world.network
         if isinstance(network, Interconnect):
-            return PricedVectorWindow(self, parts, network)
+            return TimedVectorWindow(self, parts, network)
         return StrictVectorWindow(self, parts, network)
 
     def words(self, count: int) -> WordWindow:
@@ -201,7 +198,7 @@ class VirtualFabric(VirtualRank):
         parts = self._allocate_adjacent(count, np.int64)
         network = self.world.network
         if isinstance(network, Interconnect):
-            return PricedWordWindow(self, parts, network)
+            return TimedWordWindow(self, parts, network)
         return StrictWordWindow(self, parts, network)
 
     def _allocate_adjacent(self, length: int, dtype: DTypeLike) -> list[NDArray[Any]]:
@@ -227,9 +224,9 @@ class VirtualFabric(VirtualRank):
         """Create a helper greenlet that runs concurrently with training."""
         return HelperGreenlet(self.world)
 
-    def mutex(self) -> "Mutex":
+    def mutex(self) -> "VirtualMutex":
         """Create a lock for this rank's greenlets."""
-        return Mutex(self.world)
+        return VirtualMutex(self.world)
 
     def gather(self, value: object) -> list[Any]:
         """All-gather `value` into a list that all ranks share and must not modify."""
@@ -263,7 +260,7 @@ class VirtualFabric(VirtualRank):
         """Do nothing; there are no resources to free."""
 
 
-class _Collective:
+class _CollectiveCall:
     """One rank's part in a collective, which the constructor enters.
 
     Parameters
@@ -298,7 +295,7 @@ class _Collective:
     def _start_flows(self) -> None:
         """Start the collective's flows, once all ranks have entered."""
         fabric, network = self._fabric, self._fabric.world.network
-        if fabric.size > 1 and isinstance(network, SharedInterconnect):
+        if fabric.size > 1 and isinstance(network, FlowInterconnect):
             self.state.passage = network.start_collective(
                 self._kind, self.nbytes * network.scale, fabric.rank, fabric.now()
             )
@@ -321,7 +318,7 @@ class _Collective:
         return values
 
 
-class _Averaging:
+class _VirtualAllReduce:
     """A non-blocking all-reduce; in strict mode the array holds NaN until exit."""
 
     def __init__(self, fabric: VirtualFabric, x: Array) -> None:
@@ -330,7 +327,7 @@ class _Averaging:
 
     def __enter__(self) -> None:
         x = self._x
-        self._collective = _Collective(self._fabric, "all-reduce", x.nbytes, x)
+        self._collective = _CollectiveCall(self._fabric, "all-reduce", x.nbytes, x)
         if self._fabric.world.strict:
             self._x.fill(np.nan)
 

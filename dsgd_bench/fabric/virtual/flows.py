@@ -7,7 +7,7 @@ When a flow starts or ends, only the rates of flows that are connected to it thr
 shared links, directly or indirectly, can change.
 
 This module is independent of ranks and the scheduler. The caller (see `carrier`) reads
-the time of the next event from `Flows` and calls `advance` at that time.
+the time of the next event from `FlowAllocator` and calls `advance` at that time.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -15,7 +15,7 @@ from heapq import heapify, heappop, heappush, heapreplace
 from math import inf
 from typing import TypeAlias
 
-Changing: TypeAlias = Callable[[float], tuple[float, float]]
+BandwidthFraction: TypeAlias = Callable[[float], tuple[float, float]]
 """Maps a time to the available fraction of a link's bandwidth and its expiry time."""
 
 
@@ -46,7 +46,7 @@ class Link:
         self,
         rate: float,
         contention_factor: float = 1.0,
-        available_fraction: Changing | None = None,
+        available_fraction: BandwidthFraction | None = None,
     ) -> None:
         self.rate, self.contention_factor, self.available_fraction = (
             rate,
@@ -99,7 +99,7 @@ class Flow:
         self.successor: Flow | None = None
 
 
-class Passage:
+class PendingCompletion:
     """An in-flight operation whose completion time is known only when its flows end.
 
     Attributes
@@ -128,16 +128,16 @@ class Passage:
         return max(max(map(self.wait, self.flows)) + self.delay, self.earliest)
 
 
-When: TypeAlias = float | Passage
-"""A completion time, or a `Passage` that yields one when waited for."""
+Completion: TypeAlias = float | PendingCompletion
+"""A completion time, or a `PendingCompletion` that yields one when waited for."""
 
 
-def moment(when: When | None) -> float:
+def completion_time(when: Completion | None) -> float:
     """Return the completion time of an operation, blocking until it is known."""
-    return when.end() if isinstance(when, Passage) else when or 0.0
+    return when.end() if isinstance(when, PendingCompletion) else when or 0.0
 
 
-class Flows:
+class FlowAllocator:
     """The active flows and the queue of their events."""
 
     def __init__(self) -> None:
@@ -202,7 +202,7 @@ class Flows:
     def _reallocate(self, changed: Iterable[Link], now: float) -> None:
         """Recompute the rates of all flows affected by a change on these links."""
         fair_shares: list[tuple[float, int, Link]] = []
-        for link in _connected(changed, self._busy_links):
+        for link in _connected_links(changed, self._busy_links):
             link.unassigned = link.messages
             link.spare_rate = link.capacity(link.messages)
             if link.available_fraction is not None:
@@ -252,7 +252,7 @@ class Flows:
             self._schedule(now + max(flow.remaining, 0.0) / rate, flow)
 
 
-def _connected(links: Iterable[Link], busy_links: int) -> list[Link]:
+def _connected_links(links: Iterable[Link], busy_links: int) -> list[Link]:
     """Return the active links that are connected to `links` through flows.
 
     The search stops once all `busy_links` links have been found, which avoids visiting

@@ -11,8 +11,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.errors import FabricError
-from dsgd_bench.fabric.virtual.flows import moment
-from dsgd_bench.fabric.virtual.mailbox import ANYBODY, Box, Letter, Request
+from dsgd_bench.fabric.virtual.flows import completion_time
+from dsgd_bench.fabric.virtual.message_matching import (
+    ANY_SOURCE,
+    InFlightMessage,
+    MatchingQueues,
+    PostedReceive,
+)
 from dsgd_bench.fabric.virtual.rank import VirtualRank
 
 
@@ -33,11 +38,11 @@ class VirtualMessages:
         if (
             channel not in mailboxes
         ):  # the first rank creates the mailboxes of all ranks
-            mailboxes[channel] = [Box() for _ in range(fabric.size)]
+            mailboxes[channel] = [MatchingQueues() for _ in range(fabric.size)]
         self._mailboxes = mailboxes[channel]
         self._mailbox = self._mailboxes[fabric.rank]
-        self._sends: list[tuple[Letter, NDArray[Any], bytes]] = []
-        self._receives: list[tuple[Request, NDArray[Any], bytes]] = []
+        self._sends: list[tuple[InFlightMessage, NDArray[Any], bytes]] = []
+        self._receives: list[tuple[PostedReceive, NDArray[Any], bytes]] = []
 
     def send(self, values: NDArray[Any], rank: int) -> None:
         self._send(values, rank, values.nbytes * self._world.network.scale)
@@ -48,7 +53,9 @@ class VirtualMessages:
     def _send(self, values: NDArray[Any], rank: int, size: float) -> None:
         """Start sending a message that has `size` bytes on the wire."""
         mailbox, network = self._mailboxes[rank], self._world.network
-        message = Letter(self._fabric.rank, rank, values.copy(), size, self._world.time)
+        message = InFlightMessage(
+            self._fabric.rank, rank, values.copy(), size, self._world.time
+        )
         message.may_complete = network.is_eager(size)
         if message.may_complete or not network.waits_for_receive:
             self._start_transfer(message)
@@ -68,17 +75,17 @@ class VirtualMessages:
         if request := mailbox.put(message):
             self._match(message, request)
 
-    def _start_transfer(self, message: Letter) -> None:
+    def _start_transfer(self, message: InFlightMessage) -> None:
         """Start a message's network transfer at the current time."""
         world, now = self._world, self._world.time
         departure, arrival = world.network.message(
             message.source, message.target, message.size, now
         )
         if world.strict:
-            departure = arrival = now + world.jittered(moment(arrival) - now)
+            departure = arrival = now + world.jittered(completion_time(arrival) - now)
         message.departure, message.arrival = departure, arrival
 
-    def _match(self, message: Letter, request: Request) -> None:
+    def _match(self, message: InFlightMessage, request: PostedReceive) -> None:
         """Match a message with a receive and wake the waiters on both."""
         request.message, message.may_complete = message, True
         if message.arrival is None:
@@ -95,10 +102,10 @@ class VirtualMessages:
         request = self._post(out, rank)
         self._receives.append((request, out, self._snapshot(out)))
 
-    def _post(self, out: NDArray[Any], rank: int) -> Request:
+    def _post(self, out: NDArray[Any], rank: int) -> PostedReceive:
         if self._world.strict and out.dtype.kind == "f":
             out.fill(np.nan)
-        request = Request(rank)
+        request = PostedReceive(rank)
         if message := self._mailbox.post_receive(request):
             self._match(message, request)
         return request
@@ -126,7 +133,7 @@ class VirtualMessages:
             with world.in_call(self._fabric.rank):
                 while not message.may_complete:
                     world.park("waits for its message to be received", message.waiting)
-                world.sleep_until(moment(message.departure))
+                world.sleep_until(completion_time(message.departure))
             if self._snapshot(values) != snapshot:
                 raise FabricError(
                     f"rank {self._fabric.rank} modified the buffer of a send before "
@@ -134,17 +141,19 @@ class VirtualMessages:
                 )
         self._sends.clear()
 
-    def _wait_for_message(self, request: Request) -> Letter:
+    def _wait_for_message(self, request: PostedReceive) -> InFlightMessage:
         """Wait until the receive is matched and its message has arrived."""
-        sender = "any rank" if request.source == ANYBODY else f"rank {request.source}"
+        sender = (
+            "any rank" if request.source == ANY_SOURCE else f"rank {request.source}"
+        )
         with self._world.in_call(self._fabric.rank):
             while request.message is None:
                 self._world.park(f"waits for a message from {sender}", request.waiting)
-            self._world.sleep_until(moment(request.message.arrival))
+            self._world.sleep_until(completion_time(request.message.arrival))
         return request.message
 
     def take(self, out: NDArray[Any]) -> tuple[int, int]:
-        message = self._wait_for_message(self._post(out, ANYBODY))
+        message = self._wait_for_message(self._post(out, ANY_SOURCE))
         if message.values.size > out.size:
             raise FabricError(
                 f"rank {self._fabric.rank} has a receive buffer of {out.size} "

@@ -26,25 +26,25 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import BLOCK_BYTES
-from dsgd_bench.fabric.slow_ports import WORD
+from dsgd_bench.fabric.slow_ports import WORD_BYTES
 from dsgd_bench.fabric.virtual import collective_cost
-from dsgd_bench.fabric.virtual.cables import Cabling
-from dsgd_bench.fabric.virtual.changes import changes
-from dsgd_bench.fabric.virtual.collective_cost import Collective, Priced
-from dsgd_bench.fabric.virtual.flows import When
-from dsgd_bench.fabric.virtual.ports import BITS, Port, SlowLinks, per_byte
+from dsgd_bench.fabric.virtual.collective_cost import Collective, CollectiveCost
+from dsgd_bench.fabric.virtual.flows import Completion
+from dsgd_bench.fabric.virtual.link_graph import LinkGraph
+from dsgd_bench.fabric.virtual.ports import BITS_PER_BYTE, Port, SlowLinkCosts, per_byte
+from dsgd_bench.fabric.virtual.varying_bandwidth import available_fractions
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec, Operation
 from dsgd_bench.spec.trial import SlowLinksSpec
 
-CONTROL = 32
+MAX_CONTROL_BYTES = 32
 """Size in bytes up to which a message (a word or timestamp) bypasses port queues."""
 
-FETCHING = ("get", "fetch")
+FETCHING_OPERATIONS = ("get", "fetch")
 """RMA operations whose payload travels from the target to the origin."""
 
 
 @dataclass(frozen=True)
-class Network:
+class AdversarialNetwork:
     """An adversarial latency-bandwidth network for tests, with torn transfers.
 
     Attributes
@@ -117,7 +117,7 @@ class Interconnect:
         Bytes on the wire per byte of a vector.
     nodes, ports : list of int
         The node and the NIC of each rank.
-    link_graph : Cabling or None
+    link_graph : LinkGraph or None
         The topology, if it is given as an explicit list of links.
     needs_target_cpu : bool
         Whether RMA progress needs the target's CPU, for lack of hardware support.
@@ -147,11 +147,11 @@ class Interconnect:
         per_node, rails = spec.ranks_per_node, spec.rails
         self.nodes = [rank // per_node for rank in range(size)]
         self.ports = [r // per_node * rails + r % per_node % rails for r in range(size)]
-        links = SlowLinks(slow, self.ports)
+        links = SlowLinkCosts(slow, self.ports)
         self._slow = links if slow is not None else None
         self._port_latency = np.array([links.port_latency(port) for port in self.ports])
         self.link_graph = (
-            Cabling(spec, size) if spec.topology.kind == "cables" else None
+            LinkGraph(spec, size) if spec.topology.kind == "cables" else None
         )
         nic_per_byte = [per_byte(spec.far.rate)] * (self.nodes[-1] + 1) * rails
         if self.link_graph is not None:
@@ -163,19 +163,19 @@ class Interconnect:
             max(seconds, links.per_byte(port))
             for port, seconds in enumerate(nic_per_byte)
         ]
-        fractions = changes(spec, seed, slowest)
+        fractions = available_fractions(spec, seed, slowest)
         self._out = [*map(Port, slowest, fractions)]
         self._in = [*map(Port, slowest, fractions)]
-        self._near, self._far = Costs(spec.near), Costs(spec.far)
+        self._near, self._far = LinkCosts(spec.near), LinkCosts(spec.far)
         idle, busy = spec.update.rate, spec.update.busy_rate or spec.update.rate
         size_on_wire = model_bytes * self.scale
         self._update = size_on_wire * per_byte(idle), size_on_wire * per_byte(busy)
         self.models_update_cost = idle > 0.0 or bool(spec.update.codecs)
-        self._collectives: dict[tuple[Collective, float], Priced] = {}
+        self._collectives: dict[tuple[Collective, float], CollectiveCost] = {}
 
     def message(
         self, source: int, target: int, nbytes: float, now: float
-    ) -> tuple[When, When]:
+    ) -> tuple[Completion, Completion]:
         """Send a message and return its departure and arrival times."""
         if self.nodes[source] == self.nodes[target]:
             near = self._near
@@ -196,7 +196,7 @@ class Interconnect:
         slow, latency = self._slow, self._far.latency
         if slow is not None:
             latency += slow.latency(source, target)
-        if nbytes <= CONTROL:
+        if nbytes <= MAX_CONTROL_BYTES:
             return ready, ready + latency
         source_port, target_port = self.ports[source], self.ports[target]
         started, departure = self._out[source_port].reserve(now, ready, nbytes)
@@ -223,7 +223,7 @@ class Interconnect:
 
     def operation(
         self, kind: Operation, origin: int, target: int, nbytes: float, now: float
-    ) -> When:
+    ) -> Completion:
         """Start an RMA operation and return its completion time.
 
         The target is assumed to respond immediately. Local operations take no time.
@@ -234,10 +234,10 @@ class Interconnect:
             return now + self._near.operation(kind, nbytes)
         far = self._far
         done = now + far.operation(kind, nbytes)
-        if nbytes <= CONTROL:
+        if nbytes <= MAX_CONTROL_BYTES:
             return done + 2 * self._extra_latency(origin, target)
         request_at = now + far.overhead
-        if kind in FETCHING:
+        if kind in FETCHING_OPERATIONS:
             request_at += far.latency + self._extra_latency(origin, target)
             return max(
                 done, self._queue_at_ports(target, origin, nbytes, now, request_at)[1]
@@ -245,7 +245,9 @@ class Interconnect:
         arrival = self._queue_at_ports(origin, target, nbytes, now, request_at)[1]
         return max(done, arrival + far.latency + self._extra_latency(origin, target))
 
-    def exchange(self, origin: int, target: int, nbytes: float, now: float) -> When:
+    def exchange(
+        self, origin: int, target: int, nbytes: float, now: float
+    ) -> Completion:
         """Start a pipelined pairwise average and return its completion time.
 
         The model is fetched in blocks, and each averaged block is written back. The two
@@ -328,9 +330,11 @@ class Interconnect:
     def _library_limit_seconds(self, kind: Collective, nbytes: float) -> float:
         """Return the lower bound on the payload's time set by `allreduce.rate`."""
         rate = self.spec.allreduce.rate
-        return nbytes * BITS / rate if rate and kind == "all-reduce" else 0.0
+        return nbytes * BITS_PER_BYTE / rate if rate and kind == "all-reduce" else 0.0
 
-    def _fastest_algorithm(self, kind: Collective, nbytes: float, now: float) -> Priced:
+    def _fastest_algorithm(
+        self, kind: Collective, nbytes: float, now: float
+    ) -> CollectiveCost:
         """Return the fastest algorithm and its cost; cached if bandwidth is fixed."""
         if self.spec.background.probability or self.spec.rates:
             return self._compare_algorithms(kind, nbytes, now)
@@ -342,8 +346,8 @@ class Interconnect:
 
     def _compare_algorithms(
         self, kind: Collective, nbytes: float, now: float
-    ) -> Priced:
-        links = collective_cost.Links(
+    ) -> CollectiveCost:
+        links = collective_cost.LinkParameters(
             nodes=np.array(self.nodes),
             ports=np.array(self.ports),
             near=(self._near.overhead + self._near.latency, self._near.per_byte),
@@ -354,19 +358,19 @@ class Interconnect:
             slow_pairs=self._slow_pairs(),
             link_graph=self.link_graph,
         )
-        names = collective_cost.ALGORITHMS[kind]
+        names = collective_cost.COLLECTIVE_ALGORITHMS[kind]
         if kind == "all-reduce" and self.spec.allreduce.algorithm != "auto":
             names = (self.spec.allreduce.algorithm,)
         candidates = [
-            Priced(name, self._seconds(name, nbytes, links)) for name in names
+            CollectiveCost(name, self._seconds(name, nbytes, links)) for name in names
         ]
         return min(candidates, key=lambda candidate: candidate.seconds.max())
 
     def _seconds(
-        self, algorithm: str, nbytes: float, links: collective_cost.Links
+        self, algorithm: str, nbytes: float, links: collective_cost.LinkParameters
     ) -> NDArray[np.float64]:
         """Return each rank's time for a collective without competing traffic."""
-        return collective_cost.seconds(algorithm, nbytes, links)
+        return collective_cost.collective_seconds(algorithm, nbytes, links)
 
     def _slow_pairs(self) -> dict[tuple[int, int], tuple[float, float]]:
         """Return the extra latency and seconds per byte of slow inter-node pairs."""
@@ -375,7 +379,7 @@ class Interconnect:
         return {(a, b): cost for (a, b), cost in pairs.items() if nodes[a] != nodes[b]}
 
 
-class Costs:
+class LinkCosts:
     """Precomputed costs of one link class, either intra-node or inter-node."""
 
     def __init__(self, link: LinkSpec) -> None:
@@ -386,7 +390,7 @@ class Costs:
             for kind, cost in link.operations.items()
         }
         self._round_trip = 2 * (link.latency + link.overhead)
-        self.word = self.operation("word", WORD)
+        self.word = self.operation("word", WORD_BYTES)
 
     def operation(self, kind: Operation, size: float) -> float:
         """Return the duration of an RMA operation without contention."""

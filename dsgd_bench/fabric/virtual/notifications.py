@@ -3,9 +3,9 @@
 from functools import partial
 from heapq import heappop, heappush
 
-from dsgd_bench.fabric.slow_ports import WORD
-from dsgd_bench.fabric.virtual.flows import moment
-from dsgd_bench.fabric.virtual.mailbox import Task
+from dsgd_bench.fabric.slow_ports import WORD_BYTES
+from dsgd_bench.fabric.virtual.flows import completion_time
+from dsgd_bench.fabric.virtual.message_matching import Task
 from dsgd_bench.fabric.virtual.rank import VirtualRank
 
 
@@ -22,7 +22,9 @@ class VirtualNotifications:
 
     def send(self, value: int, rank: int) -> None:
         world, source = self._world, self._fabric.rank
-        arrival = moment(world.network.message(source, rank, WORD, world.time)[1])
+        arrival = completion_time(
+            world.network.message(source, rank, WORD_BYTES, world.time)[1]
+        )
         if world.strict:
             arrival = world.time + world.jittered(arrival - world.time)
         peer = self._peers[rank]

@@ -1,9 +1,9 @@
 """Queueing of messages at simulated NIC ports and slow links."""
 
-from dsgd_bench.fabric.virtual.flows import Changing
+from dsgd_bench.fabric.virtual.flows import BandwidthFraction
 from dsgd_bench.spec.trial import SlowLinksSpec
 
-BITS = 8
+BITS_PER_BYTE = 8
 
 
 class Port:
@@ -20,7 +20,9 @@ class Port:
         The available fraction of the bandwidth as a function of time.
     """
 
-    def __init__(self, per_byte: float, available_fraction: Changing | None = None):
+    def __init__(
+        self, per_byte: float, available_fraction: BandwidthFraction | None = None
+    ):
         self.per_byte, self._available_fraction = per_byte, available_fraction
         self._busy: list[tuple[float, float]] = []
 
@@ -80,7 +82,7 @@ class Port:
             busy[index] = (busy[index][0], busy.pop(index + 1)[1])
 
 
-class SlowLinks:
+class SlowLinkCosts:
     """The cost model of a trial's slow links; see `fabric.slow_links` for semantics.
 
     Slowing a rank slows its NIC, and therefore all ranks that share that NIC.
@@ -145,4 +147,4 @@ class SlowLinks:
 
 def per_byte(rate: float) -> float:
     """Convert `rate` in bit/s to seconds per byte; a rate of 0 means unlimited."""
-    return BITS / rate if rate else 0.0
+    return BITS_PER_BYTE / rate if rate else 0.0

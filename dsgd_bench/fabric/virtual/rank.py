@@ -3,23 +3,25 @@
 from typing import Any
 
 from dsgd_bench.errors import FabricError
-from dsgd_bench.fabric.virtual.scheduler import Meeting, Schedule
+from dsgd_bench.fabric.virtual.scheduler import CollectiveState, Scheduler
 
 
 class VirtualRank:
     """The per-rank state that windows and messages need; base of `VirtualFabric`."""
 
-    def __init__(self, world: Schedule, rank: int) -> None:
+    def __init__(self, world: Scheduler, rank: int) -> None:
         self.world = world
         self.rank, self.size = rank, world.size
         self._collective_count = 0
         self._transfer_ends_at = 0.0
 
-    def enter_collective(self, description: str, value: object) -> Meeting:
+    def enter_collective(self, description: str, value: object) -> CollectiveState:
         """Enter this rank's next collective without waiting for it."""
         world, index = self.world, self._collective_count
         self._collective_count += 1
-        state = world.collectives.setdefault(index, Meeting(description, self.rank))
+        state = world.collectives.setdefault(
+            index, CollectiveState(description, self.rank)
+        )
         if state.description != description:
             raise FabricError(
                 f"collective {index} is {state.description} on rank {state.first_rank} "
@@ -36,7 +38,7 @@ class VirtualRank:
         return state
 
     def finish_collective(
-        self, state: Meeting, seconds: float = 0.0, latency: float = 0.0
+        self, state: CollectiveState, seconds: float = 0.0, latency: float = 0.0
     ) -> dict[int, Any]:
         """Wait for all ranks to enter `state` and for its transfer to complete.
 
@@ -52,7 +54,7 @@ class VirtualRank:
             world.sleep_until(ready_at + latency)
         return state.values
 
-    def wait_for_all(self, state: Meeting) -> float:
+    def wait_for_all(self, state: CollectiveState) -> float:
         """Wait for all ranks to enter `state`; return the last arrival time."""
         if state.complete_at is None:
             self.world.park(f"waits in {state.description}", state.waiting)

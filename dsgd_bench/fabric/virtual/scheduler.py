@@ -13,33 +13,34 @@ from greenlet import GreenletExit, getcurrent, greenlet
 
 from dsgd_bench.arrays import rng
 from dsgd_bench.errors import FabricError
-from dsgd_bench.fabric.virtual.flows import Passage
-from dsgd_bench.fabric.virtual.mailbox import Box, Task
-from dsgd_bench.fabric.virtual.network import Interconnect, Network
+from dsgd_bench.fabric.virtual.flows import PendingCompletion
+from dsgd_bench.fabric.virtual.message_matching import MatchingQueues, Task
+from dsgd_bench.fabric.virtual.network import AdversarialNetwork, Interconnect
 
-Word: TypeAlias = tuple[int, int, int]
+WordAddress: TypeAlias = tuple[int, int, int]
 """The address of a control word: window, rank and index."""
 
-SPIN_LIMIT = 10_000
+LIVELOCK_EVENTS = 10_000
 """Consecutive events per rank without a transfer, lock acquisition or collective that
-indicate a livelock, if they also span `PATIENCE_SLEEPS` times the longest sleep."""
+indicate a livelock, if they also span `LIVELOCK_SLEEP_FACTOR` times the longest
+sleep."""
 
-PATIENCE_SLEEPS = 10.0
+LIVELOCK_SLEEP_FACTOR = 10.0
 
-NAMED = 16
+MAX_LISTED_RANKS = 16
 """Maximum number of ranks whose state an error message lists."""
 
 
-RARELY = 1_000_000
+GC_THRESHOLD = 1_000_000
 """Allocations between garbage collections during a simulation. Each rank has thousands
 of objects in reference cycles, and none of them becomes garbage before the end."""
 
 
 @contextmanager
-def _rarely_collecting() -> Iterator[None]:
-    """Raise the garbage collector's threshold to `RARELY` within the block."""
+def _raised_gc_threshold() -> Iterator[None]:
+    """Raise the garbage collector's threshold to `GC_THRESHOLD` within the block."""
     previous = gc.get_threshold()
-    gc.set_threshold(RARELY, *previous[1:])
+    gc.set_threshold(GC_THRESHOLD, *previous[1:])
     try:
         yield
     finally:
@@ -47,7 +48,7 @@ def _rarely_collecting() -> Iterator[None]:
 
 
 @dataclass
-class Meeting:
+class CollectiveState:
     """State of one collective: its kind, the contributions and the last arrival time.
 
     The first rank to leave computes `result` for all ranks. `passage` tracks the
@@ -59,20 +60,21 @@ class Meeting:
     values: dict[int, Any] = field(default_factory=dict)
     waiting: list[Task] = field(default_factory=list)
     complete_at: float | None = None
-    passage: Passage | None = None
+    passage: PendingCompletion | None = None
     result: Any = None
 
 
-class Schedule:
+class Scheduler:
     """The virtual clock and event queue shared by `size` simulated ranks.
 
     Parameters
     ----------
     size : int
         Number of ranks.
-    network : Network or Interconnect
-        The cost model. A `Network` selects strict mode, which is adversarial and checks
-        for misuse. An `Interconnect` selects fast mode, which skips expensive checks.
+    network : AdversarialNetwork or Interconnect
+        The cost model. A `AdversarialNetwork` selects strict mode, which is adversarial
+        and checks for misuse. An `Interconnect` selects fast mode, which skips
+        expensive checks.
     seed : int
         Seed that determines the jitter and the order of simultaneous events.
 
@@ -92,17 +94,17 @@ class Schedule:
     def __init__(
         self,
         size: int,
-        network: Network | Interconnect | None = None,
+        network: AdversarialNetwork | Interconnect | None = None,
         seed: int = 0,
     ):
         self.size = size
-        self.network = network or Network()
-        self.strict = isinstance(self.network, Network)
+        self.network = network or AdversarialNetwork()
+        self.strict = isinstance(self.network, AdversarialNetwork)
         self.time = 0.0
         self.clock_offsets = [0.0] * size  # clock offsets, shared by all ranks
         self.in_calls = [0] * size
         self.stalled: dict[int, list[Task]] = {}
-        self.resting: dict[Word, list[tuple[Task, float]]] = {}
+        self.resting: dict[WordAddress, list[tuple[Task, float]]] = {}
         self._no_op_context = nullcontext()
         self._progress_is_automatic = self.strict or not self.network.needs_target_cpu
         self._random = rng.generator(seed, "schedule")
@@ -113,15 +115,15 @@ class Schedule:
         self._sequence_number = 0
         self.events = 0
         # in events; a single rank cannot livelock
-        self._spin_limit = SPIN_LIMIT * size if size > 1 else math.inf
+        self._spin_limit = LIVELOCK_EVENTS * size if size > 1 else math.inf
         self._livelock_check_at = self._spin_limit
         self._last_progress_at = 0.0
         self._longest_sleep = 0.0
         self._parked: dict[greenlet, str] = {}
         self._ranks: list[Task] = []
         self._finished: set[int] = set()
-        self.collectives: dict[int, Meeting] = {}
-        self.mailboxes: dict[int, list[Box]] = {}
+        self.collectives: dict[int, CollectiveState] = {}
+        self.mailboxes: dict[int, list[MatchingQueues]] = {}
         self.broken = False
 
     def run_ranks(self, work: Callable[[int], Any]) -> list[Any]:
@@ -144,7 +146,7 @@ class Schedule:
             self.spawn(partial(rank_main, rank)) for rank in range(self.size)
         ]
         try:
-            with _rarely_collecting():
+            with _raised_gc_threshold():
                 self._loop()
         except BaseException:
             self.broken = True  # context managers must now skip collective cleanup
@@ -197,7 +199,10 @@ class Schedule:
 
     def _check_livelock(self) -> None:
         """Report a livelock if no progress was made for far longer than any sleep."""
-        if self.time - self._last_progress_at > PATIENCE_SLEEPS * self._longest_sleep:
+        if (
+            self.time - self._last_progress_at
+            > LIVELOCK_SLEEP_FACTOR * self._longest_sleep
+        ):
             raise FabricError(f"livelock: {self._describe_ranks()}")
 
     def _describe_ranks(self) -> str:
@@ -208,9 +213,12 @@ class Schedule:
             else:
                 activity = self._parked.get(task, "is polling a lock or sleeping")
                 parts.append(f"rank {rank} {activity}")
-        omitted = len(parts) - NAMED
+        omitted = len(parts) - MAX_LISTED_RANKS
         return ", ".join(
-            [*parts[:NAMED], *([f"and {omitted} more"] if omitted > 0 else [])]
+            [
+                *parts[:MAX_LISTED_RANKS],
+                *([f"and {omitted} more"] if omitted > 0 else []),
+            ]
         )
 
     def draw(self) -> float:
@@ -283,7 +291,7 @@ class Schedule:
         if self._parked.pop(task, None) is not None:
             self.schedule(self.time + delay, task)
 
-    def rest(self, word: Word, seconds: float) -> None:
+    def rest(self, word: WordAddress, seconds: float) -> None:
         """Block until `word` changes, as if polling it every `seconds`."""
         self.resting.setdefault(word, []).append((getcurrent(), seconds))
         self.park("waits for a lock")
@@ -326,7 +334,7 @@ class Schedule:
 class _InCall:
     """Context manager in which RMA operations that target a rank make progress."""
 
-    def __init__(self, world: Schedule, rank: int) -> None:
+    def __init__(self, world: Scheduler, rank: int) -> None:
         self._world, self._rank = world, rank
 
     def __enter__(self) -> None:
@@ -337,10 +345,10 @@ class _InCall:
         self._world.in_calls[self._rank] -= 1
 
 
-class Mutex:
+class VirtualMutex:
     """A virtual-time lock for greenlets; a thread lock would block all of them."""
 
-    def __init__(self, world: Schedule) -> None:
+    def __init__(self, world: Scheduler) -> None:
         self._world, self._held = world, False
         self._waiting: list[Task] = []
 
@@ -356,9 +364,9 @@ class Mutex:
 
 
 class HelperGreenlet:
-    """`base.Helper` as a greenlet of the same rank."""
+    """`base.BackgroundWorker` as a greenlet of the same rank."""
 
-    def __init__(self, world: Schedule) -> None:
+    def __init__(self, world: Scheduler) -> None:
         self._world = world
         self._running = False
         self._joiner: greenlet | None = None

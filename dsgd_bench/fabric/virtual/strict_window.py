@@ -8,13 +8,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.errors import FabricError
-from dsgd_bench.fabric.slow_ports import WORD
-from dsgd_bench.fabric.virtual.network import Network
+from dsgd_bench.fabric.slow_ports import WORD_BYTES
+from dsgd_bench.fabric.virtual.network import AdversarialNetwork
 from dsgd_bench.fabric.virtual.rank import VirtualRank
 
 
 @dataclass
-class _Transfer:
+class _PendingTransfer:
     """A pending RMA operation."""
 
     kind: str
@@ -34,17 +34,20 @@ class StrictWindow:
         This rank.
     parts : list of array
         The window memory of each rank.
-    network : Network
+    network : AdversarialNetwork
         Determines a transfer's duration and the number of pieces in which it arrives.
     """
 
     def __init__(
-        self, fabric: VirtualRank, parts: list[NDArray[Any]], network: Network
+        self,
+        fabric: VirtualRank,
+        parts: list[NDArray[Any]],
+        network: AdversarialNetwork,
     ) -> None:
         self._fabric = fabric
         self._world, self._network = fabric.world, network
         self._parts = parts
-        self._pending: dict[int, list[_Transfer]] = {}
+        self._pending: dict[int, list[_PendingTransfer]] = {}
         self._open = True
         self.memory = parts[fabric.rank]
 
@@ -72,7 +75,7 @@ class StrictWindow:
         self._check_open(kind)
         if poison and local.dtype.kind == "f":
             local.fill(np.nan)
-        transfer = _Transfer(kind, local, part, local.tobytes())
+        transfer = _PendingTransfer(kind, local, part, local.tobytes())
         self._pending.setdefault(rank, []).append(transfer)
 
     def flush(self, rank: int) -> None:
@@ -80,7 +83,7 @@ class StrictWindow:
         for transfer in self._pending.pop(rank, []):
             self._complete(transfer, rank)
 
-    def _complete(self, transfer: _Transfer, rank: int) -> None:
+    def _complete(self, transfer: _PendingTransfer, rank: int) -> None:
         local, remote = transfer.local, self._parts[rank][transfer.part]
         count = min(self._network.pieces, local.size)
         snapshot = transfer.snapshot
@@ -179,7 +182,7 @@ class StrictWordWindow(StrictWindow):
     def adding(self, value: int, rank: int, index: int) -> Callable[[], int | None]:
         self._check_open("fetch")
         world = self._world
-        done = world.time + world.jittered(self._seconds(rank, WORD))
+        done = world.time + world.jittered(self._seconds(rank, WORD_BYTES))
         self._parts[rank][index] += value
         new_value = int(self._parts[rank][index])
         self._uncollected += 1
@@ -202,7 +205,7 @@ class StrictWordWindow(StrictWindow):
 
     def read(self, rank: int, index: int) -> int:
         self._check_open("fetch")
-        self._sleep_for_transfer(rank, WORD)
+        self._sleep_for_transfer(rank, WORD_BYTES)
         return int(self._parts[rank][index])
 
     def compare_and_swap(self, old: int, new: int, rank: int, index: int) -> int:

@@ -3,25 +3,25 @@
 from collections.abc import Callable
 from typing import TypeAlias
 
-from dsgd_bench.fabric.virtual.cables import Cabling
 from dsgd_bench.fabric.virtual.flows import Link
+from dsgd_bench.fabric.virtual.link_graph import LinkGraph
 from dsgd_bench.fabric.virtual.ports import per_byte
 from dsgd_bench.spec.network import NetworkSpec
 
-Cable: TypeAlias = tuple[int | str, int | str]
+LinkEnds: TypeAlias = tuple[int | str, int | str]
 """The two ends of a directed link; integers denote groups of nodes."""
 
 
 def _two_level(
     source_group: int, target_group: int, target: int, path_count: int
-) -> list[Cable]:
+) -> list[LinkEnds]:
     del target, path_count  # the only route is through the top switch
     return [(source_group, "top"), ("top", target_group)]
 
 
 def _fat_tree(
     source_group: int, target_group: int, target: int, path_count: int
-) -> list[Cable]:
+) -> list[LinkEnds]:
     spine = (
         f"spine {target % path_count}"  # all traffic to a target uses the same spine
     )
@@ -30,19 +30,19 @@ def _fat_tree(
 
 def _dragonfly(
     source_group: int, target_group: int, target: int, path_count: int
-) -> list[Cable]:
+) -> list[LinkEnds]:
     del target, path_count  # minimal routing uses the direct link
     return [(source_group, target_group)]
 
 
-ROUTES: dict[str, Callable[[int, int, int, int], list[Cable]]] = {
+ROUTES: dict[str, Callable[[int, int, int, int], list[LinkEnds]]] = {
     "two-level": _two_level,
     "fat-tree": _fat_tree,
     "dragonfly": _dragonfly,
 }
 
 
-class Switches:
+class BuiltInTopology:
     """The links between groups of nodes in a built-in topology; see `TopologySpec`.
 
     Parameters
@@ -61,7 +61,7 @@ class Switches:
         self._path_count = path_count.get(spec.kind, 1)
         rate = 1 / per_byte(network.far.rate)
         self._rate = self._group * rate / spec.oversubscription / self._path_count
-        self._links: dict[Cable, Link] = {}
+        self._links: dict[LinkEnds, Link] = {}
 
     def route(self, source: int, target: int) -> list[Link]:
         """Return the switch links on the route from one NIC to another."""
@@ -79,10 +79,10 @@ class Switches:
         return self._group * nbytes * leaving_fraction / (self._rate * self._path_count)
 
 
-class Cables:
-    """An explicit list of links, with the same interface as `Switches`."""
+class CustomTopology:
+    """An explicit list of links, with the same interface as `BuiltInTopology`."""
 
-    def __init__(self, link_graph: Cabling) -> None:
+    def __init__(self, link_graph: LinkGraph) -> None:
         self._link_graph = link_graph
         self._links: dict[tuple[str, str], Link] = {}
 

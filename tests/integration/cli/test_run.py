@@ -10,7 +10,7 @@ import xarray
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.fabric.columns import SPANS
+from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.graphs import GRAPHS
 from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.slowdowns import KINDS
@@ -51,7 +51,7 @@ def test_a_trace_opens_in_xarray_with_units_and_adds_up(dsgd_bench):
         for name, (dims, units, _) in VARIABLES.items():
             assert data[name].dims == dims
             assert data[name].attrs["units"] == units
-        total = sum(data[name] for name in (*SPANS, "other"))
+        total = sum(data[name] for name in (*TIME_CATEGORIES, "other"))
         # 1 % is the documented accuracy; double-counted time makes 'other' negative
         assert np.nanmax(np.abs(total / data["duration"] - 1)) < 0.01
         assert float(data["other"].min()) > -1e-6

@@ -11,7 +11,7 @@ from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.analysis.verification.invariants import verify
 from dsgd_bench.cli import main
 from dsgd_bench.errors import TraceError
-from dsgd_bench.fabric.columns import SPANS
+from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.trace import SCHEMA, VARIABLES, Trace, open_trace
 from dsgd_bench.trace.variables import FORMER
 from tests.support.paths import DATA
@@ -61,7 +61,7 @@ def test_every_variable_of_today_is_there(schema, name, trace):
 
 @each
 def test_its_accounts_add_up_to_the_step(schema, name, trace):
-    spent = sum(trace[span] for span in (*SPANS, "other"))
+    spent = sum(trace[span] for span in (*TIME_CATEGORIES, "other"))
     np.testing.assert_allclose(spent, trace["duration"], atol=1e-9)
 
 

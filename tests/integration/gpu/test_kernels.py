@@ -10,8 +10,8 @@ import pytest
 
 from dsgd_bench import arrays
 from dsgd_bench.arrays import Scratch, layers, updates
-from dsgd_bench.exchanges.codecs import CODECS, buffer
-from dsgd_bench.exchanges.delay_compensation import Compensation
+from dsgd_bench.exchanges.codecs import CODECS, allocate_encoded
+from dsgd_bench.exchanges.delay_compensation import DelayCompensation
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.trial.optimizer import Optimizer
 
@@ -55,7 +55,7 @@ def test_a_norm_on_a_gpu_is_that_on_the_host(device):
 def test_a_step_allocates_nothing(device, cuda, kind):
     x, y, g, before = (device.put(np.ones(5001, np.float32)) for _ in range(4))
     optimizer = Optimizer(SETTINGS[-1], x)
-    compensation = Compensation(g, kind, 0.4, 0.95)
+    compensation = DelayCompensation(g, kind, 0.4, 0.95)
     one = Scratch(x)
 
     def step():
@@ -76,7 +76,7 @@ def test_a_step_allocates_nothing(device, cuda, kind):
 def test_coding_allocates_nothing(device, cuda, name):
     x = device.put(np.ones(100_001, np.float32))
     codec = CODECS[name](x, 0.1)
-    coded = buffer(codec, x)
+    coded = allocate_encoded(codec, x)
 
     def step():
         codec.encode(x, coded, 0)

@@ -15,9 +15,9 @@ import msgspec
 import numpy as np
 
 from dsgd_bench.fabric import preflight
-from dsgd_bench.fabric.mpi.bare_traffic import BareTraffic
-from dsgd_bench.fabric.mpi.fabric import world
-from dsgd_bench.fabric.traffic import FORMS
+from dsgd_bench.fabric.mpi.fabric import create_world_fabric
+from dsgd_bench.fabric.mpi.raw_traffic import RawTraffic
+from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.host import network_counters
 
 SETTLING = 0.2
@@ -48,9 +48,9 @@ def meet(fabric: Any, nbytes: str) -> dict[str, Any]:
 
 def bare(fabric: Any, nbytes: str) -> dict[str, list[float]]:
     """Run each raw-MPI traffic pattern once; return this host's NIC traffic."""
-    traffic = BareTraffic(fabric.comm, int(nbytes))
+    traffic = RawTraffic(fabric.comm, int(nbytes))
     found = {}
-    for form in FORMS:
+    for form in TRAFFIC_PATTERNS:
         traffic.calls(form)()  # establishes the connections
         fabric.barrier()
         time.sleep(SETTLING)
@@ -116,7 +116,7 @@ def fail(fabric: Any) -> None:
 
 
 def main(answer: str, name: str, *words: str) -> None:
-    fabric = world()
+    fabric = create_world_fabric()
     results = fabric.gather(globals()[name](fabric, *words))
     if fabric.rank == 0:
         Path(answer).write_text(json.dumps(results))

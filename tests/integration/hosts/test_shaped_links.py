@@ -5,7 +5,7 @@ import math
 import numpy as np
 import pytest
 
-from dsgd_bench.fabric.traffic import FORMS
+from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from tests.integration.hosts.virtual_hosts import ROOT, up
 
 MIB = 2**20
@@ -41,8 +41,8 @@ def test_an_average_over_hosts_crosses_their_links(met):
 def test_bare_traffic_crosses_the_links_as_its_form_says(job):
     ranks = job("bare", 2 * MIB)
     chosen_by_the_library = {"all-reduce"}
-    for name in FORMS.keys() - chosen_by_the_library:
-        models = FORMS[name].models(4)
+    for name in TRAFFIC_PATTERNS.keys() - chosen_by_the_library:
+        models = TRAFFIC_PATTERNS[name].models(4)
         counted = np.array([rank[name] for rank in ranks]) * PAYLOAD / (2 * MIB)
         # control words and TCP retransmissions add at most 20 %
         assert np.round(counted[:, 0]).tolist() == models.sum(axis=1).tolist(), name

@@ -5,7 +5,7 @@ from functools import partial
 import numpy as np
 import pytest
 
-from dsgd_bench.exchanges.codecs import CODECS, SINGLE, buffer
+from dsgd_bench.exchanges.codecs import CODECS, FLOAT32_BYTES, allocate_encoded
 
 SIZES = (0, 1, 7, 8, 9, 1000, 100_003)
 SHARE, TURN = 0.1, 3
@@ -66,7 +66,7 @@ def test_a_vector_is_coded_as_on_the_host(place, name, values, dtype):
     for size in SIZES:
         x = values(size, dtype)
         codec = CODECS[name](x, SHARE)
-        expected, here = buffer(codec, x), np.empty_like(x)
+        expected, here = allocate_encoded(codec, x), np.empty_like(x)
         codec.encode(x, expected, TURN)
         codec.decode(expected, here, TURN)
 
@@ -76,9 +76,11 @@ def test_a_vector_is_coded_as_on_the_host(place, name, values, dtype):
         found = place.get(coded)
         # the scale is summed in a different order
         if name == "sign" and values is not few:
-            scales = [each[:SINGLE].view(np.float32) for each in (found, expected)]
+            scales = [
+                each[:FLOAT32_BYTES].view(np.float32) for each in (found, expected)
+            ]
             np.testing.assert_allclose(*scales, rtol=1e-5)
-            found[:SINGLE] = expected[:SINGLE]
+            found[:FLOAT32_BYTES] = expected[:FLOAT32_BYTES]
         np.testing.assert_array_equal(found, expected)
 
         there, frame = between(place, np.full_like(x, 7))
@@ -101,7 +103,7 @@ def test_what_a_gpu_calls_no_number_stays_none(place):
 def test_the_scale_of_signs_repeats_bit_for_bit(place):
     x, found = place.put(drawn(100_003, "float32")), []
     for _ in range(2):
-        coded = place.put(np.zeros(SINGLE + 100_003 // 8 + 1, np.uint8))
+        coded = place.put(np.zeros(FLOAT32_BYTES + 100_003 // 8 + 1, np.uint8))
         place.run(partial(write, "sign"), x, coded)
         found.append(place.get(coded))
     np.testing.assert_array_equal(*found)

@@ -13,10 +13,10 @@ from dsgd_bench.bench.steps import StepOptions, steps
 from dsgd_bench.bench.traffic import LinkOptions, links
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.replicas import Replicas
-from dsgd_bench.fabric.mpi.bare import BarePair
-from dsgd_bench.fabric.mpi.bare_traffic import measure
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
-from dsgd_bench.fabric.traffic import FORMS
+from dsgd_bench.fabric.mpi.raw_averaging import RawPairAverage
+from dsgd_bench.fabric.mpi.raw_traffic import time_patterns
+from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 
 pytestmark = pytest.mark.mpi(min_size=2)
 
@@ -48,7 +48,7 @@ def test_both_forms_end_with_the_same_average(pair, situation):
         np.random.default_rng(rank).random(LENGTH, np.float32) for rank in range(2)
     )
     with Replicas(pair, mine.copy(), moved) as replicas:
-        bare = BarePair(pair.comm, mine)
+        bare = RawPairAverage(pair.comm, mine)
         for nbytes in (1000, mine.nbytes):
             bare.memory[:] = mine
             pair.barrier()
@@ -71,7 +71,7 @@ def test_a_bare_step_averages_then_updates_then_copies(pair):
         return
     x = np.full(5, 2.0 * pair.rank, np.float32)
     out, g = np.zeros(5, np.float32), np.ones(5, np.float32)
-    bare = BarePair(pair.comm, x)
+    bare = RawPairAverage(pair.comm, x)
     if pair.rank == 0:
         bare.step(g, out, 0.25)
     pair.barrier()
@@ -168,14 +168,14 @@ def test_every_form_of_traffic_runs_on_all_ranks_and_prints_a_line(everybody, ca
         return
     assert lines[0].startswith("# dsgd-bench links")
     rows = [line.split() for line in lines if not line.startswith(("#", "FOM"))]
-    assert [row[0] for row in rows[:-1]] == list(FORMS)
+    assert [row[0] for row in rows[:-1]] == list(TRAFFIC_PATTERNS)
     names = {line.split()[1] for line in lines if line.startswith("FOM ")}
     assert {"links_message_1KiB", "links_all_reduce_1KiB"} <= names
     assert lines[-1] == "dsgd-bench bench links " + " ".join(words)
 
 
 def test_bare_traffic_stops_when_it_has_taken_long_enough(everybody):
-    found = measure(everybody, ["ring"], 1024, iterations=50, enough=0.0)
+    found = time_patterns(everybody, ["ring"], 1024, iterations=50, budget_seconds=0.0)
     assert everybody.gather(found) == [found] * everybody.size
     assert len(found["ring"]) == 1
 

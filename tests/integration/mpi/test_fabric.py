@@ -16,9 +16,9 @@ from numpy.typing import DTypeLike
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.lock_free import DifferenceReplicas
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.lock_free_replicas import LockFreeReplicas
 from dsgd_bench.exchanges.replicas import Replicas
-from dsgd_bench.exchanges.resumable import State
 from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.testing.case import Case
@@ -243,7 +243,7 @@ class Hurried:
     lead = 1
 
     def __init__(self, fabric: Fabric, dimension: int, kind: str) -> None:
-        self.state = State()
+        self.state = CheckpointState()
         self.fabric, self.rank, self.size = fabric, fabric.rank, fabric.size
         self.optimizer, self.updating = self, fabric.ledger.updating
         self.workers = self.size - ALGORITHMS[kind].servers({}, self.size)
@@ -296,7 +296,7 @@ def test_both_kinds_of_replicas_can_be_open_at_once(all_ranks: Any) -> None:
         x, y = np.full(3, float(fabric.rank)), np.full(3, -float(fabric.rank))
         with (
             Replicas(fabric, x, nothing) as one,
-            DifferenceReplicas(fabric, y, nothing) as other,
+            LockFreeReplicas(fabric, y, nothing) as other,
         ):
             for _ in range(10):
                 if fabric.size > 1:
@@ -335,7 +335,7 @@ def test_a_progress_thread_that_is_asked_for_runs_until_the_end(
     all_ranks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(preflight, "BUSY_SECONDS", 0.02)
-    monkeypatch.setattr(preflight, "PHASES", 1)
+    monkeypatch.setattr(preflight, "BUSY_PHASES", 1)
     before = set(threading.enumerate())
 
     def work(fabric: Any) -> Any:
@@ -353,7 +353,7 @@ def test_the_preflight_notices_a_window_that_waits_for_its_target(
     all_ranks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Windows from ``MPI_Win_create`` lack progress, so the verdict must be `waits`."""
-    from dsgd_bench.fabric.mpi.bare import created
+    from dsgd_bench.fabric.mpi.raw_averaging import create_user_memory_window
     from dsgd_bench.fabric.mpi.window import MpiVectorWindow, MpiWordWindow
 
     def work(fabric: Any) -> Any:
@@ -361,10 +361,14 @@ def test_the_preflight_notices_a_window_that_waits_for_its_target(
         monkeypatch.setattr(
             fabric,
             "vectors",
-            lambda length, like: MpiVectorWindow(mpi, length, like.dtype, created),
+            lambda length, like: MpiVectorWindow(
+                mpi, length, like.dtype, create_user_memory_window
+            ),
         )
         monkeypatch.setattr(
-            fabric, "words", lambda count: MpiWordWindow(mpi, count, created)
+            fabric,
+            "words",
+            lambda count: MpiWordWindow(mpi, count, create_user_memory_window),
         )
         # When oversubscribed, a target may still be in the barrier and progress there.
         for _ in range(5):

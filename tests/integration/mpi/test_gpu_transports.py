@@ -15,9 +15,9 @@ pytestmark = pytest.mark.mpi
 @pytest.fixture
 def on_gpus():
     with stand_in_gpu.installed():
-        from dsgd_bench.fabric.gpu.fabric import on_gpus
+        from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
-        yield on_gpus
+        yield create_gpu_fabric
 
 
 @pytest.fixture

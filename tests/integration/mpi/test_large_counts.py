@@ -5,9 +5,9 @@ import pytest
 from mpi4py import MPI
 
 from dsgd_bench.errors import FabricError
-from dsgd_bench.fabric.mpi import counts, window
-from dsgd_bench.fabric.mpi.bare_traffic import BareTraffic
+from dsgd_bench.fabric.mpi import large_counts, window
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
+from dsgd_bench.fabric.mpi.raw_traffic import RawTraffic
 
 pytestmark = pytest.mark.mpi
 
@@ -49,21 +49,21 @@ OPERATIONS = {
     "all_to_all": lambda fabric, x: fabric.all_to_all(x, x.copy()),
     "send": lambda fabric, x: exchange(fabric, x, send_first=True),
     "receive": lambda fabric, x: exchange(fabric, x, send_first=False),
-    "baseline": lambda fabric, x: BareTraffic(fabric.comm, x.nbytes).close(),
+    "baseline": lambda fabric, x: RawTraffic(fabric.comm, x.nbytes).close(),
     **{name: one_sided(name) for name in ("get", "put", "fetch", "accumulate")},
 }
 
 
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_every_operation_checks_its_count(monkeypatch, name):
-    for module in (counts, window):
+    for module in (large_counts, window):
         monkeypatch.setattr(module, "MAX_INT_COUNT", LIMIT)
-    monkeypatch.setattr(counts, "supports_large_counts", lambda: False)
+    monkeypatch.setattr(large_counts, "supports_large_counts", lambda: False)
     fabric, operate = MpiFabric(MPI.COMM_SELF), OPERATIONS[name]
     operate(fabric, np.ones(LIMIT, np.float32))
     with pytest.raises(FabricError, match=r"9 elements .* limit of 8 .* MPICH 4"):
         operate(fabric, np.ones(LIMIT + 1, np.float32))
-    monkeypatch.setattr(counts, "supports_large_counts", lambda: True)
+    monkeypatch.setattr(large_counts, "supports_large_counts", lambda: True)
     operate(fabric, np.ones(LIMIT + 1, np.float32))
     fabric.close()
 
@@ -78,4 +78,4 @@ def test_the_detection_agrees_with_the_library():
         request.Cancel()
         request.Wait()
         accepted = True
-    assert counts.supports_large_counts() == accepted
+    assert large_counts.supports_large_counts() == accepted

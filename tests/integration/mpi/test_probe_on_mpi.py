@@ -12,8 +12,8 @@ from mpi4py import MPI
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.codecs import CODECS
-from dsgd_bench.fabric.mpi.bare import created
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
+from dsgd_bench.fabric.mpi.raw_averaging import create_user_memory_window
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow
 from dsgd_bench.probe import Probe, ProbeOptions, computing, groups, patterns
 from dsgd_bench.probe.operations import AMONG_MANY, BETWEEN_TWO, VECTORS, WORDS
@@ -136,7 +136,7 @@ def test_on_one_node_windows_as_ours_need_no_progress(fabric, folder):
 
 def test_windows_of_memory_of_our_own_do_the_same(fabric):
     """Otherwise their timings would not isolate the effect of window creation."""
-    window = MpiVectorWindow(fabric, 4, np.dtype(np.float32), created)
+    window = MpiVectorWindow(fabric, 4, np.dtype(np.float32), create_user_memory_window)
     target = (fabric.rank + 1) % fabric.size
     window.accumulate(np.full(4, 2.0, np.float32), target, slice(0, 4))
     window.flush(target)

@@ -13,9 +13,12 @@ from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.mpi import node_memory
-from dsgd_bench.fabric.mpi.fabric import MpiFabric, Transport
-from dsgd_bench.fabric.mpi.node import NodeFabric, on_nodes
-from dsgd_bench.fabric.mpi.window import mapped
+from dsgd_bench.fabric.mpi.fabric import HostTransport, MpiFabric
+from dsgd_bench.fabric.mpi.shared_memory_fabric import (
+    SharedMemoryFabric,
+    create_host_fabric,
+)
+from dsgd_bench.fabric.mpi.window import query_shared_view
 from dsgd_bench.host import shared_memory
 from tests.support.worlds import MpiRanks, Ranks
 
@@ -54,7 +57,7 @@ def test_ranks_of_several_nodes_have_one_mean() -> None:
     def work(fabric: Any) -> tuple[Array, bool]:
         mpi = getattr(fabric, "_fabric", fabric)
         node = cast(MPI.Intracomm, mpi.comm.Split(mpi.rank // 2, mpi.rank))
-        nodes = NodeFabric(mpi, node, Transport("shared", "for this test"))
+        nodes = SharedMemoryFabric(mpi, node, HostTransport("shared", "for this test"))
         x = nodes.zeros_like(np.zeros(LENGTH))
         x[:] = np.arange(LENGTH) + 10.0 * mpi.rank
         nodes.average(x)
@@ -78,7 +81,7 @@ def test_ranks_of_several_nodes_have_one_mean() -> None:
 def test_only_a_vector_that_is_mapped_as_a_whole_is_in_reach(told: int) -> None:
     """MPI libraries report 0 bytes for unmapped memory, or round up to whole pages."""
     win = SimpleNamespace(Shared_query=lambda _rank: (bytearray(told), 1))
-    vector = mapped(cast(Any, win), 1, 3, np.dtype(np.float64))
+    vector = query_shared_view(cast(Any, win), 1, 3, np.dtype(np.float64))
     assert (None if vector is None else vector.shape) == ((3,) if told > 16 else None)
 
 
@@ -89,13 +92,13 @@ def test_too_little_room_is_a_sentence_or_the_library(
     fabric = MpiFabric(MPI.COMM_WORLD)
     model = 2**20
     with pytest.raises(ConfigError) as refused:
-        on_nodes(fabric, "shared", model)
+        create_host_fabric(fabric, "shared", model)
     sentence = str(refused.value)
     need = 4 * fabric.size
     assert sentence.startswith("transport is 'shared', but its ")
     assert f"need about {need} MiB of shared memory" in sentence
     assert "has only 1.0 MiB free" in sentence
-    by_library = on_nodes(fabric, "auto", model)
+    by_library = create_host_fabric(fabric, "auto", model)
     assert by_library is fabric
     assert fabric.transport.vectors == "mpi"
     assert "has only 1.0 MiB free" in fabric.transport.why
@@ -108,20 +111,20 @@ def test_memory_that_is_not_the_same_is_noticed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Containers may share a host name without sharing memory."""
-    from dsgd_bench.fabric.mpi import node
+    from dsgd_bench.fabric.mpi import shared_memory_fabric
 
-    class Private(node.Segment):
+    class Private(shared_memory_fabric.SharedSegment):
         def __init__(self, *arguments: Any) -> None:
             super().__init__(*arguments)
             self.vectors = [vector.copy() for vector in self.vectors]
 
-    monkeypatch.setattr(node, "Segment", Private)
+    monkeypatch.setattr(shared_memory_fabric, "SharedSegment", Private)
     fabric = MpiFabric(MPI.COMM_WORLD)
-    by_library = on_nodes(fabric, "auto", 0)
+    by_library = create_host_fabric(fabric, "auto", 0)
     assert by_library is fabric
     assert "do not see each other's writes" in fabric.transport.why
     with pytest.raises(ConfigError, match="use 'mpi', or 'auto'"):
-        on_nodes(fabric, "shared", 0)
+        create_host_fabric(fabric, "shared", 0)
     fabric.close()
 
 
@@ -134,19 +137,19 @@ def test_where_one_rank_cannot_share_memory_all_go_on_without(
             raise MPI.Exception(MPI.ERR_NO_MEM)
         return found
 
-    shared = node_memory.shared
-    monkeypatch.setattr(node_memory, "shared", failing)
+    shared = node_memory.allocate_node_window
+    monkeypatch.setattr(node_memory, "allocate_node_window", failing)
     fabric = MpiFabric(MPI.COMM_WORLD)
-    assert on_nodes(fabric, "auto", 0) is fabric
+    assert create_host_fabric(fabric, "auto", 0) is fabric
     assert "MPI cannot allocate shared memory" in fabric.transport.why
     with pytest.raises(ConfigError, match="cannot allocate shared memory"):
-        on_nodes(fabric, "shared", 0)
+        create_host_fabric(fabric, "shared", 0)
     fabric.close()
 
 
 def test_ranks_that_share_no_node_say_so() -> None:
     alone = MpiFabric(MPI.COMM_SELF)
     with pytest.raises(ConfigError, match="no two ranks share a node"):
-        on_nodes(alone, "shared", 0)
-    assert on_nodes(alone, "auto", 0) is alone
+        create_host_fabric(alone, "shared", 0)
+    assert create_host_fabric(alone, "auto", 0) is alone
     alone.close()

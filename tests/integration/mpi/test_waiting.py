@@ -21,7 +21,7 @@ class Waiting(Communicator):
         self.time, self.polls = 0.0, 0
         self.now = lambda: self.time
         self.size = self.node_ranks = 2
-        self.beats, self.probes = 0, []
+        self.heartbeats, self.probes = 0, []
         self.comm = SimpleNamespace(Iprobe=lambda *_: self.probes.append(self.time))
 
     def pause(self, seconds: float) -> None:
@@ -44,7 +44,7 @@ def test_a_rank_with_a_core_of_its_own_never_sleeps() -> None:
     waiting.crowded = False
     waiting.until(lambda: waiting._look() >= 0.1)
     assert waiting.time - 0.1 <= LOOK_SECONDS
-    assert waiting.beats == 1  # one heartbeat
+    assert waiting.heartbeats == 1  # one heartbeat
 
 
 @pytest.mark.parametrize("seconds", np.geomspace(1e-4, 1e3, 15))
@@ -52,9 +52,9 @@ def test_a_rank_notices_the_end_of_a_wait_within_a_small_share_of_it(
     seconds: float,
 ) -> None:
     late, _ = Waiting().noticed(seconds)
-    least = communicator.POLL_SECONDS + LOOK_SECONDS
-    assert late <= max(least, 1.01 * communicator.POLL_SHARE * seconds)
-    assert late <= communicator.LONGEST_POLL_SECONDS + LOOK_SECONDS
+    least = communicator.MIN_POLL_SECONDS + LOOK_SECONDS
+    assert late <= max(least, 1.01 * communicator.POLL_FRACTION * seconds)
+    assert late <= communicator.MAX_POLL_SECONDS + LOOK_SECONDS
 
 
 def test_a_rank_that_waits_long_polls_ever_more_rarely() -> None:

@@ -10,8 +10,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dsgd_bench.fabric.virtual.flows import Flows, Link
-from dsgd_bench.fabric.virtual.shared_links import SharedInterconnect
+from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect
+from dsgd_bench.fabric.virtual.flows import FlowAllocator, Link
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec, TopologySpec
 
 SIMULATE = Path(__file__).with_name("simulate.py")
@@ -99,12 +99,12 @@ def test_they_do(
     python: str, topology: TopologySpec, rates: tuple[str, ...], tmp_path: Path
 ) -> None:
     spec = NetworkSpec(far=FAR, topology=topology, rates=rates)
-    network = SharedInterconnect(spec, NODES)
+    network = FlowInterconnect(spec, NODES)
     messages = drawn(np.random.default_rng(0))
     pairs = [(a, b) for a in range(NODES) for b in range(NODES) if a != b]
     routes = {pair: network.route(*pair) for pair in pairs}
 
-    flows = Flows()
+    flows = FlowAllocator()
     ours = [flows.start(routes[a, b], size, start) for a, b, size, start in messages]
     while flows.next < inf:
         flows.advance(flows.next)

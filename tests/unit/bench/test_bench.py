@@ -23,9 +23,9 @@ from dsgd_bench.bench.simulator import SimulatorOptions, simulator
 from dsgd_bench.bench.steps import StepOptions, StepTimes
 from dsgd_bench.bench.steps import report as report_steps
 from dsgd_bench.exchanges.codecs import CODECS
-from dsgd_bench.fabric.columns import SPANS
+from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.fabric.virtual.network import Network
+from dsgd_bench.fabric.virtual.network import AdversarialNetwork
 
 
 @pytest.mark.parametrize(
@@ -132,7 +132,7 @@ def test_percentiles_and_extremes_are_columns_when_asked_for():
 
 def witnessed(spans, duration):
     """Return columns of three equal steps, and timestamps that match 1 s per step."""
-    columns = {name: np.zeros(3) for name in SPANS}
+    columns = {name: np.zeros(3) for name in TIME_CATEGORIES}
     columns["compute"] += spans
     columns["duration"] = np.full(3, duration)
     ends = np.arange(4.0)
@@ -228,7 +228,7 @@ def test_every_codec_is_timed_beside_a_copy(capsys):
 def test_on_several_ranks_every_codec_is_timed_beside_the_plain_mean(capsys):
     words = ["-n", "3", "-m", "64K", "-i", "2", "-x", "0"]
     options = codecs.CodecOptions.from_argv(words)
-    World(3, Network(latency=1e-6, bandwidth=1e6)).run(
+    World(3, AdversarialNetwork(latency=1e-6, bandwidth=1e6)).run(
         lambda fabric: codecs.codecs(fabric, options)
     )
     lines = capsys.readouterr().out.splitlines()

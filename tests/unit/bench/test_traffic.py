@@ -5,7 +5,7 @@ import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.bench.traffic import LinkOptions, report
-from dsgd_bench.fabric.traffic import FORMS
+from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.spec.machine import LinksSpec
 
 HOSTS = ("a", "b", "c", "d")
@@ -28,16 +28,16 @@ SPEC = LinksSpec(rate=8.0 * M)
     ],
 )
 def test_a_form_says_how_many_models_every_rank_sends_and_gets(form, sent, received):
-    models = FORMS[form].models(4)
+    models = TRAFFIC_PATTERNS[form].models(4)
     assert models.sum(axis=1).tolist() == sent
     assert models.sum(axis=0).tolist() == received
     assert not np.diag(models).any()
 
 
-@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("form", TRAFFIC_PATTERNS)
 def test_every_form_fits_any_number_of_ranks(form):
     for ranks in (2, 3, 5):
-        models = FORMS[form].models(ranks)
+        models = TRAFFIC_PATTERNS[form].models(ranks)
         assert models.shape == (ranks, ranks)
         assert models.max() <= 2.0, "two neighbors that are one get one model"
 
@@ -47,7 +47,7 @@ def test_every_algorithm_names_the_form_of_its_traffic():
 
 
 def times(**seconds):
-    return {name: [seconds.get(name, 1.0)] * 3 for name in FORMS}
+    return {name: [seconds.get(name, 1.0)] * 3 for name in TRAFFIC_PATTERNS}
 
 
 def printed(found, spec=SPEC, hosts=HOSTS):

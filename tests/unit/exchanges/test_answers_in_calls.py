@@ -5,7 +5,7 @@ import pytest
 
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.fabric.virtual.shared_links import interconnect
+from dsgd_bench.fabric.virtual.flow_network import create_interconnect
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 
 SPEC = NetworkSpec(far=LinkSpec(1e-5, rate=8e6), progress="none", model="flows")
@@ -38,7 +38,7 @@ def test_a_rank_that_waits_for_a_long_transfer_answers_at_once(call):
         helper.join()
         return answered
 
-    assert World(2, interconnect(SPEC, 2)).run(work)[1] == pytest.approx(
+    assert World(2, create_interconnect(SPEC, 2)).run(work)[1] == pytest.approx(
         [0.5], rel=0.01
     )
 
@@ -55,4 +55,4 @@ def test_a_sum_comes_from_a_rank_that_enters_a_call_at_the_same_moment(seed):
         fabric.barrier()
         return found
 
-    assert World(2, interconnect(SPEC, 2), seed).run(work)[1] == 7
+    assert World(2, create_interconnect(SPEC, 2), seed).run(work)[1] == 7

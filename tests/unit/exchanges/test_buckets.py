@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 
 from dsgd_bench.errors import FabricError
-from dsgd_bench.exchanges.buckets import Buckets
+from dsgd_bench.exchanges.bucketed_allreduce import BucketedAllReduce
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.slow_links import SlowLinks
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.slow_links import SlowLinkFabric
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.spec.trial import SlowdownSpec, SlowLinksSpec
@@ -63,7 +63,7 @@ def buckets_of(nbytes: int) -> float:
         settings = {"bucket_bytes": nbytes}
         return walk(fabric, "allreduce-bucketed", problem=problem, settings=settings)
 
-    return float(World(2, Network()).run(work)[0].column("messages_out")[0])
+    return float(World(2, AdversarialNetwork()).run(work)[0].column("messages_out")[0])
 
 
 def test_layers_share_a_bucket_until_it_is_full() -> None:
@@ -81,7 +81,7 @@ def step_times(kind: str, transfer: float, **more: Any) -> np.ndarray:
             fabric, kind, start=start(), settings=settings, compute=COMPUTE, **more
         )
 
-    walks = World(2, Network(latency=0.0, bandwidth=bandwidth)).run(work)
+    walks = World(2, AdversarialNetwork(latency=0.0, bandwidth=bandwidth)).run(work)
     return np.array([walked.column("duration") for walked in walks])
 
 
@@ -117,15 +117,15 @@ def test_slow_links_carry_one_bucket_after_the_other() -> None:
 
     def work(fabric: Fabric) -> float:
         settings = SlowLinksSpec(rate=rate, seconds=seconds)
-        links = SlowLinks(fabric, settings)
+        links = SlowLinkFabric(fabric, settings)
         x = np.ones(elements)
         began = fabric.now()
-        with Buckets(links, x, 8) as ready:
+        with BucketedAllReduce(links, x, 8) as ready:
             ready(slice(elements // 2, elements))
             ready(slice(0, elements // 2))
         return fabric.now() - began
 
-    network = Network(latency=0.0, bandwidth=1e15)
+    network = AdversarialNetwork(latency=0.0, bandwidth=1e15)
     for took in World(2, network).run(work):
         # serialization time of all bytes, plus the latency of two messages
         expected = 8 * elements * 8 / rate + 2 * seconds
@@ -134,12 +134,12 @@ def test_slow_links_carry_one_bucket_after_the_other() -> None:
 
 def test_parts_out_of_order_are_refused() -> None:
     def work(fabric: Fabric) -> None:
-        with Buckets(fabric, np.zeros(10), 8) as ready:
+        with BucketedAllReduce(fabric, np.zeros(10), 8) as ready:
             ready(slice(5, 10))
             ready(slice(3, 10))
 
     with pytest.raises(FabricError, match=r"3 to 10.*next slice must end at 5"):
-        World(1, Network()).run(work)
+        World(1, AdversarialNetwork()).run(work)
 
 
 def test_computing_is_booked_without_what_the_buckets_take() -> None:
@@ -147,7 +147,7 @@ def test_computing_is_booked_without_what_the_buckets_take() -> None:
         settings = {"bucket_bytes": 1}
         return walk(fabric, "allreduce-bucketed", settings=settings, slope=bowl)
 
-    for walked in World(3, Network(latency=1e-4)).run(work):
+    for walked in World(3, AdversarialNetwork(latency=1e-4)).run(work):
         spans = walked.column("compute") + walked.column("transfer")
         np.testing.assert_allclose(
             spans + walked.column("update"), walked.column("duration"), rtol=1e-9

@@ -1,4 +1,4 @@
-"""Message slots: lossless FIFO (`Inbox`) and latest-value (`Newest`), never torn.
+"""Message slots: lossless FIFO (`Inbox`) and latest-value (`LatestMailbox`), never torn.
 
 The adversarial schedules are seeds of a simulated network that stretches every delay by
 up to 4x and delivers every transfer in pieces.
@@ -14,13 +14,13 @@ import pytest
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import FabricError
 from dsgd_bench.exchanges.inbox import Inbox
-from dsgd_bench.exchanges.newest import Newest
+from dsgd_bench.exchanges.latest_mailbox import LatestMailbox
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, VirtualFabric, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from tests.support.hostile import hostile
 from tests.support.worlds import Ranks
 
-HOSTILE = Network(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
+HOSTILE = AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
 
 
 SIZES = (2, 3, 2, 3, 4)
@@ -171,8 +171,10 @@ def test_traffic_of_an_inbox_is_booked_where_it_leaves_and_where_it_is_taken(
         assert booked == (expected,) * 2 + (expected * DIMENSION * 8,) * 2
 
 
-@pytest.mark.parametrize("kind", [Inbox, Newest])
-def test_ranks_that_disagree_on_an_edge_are_told_so(kind: type[Inbox | Newest]) -> None:
+@pytest.mark.parametrize("kind", [Inbox, LatestMailbox])
+def test_ranks_that_disagree_on_an_edge_are_told_so(
+    kind: type[Inbox | LatestMailbox],
+) -> None:
     def work(fabric: VirtualFabric) -> None:
         targets = [1] if fabric.rank == 0 else []
         with kind(fabric, np.zeros(2), [], targets):
@@ -207,7 +209,9 @@ def gossip(fabric: Fabric, messages: int, *, slots: int = 3) -> Any:
             stamp = models.newest(source, buffer)
             reads.append((source, stamp, buffer.copy()))
 
-    with Newest(fabric, message(fabric.rank, 0), near, near, slots=slots) as models:
+    with LatestMailbox(
+        fabric, message(fabric.rank, 0), near, near, slots=slots
+    ) as models:
         read()
         fabric.barrier()
         for stamp in range(1, messages + 1):
@@ -236,7 +240,7 @@ def check_gossip(ranks: list[Any], messages: int, what: str) -> None:
             np.testing.assert_array_equal(values, message(source, stamp), what)
 
 
-RUSH = Network(latency=0.0, bandwidth=2e7, jitter=3.0, pieces=2)
+RUSH = AdversarialNetwork(latency=0.0, bandwidth=2e7, jitter=3.0, pieces=2)
 """A network on which two messages can be written during one read."""
 
 
@@ -266,7 +270,7 @@ def test_without_the_look_afterwards_some_reads_would_be_torn(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Show that the schedules cause torn reads unless the version is rechecked."""
-    monkeypatch.setattr(Newest, "newest", careless)
+    monkeypatch.setattr(LatestMailbox, "newest", careless)
 
     def whole(reads: Any) -> bool:
         return all((values == message(who, k)).all() for who, k, values in reads)
@@ -275,7 +279,7 @@ def test_without_the_look_afterwards_some_reads_would_be_torn(
     assert not all(whole(reads) for _, ranks in rushes for reads, _ in ranks)
 
 
-def careless(models: Newest, source: int, out: Array) -> int:
+def careless(models: LatestMailbox, source: int, out: Array) -> int:
     place = models._source_index[source]
     return models._read_slot(place, int(models._fetch_versions()[place]) - 1, out)
 
@@ -283,7 +287,7 @@ def careless(models: Newest, source: int, out: Array) -> int:
 def test_what_nobody_read_is_counted_and_was_received_all_the_same() -> None:
     def work(fabric: VirtualFabric) -> Any:
         near, x = others(fabric), np.zeros(DIMENSION)
-        with Newest(fabric, x, near, near) as models:
+        with LatestMailbox(fabric, x, near, near) as models:
             for stamp in range(1, 6):
                 models.publish(near[0], message(fabric.rank, stamp), stamp)
             fabric.barrier()
@@ -299,7 +303,7 @@ def test_broadcasts_that_would_pile_up_are_left_out() -> None:
 
     def work(fabric: VirtualFabric) -> Any:
         near, x = others(fabric), np.zeros(DIMENSION)
-        with Newest(fabric, x, near, near) as models:
+        with LatestMailbox(fabric, x, near, near) as models:
             fabric.ledger.open()
             for stamp in range(1, 9):
                 models.broadcast(x, stamp)
@@ -310,5 +314,5 @@ def test_broadcasts_that_would_pile_up_are_left_out() -> None:
             fabric.ledger.exchanges.values()
         )
 
-    slow = Network(latency=1.0)
+    slow = AdversarialNetwork(latency=1.0)
     assert World(2, slow).run(work) == [(0.0, 8)] * 2

@@ -7,24 +7,24 @@ import numpy as np
 import pytest
 
 from dsgd_bench.arrays import BLOCK_BYTES, Array
-from dsgd_bench.exchanges.accelerated import AcceleratedReplicas
-from dsgd_bench.exchanges.coded_replicas import CodedReplicas
-from dsgd_bench.exchanges.lock_free import DifferenceReplicas
+from dsgd_bench.exchanges.accelerated_replicas import AcceleratedReplicas
+from dsgd_bench.exchanges.lock_free_replicas import LockFreeReplicas
+from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas
 from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.network import Interconnect
-from dsgd_bench.fabric.virtual.priced_window import PricedVectorWindow
+from dsgd_bench.fabric.virtual.timed_window import TimedVectorWindow
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from tests.support.worlds import Ranks
 
-LOCKED: dict[str, Callable[..., Replicas | DifferenceReplicas]] = {
+LOCKED: dict[str, Callable[..., Replicas | LockFreeReplicas]] = {
     "plain": Replicas,
     "accelerated": partial(AcceleratedReplicas, kappa=0.3, alpha=0.8),
-    "int8": partial(CodedReplicas, word="int8", theta=1.0),
-    "whole": partial(CodedReplicas, word="whole", theta=1.0),
+    "int8": partial(QuantizedReplicas, word="int8", theta=1.0),
+    "whole": partial(QuantizedReplicas, word="whole", theta=1.0),
 }
-KINDS = LOCKED | {"lock-free": DifferenceReplicas}
+KINDS = LOCKED | {"lock-free": LockFreeReplicas}
 
 BLOCK = BLOCK_BYTES // 4
 """Number of float32 elements per block."""
@@ -78,7 +78,7 @@ def test_blocks_under_way_take_what_the_simulator_charges_for_an_exchange(
     """A round trip takes as long as a block, so stop-and-wait would double the time."""
     link = LinkSpec(latency=5e-4, rate=8e3 * BLOCK_BYTES)
     charged = seconds(kind, link, 64)
-    monkeypatch.setattr(PricedVectorWindow, "within_reach", lambda *_: None)
+    monkeypatch.setattr(TimedVectorWindow, "within_reach", lambda *_: None)
     assert seconds(kind, link, 64) == pytest.approx(charged, rel=0.1)
 
 

@@ -9,14 +9,14 @@ from numpy.typing import DTypeLike
 
 from dsgd_bench import graphs
 from dsgd_bench.arrays import BLOCK_BYTES, Array
-from dsgd_bench.exchanges.combination import Combination, together
+from dsgd_bench.exchanges.shared_memory_sum import SharedMemorySum, all_share_memory
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.testing.harness import bowl, start_of
 from tests.support.worlds import Ranks
 from tests.unit.exchanges.test_replicas import Hasty
 
-HOSTILE = Network(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
+HOSTILE = AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
 
 LONG = 3 * BLOCK_BYTES // 8 + 5
 """Length of a model with several blocks, the last one partial."""
@@ -73,13 +73,13 @@ def test_steps_in_memory_are_those_by_messages_under_hostile_schedules(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A vector that is read too early or too late would show in a later model."""
-    add_up = Combination._sum_blocks
+    add_up = SharedMemorySum._sum_blocks
 
     def later(sums: Any, *arguments: Any) -> None:
         sums._fabric.pause(1e-4 * (sums._fabric.rank == 0))  # its neighbors run ahead
         add_up(sums, *arguments)
 
-    monkeypatch.setattr(Combination, "_sum_blocks", later)
+    monkeypatch.setattr(SharedMemorySum, "_sum_blocks", later)
 
     def work(fabric: Fabric) -> list[Array]:
         x = start_of(fabric.rank, 6)
@@ -98,11 +98,11 @@ def test_a_sum_waits_for_its_vectors_and_for_its_readers(world: Ranks) -> None:
     """Ranks of very different speeds sum the vectors published for each step."""
 
     def work(fabric: Fabric) -> list[float]:
-        if not together(fabric):
+        if not all_share_memory(fabric):
             return []
         found = []
         after, before = (fabric.rank + 1) % fabric.size, (fabric.rank - 1) % fabric.size
-        with Combination(fabric, np.full(LONG, float(fabric.rank))) as sums:
+        with SharedMemorySum(fabric, np.full(LONG, float(fabric.rank))) as sums:
             for step in range(20):
                 if step % fabric.size == fabric.rank:
                     fabric.pause(1e-3)

@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from dsgd_bench.exchanges.overlapped import Overlapped
+from dsgd_bench.exchanges.communication_thread import CommunicationThread
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.columns import Spans
+from dsgd_bench.fabric.columns import CategoryTimers
 from tests.support.worlds import Ranks
 
 SECONDS = 0.02
@@ -19,7 +19,7 @@ PATIENCE = 20.0
 def communicating(fabric: Fabric) -> Any:
     """Return a task that takes some time and records it."""
 
-    def work(account: Spans) -> None:
+    def work(account: CategoryTimers) -> None:
         started = fabric.now()
         fabric.pause(SECONDS)
         account.transfer += fabric.now() - started
@@ -29,9 +29,9 @@ def communicating(fabric: Fabric) -> Any:
 
 def test_work_is_booked_apart_and_the_wait_for_it_where_it_ends(world: Ranks) -> None:
     def work(fabric: Fabric) -> Any:
-        overlapped, waited, running = Overlapped(fabric), [], []
+        overlapped, waited, running = CommunicationThread(fabric), [], []
 
-        def after_the_look(account: Spans) -> None:
+        def after_the_look(account: CategoryTimers) -> None:
             """Keep the task from finishing before the check on a busy machine."""
             ends = fabric.now() + PATIENCE
             while not running and fabric.now() < ends:
@@ -65,10 +65,10 @@ def test_work_is_booked_apart_and_the_wait_for_it_where_it_ends(world: Ranks) ->
 
 def test_a_piece_of_work_begins_when_the_last_one_has_ended(world: Ranks) -> None:
     def work(fabric: Fabric) -> list[str]:
-        overlapped, seen = Overlapped(fabric), []
+        overlapped, seen = CommunicationThread(fabric), []
 
         def piece(name: str) -> Any:
-            def do(_account: Spans) -> None:
+            def do(_account: CategoryTimers) -> None:
                 seen.append(f"{name} begins")
                 fabric.pause(SECONDS)
                 seen.append(f"{name} ends")
@@ -87,7 +87,7 @@ def test_a_piece_of_work_begins_when_the_last_one_has_ended(world: Ranks) -> Non
 
 def test_a_block_that_fails_waits_for_no_work(world: Ranks) -> None:
     def work(fabric: Fabric) -> list[float]:
-        overlapped, waited = Overlapped(fabric), []
+        overlapped, waited = CommunicationThread(fabric), []
         with (
             pytest.raises(ZeroDivisionError),
             overlapped.during(communicating(fabric), waited.append),

@@ -17,14 +17,14 @@ from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.rng import Draws
-from dsgd_bench.exchanges.accelerated import AcceleratedReplicas
-from dsgd_bench.exchanges.coded_replicas import CodedReplicas
-from dsgd_bench.exchanges.lock_free import DifferenceReplicas
+from dsgd_bench.exchanges.accelerated_replicas import AcceleratedReplicas
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.lock_free_replicas import LockFreeReplicas
+from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas
 from dsgd_bench.exchanges.replicas import Replicas
-from dsgd_bench.exchanges.resumable import State
-from dsgd_bench.exchanges.wait_free import HandoverReplicas
+from dsgd_bench.exchanges.wait_free_replicas import WaitFreeReplicas
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, VirtualFabric, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from dsgd_bench.fabric.virtual.network import Interconnect
 from dsgd_bench.graphs import EXAMPLES
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
@@ -33,7 +33,7 @@ from dsgd_bench.testing.harness import Slope, Walk, bowl, start_of, walk
 from tests.support.hostile import hostile
 from tests.support.worlds import Ranks
 
-HOSTILE = Network(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
+HOSTILE = AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0, pieces=2)
 """An exchange takes about as long as a `Hasty` gradient or a lock's backoff."""
 
 SIZES = (2, 3, 2, 3, 4, 2, 3, 2, 3, 5)
@@ -51,10 +51,10 @@ def above(*classes: type[Any]) -> list[str]:
     ]
 
 
-LOCKED = above(Replicas, HandoverReplicas, AcceleratedReplicas, CodedReplicas)
-AVERAGING = [*LOCKED, *above(DifferenceReplicas)]
+LOCKED = above(Replicas, WaitFreeReplicas, AcceleratedReplicas, QuantizedReplicas)
+AVERAGING = [*LOCKED, *above(LockFreeReplicas)]
 
-KINDS = [Replicas, DifferenceReplicas]
+KINDS = [Replicas, LockFreeReplicas]
 
 UNDIRECTED = ("ring", "torus", "complete", "star", "bipartite-exponential")
 
@@ -76,7 +76,7 @@ class Hasty:
         self.fabric, self.rank, self.size = fabric, fabric.rank, fabric.size
         self.workers = fabric.size
         self.optimizer, self.updating = self, fabric.ledger.updating
-        self.state = State()
+        self.state = CheckpointState()
         self.spent = np.zeros(dimension)
         self._slope = slope
         # NumPy's generator takes longer to create than the run takes
@@ -173,7 +173,7 @@ def test_mixed_reads_of_differences_happen_and_are_all_counted(
     def work(fabric: VirtualFabric, delay: float) -> list[tuple[bool, bool]]:
         x = np.full(small_blocks, float(fabric.rank))
         reads = []
-        with DifferenceReplicas(fabric, x, nothing) as replicas:
+        with LockFreeReplicas(fabric, x, nothing) as replicas:
             if fabric.rank == 1:
                 replicas.average_with(0)
             fabric.pause(delay)
@@ -222,7 +222,7 @@ def test_two_differences_that_overlap_entirely_swap_the_models() -> None:
 
     def work(fabric: Fabric) -> Array:
         x = np.full(3, float(fabric.rank))
-        with DifferenceReplicas(fabric, x, nothing) as replicas:
+        with LockFreeReplicas(fabric, x, nothing) as replicas:
             replicas.average_with(1 - fabric.rank)
         return x
 
@@ -236,7 +236,7 @@ def test_differences_that_overlap_entirely_on_a_star_drive_it_apart() -> None:
 
     def work(fabric: Fabric) -> Array:
         x = np.full(3, 0.0 if fabric.rank else 4.0)
-        with DifferenceReplicas(fabric, x, nothing) as replicas:
+        with LockFreeReplicas(fabric, x, nothing) as replicas:
             replicas.average_with(0 if fabric.rank else 1)
         return x
 
@@ -306,7 +306,7 @@ def test_a_hundred_thousand_exchanges_at_random_moments_end(graph: str) -> None:
                 replicas.average_with(choice[int(draws[k] * len(choice))])
         return x
 
-    ends = World(size, Network(jitter=1.0)).run(work)
+    ends = World(size, AdversarialNetwork(jitter=1.0)).run(work)
     starts = sum(start_of(rank, 3) for rank in range(size))
     # rounding error of a hundred thousand averagings of numbers below one
     np.testing.assert_allclose(sum(ends), starts, rtol=0, atol=1e-10)
@@ -370,7 +370,7 @@ def test_staleness_of_a_gradient_handed_over_counts_changes_since_its_copy() -> 
 
     def work(fabric: VirtualFabric) -> float:
         x = np.zeros(3)
-        with HandoverReplicas(fabric, x, nothing, repair=nothing) as replicas:
+        with WaitFreeReplicas(fabric, x, nothing, repair=nothing) as replicas:
             replicas.take_over()
             y = replicas.pull()
             if fabric.rank == 1:
@@ -388,7 +388,7 @@ def test_staleness_of_a_gradient_handed_over_counts_changes_since_its_copy() -> 
 
 
 @pytest.mark.parametrize(
-    "kind", [Replicas, DifferenceReplicas, HandoverReplicas, AcceleratedReplicas]
+    "kind", [Replicas, LockFreeReplicas, WaitFreeReplicas, AcceleratedReplicas]
 )
 def test_a_neighbor_that_stands_still_ages_by_one_per_own_step(
     kind: type[Replicas],
@@ -398,12 +398,12 @@ def test_a_neighbor_that_stands_still_ages_by_one_per_own_step(
     def work(fabric: VirtualFabric) -> list[float]:
         x, g, ages = np.zeros(3), np.ones(3), []
         more: dict[type[Replicas], dict[str, Any]] = {
-            HandoverReplicas: {"repair": nothing},
+            WaitFreeReplicas: {"repair": nothing},
             AcceleratedReplicas: {"kappa": 0.5, "alpha": 0.5},
         }
 
         def apply() -> None:
-            if isinstance(replicas, HandoverReplicas):
+            if isinstance(replicas, WaitFreeReplicas):
                 replicas.hand_over(g)
                 replicas.take_over()
             else:
@@ -447,7 +447,7 @@ def test_ages_are_in_the_trace_of_every_step_that_averaged(kind: str) -> None:
 
 # --- blocking time of the training thread
 
-SLOW = Network(latency=1.0)
+SLOW = AdversarialNetwork(latency=1.0)
 """A control word takes one second on this network; a gradient takes 0.01 s."""
 
 COMPUTE = 0.01
@@ -506,7 +506,7 @@ def test_a_copy_lacks_at_most_the_gradient_that_was_handed_over_last() -> None:
             replicas.take_over()
             fabric.pause(2.5)
 
-        with HandoverReplicas(fabric, x, step, repair=step) as replicas:
+        with WaitFreeReplicas(fabric, x, step, repair=step) as replicas:
             if fabric.rank == 1:
                 replicas.average_overlapped(0)
                 return read

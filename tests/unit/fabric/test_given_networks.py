@@ -15,8 +15,8 @@ from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.fabric.virtual.flows import moment
-from dsgd_bench.fabric.virtual.shared_links import SharedInterconnect, interconnect
+from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect, create_interconnect
+from dsgd_bench.fabric.virtual.flows import completion_time
 from dsgd_bench.replay.scenes import faster
 from dsgd_bench.spec.network import (
     AllReduceSpec,
@@ -52,13 +52,13 @@ def arrivals(
     spec: NetworkSpec, *messages: tuple[int, int], ranks: int = 4
 ) -> list[float]:
     """Return the arrival times in ms of messages that start simultaneously."""
-    wires = interconnect(spec, ranks)
+    wires = create_interconnect(spec, ranks)
 
     def work(fabric: Fabric) -> list[float]:
         if fabric.rank:
             return []
         sent = [wires.message(*ends, BYTES, 0.0)[1] for ends in messages]
-        return [1e3 * moment(when) for when in sent]
+        return [1e3 * completion_time(when) for when in sent]
 
     return World(ranks, wires).run(work)[0]
 
@@ -68,7 +68,7 @@ def arrivals(
 
 def shape(spec: NetworkSpec, ranks: int) -> list[list[tuple[int, float]]]:
     """Return the route of every pair of nodes: link numbers and their bandwidths."""
-    wires, numbers = SharedInterconnect(spec, ranks), {}
+    wires, numbers = FlowInterconnect(spec, ranks), {}
     pairs = [(a, b) for a in range(ranks) for b in range(ranks) if a != b]
     routes = [wires.route(*pair) for pair in pairs]
     for route in routes:
@@ -98,7 +98,7 @@ def test_ports_of_three_levels_are_all_used() -> None:
     cores = [f"agg{k}{a},core{a}{c}" for k in range(2) for a in range(2) for c in "01"]
     nodes = ["0-3,edge0", "4-7,edge1"]
     spec = network(*pods, *cores, *nodes)
-    wires = SharedInterconnect(spec, 8)
+    wires = FlowInterconnect(spec, 8)
     assert wires.link_graph is not None
     seen = {wires.link_graph.path(0, target)[1][1] for target in range(4, 8)}
     assert seen == {"core00", "core01", "core10", "core11"}
@@ -107,8 +107,8 @@ def test_ports_of_three_levels_are_all_used() -> None:
 def test_a_slow_cable_makes_the_port_of_its_node_slow() -> None:
     spec = network("0,top,4e7", "1-3,top")
     assert arrivals(spec, (0, 1), (2, 3)) == pytest.approx([40, 20])
-    wires = interconnect(spec, 4)
-    even = interconnect(network("0-3,top"), 4)
+    wires = create_interconnect(spec, 4)
+    even = create_interconnect(network("0-3,top"), 4)
     assert sum(wires.collective("all-reduce", BYTES, 1, 0.0)) == pytest.approx(
         2 * sum(even.collective("all-reduce", BYTES, 1, 0.0))
     )
@@ -118,7 +118,7 @@ def test_cables_slow_down_an_all_reduce_that_crosses_them() -> None:
     """The ring crosses the 4x slower link with one message per direction at a time."""
     ring = AllReduceSpec("ring")
     took = [
-        sum(interconnect(spec, 4).collective("all-reduce", BYTES, 0, 0.0))
+        sum(create_interconnect(spec, 4).collective("all-reduce", BYTES, 0, 0.0))
         for rate in ("8e7", "2e7")
         for spec in [network("0-1,a", "2-3,b", f"a,b,{rate}", allreduce=ring)]
     ]
@@ -143,7 +143,8 @@ def test_ranks_of_a_node_are_dealt_to_its_rails(model: Any) -> None:
 
 def test_an_all_reduce_uses_all_rails() -> None:
     one, two = (
-        interconnect(network(ranks_per_node=2, rails=rails), 4) for rails in (1, 2)
+        create_interconnect(network(ranks_per_node=2, rails=rails), 4)
+        for rails in (1, 2)
     )
     spent = [sum(each.collective("all-reduce", BYTES, 0, 0.0)) for each in (one, two)]
     assert spent[1] < spent[0]
@@ -192,7 +193,7 @@ def all_reduces(spec: NetworkSpec, at_once: int) -> float:
                 under_way.enter_context(fabric.averaging(x))
         return 1e3 * fabric.now()
 
-    return max(World(4, interconnect(spec, 4)).run(work))
+    return max(World(4, create_interconnect(spec, 4)).run(work))
 
 
 @pytest.mark.parametrize("key", HALVED)

@@ -1,10 +1,10 @@
-"""Step timers (`Ledger`): every second is attributed to exactly one time category."""
+"""Step timers (`StepTimers`): every second is attributed to exactly one time category."""
 
 import math
 
 import pytest
 
-from dsgd_bench.fabric.ledger import COLUMNS, SPANS, Ledger
+from dsgd_bench.fabric.step_timers import COLUMN_NAMES, TIME_CATEGORIES, StepTimers
 
 
 class Clock:
@@ -23,18 +23,18 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def ledger(clock: Clock) -> Ledger:
-    ledger = Ledger(clock)
+def ledger(clock: Clock) -> StepTimers:
+    ledger = StepTimers(clock)
     ledger.open()
     return ledger
 
 
-def rows(ledger: Ledger) -> list[dict[str, float]]:
-    return [dict(zip(COLUMNS, row, strict=True)) for row in ledger.rows]
+def rows(ledger: StepTimers) -> list[dict[str, float]]:
+    return [dict(zip(COLUMN_NAMES, row, strict=True)) for row in ledger.rows]
 
 
 def test_a_step_lasts_from_the_end_of_the_one_before(
-    clock: Clock, ledger: Ledger
+    clock: Clock, ledger: StepTimers
 ) -> None:
     ends = []
     for seconds in (1.0, 0.25, 2.0):
@@ -47,24 +47,24 @@ def test_a_step_lasts_from_the_end_of_the_one_before(
 
 
 def test_spans_go_to_the_step_in_which_they_were_booked(
-    clock: Clock, ledger: Ledger
+    clock: Clock, ledger: StepTimers
 ) -> None:
     for step in range(3):
-        for number, name in enumerate(SPANS):
+        for number, name in enumerate(TIME_CATEGORIES):
             seconds = 0.125 * (number + 1) * (step + 1)
             clock.time += seconds
             setattr(ledger.training, name, getattr(ledger.training, name) + seconds)
         ledger.close_step(loss=0.0, samples=1)
     for step, row in enumerate(rows(ledger)):
-        expected = [0.125 * (k + 1) * (step + 1) for k in range(len(SPANS))]
-        assert [row[name] for name in SPANS] == expected
+        expected = [0.125 * (k + 1) * (step + 1) for k in range(len(TIME_CATEGORIES))]
+        assert [row[name] for name in TIME_CATEGORIES] == expected
         assert sum(expected) == row["duration"]
 
 
 def test_what_was_booked_before_the_clock_started_is_in_no_step(
     clock: Clock,
 ) -> None:
-    ledger = Ledger(clock)
+    ledger = StepTimers(clock)
     ledger.training.compute = 7.0
     ledger.traffic.sent(80)
     ledger.counts["lock_retries"] = 3
@@ -77,7 +77,7 @@ def test_what_was_booked_before_the_clock_started_is_in_no_step(
     assert not ledger.counts
 
 
-def test_work_beside_is_hidden_and_not_part_of_the_step(ledger: Ledger) -> None:
+def test_work_beside_is_hidden_and_not_part_of_the_step(ledger: StepTimers) -> None:
     ledger.overlapped.transfer += 1.0
     ledger.overlapped.waiting += 2.0
     ledger.overlapped.update += 4.0
@@ -86,10 +86,10 @@ def test_work_beside_is_hidden_and_not_part_of_the_step(ledger: Ledger) -> None:
     [row] = rows(ledger)
     assert row["overlapped"] == 7.0
     assert row["flushing"] == 8.0
-    assert sum(row[name] for name in SPANS) == 0.0
+    assert sum(row[name] for name in TIME_CATEGORIES) == 0.0
 
 
-def test_traffic_is_booked_to_its_step(ledger: Ledger) -> None:
+def test_traffic_is_booked_to_its_step(ledger: StepTimers) -> None:
     ledger.traffic.sent(100)
     ledger.traffic.received(30, messages=3)
     ledger.close_step(loss=0.0, samples=1)
@@ -102,7 +102,7 @@ def test_traffic_is_booked_to_its_step(ledger: Ledger) -> None:
 
 
 def test_a_meeting_is_noted_once_and_forgotten_with_its_step(
-    clock: Clock, ledger: Ledger
+    clock: Clock, ledger: StepTimers
 ) -> None:
     ledger.met(101.0, 102.0)
     ledger.met(104.0, 104.5)
@@ -117,7 +117,7 @@ def test_a_meeting_is_noted_once_and_forgotten_with_its_step(
     assert math.isnan(second["meeting_end"])
 
 
-def test_what_was_asked_is_forgotten_with_its_step(ledger: Ledger) -> None:
+def test_what_was_asked_is_forgotten_with_its_step(ledger: StepTimers) -> None:
     ledger.injected_asked += 0.5
     ledger.close_step(loss=1.5, samples=32)
     ledger.close_step(loss=1.25, samples=32)

@@ -7,7 +7,7 @@ import pytest
 
 from dsgd_bench.errors import FabricError
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from tests.support.worlds import Ranks
 
 LARGE = 200_000
@@ -90,7 +90,7 @@ def test_an_answer_may_be_on_its_way_while_the_next_message_is_taken(
 
 def refused(work: object, why: str) -> None:
     with pytest.raises(FabricError, match=why):
-        World(2, Network()).run(work)  # type: ignore[arg-type]
+        World(2, AdversarialNetwork()).run(work)  # type: ignore[arg-type]
 
 
 def test_a_send_that_nobody_receives_is_a_deadlock_by_name() -> None:

@@ -13,17 +13,17 @@ import numpy as np
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.exchanges.codecs import CODECS, Sign
+from dsgd_bench.exchanges.codecs import CODECS, SignCodec
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.columns import COLUMNS
+from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.fabric.virtual import collective_cost
-from dsgd_bench.fabric.virtual.changes import Crowd
 from dsgd_bench.fabric.virtual.collective_cost import Collective
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.fabric.virtual.flows import moment
-from dsgd_bench.fabric.virtual.network import Interconnect, Network
+from dsgd_bench.fabric.virtual.flow_network import create_interconnect
+from dsgd_bench.fabric.virtual.flows import completion_time
+from dsgd_bench.fabric.virtual.network import AdversarialNetwork, Interconnect
 from dsgd_bench.fabric.virtual.ports import Port
-from dsgd_bench.fabric.virtual.shared_links import interconnect
+from dsgd_bench.fabric.virtual.varying_bandwidth import BackgroundTraffic
 from dsgd_bench.spec.network import (
     AllReduceSpec,
     BackgroundSpec,
@@ -94,7 +94,7 @@ def test_a_port_carries_one_message_at_a_time_in_any_order() -> None:
 def arrivals(size: int, routes: list[tuple[int, int]], **more: Any) -> list[float]:
     net = network(size, **more)
     found = [net.message(source, target, BYTES, 0.0)[1] for source, target in routes]
-    return [moment(when) for when in found]
+    return [completion_time(when) for when in found]
 
 
 def test_a_message_to_another_node_takes_overhead_latency_and_its_bytes() -> None:
@@ -184,7 +184,7 @@ def test_an_operation_is_a_request_and_an_answer(kind: Any) -> None:
 
 def test_gets_of_one_target_share_its_port_out() -> None:
     net = network(3)
-    first = moment(net.operation("get", 1, 0, BYTES, 0.0))
+    first = completion_time(net.operation("get", 1, 0, BYTES, 0.0))
     # an immediate reply is also charged the reply overhead
     assert net.operation("get", 2, 0, BYTES, 0.0) == pytest.approx(
         first + TOOK, abs=1.01 * OVERHEAD
@@ -200,21 +200,21 @@ def test_what_was_measured_counts_where_it_is_slower() -> None:
     assert net.operation("accumulate", 0, 1, BYTES, 0.0) == pytest.approx(
         0.1 + 4 * TOOK
     )
-    assert moment(net.operation("put", 1, 0, BYTES, 0.0)) < 0.1
+    assert completion_time(net.operation("put", 1, 0, BYTES, 0.0)) < 0.1
 
 
 def test_a_long_exchange_takes_one_way_and_a_short_one_both() -> None:
     short = network(2).exchange(0, 1, BYTES, 0.0)
     assert short == pytest.approx(OVERHEAD + 4 * LATENCY + 2 * TOOK)
-    long = moment(network(2).exchange(0, 1, 1000 * BYTES, 0.0))
+    long = completion_time(network(2).exchange(0, 1, 1000 * BYTES, 0.0))
     # plus the time of the last of its 77 blocks
     assert 1000 * TOOK < long < 1.1 * 1000 * TOOK
 
 
 def test_exchanges_that_meet_at_a_rank_share_its_ports() -> None:
     net = network(3)
-    alone = moment(net.exchange(0, 1, 1000 * BYTES, 0.0))
-    assert moment(net.exchange(2, 1, 1000 * BYTES, 0.0)) > 1.9 * alone
+    alone = completion_time(net.exchange(0, 1, 1000 * BYTES, 0.0))
+    assert completion_time(net.exchange(2, 1, 1000 * BYTES, 0.0)) > 1.9 * alone
 
 
 # --- RMA progress
@@ -333,7 +333,8 @@ def test_ranks_beyond_a_power_of_two_take_two_more_rounds() -> None:
 @pytest.mark.parametrize("nbytes", [8, 10_000_000])
 def test_auto_is_the_quickest_of_them(nbytes: float) -> None:
     each = [
-        allreduce(8, name, nbytes) for name in collective_cost.ALGORITHMS["all-reduce"]
+        allreduce(8, name, nbytes)
+        for name in collective_cost.COLLECTIVE_ALGORITHMS["all-reduce"]
     ]
     assert allreduce(8, "auto", nbytes) == pytest.approx(min(each))
 
@@ -390,7 +391,7 @@ def test_an_empty_all_reduce_takes_at_least_what_was_measured() -> None:
 
 def parts(kind: Collective, size: int, nbytes: float = BYTES, **more: Any) -> float:
     """Return the time of a collective that leaves each rank `nbytes` in equal parts."""
-    net = interconnect(NetworkSpec(far=FAR, near=NEAR, **more), size)
+    net = create_interconnect(NetworkSpec(far=FAR, near=NEAR, **more), size)
     return max(sum(net.collective(kind, nbytes, rank, 0.0)) for rank in range(size))
 
 
@@ -477,7 +478,10 @@ def test_a_long_message_meets_crowds_in_proportion() -> None:
 def test_a_crowded_port_carries_one_message_at_a_time_and_leaves_no_gap() -> None:
     half = BackgroundSpec(share=0.5, probability=0.5, period=0.01)
     random = np.random.default_rng(0)
-    port, taken = Port(1e-6, partial(Crowd(half, 0).available_fraction, 0)), []
+    port, taken = (
+        Port(1e-6, partial(BackgroundTraffic(half, 0).available_fraction, 0)),
+        [],
+    )
     for _ in range(200):
         start, end = port.reserve(0.0, random.uniform(0, 0.5), 1000)
         assert 0.999e-3 <= end - start <= 2.001e-3
@@ -495,7 +499,9 @@ def test_who_is_crowded_is_a_function_of_seed_node_and_time() -> None:
 
     def times(seed: int) -> list[float]:
         net = Interconnect(spec, 4, seed=seed)
-        return [moment(net.message(0, 1, BYTES, 0.1 * k)[1]) for k in range(20)]
+        return [
+            completion_time(net.message(0, 1, BYTES, 0.1 * k)[1]) for k in range(20)
+        ]
 
     assert times(1) == times(1)
     assert times(1) != times(2)
@@ -523,7 +529,7 @@ def test_a_model_can_stand_for_a_larger_one_on_the_wire() -> None:
 
     for ended in world.run(run):
         assert ended == pytest.approx(2 * ONE_WAY + 100 * 800 * 1e-6)
-    assert {row[COLUMNS.index("bytes_out")] for row in rows} == {100 * 800}
+    assert {row[COLUMN_NAMES.index("bytes_out")] for row in rows} == {100 * 800}
 
 
 def message(fabric: Fabric, x: Any) -> None:
@@ -570,7 +576,7 @@ def test_what_little_is_sent_of_a_model_stands_for_much(way: str, model: Any) ->
         spec = NetworkSpec(
             far=FAR, wire_bytes=wire_bytes, eager=BYTES // 2, model=model
         )
-        return World(2, interconnect(spec, 2, model_bytes=8 * size)).run(work)
+        return World(2, create_interconnect(spec, 2, model_bytes=8 * size)).run(work)
 
     assert ended(2, 2 * BYTES) == pytest.approx(ended(BYTES // 4, 0))
     assert ended(2, 2 * BYTES)[1] > TOOK
@@ -614,7 +620,7 @@ def test_an_update_takes_longer_while_its_node_receives(model: Any) -> None:
         assert fabric.ledger.training.update == pytest.approx(took)
         return took
 
-    world = World(3, interconnect(spec, 3, model_bytes=size))
+    world = World(3, create_interconnect(spec, 3, model_bytes=size))
     _, receives, idles = world.run(work)
     assert idles == pytest.approx(2e-3)
     assert receives == pytest.approx(5e-3)
@@ -632,7 +638,7 @@ def test_a_copy_takes_half_of_an_update_and_nothing_more_within_one() -> None:
             pass
         return [*ends, fabric.now(), ledger.training.update]
 
-    (found,) = World(1, interconnect(spec, 1, model_bytes=1000)).run(work)
+    (found,) = World(1, create_interconnect(spec, 1, model_bytes=1000)).run(work)
     assert found == pytest.approx([0.5e-3, 1.5e-3, 1.5e-3])
 
 
@@ -655,7 +661,7 @@ def walks(size: int, kind: str, seed: int = 0, **more: Any) -> list[Walk]:
         return walk(fabric, kind, start=own_start(kind, fabric.rank), steps=6)
 
     spec = NetworkSpec(far=FAR, near=NEAR, **more)
-    world = World(size, interconnect(spec, size, model_bytes=56), seed)
+    world = World(size, create_interconnect(spec, size, model_bytes=56), seed)
     return world.run(work)
 
 
@@ -668,7 +674,7 @@ def test_all_that_a_codec_writes_and_reads_takes_time(
 ) -> None:
     rates, owed = CodecSpec(encode=8e3, decode=4e4), []
 
-    class Counted(Sign):
+    class Counted(SignCodec):
         def encode(self, values: Any, out: Any, turn: int) -> None:
             owed.append(8 * values.nbytes * scale / rates.encode)
             super().encode(values, out, turn)
@@ -684,7 +690,7 @@ def test_all_that_a_codec_writes_and_reads_takes_time(
     def booked(codec: str) -> float:
         update = UpdateSpec(codecs={codec: rates})
         spec = NetworkSpec(far=FAR, update=update, wire_bytes=8000 * scale)
-        return sum(World(3, interconnect(spec, 3, model_bytes=8000)).run(work))
+        return sum(World(3, create_interconnect(spec, 3, model_bytes=8000)).run(work))
 
     assert booked("top") == 0.0
     monkeypatch.setitem(CODECS, "sign", Counted)
@@ -722,7 +728,9 @@ def test_a_network_changes_no_model_of_a_synchronous_algorithm(
         return walk(fabric, kind, start=own_start(kind, fabric.rank), steps=6)
 
     for one, other in zip(
-        walks(4, kind, **NETWORKS[name]), World(4, Network()).run(work), strict=True
+        walks(4, kind, **NETWORKS[name]),
+        World(4, AdversarialNetwork()).run(work),
+        strict=True,
     ):
         np.testing.assert_allclose(one.final, other.final, rtol=0, atol=1e-14)
 

@@ -5,7 +5,7 @@ import pytest
 from dsgd_bench import problems
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.fabric.virtual.shared_links import interconnect
+from dsgd_bench.fabric.virtual.flow_network import create_interconnect
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -34,7 +34,10 @@ def gradients(transfer: float, share: float, per_node: int = 1) -> list[float]:
         ranks_per_node=per_node,
         cpu_rate=share and RATE / share,
     )
-    network, problem = interconnect(spec, trial.ranks), problems.make(trial.problem, 0)
+    network, problem = (
+        create_interconnect(spec, trial.ranks),
+        problems.make(trial.problem, 0),
+    )
 
     def work(fabric: Fabric) -> float:
         if fabric.rank == 0:

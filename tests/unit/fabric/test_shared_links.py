@@ -10,10 +10,13 @@ import numpy as np
 import pytest
 
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.virtual.collective_cost import ALGORITHMS, ROUNDS
+from dsgd_bench.fabric.virtual.collective_cost import (
+    COLLECTIVE_ALGORITHMS,
+    ROUND_GENERATORS,
+)
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.fabric.virtual.flows import Flows, moment
-from dsgd_bench.fabric.virtual.shared_links import SharedInterconnect, interconnect
+from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect, create_interconnect
+from dsgd_bench.fabric.virtual.flows import FlowAllocator, completion_time
 from dsgd_bench.spec.network import (
     AllReduceSpec,
     BackgroundSpec,
@@ -37,7 +40,7 @@ def arrivals(
 ) -> list[float]:
     """Return the arrival times in ms of messages whose receives are already posted."""
     spec = NetworkSpec(far=FAR, model="flows", **more)
-    network = SharedInterconnect(spec, 4, slow=slow)
+    network = FlowInterconnect(spec, 4, slow=slow)
 
     def work(fabric: Fabric) -> dict[int, float]:
         found = {}
@@ -45,7 +48,7 @@ def arrivals(
             if source == fabric.rank:
                 fabric.pause(start * 1e-3 - fabric.now())
                 found[k] = network.message(source, target, 8 * LONG, fabric.now())[1]
-        return {k: moment(when) for k, when in found.items()}
+        return {k: completion_time(when) for k, when in found.items()}
 
     ended: dict[int, float] = {}
     for one in World(4, network).run(work):
@@ -110,7 +113,7 @@ def test_a_long_message_crosses_the_network_when_it_is_asked_for() -> None:
 
     for eager, sent in ((0, 0.12), (8 * LONG, 0.02)):
         spec = NetworkSpec(far=FAR, model="flows", eager=eager)
-        ended = World(2, interconnect(spec, 2)).run(work)
+        ended = World(2, create_interconnect(spec, 2)).run(work)
         assert ended == pytest.approx([sent, max(sent, 0.1)])
 
 
@@ -134,7 +137,7 @@ def test_an_all_reduce_meets_other_traffic() -> None:
         (False, crowd, 0.04),
     ):
         spec = NetworkSpec(far=FAR, model="flows", allreduce=ring, background=others)
-        world = World(2, interconnect(spec, 2))
+        world = World(2, create_interconnect(spec, 2))
         for found in world.run(partial(work, busy=busy)):
             assert found == pytest.approx(took, rel=1e-3)
 
@@ -150,7 +153,7 @@ def test_an_all_reduce_is_on_its_way_while_ranks_compute(model: Any) -> None:
         return fabric.now()
 
     spec = NetworkSpec(far=FAR, model=model, allreduce=AllReduceSpec("ring"))
-    for ended in World(2, interconnect(spec, 2)).run(work):
+    for ended in World(2, create_interconnect(spec, 2)).run(work):
         assert ended == pytest.approx(0.025, rel=1e-3)
 
 
@@ -159,7 +162,7 @@ def all_reduce(size: int, algorithm: Any, *beside: Message, **more: Any) -> floa
     spec = NetworkSpec(
         far=FAR, model="flows", allreduce=AllReduceSpec(algorithm), **more
     )
-    network = SharedInterconnect(spec, size)
+    network = FlowInterconnect(spec, size)
 
     def work(fabric: Fabric) -> float:
         for source, target, start in beside:
@@ -182,15 +185,15 @@ NARROW: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("size", [2, 5, 8])
-@pytest.mark.parametrize("algorithm", ALGORITHMS["all-reduce"])
+@pytest.mark.parametrize("algorithm", COLLECTIVE_ALGORITHMS["all-reduce"])
 @pytest.mark.parametrize("narrow", NARROW)
 def test_an_all_reduce_pays_what_its_messages_would(
     narrow: str, algorithm: str, size: int
 ) -> None:
     """Otherwise costs charged only to gossip would unfairly favor AllReduce-SGD."""
     spec = NetworkSpec(far=FAR, model="flows", **NARROW[narrow])
-    network, flows, now = SharedInterconnect(spec, size), Flows(), 0.0
-    for sources, targets, share, times in ROUNDS[algorithm](size):
+    network, flows, now = FlowInterconnect(spec, size), FlowAllocator(), 0.0
+    for sources, targets, share, times in ROUND_GENERATORS[algorithm](size):
         for _ in range(times):
             for source, target in zip(sources, targets, strict=True):
                 if network.nodes[source] != network.nodes[target]:
@@ -215,6 +218,6 @@ def test_the_quickest_all_reduce_is_that_for_the_topology() -> None:
     narrow = TopologySpec("dragonfly", group=4, oversubscription=12.0)
     took = {
         algorithm: all_reduce(16, algorithm, topology=narrow)
-        for algorithm in ("auto", *ALGORITHMS["all-reduce"])
+        for algorithm in ("auto", *COLLECTIVE_ALGORITHMS["all-reduce"])
     }
     assert took["auto"] == took["rabenseifner"] < 0.9 * took["ring"]

@@ -9,9 +9,9 @@ import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.slow_links import slowed
+from dsgd_bench.fabric.slow_links import with_slow_links
 from dsgd_bench.fabric.slow_ports import SlowPorts
-from dsgd_bench.fabric.virtual.fabric import Network, World
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import SlowLinksSpec
 from dsgd_bench.testing.harness import Walk, own_start, settled, walk, workers
 from tests.support.worlds import Ranks
@@ -26,7 +26,7 @@ BULK = 8 * LENGTH * 8 / RATE
 LATER = 0.003
 WORD = 8 * 8 / RATE
 
-QUICK = Network(latency=1e-9, bandwidth=1e18)
+QUICK = AdversarialNetwork(latency=1e-9, bandwidth=1e18)
 """A network with negligible latency and transfer time."""
 
 ROUNDING = 1e-7
@@ -38,7 +38,9 @@ LAST = SlowLinksSpec(ranks=(2,), seconds=LATER, rate=RATE)
 
 def together(work: Callable[[Fabric], Any], settings: SlowLinksSpec, size: int = 3):
     """Run `work` on ranks with the given slow-link settings."""
-    return World(size, QUICK).run(lambda fabric: work(slowed(fabric, settings)))
+    return World(size, QUICK).run(
+        lambda fabric: work(with_slow_links(fabric, settings))
+    )
 
 
 def timed(fabric: Fabric, operation: Callable[[], object]) -> float:
@@ -77,10 +79,12 @@ def test_links_are_slow_where_a_chosen_rank_is_at_either_end_or_a_pair_at_both(
 
 def test_where_nothing_is_slow_the_fabric_is_the_same_object() -> None:
     def work(fabric: Fabric) -> bool:
-        return slowed(fabric, SlowLinksSpec()) is fabric
+        return with_slow_links(fabric, SlowLinksSpec()) is fabric
 
     assert all(World(3, QUICK).run(work))
-    alone = World(1, QUICK).run(lambda f: slowed(f, SlowLinksSpec(rate=1.0)) is f)
+    alone = World(1, QUICK).run(
+        lambda f: with_slow_links(f, SlowLinksSpec(rate=1.0)) is f
+    )
     assert alone == [True]
 
 
@@ -209,10 +213,10 @@ def test_computing_hides_a_slow_transfer() -> None:
 
 
 def test_where_the_network_is_slower_it_alone_counts() -> None:
-    network = Network(latency=0.0, bandwidth=RATE / 8 / 3)
+    network = AdversarialNetwork(latency=0.0, bandwidth=RATE / 8 / 3)
 
     def work(fabric: Fabric) -> float:
-        fabric = slowed(fabric, SlowLinksSpec(rate=RATE))
+        fabric = with_slow_links(fabric, SlowLinksSpec(rate=RATE))
         window = fabric.vectors(LENGTH, np.zeros(0))
         spent = 0.0
         if fabric.rank == 0:
@@ -369,7 +373,7 @@ def test_ranks_of_one_node_exchange_alike_where_one_pair_is_slow(kind: str) -> N
     """Ranks 2 and 3 have no slow link and could use shared memory for all peers."""
     node = World(4, replace(QUICK, one_node=True))
     links = SlowLinksSpec(pairs=("0-1",), seconds=LATER)
-    slow = node.run(lambda fabric: walk(slowed(fabric, links), kind))
+    slow = node.run(lambda fabric: walk(with_slow_links(fabric, links), kind))
     for one, other in zip(slow, walks(kind, SlowLinksSpec()), strict=True):
         np.testing.assert_array_equal(one.final, other.final)
     assert max(walked.column("transfer").sum() for walked in slow) > LATER
@@ -391,7 +395,11 @@ def test_the_mean_model_moves_by_the_gradients_of_all_over_slow_links(
     def work(fabric: Fabric) -> Walk:
         start = own_start(kind, fabric.rank)
         return walk(
-            slowed(fabric, links), kind, settings=settings, start=start, steps=5
+            with_slow_links(fabric, links),
+            kind,
+            settings=settings,
+            start=start,
+            steps=5,
         )
 
     found = world.together(size, work, seed=seed, jitter=2.0, pieces=3)

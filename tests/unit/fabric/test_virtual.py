@@ -8,8 +8,8 @@ import pytest
 
 from dsgd_bench.errors import FabricError
 from dsgd_bench.exchanges.replicas import LOCK, Replicas
-from dsgd_bench.fabric.virtual.fabric import Network, VirtualFabric, World
-from dsgd_bench.fabric.virtual.scheduler import SPIN_LIMIT
+from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
+from dsgd_bench.fabric.virtual.scheduler import LIVELOCK_EVENTS
 
 Work = Callable[[VirtualFabric], Any]
 
@@ -213,8 +213,8 @@ def test_transfers_in_pieces_are_torn_where_nothing_protects_them() -> None:
         window.free()
         return torn
 
-    assert World(2, Network(pieces=2)).run(work)[0]
-    assert not World(2, Network(pieces=1)).run(work)[0]
+    assert World(2, AdversarialNetwork(pieces=2)).run(work)[0]
+    assert not World(2, AdversarialNetwork(pieces=1)).run(work)[0]
 
 
 # --- deadlock and livelock
@@ -222,12 +222,12 @@ def test_transfers_in_pieces_are_torn_where_nothing_protects_them() -> None:
 
 def test_who_is_alone_may_compute_for_long() -> None:
     def work(fabric: VirtualFabric) -> float:
-        for _ in range(2 * SPIN_LIMIT):
+        for _ in range(2 * LIVELOCK_EVENTS):
             fabric.pause(1e-3)
         return fabric.now()
 
     [ended] = World(1).run(work)
-    assert ended == pytest.approx(2 * SPIN_LIMIT * 1e-3)
+    assert ended == pytest.approx(2 * LIVELOCK_EVENTS * 1e-3)
 
 
 def test_a_lock_that_is_never_released_is_a_spin_forever() -> None:
@@ -256,7 +256,7 @@ def test_waiting_long_for_a_slow_network_is_no_spin() -> None:
                 replicas.read(x)
         return float(x[0])
 
-    assert World(2, Network(latency=20.0)).run(work) == [0.5, 0.5]
+    assert World(2, AdversarialNetwork(latency=20.0)).run(work) == [0.5, 0.5]
 
 
 def test_the_error_of_one_rank_ends_all() -> None:
@@ -297,7 +297,7 @@ def order_of_arrival(seed: int) -> list[int]:
             arrived.append(fabric.rank)
         window.free()
 
-    World(4, Network(jitter=1.0), seed).run(work)
+    World(4, AdversarialNetwork(jitter=1.0), seed).run(work)
     return arrived
 
 
@@ -333,7 +333,7 @@ def test_a_transfer_takes_latency_and_size_over_bandwidth(
         window.free()
         return times[0], times[1]
 
-    for other, own in World(2, Network(**NETWORK, pieces=pieces)).run(work):
+    for other, own in World(2, AdversarialNetwork(**NETWORK, pieces=pieces)).run(work):
         assert other == pytest.approx(1e-3 + 8e-3, rel=1e-12)
         assert own == pytest.approx(8e-3, rel=1e-12)
 
@@ -353,7 +353,7 @@ def test_a_word_takes_a_latency() -> None:
         window.free()
         return times
 
-    for times in World(2, Network(**NETWORK)).run(work):
+    for times in World(2, AdversarialNetwork(**NETWORK)).run(work):
         assert times == pytest.approx([1e-3 + 8e-6] * 3, rel=1e-12)
 
 
@@ -363,9 +363,9 @@ def test_an_average_ends_one_transfer_after_the_last_rank_came() -> None:
         fabric.average(np.zeros(1000))
         return fabric.now()
 
-    for ended in World(3, Network(**NETWORK)).run(work):
+    for ended in World(3, AdversarialNetwork(**NETWORK)).run(work):
         assert ended == pytest.approx(2.0 + 9e-3, rel=1e-12)
-    assert World(1, Network(**NETWORK)).run(work) == [0.0]
+    assert World(1, AdversarialNetwork(**NETWORK)).run(work) == [0.0]
 
 
 def test_jitter_stretches_delays_and_never_shortens_them() -> None:
@@ -378,7 +378,9 @@ def test_jitter_stretches_delays_and_never_shortens_them() -> None:
         window.free()
         return list(np.diff(times))
 
-    for times in World(2, Network(latency=1e-3, bandwidth=1e12, jitter=2.0)).run(work):
+    for times in World(
+        2, AdversarialNetwork(latency=1e-3, bandwidth=1e12, jitter=2.0)
+    ).run(work):
         assert min(times) >= 1e-3 - 1e-12
         assert max(times) <= 3e-3 + 1e-9
         assert max(times) > 2.5e-3

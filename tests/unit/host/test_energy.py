@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from dsgd_bench.analysis.summary import summarize
-from dsgd_bench.fabric.ledger import Ledger
+from dsgd_bench.fabric.step_timers import StepTimers
 from dsgd_bench.host import energy
 from tests.support import synthetic
 
@@ -160,7 +160,7 @@ def test_a_gpu_run_without_nvml_reports_no_energy(system):
 
 def test_a_ledger_tells_what_was_used_since_the_clock_started():
     used = iter([100.0, 160.0])
-    ledger = Ledger(lambda: 0.0, energy=lambda: next(used))
+    ledger = StepTimers(lambda: 0.0, energy=lambda: next(used))
     ledger.open()
     assert ledger.drained()["energy"] == 60.0
 

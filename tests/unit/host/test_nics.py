@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from dsgd_bench.fabric.ledger import Ledger
+from dsgd_bench.fabric.step_timers import StepTimers
 from dsgd_bench.host import network_counters
 
 
@@ -68,7 +68,7 @@ def test_what_the_system_does_not_tell_is_nan(system):
 
 def test_a_ledger_tells_what_devices_moved_since_the_clock_started():
     said = iter([(100.0, 200.0), (160.0, 230.0)])
-    ledger = Ledger(lambda: 0.0, lambda: next(said))
+    ledger = StepTimers(lambda: 0.0, lambda: next(said))
     ledger.open()
     ledger.traffic.sent(40)
     ledger.close_step(loss=0.0, samples=1)
@@ -86,6 +86,6 @@ def test_a_ledger_tells_what_devices_moved_since_the_clock_started():
 
 
 def test_a_run_that_goes_on_after_a_stop_does_not_know_its_links():
-    ledger = Ledger(lambda: 0.0, lambda: (1.0, 1.0))
+    ledger = StepTimers(lambda: 0.0, lambda: (1.0, 1.0))
     ledger.open(step=3, elapsed=1.0)
     assert math.isnan(ledger.drained()["link_bytes_out"])

@@ -10,8 +10,8 @@ import pytest
 
 from dsgd_bench.config import table_files
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.fabric.virtual.cables import Cabling
-from dsgd_bench.fabric.virtual.changes import Rates
+from dsgd_bench.fabric.virtual.link_graph import LinkGraph
+from dsgd_bench.fabric.virtual.varying_bandwidth import RecordedBandwidths
 from dsgd_bench.io import user_table
 from dsgd_bench.slowdowns.recorded import Recorded
 from dsgd_bench.spec.network import NetworkSpec, TopologySpec
@@ -96,7 +96,7 @@ def test_savetxt_is_read_to_the_last_digit(tmp_path, delimiter, comments):
 def test_numbers_are_read_in_any_locale(tmp_path, seconds, rate):
     rows = read(tmp_path, f"seconds;node;rate\n{seconds};1;{rate}\n", RATES)
     assert values(rows) == [[1200.5, 1, 1e9]]
-    assert Rates(rows).last == 1200.5
+    assert RecordedBandwidths(rows).last == 1200.5
 
 
 def test_other_cells_decide_an_ambiguous_number(tmp_path):
@@ -134,7 +134,7 @@ def test_switch_names_may_have_accents(tmp_path, encoding):
     text = "from,to,rate\n0\u20131,Z\xfcrich 1,2.5E+10\n"
     rows = read(tmp_path, text.encode(encoding), CABLES)
     cables = (*rows, "2,Zu\u0308rich1,1.0E+10")  # the same name, decomposed
-    cabling = Cabling(NetworkSpec(topology=TopologySpec("cables", cables=cables)), 3)
+    cabling = LinkGraph(NetworkSpec(topology=TopologySpec("cables", cables=cables)), 3)
     assert cabling.ports == [("Z\xfcrich1", rate) for rate in (25e9, 25e9, 1e10)]
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.fabric.virtual.shared_links import interconnect
+from dsgd_bench.fabric.virtual.flow_network import create_interconnect
 from dsgd_bench.probe import ProbeOptions, patterns, tables
 from dsgd_bench.spec.machine_profile import Sharing
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec, TopologySpec
@@ -16,7 +16,7 @@ RATE = 8e6
 
 def probed(nodes: int, **keys) -> Sharing:
     spec = NetworkSpec(far=LinkSpec(rate=RATE), model="flows", **keys)
-    world = World(nodes, interconnect(spec, nodes))
+    world = World(nodes, create_interconnect(spec, nodes))
     size, seconds = world.run(lambda fabric: patterns.measure(fabric, OPTIONS))[0]
     return patterns.fitted(nodes, size, seconds)
 

@@ -11,8 +11,8 @@ import xarray
 
 from dsgd_bench import trace
 from dsgd_bench.errors import TraceError
-from dsgd_bench.fabric.ledger import SPANS, Ledger
-from dsgd_bench.fabric.preflight import Verdict
+from dsgd_bench.fabric.preflight import PreflightResult
+from dsgd_bench.fabric.step_timers import TIME_CATEGORIES, StepTimers
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.io import trial_folder
 from dsgd_bench.problems import make
@@ -106,7 +106,7 @@ def test_every_variable_has_its_dimensions_unit_and_meaning(tmp_path, steps):
 
 def test_spans_add_up_to_the_step(folder):
     found = trace.open_trace(folder / "trace.h5")
-    total = sum(found[name] for name in (*SPANS, "other"))
+    total = sum(found[name] for name in (*TIME_CATEGORIES, "other"))
     np.testing.assert_allclose(total, found["duration"], rtol=1e-12)
     assert (found["other"] >= -1e-12).all()
 
@@ -156,12 +156,20 @@ def test_rows_of_the_warm_up_are_not_recorded_however_long_windows_take(
         problem=ProblemSpec("quadratic"),
         budget=BudgetSpec(steps=1),
     )
-    ledger = Ledger(time.perf_counter)
+    ledger = StepTimers(time.perf_counter)
     ledger.open()
     ledger.close_step(loss=1.0, samples=32)  # the warm-up step
     rank = SimpleNamespace(rank=0, kind="mpi", ledger=ledger)
     facts = trace.Facts(
-        trial, "toy", {}, Verdict(thread=False, pairs={}), 1, "mpi", 0, "none", 8
+        trial,
+        "toy",
+        {},
+        PreflightResult(thread=False, pairs={}),
+        1,
+        "mpi",
+        0,
+        "none",
+        8,
     )
     with trace.ShardWriter(tmp_path, rank, facts) as shard, shard.recording():
         time.sleep(0.1)  # a hundred flushes

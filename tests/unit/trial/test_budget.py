@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dsgd_bench.exchanges.termination import NEVER, Board
+from dsgd_bench.exchanges.termination import NEVER, TerminationCounters
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Interconnect, VirtualFabric, World
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
@@ -21,7 +21,7 @@ def run_until(
     fabric: Fabric, spec: BudgetSpec, *, synchronous: bool, seconds: float
 ) -> tuple[int, float]:
     """Take steps of `seconds` each until the budget ends; return steps and epochs."""
-    with Board(fabric) as board:
+    with TerminationCounters(fabric) as board:
         budget = Budget(
             spec,
             board,
@@ -140,7 +140,7 @@ def test_an_asynchronous_run_ends_on_mpi_too(world: Ranks, size: int) -> None:
 
 def test_a_board_counts_for_all_and_announces_to_all(world: Ranks, size: int) -> None:
     def work(fabric: Fabric) -> tuple[list[int], bool, int]:
-        with Board(fabric) as board:
+        with TerminationCounters(fabric) as board:
             counts = [board.count(2) for _ in range(5)]
             while counts[-1] < 10 * size:  # ends only if no gradient is lost
                 fabric.pause(1e-3)

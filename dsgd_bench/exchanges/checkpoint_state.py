@@ -1,0 +1,61 @@
+"""Per-rank checkpoint state, from which a stopped run resumes exactly.
+
+A generator cannot be serialized, so it is restarted and its arrays are restored. Random
+streams are addressed by (seed, rank, purpose, number), so only the number of draws has
+to be saved.
+"""
+
+from collections.abc import Mapping
+from typing import Any, TypeVar
+
+from numpy.typing import NDArray
+
+from dsgd_bench.arrays import copy
+
+ArrayT = TypeVar("ArrayT", bound=NDArray[Any])
+
+
+class CheckpointState:
+    """One rank's named checkpoint arrays and step count.
+
+    Parameters
+    ----------
+    step : int
+        Steps that this rank took before the checkpoint; 0 for a new run.
+    elapsed : float
+        Seconds of run time before the checkpoint.
+    saved : mapping of str to array
+        The contents of `arrays` at the checkpoint.
+
+    Attributes
+    ----------
+    step, elapsed : int, float
+        As above. An algorithm counts its steps from `step`.
+    arrays : dict of str to array
+        All arrays registered with `keep`. Their owners keep updating them in place.
+    """
+
+    def __init__(
+        self,
+        step: int = 0,
+        elapsed: float = 0.0,
+        saved: Mapping[str, NDArray[Any]] | None = None,
+    ) -> None:
+        self.step, self.elapsed = step, elapsed
+        self.arrays: dict[str, NDArray[Any]] = {}
+        self._saved = saved or {}
+
+    def keep(self, name: str, array: ArrayT) -> ArrayT:
+        """Register `array` for checkpointing, restore any saved values, and return it.
+
+        Parameters
+        ----------
+        name : str
+            Unique key under which the array is saved.
+        array : array
+            It must be updated in place only, and be final once its owner is closed.
+        """
+        if name in self._saved:
+            copy(self._saved[name], array)
+        self.arrays[name] = array
+        return array

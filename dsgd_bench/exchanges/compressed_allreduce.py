@@ -1,0 +1,128 @@
+"""Compressed all-reduce with error feedback, as an all-to-all and an all-gather.
+
+Each rank owns one chunk of the vector. It receives that chunk in compressed form from
+every other rank, decodes and averages the copies, and sends the compressed mean back.
+For any codec, each link thus carries 2 (n - 1)/n compressed vectors, as in a
+bandwidth-optimal all-reduce, and all ranks decode the same mean, bit for bit.
+
+Chunk lengths differ by at most one element. Messages are padded to the longest chunk.
+"""
+
+import numpy as np
+
+from dsgd_bench.arrays import Array, finish, on_gpu
+from dsgd_bench.arrays.updates import add_up
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.codecs import (
+    CODECS,
+    FLOAT32_BYTES,
+    CodecName,
+    with_simulated_cost,
+)
+from dsgd_bench.fabric.base import Fabric
+
+
+class CompressedAllReduce:
+    """Compressed averaging of vectors over all ranks, with optional error feedback.
+
+    Parameters
+    ----------
+    fabric : Fabric
+        This rank's fabric.
+    like : array of shape (dim,)
+        Template for length, dtype and device. GPU vectors are encoded on the GPU.
+    codec : str
+        Name in `dsgd_bench.exchanges.codecs.CODECS`.
+    share : float
+        Fraction of the elements that a sparsifying codec sends.
+    feedback : bool
+        Whether to add the compression error to the next vector.
+    state : CheckpointState
+        This rank's checkpoint state, in which the compression errors are saved.
+    """
+
+    def __init__(
+        self,
+        fabric: Fabric,
+        like: Array,
+        codec: CodecName,
+        share: float,
+        *,
+        feedback: bool,
+        state: CheckpointState,
+    ) -> None:
+        self._fabric, self._feedback = fabric, feedback
+        rank, n = fabric.rank, fabric.size
+        ends = [like.size * k // n for k in range(n + 1)]
+        self._parts = [slice(ends[k], ends[k + 1]) for k in range(n)]
+        self._codecs = [
+            with_simulated_cost(CODECS[codec](like[part], share), codec, fabric.ledger)
+            for part in self._parts
+        ]
+        local_chunk = like[self._parts[rank]]
+        self._error = state.keep("lost", np.zeros_like(like))
+        self._mean_error = state.keep("lost of mean", np.zeros_like(local_chunk))
+        self._rows = [np.zeros_like(local_chunk) for _ in range(n)]
+        length = max(chunk_codec.nbytes for chunk_codec in self._codecs)
+        if on_gpu(like):  # GPUs require aligned reads
+            length += -length % FLOAT32_BYTES
+        self._send_buffer, self._receive_buffer = (
+            np.zeros_like(like, np.uint8, shape=n * length) for _ in range(2)
+        )
+        self._encoded = [
+            self._send_buffer[k * length :][: chunk_codec.nbytes]
+            for k, chunk_codec in enumerate(self._codecs)
+        ]
+        local_nbytes = self._codecs[rank].nbytes
+        self._arrived = [
+            self._receive_buffer[k * length :][:local_nbytes] for k in range(n)
+        ]
+        self._turn = state.step
+
+    def average(self, x: Array) -> None:
+        """Replace `x` by its mean over all ranks, up to compression error."""
+        if self._fabric.size == 1:
+            return
+        updating = self._fabric.ledger.updating
+        with updating:
+            self._encode(x)
+            finish(x)
+        self._fabric.all_to_all(self._send_buffer, self._receive_buffer)
+        with updating:
+            self._reduce_chunk()
+            finish(x)
+        self._fabric.all_gather(self._send_buffer)
+        with updating:
+            for part, codec, encoded in zip(
+                self._parts, self._codecs, self._encoded, strict=True
+            ):
+                codec.decode(encoded, x[part], self._turn)
+            finish(x)
+        self._turn += 1
+
+    def _encode(self, x: Array) -> None:
+        """Encode each chunk for its owner, and store the compression error."""
+        error = self._error
+        if self._feedback:
+            x += error
+        for part, codec, encoded in zip(
+            self._parts, self._codecs, self._encoded, strict=True
+        ):
+            codec.encode(x[part], encoded, self._turn)
+            codec.decode(encoded, error[part], self._turn)
+        np.subtract(x, error, out=error)
+
+    def _reduce_chunk(self) -> None:
+        """Average and encode this rank's chunk, and store the compression error."""
+        rank, turn = self._fabric.rank, self._turn
+        codec = self._codecs[rank]
+        for encoded, row in zip(self._arrived, self._rows, strict=True):
+            codec.decode(encoded, row, turn)
+        add_up(self._rows)
+        mean, error = self._rows[0], self._mean_error
+        mean *= 1 / self._fabric.size
+        if self._feedback:
+            mean += error
+        codec.encode(mean, self._encoded[rank], turn)
+        codec.decode(self._encoded[rank], error, turn)
+        np.subtract(mean, error, out=error)

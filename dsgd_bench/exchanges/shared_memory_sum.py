@@ -1,0 +1,145 @@
+"""Weighted sums of several ranks' vectors, computed directly in shared memory.
+
+Within a node, v_i <- sum_j p_ij v_j needs no messages. A rank reads the other ranks'
+vectors once and writes the result to a second buffer, which then replaces the first
+(double buffering). This takes one pass over memory instead of a copy, a transfer and a
+sum.
+
+Each rank publishes two progress counters. A rank computes a sum once all its inputs are
+READY, and once the ranks that read the output buffer in the previous sum are DONE with
+it. It waits for nothing else, so deadlock is impossible: the waiting rank with the
+fewest completed sums needs only counter values that the others have already published.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+
+import numpy as np
+
+from dsgd_bench.arrays import Array, Scratch, blocks, copy
+from dsgd_bench.fabric.base import CollectiveResource, Fabric, check_vector
+
+READY, DONE = 0, 1  # per-rank counters: vectors offered, and sums completed
+
+
+BlockCallback = Callable[[slice, Array], None]
+"""A callback for each finished block of a sum; see `SharedMemorySum.combine`."""
+
+
+def all_share_memory(fabric: Fabric) -> bool:
+    """Return whether there are several ranks and they all share memory."""
+    return 1 < fabric.size == len(fabric.reach)
+
+
+class SharedMemorySum(CollectiveResource):
+    """Per-rank vectors that are replaced by weighted sums; construction is collective.
+
+    Parameters
+    ----------
+    fabric : Fabric
+        This rank's fabric. All ranks must be in its `reach` (shared memory).
+    start : array of shape (dim,)
+        Initial vector; holds the final one after `close`.
+
+    Attributes
+    ----------
+    local : array of shape (dim,)
+        This rank's vector. It may be modified between `combine` and the next `publish`.
+        Each `combine` rebinds it to the other buffer.
+    """
+
+    def __init__(self, fabric: Fabric, start: Array) -> None:
+        check_vector(start)
+        self._fabric, self._ledger, self._start = fabric, fabric.ledger, start
+        self._buffers = [fabric.zeros_like(start), fabric.zeros_like(start)]
+        self._vectors = [fabric.peers(buffer) for buffer in self._buffers]
+        self._words = fabric.words(2)
+        self._scratch = Scratch(start)
+        self._blocks = blocks(start)[::-1]
+        self._sum_count = 0
+        self._readers: Sequence[int] = ()
+        self.local = self._buffers[0]
+        copy(start, self.local)
+
+    def publish(self) -> None:
+        """Publish this rank's vector; it must not be modified until `combine`."""
+        self._publish_counter(READY, self._sum_count + 1)
+
+    def combine(
+        self,
+        weights: Mapping[int, float],
+        readers: Sequence[int],
+        on_block: BlockCallback = lambda _part, _total: None,
+    ) -> None:
+        """Wait for the v_j, then compute ``v_i <- sum_j p_ij v_j``; follows `publish`.
+
+        Parameters
+        ----------
+        weights : mapping of int to float
+            p_ij by rank j, with this rank first.
+        readers : sequence of int
+            The other ranks that read this rank's vector in this step.
+        on_block : callable
+            ``use(part, total)`` is called for each block, last block first, while it is
+            still in cache. `part` is the block's slice, and `total` the whole output.
+        """
+        fabric, ledger, sum_count = self._fabric, self._ledger, self._sum_count
+        started = fabric.now()
+        for rank in self._readers:  # readers of the buffer about to be overwritten
+            self._await_counter(rank, DONE, sum_count)
+        for rank in weights:
+            if rank != fabric.rank:
+                self._await_counter(rank, READY, sum_count + 1)
+        self._words.sync()
+        ready = fabric.now()
+        ledger.training.waiting += ready - started
+        old, new = self._vectors[sum_count % 2], self._buffers[(sum_count + 1) % 2]
+        terms = [(weight, old[rank]) for rank, weight in weights.items()]
+        self._sum_blocks(terms, new, on_block)
+        self._publish_counter(DONE, sum_count + 1)
+        self._sum_count, self._readers, self.local = sum_count + 1, readers, new
+        self._record_transfer(ready, len(weights) - 1, len(readers))
+
+    def _sum_blocks(
+        self, terms: Sequence[tuple[float, Array]], out: Array, on_block: BlockCallback
+    ) -> None:
+        """Sum in cache-sized blocks; multiply only once if all weights are equal."""
+        (first_weight, first), *others = terms
+        equal = all(weight == first_weight for weight, _ in others)
+        for part in self._blocks:
+            total, scratch = out[part], self._scratch[part]
+            if equal and others:
+                np.add(first[part], others[0][1][part], out=total)
+                for _, vector in others[1:]:
+                    total += vector[part]
+                total *= first_weight
+            else:
+                np.multiply(first[part], first_weight, out=total)
+                for weight, vector in others:
+                    total += np.multiply(vector[part], weight, out=scratch)
+            on_block(part, out)
+
+    def _publish_counter(self, counter: int, value: int) -> None:
+        self._words.sync()  # earlier stores must be visible before the counter
+        self._words.memory[counter] = value
+
+    def _await_counter(self, rank: int, counter: int, value: int) -> None:
+        """Wait until a counter of `rank` reaches `value`, and record the wait."""
+        read = self._words.read
+        if read(rank, counter) < value:
+            since = self._fabric.now()
+            self._fabric.until(lambda: read(rank, counter) >= value)
+            self._ledger.waited(rank, self._fabric.now() - since)
+
+    def _record_transfer(self, since: float, received: int, sent: int) -> None:
+        """Record a sum as transfer time, and count its bytes as if they were sent."""
+        nbytes, traffic = self._start.nbytes, self._ledger.traffic
+        self._ledger.free_since = now = self._fabric.now()
+        self._ledger.training.transfer += now - since
+        traffic.received(received * nbytes, received)
+        traffic.sent(sent * nbytes, sent)
+
+    def close(self) -> None:
+        """Copy the final vector to `start`, and free the counters; collective."""
+        copy(self.local, self._start)
+        self._fabric.barrier()  # other ranks may still be reading
+        self._words.free()

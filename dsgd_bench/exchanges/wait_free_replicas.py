@@ -1,0 +1,153 @@
+"""Replicas for wait-free AD-PSGD, with a training thread and a communication thread.
+
+See arXiv:1710.06952, Appendix, Algorithms 2 to 4. The training thread pulls a copy of
+the model and hands over gradients; the communication thread applies them and averages
+with neighbors. The threads share a gradient accumulator and a triple-buffered model,
+which they exchange by swapping references. Neither waits for the other longer than one
+pass over memory, and computation never waits for the network.
+"""
+
+from collections.abc import Callable
+from types import TracebackType
+
+import numpy as np
+
+from dsgd_bench.arrays import Array, copy, finish
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.replicas import HISTORY, STEP_UNIT, Replicas, Update
+from dsgd_bench.fabric.base import Fabric, can_close_collectively
+from dsgd_bench.fabric.columns import CategoryTimers
+
+
+class WaitFreeReplicas(Replicas):
+    """`Replicas` whose gradients go through an accumulator.
+
+    Parameters
+    ----------
+    fabric, x, update, state
+        See `Replicas`. `update` runs on the communication thread with the sum of the
+        gradients handed over since its last call, and must not record any time itself.
+    repair : callable
+        ``repair(y, g)`` updates the pulled copy `y` in place with a gradient that was
+        handed over but is not yet included in `y`.
+    """
+
+    def __init__(
+        self,
+        fabric: Fabric,
+        x: Array,
+        update: Update,
+        repair: Update,
+        state: CheckpointState | None = None,
+    ) -> None:
+        super().__init__(fabric, x, update, state)
+        self._resume_step = self._steps
+        self._repair = repair
+        self._mutex = fabric.mutex()  # held for a swap or a memory pass, never for MPI
+        self._sum, self._taken = np.zeros_like(x), np.zeros_like(x)
+        self._front, self._middle, self._back = x.copy(), x.copy(), x.copy()
+        self._fresh = False
+        self._handed_over = 0  # gradients handed over so far
+        self._included = 0  # how many of them the middle buffer includes
+        self._last: Array | None = None
+        self._middle_changes = self._handed_changes = 0
+
+    def pull(self) -> Array:
+        """Return the newest copy of this rank's replica, valid until the next call.
+
+        The gradient handed over last is added to it if the communication thread has
+        not applied it yet.
+        """
+        self._overlapped.check()
+        fabric, timers = self._fabric, self._ledger.training
+        started = fabric.now()
+        with self._mutex:
+            timers.waiting += fabric.now() - started
+            needs_repair = self._last is not None
+            if self._fresh:
+                self._front, self._middle = self._middle, self._front
+                self._fresh = False
+                self._changes_read = self._middle_changes
+                needs_repair = self._included < self._handed_over
+        if needs_repair and self._last is not None:
+            with self._ledger.updating:
+                self._repair(self._front, self._last)
+        self._last = None
+        return self._front
+
+    def hand_over(self, g: Array) -> None:
+        """Add `g` to the accumulator; do not modify `g` until the next `pull`."""
+        started = self._fabric.now()
+        with self._mutex:
+            self._ledger.training.waiting += self._fabric.now() - started
+            with self._ledger.updating:
+                self._sum += g
+                finish(g)  # the other thread may take it as soon as it has the mutex
+                self._handed_over += 1
+                self._handed_changes = self._changes_read
+        self._last = g
+
+    def take_over(self) -> None:
+        """x_i <- x_i - lr G, G <- 0, and publish a copy of x_i for the next `pull`.
+
+        G is taken only after the replica's lock is acquired, which may take long. A
+        copy without the gradients handed over meanwhile would undo training progress.
+        """
+        timers = self._ledger.overlapped
+        with self._locking(timers, self._rank):
+            started = self._fabric.now()
+            with self._mutex:
+                self._sum, self._taken = self._taken, self._sum
+                included, changes_read = self._handed_over, self._handed_changes
+            history = self._words.memory.item(HISTORY)
+            changes = history % STEP_UNIT
+            if included > self._included:
+                self._update(self._model, self._taken)
+                self._taken.fill(0.0)
+                fresh = included - self._included
+                self._words.memory[HISTORY] = history + fresh * STEP_UNIT + 1
+                self._steps = self._resume_step + included
+                self._ledger.changes = changes - changes_read
+                changes += 1
+            copy(self._model, self._back)
+            timers.update += self._fabric.now() - started
+        with self._mutex:
+            self._middle, self._back = self._back, self._middle
+            self._included, self._middle_changes = included, changes
+            self._fresh = True
+
+    def average_overlapped(self, neighbor: int | None) -> None:
+        """Average with a neighbor, if there is one, on the communication thread."""
+        if neighbor is not None:
+            self._average(neighbor, self._ledger.overlapped)
+
+    def overlapped(self, communicate: Callable[[], None]) -> "_CommunicationLoop":
+        """Return a context manager that loops `communicate` on a helper thread."""
+        return _CommunicationLoop(self, communicate)
+
+
+class _CommunicationLoop:
+    """Context manager that runs the communication thread and drains it on exit."""
+
+    def __init__(self, replicas: WaitFreeReplicas, work: Callable[[], None]) -> None:
+        self._replicas = replicas
+        self._work = work
+        self._ended = False
+
+    def __enter__(self) -> None:
+        self._replicas._overlapped.begin(self._loop)
+
+    def _loop(self, _timers: CategoryTimers) -> None:
+        while not self._ended:
+            self._work()  # records its own time, on the same timers
+
+    def __exit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self._ended = True
+        if can_close_collectively(self._replicas._fabric, exc_type):
+            self._replicas._overlapped.join()
+            self._replicas.take_over()

@@ -1,0 +1,241 @@
+"""Shared-memory transport for host vectors within a node.
+
+As for GPU vectors, the transport is chosen once per run and recorded:
+
+``shared``
+    Windows and vectors to be averaged are in memory that all ranks of a node have
+    mapped. Inter-node transfers still use MPI.
+``mpi``
+    All transfers use MPI.
+
+Operations on control words (locks, versions) use MPI, which makes them atomic.
+"""
+
+from typing import Any, Literal, cast
+
+import numpy as np
+from mpi4py import MPI
+from numpy.typing import NDArray
+
+from dsgd_bench.arrays import Array
+from dsgd_bench.errors import ConfigError, FabricError
+from dsgd_bench.fabric.base import Fabric, VectorWindow, WordWindow
+from dsgd_bench.fabric.mpi.fabric import HostTransport, MpiFabric
+from dsgd_bench.fabric.mpi.node_memory import NodeBarrier, SharedSegment, SharedVector
+from dsgd_bench.fabric.mpi.window import (
+    MpiVectorWindow,
+    MpiWordWindow,
+    allocate_shared_window,
+    allocate_window,
+)
+from dsgd_bench.fabric.wrapped import WrappedFabric
+from dsgd_bench.host import shared_memory
+
+HostTransportSetting = Literal["auto", "shared", "mpi"]
+
+MAX_SHARED_VECTORS = 4
+"""Model-sized vectors per rank that an algorithm may keep in shared memory."""
+
+TEST_ELEMENTS = 1024
+"""Number of elements written and read back to verify that memory is shared."""
+
+
+def create_host_fabric(
+    fabric: MpiFabric, requested: HostTransportSetting, model_bytes: int
+) -> Fabric:
+    """Return a fabric for vectors in host memory; collective.
+
+    Parameters
+    ----------
+    fabric : MpiFabric
+        The fabric over all ranks.
+    requested : str
+        ``"shared"``, ``"mpi"``, or ``"auto"`` for shared memory where that works.
+    model_bytes : int
+        Model size in bytes, which determines the shared memory required.
+
+    Raises
+    ------
+    ConfigError
+        If ``"shared"`` is requested but shared memory is unavailable.
+    """
+    node = cast(
+        MPI.Intracomm, fabric.comm.Split_type(MPI.COMM_TYPE_SHARED, fabric.rank)
+    )
+    transport = choose_transport(fabric, node, requested, model_bytes)
+    if transport.vectors == "mpi":
+        node.Free()
+        fabric.transport = transport
+        return fabric
+    return SharedMemoryFabric(fabric, node, transport)
+
+
+def choose_transport(
+    fabric: MpiFabric,
+    node: MPI.Intracomm,
+    requested: HostTransportSetting,
+    model_bytes: int,
+) -> HostTransport:
+    """Test shared memory on each `node` and choose the transport; collective.
+
+    Raises
+    ------
+    ConfigError
+        If ``"shared"`` is requested but shared memory is unavailable.
+    """
+    if requested == "mpi":
+        return HostTransport("mpi", "requested")
+    if max(fabric.gather(node.size)) == 1:
+        why = "no two ranks share a node"
+    else:
+        why = _check_free_memory(fabric, node, model_bytes) or _test_shared_memory(
+            fabric, node
+        )
+    if not why:
+        return HostTransport("shared", "the shared-memory test passed")
+    if requested == "shared":
+        raise ConfigError(
+            f"transport is 'shared', but {why}: use 'mpi', or 'auto' to select a "
+            "transport that works"
+        )
+    return HostTransport("mpi", why)
+
+
+def _check_free_memory(fabric: Fabric, node: MPI.Intracomm, model_bytes: int) -> str:
+    """Return a message if any node has too little shared memory, else ``""``."""
+    needed, available = (
+        MAX_SHARED_VECTORS * node.size * model_bytes,
+        shared_memory.left(),
+    )
+    shortage = ""
+    if available is not None and available < needed:
+        shortage = (
+            f"{node.size} ranks on one node {shared_memory.short_of(needed, available)}"
+        )
+    return next(filter(None, fabric.gather(shortage)), "")
+
+
+def _test_shared_memory(fabric: Fabric, node: MPI.Intracomm) -> str:
+    """Return why ranks of a node cannot share memory; empty if they can."""
+    segment, failure = None, ""
+    try:
+        segment = SharedSegment(node, TEST_ELEMENTS, np.float64)
+        segment.local[:] = fabric.rank + 1
+        segment.sync()
+    except FabricError as error:
+        failure = str(error)
+    failures = fabric.gather(failure)
+    if segment is not None and not any(failures):
+        segment.sync()
+        ranks = node.allgather(fabric.rank)
+        correct = all(
+            (vector == rank + 1).all()
+            for vector, rank in zip(segment.vectors, ranks, strict=True)
+        )
+        mismatch = "ranks on a node do not see each other's writes"
+        failures = fabric.gather("" if correct else mismatch)
+    if segment is not None:
+        segment.free()
+    return next(filter(None, failures), "")
+
+
+class SharedMemoryFabric(WrappedFabric):
+    """A fabric that accesses vectors on the same node through shared memory.
+
+    Parameters
+    ----------
+    fabric : MpiFabric
+        The fabric over all ranks.
+    node : MPI.Intracomm
+        The ranks of this node, in global rank order; freed by `close`.
+    transport : HostTransport
+        The result of `choose_transport`.
+    """
+
+    def __init__(
+        self, fabric: MpiFabric, node: MPI.Intracomm, transport: HostTransport
+    ) -> None:
+        super().__init__(fabric)
+        self.transport = transport
+        self._mpi, self._node = fabric, node
+        self._ranks: list[int] = node.allgather(fabric.rank)
+        self.reach = frozenset(self._ranks)
+        self._barrier = NodeBarrier(node, fabric.until)
+        sizes = fabric.gather(node.size)
+        self._slice_count = min(sizes)
+        self._create_window = (
+            allocate_shared_window if node.size == fabric.size else allocate_window
+        )
+        self._cross_node_comm = (
+            self._split_across_nodes() if node.size < fabric.size else None
+        )
+        self._vectors: dict[int, SharedVector] = {}
+        self._spare: list[SharedVector] = []
+
+    def _split_across_nodes(self) -> MPI.Intracomm | None:
+        """Return the communicator of the ranks with this local rank on each node."""
+        local_rank = self._node.rank
+        color = local_rank if local_rank < self._slice_count else MPI.UNDEFINED
+        cross_node = self._mpi.comm.Split(color, self.rank)
+        return (
+            cross_node if isinstance(cross_node, MPI.Intracomm) and cross_node else None
+        )
+
+    def zeros_like(self, x: Array) -> Array:
+        """Allocate zeros like `x` in this node's shared memory; collective."""
+        for index, vector in enumerate(self._spare):
+            if vector.local.size == x.size and vector.local.dtype == x.dtype:
+                del self._spare[index]
+                vector.local[:] = 0
+                break
+        else:
+            rank_and_slice_counts = self.size, self._slice_count
+            vector = SharedVector(
+                self._node,
+                self._cross_node_comm,
+                self._barrier,
+                x,
+                rank_and_slice_counts,
+            )
+        self._vectors[id(vector.local)] = vector
+        return vector.local
+
+    def peers(self, x: Array) -> dict[int, Array]:
+        """Return the vectors that this node's ranks allocated together with `x`."""
+        return dict(zip(self._ranks, self._vectors[id(x)].vectors, strict=True))
+
+    def reclaim(self) -> None:
+        """Release the `zeros_like` vectors for reuse; collective."""
+        self._spare += self._vectors.values()
+        self._vectors.clear()
+
+    def average(self, x: Array) -> None:
+        """Average `x` in place, through shared memory if it came from `zeros_like`."""
+        vector = self._vectors.get(id(x))
+        if vector is None:
+            self._fabric.average(x)
+            return
+        entered = self.now()
+        vector.average()
+        self._mpi.met(x.nbytes, entered)
+
+    def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
+        """Create a window with a zero vector of `length` on each rank; collective."""
+        return MpiVectorWindow(
+            self._mpi, length, like.dtype, self._create_window, self.reach
+        )
+
+    def words(self, count: int) -> WordWindow:
+        """Create a window with `count` zeroed control words per rank; collective."""
+        return MpiWordWindow(self._mpi, count, self._create_window, self.reach)
+
+    def close(self) -> None:
+        """Free all shared memory, but not the wrapped fabric; collective."""
+        self.reclaim()
+        for vector in self._spare:
+            vector.free()
+        self._spare.clear()
+        self._barrier.close()
+        if self._cross_node_comm is not None:
+            self._cross_node_comm.Free()
+        self._node.Free()

@@ -1,0 +1,296 @@
+"""Per-rank step timers and traffic counters.
+
+All totals only increase, and closing a step records the increments. Another thread can
+therefore add to its own timers while a step is being closed, without losing updates.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field
+from math import isnan
+from operator import sub
+from time import perf_counter
+from typing import Any
+
+from dsgd_bench.fabric.columns import (
+    COLUMN_NAMES,
+    NAN,
+    STEP_VALUE_COLUMNS,
+    TIME_CATEGORIES,
+    TIME_COLUMNS,
+    TRAFFIC_COLUMNS,
+    CategoryTimers,
+    StepValues,
+    TrafficCounters,
+)
+
+__all__ = [
+    "COLUMN_NAMES",
+    "TIME_CATEGORIES",
+    "CategoryTimers",
+    "StepTimers",
+    "StepValues",
+    "TrafficCounters",
+    "monotonic",
+]
+
+RowReader = Callable[["Ledger"], tuple[float, ...]]
+
+
+def _generate_accessors() -> tuple[
+    RowReader, RowReader, Callable[["StepTimers"], None]
+]:
+    """Generate functions that read the totals, and read and reset the step values.
+
+    The code is generated from the column table, as `dataclass` generates ``__init__``.
+    Closing a step then takes 1.6 us, versus 3.3 us with `operator.attrgetter` and
+    ``map``.
+    """
+    timers = [f"training.{column.name}" for column in TIME_COLUMNS]
+    counters = [
+        f"traffic.{column.name}" + " * traffic.scale" * (column.unit == "byte")
+        for column in TRAFFIC_COLUMNS
+    ]
+    values = [f"ledger.{column.name}" for column in STEP_VALUE_COLUMNS]
+    zeros = [
+        value
+        for column, value in zip(STEP_VALUE_COLUMNS, values, strict=True)
+        if not isnan(column.start)
+    ]
+    reset_to_nan = (
+        f"{' = '.join(value for value in values if value not in zeros)} = nan"
+    )
+    overlapped = "overlapped.transfer + overlapped.waiting + overlapped.update"
+    totals = [*timers, overlapped, "ledger.flushing", *counters]
+    source = f"""
+def read_totals(ledger):
+    training, overlapped = ledger.training, ledger.overlapped
+    traffic = ledger.traffic
+    return {", ".join(totals)}
+def read_step_values(ledger):
+    return {", ".join(values)}
+def reset_step_values(ledger, nan=nan):
+    {reset_to_nan}
+    {" = ".join(zeros)} = 0.0
+"""
+    namespace: dict[str, Any] = {"nan": NAN}
+    exec(source, namespace)  # safe: built only from the column names in `columns`
+    return (
+        namespace["read_totals"],
+        namespace["read_step_values"],
+        namespace["reset_step_values"],
+    )
+
+
+_read_totals, _read_step_values, _reset_step_values = _generate_accessors()
+
+
+class UpdateTimer:
+    """Context manager that attributes the training thread's time to `update`.
+
+    Each ledger has one instance, which is entered in every step. It is reentrant,
+    because an algorithm may call the optimizer inside an exchange; only the outermost
+    block is timed. Other threads add to `StepTimers.overlapped` directly. The
+    simulator's cost model treats a block as one pass over the model.
+
+    Parameters
+    ----------
+    ledger : StepTimers
+        The ledger that provides the clock and the timer.
+    advance_time : callable, optional
+        Advances virtual time by the cost of a given number of passes over the model.
+
+    Attributes
+    ----------
+    passes : float
+        Number of passes to attribute to the next block that exits.
+    """
+
+    __slots__ = ("_advance_time", "_depth", "_ledger", "_started", "passes")
+
+    def __init__(
+        self, ledger: "StepTimers", advance_time: Callable[[float], None] | None = None
+    ) -> None:
+        self._ledger, self._advance_time = ledger, advance_time
+        self._depth, self._started, self.passes = 0, 0.0, 1.0
+
+    def __enter__(self) -> None:
+        if not self._depth:
+            self._started = self._ledger.now()
+        self._depth += 1
+
+    def __exit__(self, *_: object) -> None:
+        if self._depth == 1 and self._advance_time is not None:
+            self._advance_time(self.passes)
+        self._depth -= 1
+        if not self._depth:
+            ledger = self._ledger
+            ledger.training.update += ledger.now() - self._started
+
+
+@dataclass
+class StepTimers(StepValues):
+    """The timers and counters of one rank, and one row for each completed step.
+
+    Algorithms reach it as ``fabric.step_timers``, and the documentation of other
+    modules calls it the ledger. The values that are reset after each step are inherited
+    from `StepValues`.
+
+    Attributes
+    ----------
+    now : callable
+        The fabric's clock in seconds, from an arbitrary origin.
+    devices : callable
+        Returns the bytes sent and received by this host's network devices, or NaN.
+    energy : callable
+        Returns the energy used by this host in joules, or NaN.
+    training : CategoryTimers
+        Timers of the training thread. With 'other', they add up to the step time.
+    overlapped : CategoryTimers
+        Timers of the helper thread, which communicates during gradient computation.
+        They do not count toward the step time.
+    updating : UpdateTimer
+        Attributes a block of the training thread to `update`.
+    copying : context manager
+        Like `updating`, for a block that only copies or scales a vector. Such a block
+        is cheaper in the simulator's cost model.
+    computing : context manager
+        Wraps an emulated gradient computation, which the simulator may prolong.
+    coded : callable or None
+        Set if the simulator models the cost of compression. Takes a codec name and the
+        bytes of the vectors encoded and decoded in the current `updating` block.
+    counts : Counter
+        Other events by name, such as lock retries and torn reads.
+    exchanges : Counter
+        Number of pairwise averages initiated, by neighbor.
+    free_since : float
+        End time of this rank's last collective, exchange or step. Emulated computation
+        is timed from here, so that it cannot hide earlier communication.
+    rows : list of tuples
+        One tuple per completed step, in the order of `COLUMN_NAMES`. A writer may
+        remove rows from the front while new ones are appended.
+    failure : Exception or None
+        The error of a writer that could not store rows; the next `close_step` raises
+        it.
+    """
+
+    now: Callable[[], float]
+    devices: Callable[[], tuple[float, float]] = lambda: (NAN, NAN)
+    energy: Callable[[], float] = lambda: NAN
+    training: CategoryTimers = field(default_factory=CategoryTimers)
+    overlapped: CategoryTimers = field(default_factory=CategoryTimers)
+    traffic: TrafficCounters = field(default_factory=TrafficCounters)
+    flushing: float = 0.0
+    free_since: float = 0.0
+    counts: Counter[str] = field(default_factory=Counter)
+    exchanges: Counter[int] = field(default_factory=Counter)
+    steps: int = 0
+    origin: float = 0.0
+    rows: list[tuple[float, ...]] = field(default_factory=list)
+    failure: Exception | None = None
+
+    def __post_init__(self) -> None:
+        self.updating = UpdateTimer(self)
+        self.copying: AbstractContextManager[None] = self.updating
+        self.computing: AbstractContextManager[None] = nullcontext()
+        self.coded: Callable[[str, int, int], None] | None = None
+        self._longest_wait = 0.0
+
+    def open(self, step: int = 0, elapsed: float = 0.0) -> None:
+        """Start the clock and begin the next step.
+
+        For a resumed run, `step` and `elapsed` are the steps and seconds completed.
+        """
+        self.rows.clear()
+        self.counts.clear()
+        self.exchanges.clear()
+        self.steps = step
+        _reset_step_values(self)
+        # a resumed run has lost the device readings from its original start
+        self._devices_before = (NAN, NAN) if step else self.devices()
+        self._energy_before = NAN if step else self.energy()
+        self._step_started = self.free_since = self.now()
+        self.origin = self._step_started - elapsed
+        self._last_totals = _read_totals(self)
+
+    def drained(self) -> dict[str, float]:
+        """Return byte and energy totals, once all in-flight data has arrived.
+
+        The drain bytes are counted from the end of the last step. The link bytes and
+        the energy (joules) come from this host's devices and cover the whole run.
+        """
+        names = [column.name for column in TRAFFIC_COLUMNS]
+        totals = dict(zip(names, _read_totals(self)[-len(names) :], strict=True))
+        at_last_step = dict(zip(names, self._last_totals[-len(names) :], strict=True))
+        before, after = self._devices_before, self.devices()
+        return {
+            "drain_bytes_out": totals["bytes_out"] - at_last_step["bytes_out"],
+            "drain_bytes_in": totals["bytes_in"] - at_last_step["bytes_in"],
+            "link_bytes_out": after[0] - before[0],
+            "link_bytes_in": after[1] - before[1],
+            "energy": self.energy() - self._energy_before,
+        }
+
+    def exchanged(self, nbytes: int, neighbor: int) -> None:
+        """Record a pairwise average with `neighbor`: `nbytes` in each direction."""
+        traffic = self.traffic
+        traffic.bytes_out += nbytes
+        traffic.bytes_in += nbytes
+        traffic.messages_out += 1
+        traffic.messages_in += 1
+        self.exchanges[neighbor] += 1
+
+    def averaged(self, age: float) -> None:
+        """Record the age, in steps, of an averaged model; keep the step's maximum."""
+        if not self.age >= age:  # NaN: the first of this step
+            self.age = age
+
+    def waited(self, rank: int, seconds: float) -> None:
+        """Record a wait for `rank`; keep the rank with the step's longest wait."""
+        if not (self.waited_for == self.waited_for and seconds <= self._longest_wait):
+            self.waited_for, self._longest_wait = rank, seconds
+
+    def met(self, start: float, end: float) -> None:
+        """Record a collective entered at `start` and left at `end` (clock seconds).
+
+        All of the time is attributed to transfer here. Finding the waiting time and the
+        late rank requires the other ranks' timestamps, so `trace.merge` does it later.
+        """
+        if self.meeting_start != self.meeting_start:
+            self.meeting_start = start - self.origin
+        self.meeting_end = end - self.origin
+        self.free_since = end
+        self.training.transfer += end - start
+
+    def close_step(self, *, loss: float, samples: int) -> float:
+        """End the current step and return the seconds since the clock started.
+
+        Raises
+        ------
+        Exception
+            The stored `failure`, if the writer could not store earlier rows.
+        """
+        end = self.now()
+        self.loss, self.samples = loss, samples
+        totals = _read_totals(self)
+        self.rows.append(
+            (
+                self._step_started - self.origin,
+                end - self._step_started,
+                *map(sub, totals, self._last_totals),
+                *_read_step_values(self),
+            )
+        )
+        if self.meeting_end != self.meeting_end:  # NaN: no collective in this step
+            self.free_since = end
+        self._step_started, self._last_totals = end, totals
+        _reset_step_values(self)
+        self.steps += 1
+        if self.failure is not None:
+            raise self.failure
+        return end - self.origin
+
+
+monotonic = perf_counter
+"""The host's monotonic clock in seconds; an alias, as a wrapper would add overhead."""

@@ -1,0 +1,84 @@
+"""Simulated CPU costs: contention between gradients and transfers, and copies."""
+
+from dsgd_bench.fabric.step_timers import CategoryTimers, UpdateTimer
+from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect
+from dsgd_bench.fabric.virtual.ports import per_byte
+from dsgd_bench.fabric.virtual.scheduler import Scheduler
+
+MAX_LOST_FRACTION = 0.5
+"""Maximum fraction of CPU time lost to transfers, as when two threads share a core."""
+
+NEGLIGIBLE_FRACTION = 1e-3
+"""Fraction of a gradient's time below which further lost time is ignored."""
+
+COPY_PASSES = 0.5
+"""Cost of a copy or scaling relative to an update, which multiplies and then adds."""
+
+
+class CpuContention:
+    """Context manager that prolongs a gradient by the CPU time lost to communication.
+
+    Every byte through a node's NICs costs CPU time, split equally among its ranks. With
+    steady traffic of r bit/s per rank, a gradient of t seconds takes
+    t / (1 - r / `NetworkSpec.cpu_rate`).
+
+    Parameters
+    ----------
+    world : Scheduler
+        The simulation's scheduler.
+    network : FlowInterconnect
+        The network that carries the traffic.
+    rank : int
+        The rank that computes the gradient.
+    timers : CategoryTimers
+        The timers. Lost time counts as computation, as it would in a real measurement.
+    """
+
+    def __init__(
+        self,
+        world: Scheduler,
+        network: FlowInterconnect,
+        rank: int,
+        timers: CategoryTimers,
+    ) -> None:
+        self._world, self._network, self._timers = world, network, timers
+        self._node = network.nodes[rank]
+        self._per_byte = per_byte(network.spec.cpu_rate) / network.spec.ranks_per_node
+        self._since = self._bytes_seen = 0.0
+
+    def _lost_seconds(self) -> float:
+        """Return the CPU seconds lost since the previous call."""
+        since, before = self._since, self._bytes_seen
+        self._since = now = self._world.time
+        self._bytes_seen = self._network.bytes_transferred(self._node, now)
+        demanded = (self._bytes_seen - before) * self._per_byte
+        return min(demanded, MAX_LOST_FRACTION * (now - since))
+
+    def __enter__(self) -> None:
+        self._lost_seconds()
+
+    def __exit__(self, exc_type: object, exc: object, traceback: object) -> None:
+        threshold = NEGLIGIBLE_FRACTION * (self._world.time - self._since)
+        while exc_type is None and (lost := self._lost_seconds()) > threshold:
+            self._world.sleep(lost)
+            self._timers.compute += lost
+
+
+class CopyTimer:
+    """An `UpdateTimer` block that costs the fraction `COPY_PASSES` of a pass over the model.
+
+    Half of SWIFT's passes are copies, so at full cost it would be simulated too slow.
+    """
+
+    def __init__(self, updating: UpdateTimer) -> None:
+        self._updating = updating
+
+    def __enter__(self) -> None:
+        self._updating.__enter__()
+
+    def __exit__(self, *_: object) -> None:
+        self._updating.passes = COPY_PASSES
+        try:
+            self._updating.__exit__()
+        finally:
+            self._updating.passes = 1.0

@@ -1,0 +1,269 @@
+"""Flow-level network model in which concurrent messages share link bandwidth.
+
+On idle links the costs equal those in `network.Interconnect`. Under contention, such as
+many workers sending to a server or an all-reduce competing with other traffic, messages
+share a link concurrently instead of queueing. See `flows` for the bandwidth allocation.
+"""
+
+from collections import Counter
+from math import fsum
+
+import numpy as np
+from msgspec import structs
+from numpy.typing import NDArray
+
+from dsgd_bench.arrays import BLOCK_BYTES
+from dsgd_bench.fabric.virtual import round_loads
+from dsgd_bench.fabric.virtual.collective_cost import (
+    ROUND_GENERATORS,
+    Collective,
+    LinkParameters,
+)
+from dsgd_bench.fabric.virtual.flow_driver import FlowDriver
+from dsgd_bench.fabric.virtual.flows import (
+    BandwidthFraction,
+    Completion,
+    Flow,
+    Link,
+    PendingCompletion,
+)
+from dsgd_bench.fabric.virtual.network import (
+    FETCHING_OPERATIONS,
+    MAX_CONTROL_BYTES,
+    Interconnect,
+)
+from dsgd_bench.fabric.virtual.ports import Port
+from dsgd_bench.fabric.virtual.round_loads import RoundLoad
+from dsgd_bench.fabric.virtual.topology import BuiltInTopology, CustomTopology
+from dsgd_bench.fabric.virtual.varying_bandwidth import available_fractions
+from dsgd_bench.spec.network import BackgroundSpec, NetworkSpec, Operation
+from dsgd_bench.spec.trial import SlowLinksSpec
+
+
+class FlowInterconnect(Interconnect):
+    """An `Interconnect` with max-min fair link sharing and the same parameters.
+
+    A `World` sets its `flow_driver`. Inter-node transfers return a `PendingCompletion`
+    instead of a completion time, because transfers that start later can slow them down.
+    """
+
+    waits_for_receive = True
+    flow_driver: FlowDriver
+
+    def __init__(
+        self,
+        spec: NetworkSpec,
+        size: int,
+        *,
+        model_bytes: int = 0,
+        slow: SlowLinksSpec | None = None,
+        seed: int = 0,
+    ) -> None:
+        # the base class sees constant bandwidth; each `Link` applies its own variation
+        constant = structs.replace(spec, background=BackgroundSpec(), rates=())
+        super().__init__(constant, size, model_bytes=model_bytes, slow=slow)
+        fractions = available_fractions(
+            spec, seed, [port.per_byte for port in self._out]
+        )
+        self._outward = [*map(self._link, self._out, fractions)]
+        self._inward = [*map(self._link, self._in, fractions)]
+        self._duplex = [
+            Link(link.rate * spec.duplex, available_fraction=link.available_fraction)
+            if link and spec.duplex < 2
+            else None
+            for link in self._outward
+        ]
+        self._switches = (
+            BuiltInTopology(spec, len(self._out))
+            if self.link_graph is None
+            else CustomTopology(self.link_graph)
+        )
+        self._pair_links: dict[tuple[int, int], Link] = {}
+        self._loads: dict[str, tuple[list[RoundLoad], float]] = {}
+        self._library_busy_until = 0.0
+
+    def _link(self, port: Port, fraction: BandwidthFraction | None) -> Link | None:
+        """Return the `Link` for a port, or None if its bandwidth is unlimited."""
+        if not port.per_byte:
+            return None
+        return Link(1 / port.per_byte, self.spec.crowded, fraction)
+
+    def route(self, source: int, target: int) -> list[Link]:
+        """Return the links on the route between two ranks on different nodes."""
+        source_port, target_port = self.ports[source], self.ports[target]
+        links = self._nic_links(source_port, target_port)
+        pair_link = (
+            self._slow.pair_link(source, target) if self._slow is not None else None
+        )
+        if pair_link is not None and pair_link.per_byte:
+            links.append(
+                self._pair_links.setdefault(
+                    (source, target), Link(1 / pair_link.per_byte)
+                )
+            )
+        links += self._switches.route(source_port, target_port)
+        return [link for link in links if link is not None]
+
+    def _nic_links(self, source_port: int, target_port: int) -> list[Link | None]:
+        """Return the one-way and duplex limits at the sending and receiving NICs."""
+        duplex = self._duplex
+        return [
+            self._outward[source_port],
+            self._inward[target_port],
+            duplex[source_port],
+            duplex[target_port],
+        ]
+
+    def _is_communicating(self, node: int, now: float) -> bool:
+        """Return whether any NIC of `node` currently carries a flow."""
+        del now
+        return any(link.flows for link in self._ports_of(node))
+
+    def bytes_transferred(self, node: int, now: float) -> float:
+        """Return the total bytes sent and received so far by the NICs of `node`."""
+        return fsum(link.bytes_transferred(now) for link in self._ports_of(node))
+
+    def _ports_of(self, node: int) -> list[Link]:
+        ports = slice(node * self.spec.rails, (node + 1) * self.spec.rails)
+        links = *self._outward[ports], *self._inward[ports]
+        return [link for link in links if link is not None]
+
+    def _send(self, source: int, target: int, nbytes: float, at: float) -> Flow:
+        return self.flow_driver.send(self.route(source, target), nbytes, at)
+
+    def message(
+        self, source: int, target: int, nbytes: float, now: float
+    ) -> tuple[Completion, Completion]:
+        """Send a message and return its departure and arrival times."""
+        if nbytes <= MAX_CONTROL_BYTES or self.nodes[source] == self.nodes[target]:
+            return super().message(source, target, nbytes, now)
+        flow = self._send(source, target, nbytes, now + self._far.overhead)
+        one_way = self._far.latency + self._extra_latency(source, target)
+        departure = PendingCompletion((flow,), self.flow_driver.end)
+        return departure, PendingCompletion((flow,), self.flow_driver.end, one_way)
+
+    def operation(
+        self, kind: Operation, origin: int, target: int, nbytes: float, now: float
+    ) -> Completion:
+        """Start an RMA operation and return its completion time."""
+        if nbytes <= MAX_CONTROL_BYTES or self.nodes[origin] == self.nodes[target]:
+            return super().operation(kind, origin, target, nbytes, now)
+        far, extra_latency = self._far, self._extra_latency(origin, target)
+        earliest = now + far.operation(kind, nbytes)  # measured cost without contention
+        one_way = far.latency + extra_latency
+        request_at = now + far.overhead
+        if kind in FETCHING_OPERATIONS:
+            flow = self._send(target, origin, nbytes, request_at + one_way)
+            return PendingCompletion((flow,), self.flow_driver.end, one_way, earliest)
+        flow = self._send(origin, target, nbytes, request_at)
+        return PendingCompletion((flow,), self.flow_driver.end, 2 * one_way, earliest)
+
+    def exchange(
+        self, origin: int, target: int, nbytes: float, now: float
+    ) -> Completion:
+        """Start a pipelined pairwise average and return its completion time."""
+        if self.nodes[origin] == self.nodes[target]:
+            return super().exchange(origin, target, nbytes, now)
+        one_way = self._far.latency + self._extra_latency(origin, target)
+        request_at = now + self._far.overhead + one_way
+        block = min(nbytes, BLOCK_BYTES) / nbytes
+        idle_seconds = self._far.operation("get", nbytes)
+        fetch = self._send(target, origin, nbytes, request_at)
+        write_back = self._send(
+            origin, target, nbytes, request_at + one_way + idle_seconds * block
+        )
+        return PendingCompletion(
+            (fetch, write_back), self.flow_driver.end, 2 * one_way, now + idle_seconds
+        )
+
+    def _payload_seconds(
+        self, kind: Collective, nbytes: float, rank: int, now: float
+    ) -> float:
+        """Return the time that the payload adds to a collective on idle links."""
+        seconds = super()._payload_seconds(kind, nbytes, rank, now)
+        if kind == "all-to-all":  # other collectives include switch links in rounds
+            bytes_per_port = nbytes * self.size / len(self._out)
+            seconds = max(seconds, self._switches.all_to_all_seconds(bytes_per_port))
+        return seconds
+
+    def start_collective(
+        self, kind: Collective, nbytes: float, rank: int, now: float
+    ) -> PendingCompletion | None:
+        """Start the flows of a collective, which `rank` is the last to enter.
+
+        If its time on idle links exceeds the time of its inter-node traffic, all rounds
+        are stretched proportionally. `allreduce.rate` is a limit of the MPI library, so
+        all-reduces queue for it without loading the links; modeling it as longer rounds
+        would create contention on links that have spare capacity.
+
+        Returns None if the collective has no inter-node traffic.
+        """
+        seconds = self._payload_seconds(kind, nbytes, rank, now)
+        loads, per_byte = self._rounds(
+            self._fastest_algorithm(kind, nbytes, 0.0).algorithm
+        )
+        if not loads or not seconds:
+            return None
+        flow = self.flow_driver.send(
+            (), 0.0, 0.0
+        )  # an empty flow starts the first round
+        for load in loads:
+            flow.successor = Flow(load.messages, load.fraction * seconds / per_byte)
+            flow = flow.successor
+        earliest = 0.0
+        if library_seconds := self._library_limit_seconds(kind, nbytes):
+            earliest = self._library_busy_until = (
+                max(now, self._library_busy_until) + library_seconds
+            )
+        return PendingCompletion((flow,), self.flow_driver.end, 0.0, earliest)
+
+    def _seconds(
+        self, algorithm: str, nbytes: float, links: LinkParameters
+    ) -> NDArray[np.float64]:
+        """Return each rank's time, bounded below by the most heavily loaded links."""
+        latency = super()._seconds(algorithm, 0.0, links)
+        if not nbytes:
+            return latency
+        lower_bound = latency + nbytes * self._rounds(algorithm)[1]
+        return np.maximum(super()._seconds(algorithm, nbytes, links), lower_bound)
+
+    def _rounds(self, algorithm: str) -> tuple[list[RoundLoad], float]:
+        """Return the rounds of an algorithm, and their seconds per byte of a vector."""
+        if algorithm not in self._loads:
+            if algorithm in ROUND_GENERATORS:
+                loads = round_loads.compute_round_loads(
+                    algorithm, self.nodes, self.route
+                )
+            else:
+                loads = self._all_pairs()
+            self._loads[algorithm] = loads, fsum(load.per_byte() for load in loads)
+        return self._loads[algorithm]
+
+    def _all_pairs(self) -> list[RoundLoad]:
+        """Return the single round of an all-to-all, as load on the NICs only.
+
+        Tracing its n (n - 1) routes would be too slow, so `_payload_seconds` accounts
+        for the links between switches instead.
+        """
+        ranks_on_node = Counter(self.nodes)
+        messages: Counter[Link] = Counter()
+        for node, port in zip(self.nodes, self.ports, strict=True):
+            for link in filter(None, self._nic_links(port, port)):
+                messages[link] += self.size - ranks_on_node[node]
+        return (
+            [RoundLoad(dict(messages), 1 / self.size)] if len(ranks_on_node) > 1 else []
+        )
+
+
+def create_interconnect(
+    spec: NetworkSpec,
+    size: int,
+    *,
+    model_bytes: int = 0,
+    slow: SlowLinksSpec | None = None,
+    seed: int = 0,
+) -> Interconnect:
+    """Create a trial's network model, with parameters as for `Interconnect`."""
+    uses_flows = spec.model == "flows" and spec.far.rate
+    model = FlowInterconnect if uses_flows else Interconnect
+    return model(spec, size, model_bytes=model_bytes, slow=slow, seed=seed)
