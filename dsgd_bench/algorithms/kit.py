@@ -1,6 +1,6 @@
 """Public API for algorithm plug-ins, available from a single import.
 
-    from dsgd_bench.algorithms.kit import Facts, GraphName, algorithm, mixing
+    from dsgd_bench.algorithms.kit import Facts, GraphName, algorithm, create_mixer
 
 It re-exports the metadata types (`algorithm`, `Facts` and their helpers), the
 communication building blocks (such as `create_mixer` and `SynchronousParameterServer`),

@@ -320,7 +320,10 @@ class TimedCodec:
 
 
 def with_simulated_cost(codec: Codec, name: CodecName, ledger: StepTimers) -> Codec:
-    """Return `codec`, wrapped in `TimedCodec` if simulated; use it in `StepTimers.updating`."""
+    """Return `codec`, wrapped in `TimedCodec` if the simulator models its cost.
+
+    Call the result only inside a ``with ledger.updating`` block.
+    """
     return codec if ledger.coded is None else TimedCodec(codec, name, ledger.coded)
 
 

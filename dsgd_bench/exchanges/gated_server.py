@@ -22,7 +22,7 @@ from dsgd_bench.fabric.columns import CategoryTimers
 
 
 class GatedParameterServer(ParameterServer):
-    """A parameter server that delays replies; see `ParameterServer` for the other parameters.
+    """A `ParameterServer` that delays replies, with one additional parameter.
 
     `answer` must return the server's shard. A worker receives the shard as it is at the
     time the worker is released.

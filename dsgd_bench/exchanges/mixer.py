@@ -111,7 +111,7 @@ class MessageMixer(CollectiveResource):
 
 
 class SharedMemoryMixer(CollectiveResource):
-    """A `MessageMixer` for a single node, which reads neighbors' models in shared memory."""
+    """The single-node form of `MessageMixer`, which reads models in shared memory."""
 
     def __init__(
         self, fabric: Fabric, x: Array, rows: Sequence[MixingWeights], step: int

@@ -298,7 +298,7 @@ class ParameterServer(CollectiveResource):
 
 
 class SynchronousParameterServer(ParameterServer):
-    """A parameter server that waits for all workers; see `ParameterServer` for the parameters.
+    """A `ParameterServer` that waits for all workers, with the same parameters.
 
     `answer` receives the mean of the workers' messages, and the rank that sent last. It
     must not return the mean, whose buffer is reused while the replies are in flight.

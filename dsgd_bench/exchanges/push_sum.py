@@ -150,7 +150,10 @@ def push_sum(
     weights: bool = True,
     state: CheckpointState | None = None,
 ) -> "MessagePushSum | SharedMemoryPushSum":
-    """Return a `SharedMemoryPushSum` if all ranks share memory, else a `MessagePushSum`; see `MessagePushSum`."""
+    """Create a synchronous push-sum exchange, in shared memory if possible; collective.
+
+    See `MessagePushSum` for the parameters.
+    """
     implementation = SharedMemoryPushSum if all_share_memory(fabric) else MessagePushSum
     return implementation(fabric, z, *graphs, weights=weights, state=state)
 
@@ -215,7 +218,7 @@ class MessagePushSum(PushSumBase):
 
 
 class SharedMemoryPushSum(CollectiveResource):
-    """A `MessagePushSum` for a single node, which reads its sources' numerators in shared memory.
+    """The single-node form of `MessagePushSum`, which reads shared memory.
 
     See `MessagePushSum` for parameters and attributes. `x` is a different array after
     each averaging.

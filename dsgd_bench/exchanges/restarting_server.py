@@ -31,7 +31,7 @@ GRADIENT, FETCH = 0.0, 1.0
 
 
 class RestartingParameterServer(ParameterServer):
-    """A `ParameterServer` whose workers call `step` instead of `exchange`; same parameters.
+    """A `ParameterServer` whose workers call `step` instead of `exchange`.
 
     The return value of `answer` is ignored: workers fetch the server's part itself.
     """
@@ -168,7 +168,7 @@ class RestartingParameterServer(ParameterServer):
         self._to_notify.discard(worker)
 
     def close(self) -> None:
-        """Leave as `ParameterServer` does, and free the additional channels; collective."""
+        """Notify the servers that this worker leaves and free channels; collective."""
         super().close()
         self._acknowledgments.close()
         self._notifications.close()

@@ -35,7 +35,7 @@ __all__ = [
     "monotonic",
 ]
 
-RowReader = Callable[["Ledger"], tuple[float, ...]]
+RowReader = Callable[["StepTimers"], tuple[float, ...]]
 
 
 def _generate_accessors() -> tuple[

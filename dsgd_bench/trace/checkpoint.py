@@ -66,7 +66,7 @@ class Checkpoint(Struct, frozen=True):
     interruptions : list of dict
         When and where each run segment was stopped.
     drained : dict
-        `Ledger.drained`, summed over all run segments.
+        `StepTimers.drained`, summed over all run segments.
     """
 
     step: int

@@ -59,7 +59,7 @@ class ShardKeeper:
     Attributes
     ----------
     drained : dict
-        `Ledger.drained` if the run completed; the caller sets it before `finish`.
+        `StepTimers.drained` if the run completed; the caller sets it before `finish`.
     """
 
     def __init__(

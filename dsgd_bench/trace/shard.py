@@ -99,7 +99,7 @@ class ShardWriter:
     Attributes
     ----------
     drained : dict
-        `Ledger.drained` if the run completed; the caller sets it before `finish`.
+        `StepTimers.drained` if the run completed; the caller sets it before `finish`.
 
     Raises
     ------
@@ -283,7 +283,7 @@ class Shard(Struct, frozen=True):
     offset_start, offset_end : (float, float)
         Clock offset from rank 0 and its uncertainty, before and after the run.
     drained : dict
-        `Ledger.drained`.
+        `StepTimers.drained`.
     segments : list of (int, float)
         For each run segment, its first row and its origin on rank 0's clock.
     interruptions : list of dict

@@ -374,7 +374,7 @@ class _GpuAwareMessages:
 
 
 class _GpuWorker:
-    """`base.BackgroundWorker` that synchronizes with the GPU before and after each task."""
+    """`base.BackgroundWorker` that synchronizes with the GPU around each task."""
 
     def __init__(self, helper: BackgroundWorker, gpu: Gpu) -> None:
         self._helper, self._gpu = helper, gpu

@@ -198,7 +198,7 @@ class MpiFabric(Communicator):
         return np.zeros_like(x)
 
     def peers(self, x: Array) -> dict[int, Array]:
-        """Return only `x`; shared memory is provided by `fabric.mpi.shared_memory_fabric`."""
+        """Return only `x`; `SharedMemoryFabric` adds the vectors of other ranks."""
         return {self.rank: x}
 
     def reclaim(self) -> None:

@@ -54,7 +54,7 @@ RELATIVE_TOLERANCE = 1e-12
 
 @dataclass(frozen=True)
 class CollectiveCost:
-    """An algorithm from `COLLECTIVE_ALGORITHMS` and each rank's time for it, in seconds."""
+    """A collective algorithm and each rank's time for it, in seconds."""
 
     algorithm: str
     seconds: NDArray[np.float64]

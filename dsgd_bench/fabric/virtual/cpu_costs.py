@@ -65,7 +65,7 @@ class CpuContention:
 
 
 class CopyTimer:
-    """An `UpdateTimer` block that costs the fraction `COPY_PASSES` of a pass over the model.
+    """An `UpdateTimer` block that costs only `COPY_PASSES` passes over the model.
 
     Half of SWIFT's passes are copies, so at full cost it would be simulated too slow.
     """

@@ -32,7 +32,7 @@ class FlowDriver:
         return flow.ended
 
     def _schedule_next_event(self) -> None:
-        """Schedule the carrier's greenlet for the next flow event."""
+        """Schedule the driver's greenlet for the next flow event."""
         time = self._flows.next
         if time == inf or (self._wake_times and self._wake_times[0] <= time):
             return

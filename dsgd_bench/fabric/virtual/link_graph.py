@@ -111,8 +111,9 @@ class LinkGraph:
                 self._attach_nodes(second, first, rate)
             case _:
                 raise ConfigError(
-                    f"{CONFIG_KEY} connects node {first[0]} directly to node {second[0]}: "
-                    "put a switch between them (switch names begin with a letter)"
+                    f"{CONFIG_KEY} connects node {first[0]} directly to node "
+                    f"{second[0]}: put a switch between them (switch names begin with "
+                    "a letter)"
                 )
 
     def _connect_switches(self, first: str, second: str, rate: float) -> None:
@@ -123,8 +124,8 @@ class LinkGraph:
             )
         if second in self._switch_links[first]:
             raise ConfigError(
-                f"{CONFIG_KEY} connects {first} and {second} twice: use one link with their "
-                "combined bandwidth"
+                f"{CONFIG_KEY} connects {first} and {second} twice: use one link with "
+                "their combined bandwidth"
             )
         self._switch_links[first][second] = self._switch_links[second][first] = rate
 
@@ -144,14 +145,14 @@ class LinkGraph:
         ports = self._node_links.get(node, [])
         if not ports:
             raise ConfigError(
-                f"{CONFIG_KEY} has no link for node {node}, but {ranks} ranks at {per_node} "
-                f"per node need nodes 0 to {(ranks - 1) // per_node}: add a link, or "
-                "use fewer ranks"
+                f"{CONFIG_KEY} has no link for node {node}, but {ranks} ranks at "
+                f"{per_node} per node need nodes 0 to {(ranks - 1) // per_node}: add a "
+                "link, or use fewer ranks"
             )
         if len(ports) < self._rails:
             raise ConfigError(
-                f"{CONFIG_KEY} has {len(ports)} of the {self._rails} links that node {node} "
-                "needs, one per NIC (network.rails): add the missing links"
+                f"{CONFIG_KEY} has {len(ports)} of the {self._rails} links that node "
+                f"{node} needs, one per NIC (network.rails): add the missing links"
             )
         return ports
 
@@ -169,8 +170,8 @@ class LinkGraph:
         for switch, links in self._switch_links.items():
             if len(links) == 1 and switch not in used:
                 raise ConfigError(
-                    f"{CONFIG_KEY} has a switch {switch} with one link and no node, so it "
-                    "carries no traffic: check its name for a typo, or remove it"
+                    f"{CONFIG_KEY} has a switch {switch} with one link and no node, so "
+                    "it carries no traffic: check its name for a typo, or remove it"
                 )
 
     def _hops_to(self, destination: str) -> dict[str, int]:
@@ -203,8 +204,8 @@ def _parse_link(line: str) -> tuple[Endpoint, Endpoint, float]:
             CABLE_RATE.number(rate or "0"),
         )
     raise ConfigError(
-        f'{CONFIG_KEY} has the invalid entry "{line[:80]}": expected two endpoints (node '
-        "numbers or switch names) and a bandwidth from "
+        f'{CONFIG_KEY} has the invalid entry "{line[:80]}": expected two endpoints '
+        "(node numbers or switch names) and a bandwidth from "
         f"{SLOWEST:g} to {FASTEST:g} bit/s, such as "
         '"0-15,leaf0,10e9" or "leaf0,spine,40e9"'
     )

@@ -33,7 +33,7 @@ class InFlightMessage:
         Time at which the target learns of the message; determines the matching order.
     may_complete : bool
         Whether the send can complete, because it is eager or its receive was posted.
-    departure, arrival : float or Passage, optional
+    departure, arrival : float or PendingCompletion, optional
         Departure and arrival time; None until the transfer starts.
     """
 

@@ -1,4 +1,4 @@
-"""Message slots: lossless FIFO (`Inbox`) and latest-value (`LatestMailbox`), never torn.
+"""Lossless FIFO queues and latest-value mailboxes never deliver a torn message.
 
 The adversarial schedules are seeds of a simulated network that stretches every delay by
 up to 4x and delivers every transfer in pieces.

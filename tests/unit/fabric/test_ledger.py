@@ -1,4 +1,4 @@
-"""Step timers (`StepTimers`): every second is attributed to exactly one time category."""
+"""Step timers: every second is attributed to exactly one time category."""
 
 import math
 
