@@ -14,7 +14,7 @@ CommunicationTask = Callable[[CategoryTimers], None]
 class CommunicationThread:
     """A helper thread that runs one task at a time, with its own timers.
 
-    The thread's time goes to `StepTimers.overlapped` and is not part of the step time. Time
+    The thread's time goes to `ledger.overlapped` and is not part of the step time. Time
     that the training thread spends waiting for it is part of the step, and the exchange
     that waits must record it.
 

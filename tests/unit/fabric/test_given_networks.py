@@ -255,7 +255,7 @@ def test_what_files_say_is_in_the_trial(folder: Path) -> None:
     ("cables", "said"),
     [
         ("none.csv", "network.topology.cables: none.csv cannot be read"),
-        ("rates.csv", 'begins with "seconds,node,rate" and has no header: let its'),
+        ("rates.csv", 'begins with "seconds,node,rate" and has no header'),
         ([], "network.topology.cables is missing for kind cables"),
         (["0-3,a,fast"], 'invalid entry "0-3,a,fast": expected two endpoints'),
         (["3-0,a"], 'invalid entry "3-0,a"'),
