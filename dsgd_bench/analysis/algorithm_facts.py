@@ -82,7 +82,7 @@ def algorithm_facts(trial: Trial) -> Algorithm | None:
 def _from_stored(name: str, stored: AlgorithmFacts) -> StoredAlgorithm:
     values = {key: getattr(stored, key) for key in (*TEXTS, *AMOUNTS, *FLAGS)}
     if stored.models_sent:
-        values["models_sent"] = _range(stored.models_sent)
+        values["models_sent"] = _to_range(stored.models_sent)
     if stored.other_traffic:
         values["other_traffic"] = OtherTraffic(*stored.other_traffic)
     if stored.paper_times and 1.0 in (seconds := dict(stored.paper_times[1])):
@@ -94,7 +94,7 @@ def _from_stored(name: str, stored: AlgorithmFacts) -> StoredAlgorithm:
             server_count=stored.servers,
             traits=frozenset(stored.traits),
             claims=frozenset(stored.claims),
-            staleness_limits=_range(stored.staleness_limits),
+            staleness_limits=_to_range(stored.staleness_limits),
             # Placeholder: the values of the bound are stored in `Trace.bounds`.
             bound=(lambda _: None) if stored.has_bound else None,
             **values,
@@ -106,7 +106,7 @@ def _from_stored(name: str, stored: AlgorithmFacts) -> StoredAlgorithm:
         ) from None
 
 
-def _range(interval: Interval) -> Range:
+def _to_range(interval: Interval) -> Range:
     low, high = interval
     return low, inf if high is None else high
 

@@ -14,27 +14,32 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.metrics import straggler
 from dsgd_bench.analysis.stats.medians import Estimate
-from dsgd_bench.analysis.stats.paired import Paired, Told, tell, wanted
+from dsgd_bench.analysis.stats.paired import (
+    PairedComparison,
+    Significance,
+    holm_significance,
+    pairs_needed,
+)
 from dsgd_bench.analysis.summary import (
-    Group,
+    RunGroup,
+    censored_time_to_target,
     seconds_per_epoch,
-    seconds_until_target,
 )
 
 REFERENCE = next(name for name, each in ALGORITHMS.items() if each.reference)
-"""Name of the reference algorithm, for use where no `Line` is available."""
+"""Name of the reference algorithm, for use where no `ConfigSummary` is available."""
 
-IN_LABEL = ("optimizer.", "algorithm.")
+LABEL_PREFIXES = ("optimizer.", "algorithm.")
 """Prefixes of the settings that are shown with the algorithm, not with the case."""
 
 
 @dataclass(frozen=True)
-class Line:
+class ConfigSummary:
     """Summary of one configuration: one line of the results table.
 
     Attributes
     ----------
-    group : Group
+    group : RunGroup
         The runs of the configuration.
     case : str
         Other settings that the study varies ("8 ranks, alpha 0.1"); empty if none.
@@ -42,21 +47,21 @@ class Line:
         Kind and settings ("adpsgd, ring"), including optimizer settings that vary.
     is_reference : bool
         Whether other lines are compared with this one.
-    reference : Group or None
+    reference : RunGroup or None
         The runs of the reference algorithm.
-    baseline : Group or None
+    baseline : RunGroup or None
         The runs of the same algorithm without slowdown.
-    against_baseline : Estimate or None
+    relative_to_baseline : Estimate or None
         Time per epoch relative to the baseline.
-    predicted, paper : float or None
-        Values of `against_baseline` from the straggler model and the AD-PSGD paper.
-    against_reference : Estimate or None
+    predicted_slowdown, paper : float or None
+        Values of `relative_to_baseline` from the straggler model and the AD-PSGD paper.
+    relative_to_reference : Estimate or None
         Paired ratio of this line's time to the reference's; below 1 is faster. It uses
         time to target if the study has a target, and time per epoch otherwise.
-    told : Told or None
+    significance : Significance or None
         Result of the significance test against the reference, corrected for all lines
         that share the reference.
-    more : int or None
+    more_repeats : int or None
         Estimated number of additional repeats needed for significance. None if the
         result is already significant, if no number would suffice, and for the control.
     below_resolution : bool
@@ -64,18 +69,18 @@ class Line:
         times, so that more repeats would not help.
     """
 
-    group: Group
+    group: RunGroup
     case: str
     algorithm: str
     is_reference: bool
-    reference: Group | None
-    baseline: Group | None
-    against_baseline: Estimate | None
-    predicted: float | None
+    reference: RunGroup | None
+    baseline: RunGroup | None
+    relative_to_baseline: Estimate | None
+    predicted_slowdown: float | None
     paper: float | None
-    against_reference: Estimate | None = None
-    told: Told | None = None
-    more: int | None = None
+    relative_to_reference: Estimate | None = None
+    significance: Significance | None = None
+    more_repeats: int | None = None
     below_resolution: bool = False
 
     @property
@@ -85,30 +90,34 @@ class Line:
         return facts is not None and facts.control
 
     @property
-    def reference_failed(self) -> bool:
+    def reference_missed_target(self) -> bool:
         """Whether there is a reference that never reached the target."""
-        asked = self.group.first.trial.target
-        return bool(self.reference and asked and not self.reference.reached)
+        target = self.group.first.trial.target
+        return bool(self.reference and target and not self.reference.reached)
 
     @property
-    def more_accurate(self) -> Estimate | None:
+    def accuracy_difference(self) -> Estimate | None:
         """Paired difference in accuracy from the reference; positive is better."""
         if self.reference is None or self.is_reference:
             return None
-        return self.group.above(self.reference, lambda row: row.quality.accuracy)
+        return self.group.paired_difference(
+            self.reference, lambda row: row.quality.accuracy
+        )
 
 
-def compare(groups: Sequence[Group]) -> list[Line]:
+def compare_configs(groups: Sequence[RunGroup]) -> list[ConfigSummary]:
     """Return the table lines of a study, sorted by case, slowdown and algorithm."""
-    factors = [group.first.trial.factors for group in groups]
-    varying = labels.differing(factors)
-    if "algorithm.inputs" in labels.differing(factors, but=()):
+    settings = [group.first.trial.factors for group in groups]
+    varying = labels.varying_keys(settings)
+    if "algorithm.inputs" in labels.varying_keys(settings, exclude=()):
         varying.append("algorithm.inputs")  # two versions of one edge list
-    lines = _judged([_line(group, groups, varying) for group in groups])
-    seen = {kind: place for place, kind in enumerate(_kinds(groups))}
+    summaries = _add_significance(
+        [_summarize_config(group, groups, varying) for group in groups]
+    )
+    kind_order = {kind: index for index, kind in enumerate(_ordered_kinds(groups))}
 
-    def order(line: Line) -> tuple[object, ...]:
-        row = line.group.first
+    def sort_key(summary: ConfigSummary) -> tuple[object, ...]:
+        row = summary.group.first
         factor = row.trial.slow_factor
         severity = (
             factor is None,
@@ -118,13 +127,13 @@ def compare(groups: Sequence[Group]) -> list[Line]:
         )
         return (
             row.trial.ranks,
-            line.case,
+            summary.case,
             severity,
-            seen[row.trial.algorithm],
-            line.algorithm,
+            kind_order[row.trial.algorithm],
+            summary.algorithm,
         )
 
-    return sorted(lines, key=order)
+    return sorted(summaries, key=sort_key)
 
 
 def is_synchronous(kind: str) -> bool | None:
@@ -145,113 +154,135 @@ def is_reference(kind: str) -> bool:
     return algorithm is not None and algorithm.reference
 
 
-def _line(group: Group, groups: Sequence[Group], varying: Sequence[str]) -> Line:
+def _summarize_config(
+    group: RunGroup, groups: Sequence[RunGroup], varying: Sequence[str]
+) -> ConfigSummary:
     row = group.first
-    optimizer = [key for key in varying if key.startswith(IN_LABEL)]
-    other = [key for key in varying if not key.startswith(IN_LABEL)]
-    words = (row.trial.label, labels.chosen(row.trial.factors, optimizer))
-    reference = _reference(group, groups)
-    baseline = _find(group, groups, ignore=("slowdown.",), factor=1.0)
-    against_baseline = straggler.measured(group, baseline) if baseline else None
-    return Line(
+    label_keys = [key for key in varying if key.startswith(LABEL_PREFIXES)]
+    case_keys = [key for key in varying if not key.startswith(LABEL_PREFIXES)]
+    parts = (row.trial.label, labels.format_settings(row.trial.factors, label_keys))
+    reference = _find_reference(group, groups)
+    baseline = _find_matching(group, groups, ignore=("slowdown.",), factor=1.0)
+    relative_to_baseline = (
+        straggler.measured_slowdown(group, baseline) if baseline else None
+    )
+    return ConfigSummary(
         group=group,
-        case=labels.chosen(row.trial.factors, other),
-        algorithm=", ".join(word for word in words if word),
+        case=labels.format_settings(row.trial.factors, case_keys),
+        algorithm=", ".join(part for part in parts if part),
         is_reference=row.trial.is_reference,
         reference=reference,
         baseline=baseline,
-        against_baseline=against_baseline,
-        predicted=_predicted(group),
-        paper=straggler.paper_ratio(group),
+        relative_to_baseline=relative_to_baseline,
+        predicted_slowdown=_predicted_slowdown(group),
+        paper=straggler.paper_slowdown(group),
     )
 
 
-def _reference(group: Group, groups: Sequence[Group]) -> Group | None:
+def _find_reference(group: RunGroup, groups: Sequence[RunGroup]) -> RunGroup | None:
     """Return the reference with the same optimizer, or else the only other candidate.
 
     The fallback is for algorithms that reject the optimizer of the other algorithms
     and therefore run with a different one.
     """
-    references = [each for each in groups if each.first.trial.is_reference]
-    if equal := _find(group, references, ignore=("algorithm.",)):
-        return equal
+    references = [
+        candidate for candidate in groups if candidate.first.trial.is_reference
+    ]
+    if exact_match := _find_matching(group, references, ignore=("algorithm.",)):
+        return exact_match
     ignored = ("algorithm.", "optimizer.")
-    wanted = _rest(group, ignored)
-    similar = [each for each in references if _rest(each, ignored) == wanted]
+    settings = _settings_except(group, ignored)
+    similar = [
+        candidate
+        for candidate in references
+        if _settings_except(candidate, ignored) == settings
+    ]
     return similar[0] if len(similar) == 1 else None
 
 
-def _find(
-    group: Group,
-    groups: Sequence[Group],
+def _find_matching(
+    group: RunGroup,
+    groups: Sequence[RunGroup],
     *,
     ignore: tuple[str, ...],
     factor: float | None = None,
-) -> Group | None:
+) -> RunGroup | None:
     """Return a group that differs only in settings with a prefix in `ignore`."""
-    wanted = _rest(group, ignore)
+    settings = _settings_except(group, ignore)
     for other in groups:
         if factor not in (None, other.first.trial.slow_factor):
             continue
-        if _rest(other, ignore) == wanted:
+        if _settings_except(other, ignore) == settings:
             return other
     return None
 
 
-def _rest(group: Group, ignore: tuple[str, ...]) -> dict[str, Any]:
+def _settings_except(group: RunGroup, ignore: tuple[str, ...]) -> dict[str, Any]:
     return {
         k: v for k, v in group.first.trial.factors.items() if not k.startswith(ignore)
     }
 
 
-def _against_reference(line: Line) -> Paired | None:
+def _compare_with_reference(summary: ConfigSummary) -> PairedComparison | None:
     """Compare a line with its reference, pairing the runs by repeat."""
-    group, reference = line.group, line.reference
-    if reference is None or line.is_reference or line.reference_failed:
+    group, reference = summary.group, summary.reference
+    if reference is None or summary.is_reference or summary.reference_missed_target:
         return None
     if not group.first.trial.target:
-        return group.against(reference, seconds_per_epoch)
-    return group.against(reference, seconds_until_target) if group.reached else None
-
-
-def _judged(lines: Sequence[Line]) -> list[Line]:
-    """Add significance tests; lines with the same reference form one test family."""
-    found = list(lines)
-    blocks: dict[int, dict[int, Paired]] = {}
-    for place, line in enumerate(lines):
-        if (compared := _against_reference(line)) is not None:
-            blocks.setdefault(id(line.reference), {})[place] = compared
-    for block in blocks.values():
-        told = tell(list(block.values()))
-        for (place, one), word in zip(block.items(), told, strict=True):
-            awaited = word is Told.OPEN and not lines[place].is_control
-            pairs = wanted(one, len(block)) if awaited else None
-            found[place] = replace(
-                lines[place],
-                against_reference=one.ratio,
-                told=word,
-                more=pairs - one.ratio.count if pairs else None,
-                below_resolution=one.below_resolution and not pairs and awaited,
-            )
-    return found
-
-
-def _predicted(group: Group) -> float | None:
-    row, together = group.first, group.first.trial.keeps_step
-    if row.trial.slow_factor is None or together is None:
-        return None
-    return straggler.predicted(
-        row.trial.workers,
-        row.trial.slow_ranks,
-        row.trial.slow_factor,
-        synchronous=together,
+        return group.compare_times(reference, seconds_per_epoch)
+    return (
+        group.compare_times(reference, censored_time_to_target)
+        if group.reached
+        else None
     )
 
 
-def _kinds(groups: Sequence[Group]) -> list[str]:
+def _add_significance(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]:
+    """Add significance tests; lines with the same reference form one test family."""
+    tested = list(summaries)
+    families: dict[int, dict[int, PairedComparison]] = {}
+    for index, summary in enumerate(summaries):
+        if (paired_result := _compare_with_reference(summary)) is not None:
+            families.setdefault(id(summary.reference), {})[index] = paired_result
+    for family in families.values():
+        results = holm_significance(list(family.values()))
+        for (index, comparison), result in zip(family.items(), results, strict=True):
+            needs_repeats = (
+                result is Significance.INCONCLUSIVE and not summaries[index].is_control
+            )
+            pairs = pairs_needed(comparison, len(family)) if needs_repeats else None
+            tested[index] = replace(
+                summaries[index],
+                relative_to_reference=comparison.ratio,
+                significance=result,
+                more=pairs - comparison.ratio.count if pairs else None,
+                below_resolution=comparison.below_resolution
+                and not pairs
+                and needs_repeats,
+            )
+    return tested
+
+
+def _predicted_slowdown(group: RunGroup) -> float | None:
+    row, lockstep = group.first, group.first.trial.keeps_step
+    if row.trial.slow_factor is None or lockstep is None:
+        return None
+    return straggler.predicted_slowdown(
+        row.trial.workers,
+        row.trial.slow_ranks,
+        row.trial.slow_factor,
+        synchronous=lockstep,
+    )
+
+
+def _ordered_kinds(groups: Sequence[RunGroup]) -> list[str]:
     """Return the algorithm kinds: the reference first, then in registry order."""
-    found = {group.first.trial.algorithm for group in groups}
-    table = [kind for kind in ALGORITHMS if kind in found]
-    rest = sorted(found.difference(table))
-    references = {g.first.trial.algorithm for g in groups if g.first.trial.is_reference}
-    return sorted(table + rest, key=lambda kind: kind not in references)
+    present = {group.first.trial.algorithm for group in groups}
+    registered = [kind for kind in ALGORITHMS if kind in present]
+    unregistered = sorted(present.difference(registered))
+    references = {
+        group.first.trial.algorithm
+        for group in groups
+        if group.first.trial.is_reference
+    }
+    return sorted(registered + unregistered, key=lambda kind: kind not in references)

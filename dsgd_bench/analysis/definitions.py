@@ -9,18 +9,18 @@ times are not comparable with *causal* ones.
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 
 LEGACY, CAUSAL = "legacy", "causal"
 
-FACTOR = "measure.definition"
+DEFINITION_KEY = "measure.definition"
 """The pseudo-setting of legacy runs in a study that also has causal ones."""
 
-MARK = "(legacy)"
+LEGACY_SUFFIX = "(legacy)"
 """Suffix of legacy times to target in tables."""
 
 
-def definition(row: Row) -> str | None:
+def target_definition(row: RunMetrics) -> str | None:
     """Return the definition that a run uses; None without a target or a trace."""
     if row.target.legacy:
         return LEGACY
@@ -29,23 +29,23 @@ def definition(row: Row) -> str | None:
     return CAUSAL
 
 
-def has_legacy(rows: Iterable[Row]) -> bool:
+def has_legacy(rows: Iterable[RunMetrics]) -> bool:
     """Return whether any run uses the legacy definition of time to target."""
     return any(row.target.legacy for row in rows)
 
 
-def is_mixed(rows: Iterable[Row]) -> bool:
+def is_mixed(rows: Iterable[RunMetrics]) -> bool:
     """Return whether the runs mix legacy and current times to target."""
-    return {LEGACY, CAUSAL} <= set(map(definition, rows))
+    return {LEGACY, CAUSAL} <= set(map(target_definition, rows))
 
 
-def marked(text: str, rows: Iterable[Row]) -> str:
-    """Append `MARK` to a formatted time to target if any of the runs is legacy."""
-    return f"{text} {MARK}" if has_legacy(rows) else text
+def mark_if_legacy(text: str, rows: Iterable[RunMetrics]) -> str:
+    """Append `LEGACY_SUFFIX` to a formatted time to target if any of the runs is legacy."""
+    return f"{text} {LEGACY_SUFFIX}" if has_legacy(rows) else text
 
 
-def separated(rows: Sequence[Row]) -> list[Row]:
-    """Return a study's runs, adding `FACTOR` to legacy runs if both kinds occur.
+def separate_legacy_runs(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
+    """Return a study's runs, adding `DEFINITION_KEY` to legacy runs if both kinds occur.
 
     Runs are pooled, compared and ranked only if their settings are equal, so the
     pseudo-setting makes the legacy runs a separate case everywhere. A failed run
@@ -53,16 +53,16 @@ def separated(rows: Sequence[Row]) -> list[Row]:
     """
     if not is_mixed(rows):
         return list(rows)
-    causal = {row.trial.point for row in rows if definition(row) == CAUSAL}
-    only_legacy = {row.trial.point for row in rows if row.target.legacy} - causal
+    causal = {row.trial.config_id for row in rows if target_definition(row) == CAUSAL}
+    only_legacy = {row.trial.config_id for row in rows if row.target.legacy} - causal
     return [
-        _with_factor(row)
-        if row.target.legacy or row.trial.point in only_legacy
+        _tag_as_legacy(row)
+        if row.target.legacy or row.trial.config_id in only_legacy
         else row
         for row in rows
     ]
 
 
-def _with_factor(row: Row) -> Row:
-    factors = {**row.trial.factors, FACTOR: LEGACY}
+def _tag_as_legacy(row: RunMetrics) -> RunMetrics:
+    factors = {**row.trial.factors, DEFINITION_KEY: LEGACY}
     return replace(row, trial=replace(row.trial, factors=factors))

@@ -16,14 +16,14 @@ from dsgd_bench.spec.strict import exact
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import MeasureSpec, SlowdownSpec, Trial
 
-LONGEST = 40
+MAX_VALUE_LENGTH = 40
 """Longest text, in characters, that a table shows for a list of strings."""
 
-NETWORK = "network.name"
+NETWORK_NAME_KEY = "network.name"
 """The setting that identifies a simulated network."""
 
 
-def slowdown(trial: "Trial") -> str:
+def slowdown_label(trial: "Trial") -> str:
     """Return the label of the slowdown; "none" if no worker or link is slowed."""
     if not slowed_workers(trial, trial.ranks):
         return trial.slowdown.links.label or "none"
@@ -39,17 +39,17 @@ def slow_factor(spec: "SlowdownSpec") -> float | None:
     return None if spec.links.label else kind_of(spec).constant
 
 
-def target(measure: "MeasureSpec") -> str | None:
+def target_label(measure: "MeasureSpec") -> str | None:
     """Return the label of the target, or None if there is no target."""
-    words = []
+    parts = []
     if measure.target_loss is not None:
-        words.append(f"loss ≤ {exact(measure.target_loss)}")
+        parts.append(f"loss ≤ {exact(measure.target_loss)}")
     if measure.target_accuracy is not None:
-        words.append(f"accuracy ≥ {exact(measure.target_accuracy)}")
-    return " or ".join(words) or None
+        parts.append(f"accuracy ≥ {exact(measure.target_accuracy)}")
+    return " or ".join(parts) or None
 
 
-def factors(trial: "Trial") -> dict[str, Any]:
+def config_settings(trial: "Trial") -> dict[str, Any]:
     """Return every setting except seed and repeat: ``{"problem.batch": 32, ...}``.
 
     The values are not formatted. Two trials have the same configuration if these
@@ -62,9 +62,9 @@ def factors(trial: "Trial") -> dict[str, Any]:
     } | short_hashes(trial.inputs)
 
 
-def differing(
-    factors: Sequence[Mapping[str, Any]],
-    but: tuple[str, ...] = ("algorithm.", "slowdown."),
+def varying_keys(
+    configs: Sequence[Mapping[str, Any]],
+    exclude: tuple[str, ...] = ("algorithm.", "slowdown."),
 ) -> list[str]:
     """Return the names of the settings that vary between trials.
 
@@ -74,25 +74,25 @@ def differing(
 
     Parameters
     ----------
-    factors : sequence of mappings
-        The result of `factors` for each trial.
-    but : tuple of str
+    configs : sequence of mappings
+        The result of `configs` for each trial.
+    exclude : tuple of str
         Prefixes of settings to exclude; by default, those that have their own label.
     """
     return [
         key
-        for key in sorted({key for each in factors for key in each})
-        if not key.startswith(but)
-        and len({each.get(key) for each in factors}) > 1
-        and not (key.startswith("network.") and _follows(key, factors))
-        and not (key.endswith(".inputs") and _follows_from_settings(key, factors))
-        and not (key.startswith("optimizer.") and _only_control_differs(key, factors))
+        for key in sorted({key for config in configs for key in config})
+        if not key.startswith(exclude)
+        and len({config.get(key) for config in configs}) > 1
+        and not (key.startswith("network.") and _follows_from_network(key, configs))
+        and not (key.endswith(".inputs") and _follows_from_settings(key, configs))
+        and not (key.startswith("optimizer.") and _only_control_differs(key, configs))
     ]
 
 
-def _only_control_differs(key: str, factors: Sequence[Mapping[str, Any]]) -> bool:
+def _only_control_differs(key: str, configs: Sequence[Mapping[str, Any]]) -> bool:
     """Return whether a setting has one value for controls and one for all others."""
-    values = {(_is_control(each), each.get(key)) for each in factors}
+    values = {(_is_control(config), config.get(key)) for config in configs}
     return len(values) == len({control for control, _ in values})
 
 
@@ -102,62 +102,66 @@ def _is_control(settings: Mapping[str, Any]) -> bool:
     return builtin is not None and builtin.control
 
 
-def _follows_from_settings(key: str, factors: Sequence[Mapping[str, Any]]) -> bool:
+def _follows_from_settings(key: str, configs: Sequence[Mapping[str, Any]]) -> bool:
     """Return whether equal settings always come with equal hashes of input files."""
     section = key.removesuffix("inputs")
     hashes: dict[frozenset[tuple[str, Any]], set[Any]] = {}
-    for each in factors:
-        settings = (i for i in each.items() if i[0].startswith(section) and i[0] != key)
-        hashes.setdefault(frozenset(settings), set()).add(each.get(key))
+    for config in configs:
+        settings = (
+            i for i in config.items() if i[0].startswith(section) and i[0] != key
+        )
+        hashes.setdefault(frozenset(settings), set()).add(config.get(key))
     return all(len(values) == 1 for values in hashes.values())
 
 
-def _follows(key: str, factors: Sequence[Mapping[str, Any]]) -> bool:
+def _follows_from_network(key: str, configs: Sequence[Mapping[str, Any]]) -> bool:
     """Return whether the network name and rank count determine a network parameter.
 
     A machine profile has separate all-reduce parameters for each number of ranks.
     """
-    names = [(each.get(NETWORK), each.get("ranks")) for each in factors]
-    values = {(*name, each.get(key)) for name, each in zip(names, factors, strict=True)}
-    return key != NETWORK and len(values) == len(set(names))
+    names = [(config.get(NETWORK_NAME_KEY), config.get("ranks")) for config in configs]
+    values = {
+        (*name, config.get(key)) for name, config in zip(names, configs, strict=True)
+    }
+    return key != NETWORK_NAME_KEY and len(values) == len(set(names))
 
 
-def chosen(settings: Mapping[str, Any], names: list[str]) -> str:
+def format_settings(settings: Mapping[str, Any], names: list[str]) -> str:
     """Format the named settings, omitting unset ones: "8 ranks, alpha 0.1".
 
     Section prefixes are dropped. Kinds and network names are shown without their key.
     """
-    words = []
+    parts = []
     for name in names:
-        value, short = settings.get(name), name.rpartition(".")[2]
+        value, short_key = settings.get(name), name.rpartition(".")[2]
         if value is None or value == "":
             continue
-        value = brief(value)
+        value = format_short(value)
         if name == "ranks":
-            words.append(f"{value} ranks")
+            parts.append(f"{value} ranks")
         else:
-            alone = short in ("kind", "by") or name == NETWORK
-            words.append(value if alone else f"{short} {value}")
-    return ", ".join(words)
+            omit_key = short_key in ("kind", "by") or name == NETWORK_NAME_KEY
+            parts.append(value if omit_key else f"{short_key} {value}")
+    return ", ".join(parts)
 
 
-def text(value: Any) -> str:
+def format_value(value: Any) -> str:
     """Format the value of a setting as short text that is unique to the value."""
     if isinstance(value, float):
         return exact(value)
     if isinstance(value, list | tuple):
-        return " ".join(text(item) for item in value)
+        return " ".join(format_value(item) for item in value)
     return str(value)
 
 
-def brief(value: Any) -> str:
-    """Format like `text`, but shorten a long list of strings to a count and a hash."""
-    found = text(value)
-    if len(found) <= LONGEST or not isinstance(value, list | tuple):
-        return found
+def format_short(value: Any) -> str:
+    """Format like `format_value`, but shorten a long list of strings to a count and a hash."""
+    formatted = format_value(value)
+    if len(formatted) <= MAX_VALUE_LENGTH or not isinstance(value, list | tuple):
+        return formatted
     if not all(isinstance(item, str) for item in value):
-        return found
-    return f"{len(value)} lines {crc32(found.encode()):08x}"
+        return formatted
+    return f"{len(value)} lines {crc32(formatted.encode()):08x}"
 
 
 def _hashable(value: Any) -> Any:

@@ -10,12 +10,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
 
-from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.stats.alpha_spending import ALPHA
 from dsgd_bench.analysis.stats.medians import Estimate
-from dsgd_bench.analysis.stats.paired import Paired, Told
-from dsgd_bench.analysis.summary import seconds_per_epoch, seconds_until_target
-from dsgd_bench.analysis.winners import ranked, seconds
+from dsgd_bench.analysis.stats.paired import PairedComparison, Significance
+from dsgd_bench.analysis.summary import censored_time_to_target, seconds_per_epoch
+from dsgd_bench.analysis.winners import median_seconds, sort_by_time
 
 
 @dataclass(frozen=True)
@@ -24,7 +24,7 @@ class Lead:
 
     Attributes
     ----------
-    over : Line
+    over : ConfigSummary
         The other algorithm.
     ratio : Estimate or None
         Paired ratio of the fastest algorithm's time to the other's, below 1 for a lead.
@@ -35,7 +35,7 @@ class Lead:
         Whether the lead is smaller than the resolution of the times.
     """
 
-    over: Line
+    over: ConfigSummary
     ratio: Estimate | None
     significant: bool
     below_resolution: bool = False
@@ -47,33 +47,33 @@ class Leader:
 
     Attributes
     ----------
-    best : Line
+    best : ConfigSummary
         The line with the smallest median time; never the control.
     runner_up : Lead or None
         The lead over the second line, None if there is none. It is significant only if
         `tied` is empty, that is, if `best` is a significant winner.
     reference : Lead or None
         The lead over AllReduce-SGD; None if it is absent or is `best` itself.
-    tied : tuple of Line
+    tied : tuple of ConfigSummary
         The lines that `best` is not shown to beat, fastest first; never the control.
     """
 
-    best: Line
+    best: ConfigSummary
     runner_up: Lead | None
     reference: Lead | None
-    tied: tuple[Line, ...]
+    tied: tuple[ConfigSummary, ...]
 
 
-def find_leader(lines: Sequence[Line]) -> Leader | None:
+def find_leader(summaries: Sequence[ConfigSummary]) -> Leader | None:
     """Return the fastest of the lines of one condition (one case and slowdown).
 
     None if no algorithm other than the control has a finite median time.
     """
-    order = ranked([line for line in lines if not line.is_control])
-    if not order or seconds(order[0]) == inf:
+    ranking = sort_by_time([summary for summary in summaries if not summary.is_control])
+    if not ranking or median_seconds(ranking[0]) == inf:
         return None
-    best, *others = order
-    leads = [_lead(best, other, len(order)) for other in others]
+    best, *others = ranking
+    leads = [_test_lead(best, other, len(ranking)) for other in others]
     tied = tuple(lead.over for lead in leads if not lead.significant)
     runner_up = reference = None
     if leads:
@@ -82,30 +82,37 @@ def find_leader(lines: Sequence[Line]) -> Leader | None:
     for lead in leads:
         if lead.over.group is best.reference:
             # The table's test is corrected for all comparisons with the reference.
-            told = lead.significant if best.told is None else best.told is Told.FASTER
-            reference = Lead(lead.over, lead.ratio, told, lead.below_resolution)
+            significant = (
+                lead.significant
+                if best.significance is None
+                else best.significance is Significance.FASTER
+            )
+            reference = Lead(lead.over, lead.ratio, significant, lead.below_resolution)
     return Leader(best, runner_up, reference, tied)
 
 
-def _lead(best: Line, other: Line, candidates: int) -> Lead:
+def _test_lead(best: ConfigSummary, other: ConfigSummary, candidates: int) -> Lead:
     """Test the lead of `best`, which was selected from `candidates` algorithms."""
     has_target = best.group.first.trial.target
-    time = seconds_until_target if has_target else seconds_per_epoch
-    comparison = best.group.against(other.group, time)
+    time = censored_time_to_target if has_target else seconds_per_epoch
+    comparison = best.group.compare_times(other.group, time)
     if comparison is None:
         return Lead(other, None, significant=False)
-    significant = _is_faster(comparison, candidates) and not _open_in_table(best, other)
+    significant = _is_faster(comparison, candidates) and not _inconclusive_in_table(
+        best, other
+    )
     return Lead(other, comparison.ratio, significant, comparison.below_resolution)
 
 
-def _is_faster(comparison: Paired, candidates: int) -> bool:
+def _is_faster(comparison: PairedComparison, candidates: int) -> bool:
     one_sided = comparison.sequential_p / 2.0
     return comparison.ratio.value < 1.0 and one_sided * candidates <= ALPHA
 
 
-def _open_in_table(one: Line, other: Line) -> bool:
+def _inconclusive_in_table(first: ConfigSummary, second: ConfigSummary) -> bool:
     """Return whether the table shows the difference of two lines as inconclusive."""
     return any(
-        line.reference is reference.group and line.told is Told.OPEN
-        for line, reference in ((one, other), (other, one))
+        summary.reference is reference.group
+        and summary.significance is Significance.INCONCLUSIVE
+        for summary, reference in ((first, second), (second, first))
     )

@@ -14,21 +14,21 @@ from dsgd_bench.analysis.labels import fact
 from dsgd_bench.host.placement import Arranged
 
 
-class Gpu(msgspec.Struct, frozen=True):
+class GpuSharing(msgspec.Struct, frozen=True):
     """GPU sharing of one rank: the number of ranks on its GPU, and CUDA MPS use."""
 
     ranks: int
     mps: bool
 
 
-class BareTraffic(msgspec.Struct, frozen=True):
+class RawMpiTimings(msgspec.Struct, frozen=True):
     """Timing samples, in seconds, of the raw-MPI baseline measured before a run."""
 
     form: str
     seconds: list[float]
 
 
-class Origin(msgspec.Struct, frozen=True):
+class RunEnvironment(msgspec.Struct, frozen=True):
     """The execution environment of a run, as recorded in its trace.
 
     Attributes
@@ -42,9 +42,9 @@ class Origin(msgspec.Struct, frozen=True):
         The cgroup CPU quota of rank 0, in cores; None if there is no limit.
     placement : list of Arranged
         Placement of each rank; empty for simulations.
-    gpus : list of Gpu
+    gpus : list of GpuSharing
         GPU of each rank; empty if the models are in host memory.
-    bare_traffic : BareTraffic or None
+    bare_traffic : RawMpiTimings or None
         Times of the run's communication pattern with raw MPI calls on the same links.
     known_bugs : list of str
         Descriptions of known bugs of the MPI library that could affect the run.
@@ -55,12 +55,12 @@ class Origin(msgspec.Struct, frozen=True):
     cores_allowed: int | float | None = None
     cpu_quota: int | float | None = None
     placement: list[Arranged] = []
-    gpus: list[Gpu] = []
-    bare_traffic: BareTraffic | None = None
+    gpus: list[GpuSharing] = []
+    bare_traffic: RawMpiTimings | None = None
     known_bugs: list[str] = []
 
     @classmethod
-    def of(cls, provenance: Mapping[str, Any]) -> "Origin":
+    def of(cls, provenance: Mapping[str, Any]) -> "RunEnvironment":
         """Extract the fields from a provenance record, at any nesting depth.
 
         Raises
@@ -68,6 +68,6 @@ class Origin(msgspec.Struct, frozen=True):
         msgspec.ValidationError
             If a value has the wrong type.
         """
-        found = {name: fact(provenance, name) for name in cls.__struct_fields__}
-        known = {name: value for name, value in found.items() if value is not None}
-        return msgspec.convert(known, cls)
+        values = {name: fact(provenance, name) for name in cls.__struct_fields__}
+        present = {name: value for name, value in values.items() if value is not None}
+        return msgspec.convert(present, cls)

@@ -10,7 +10,7 @@ from dsgd_bench.spec.trial import SlowdownSpec
 
 
 @dataclass(frozen=True, order=True)
-class Recording:
+class RecordedSeries:
     """Time range of a recorded series in which each entry applies until the next one.
 
     Attributes
@@ -31,30 +31,37 @@ class Recording:
     first: float = 0.0
 
 
-def ending_before(seconds: float, factors: Mapping[str, Any]) -> list[Recording]:
+def ending_before(seconds: float, settings: Mapping[str, Any]) -> list[RecordedSeries]:
     """Return the recordings of a trial whose last entry starts before `seconds`.
 
-    `factors` holds the trial's settings, as returned by `labels.factors`. A recording
-    whose entries all start at 0 describes constant values and is never returned.
+    `settings` holds the trial's settings, as returned by `labels.config_settings`. A
+    recording whose entries all start at 0 describes constant values and is never
+    returned.
     """
-    return [each for each in _recordings(factors) if 0 < each.last < seconds]
+    return [
+        series for series in _recorded_series(settings) if 0 < series.last < seconds
+    ]
 
 
-def starting_after(seconds: float, factors: Mapping[str, Any]) -> list[Recording]:
+def starting_after(seconds: float, settings: Mapping[str, Any]) -> list[RecordedSeries]:
     """Return the recordings of a trial that have no effect in its first `seconds`.
 
     Their timestamps are probably wall-clock times, or are not in seconds.
     """
-    return [each for each in _recordings(factors) if 0 < seconds < each.first]
-
-
-def _recordings(factors: Mapping[str, Any]) -> list[Recording]:
-    speeds, rates = "slowdown.speeds", "network.rates"
-    ranks = Recorded(SlowdownSpec("recorded", speeds=factors.get(speeds) or ()))
-    ports = RecordedBandwidths(factors.get(rates) or ())
     return [
-        Recording(
+        series for series in _recorded_series(settings) if 0 < seconds < series.first
+    ]
+
+
+def _recorded_series(settings: Mapping[str, Any]) -> list[RecordedSeries]:
+    speeds, rates = "slowdown.speeds", "network.rates"
+    ranks = Recorded(SlowdownSpec("recorded", speeds=settings.get(speeds) or ()))
+    nics = RecordedBandwidths(settings.get(rates) or ())
+    return [
+        RecordedSeries(
             speeds, ranks.last, "every rank keeps its last slowdown factor", ranks.first
         ),
-        Recording(rates, ports.last, "every NIC keeps its last bandwidth", ports.first),
+        RecordedSeries(
+            rates, nics.last, "every NIC keeps its last bandwidth", nics.first
+        ),
     ]

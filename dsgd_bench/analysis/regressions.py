@@ -8,136 +8,177 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from dsgd_bench.analysis.labels import fact
-from dsgd_bench.analysis.metrics.run_record import Row, seconds_to_target
-from dsgd_bench.analysis.stats.paired import Paired, Time, Told, paired, tell, wanted
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, seconds_to_target
+from dsgd_bench.analysis.stats.paired import (
+    CensoredTime,
+    PairedComparison,
+    Significance,
+    compare_pairs,
+    holm_significance,
+    pairs_needed,
+)
 from dsgd_bench.analysis.summary import (
-    Group,
-    by_repeat,
-    missed,
+    RunGroup,
+    censored_time_to_target,
+    missed_target,
+    pair_by_repeat,
     seconds_per_epoch,
-    seconds_until_target,
 )
 
-Point = tuple[str, str, str]
+ConfigKey = tuple[str, str, str]
 """Key of comparable runs: the trial without repeat and seed, the fabric, and the link
 bandwidths."""
 
 
 @dataclass(frozen=True)
-class Change:
+class TimeChange:
     """Comparison of the earlier and later runs of one configuration.
 
     Attributes
     ----------
-    before, after : Group
+    before, after : RunGroup
         The earlier and the later runs.
     to_target : bool
         True if times to target are compared, False if times per epoch are.
-    found : Paired or None
+    comparison : PairedComparison or None
         Ratio of later to earlier times; None if no pair of runs is comparable.
-    told : Told
+    significance : Significance
         Result of the significance test, corrected for the number of configurations.
-    more : int or None
+    more_repeats : int or None
         Estimated number of additional repeats needed for significance; None if the
         result is already significant or no number of repeats would suffice.
-    beyond : bool
+    is_regression : bool
         Whether the configuration is significantly slower by more than the tolerance.
     """
 
-    before: Group
-    after: Group
+    before: RunGroup
+    after: RunGroup
     to_target: bool
-    found: Paired | None
-    told: Told = Told.OPEN
-    more: int | None = None
-    beyond: bool = False
+    comparison: PairedComparison | None
+    significance: Significance = Significance.INCONCLUSIVE
+    more_repeats: int | None = None
+    is_regression: bool = False
 
 
-def points(rows: Iterable[Row]) -> dict[Point, Group]:
+def group_by_config(rows: Iterable[RunMetrics]) -> dict[ConfigKey, RunGroup]:
     """Group runs by configuration, keeping only the latest run of each trial."""
-    found: dict[Point, dict[tuple[int, int], Row]] = {}
-    for row in sorted(rows, key=began):
-        found.setdefault(point(row), {})[row.trial.repeat, row.trial.seed] = row
+    runs_by_config: dict[ConfigKey, dict[tuple[int, int], RunMetrics]] = {}
+    for row in sorted(rows, key=start_time):
+        runs_by_config.setdefault(config_key(row), {})[
+            row.trial.repeat, row.trial.seed
+        ] = row
     return {
-        name: Group(tuple(row for _, row in sorted(runs.items())))
-        for name, runs in found.items()
+        key: RunGroup(tuple(row for _, row in sorted(runs.items())))
+        for key, runs in runs_by_config.items()
     }
 
 
-def point(row: Row) -> Point:
+def config_key(row: RunMetrics) -> ConfigKey:
     """Return the configuration key of a run, which ignores the study name."""
-    return row.trial.point, row.fabric, str(row.trial.factors.get("links", ""))
+    return row.trial.config_id, row.fabric, str(row.trial.factors.get("links", ""))
 
 
-def began(row: Row) -> str:
+def start_time(row: RunMetrics) -> str:
     """Return a run's start time, such as "2026-12-01T03:00:00Z"; empty if unknown."""
     return str(fact(row.provenance, "time_utc") or "")
 
 
-def between(
-    before: Iterable[Row], after: Iterable[Row], allowed: float = 0.0
-) -> list[Change]:
-    """Compare every configuration that occurs in both sets of runs; see `judged`.
+def compare_runs(
+    before: Iterable[RunMetrics], after: Iterable[RunMetrics], tolerance: float = 0.0
+) -> list[TimeChange]:
+    """Compare every configuration that occurs in both sets of runs; see `compare_groups`.
 
     Parameters
     ----------
-    before, after : iterable of Row
+    before, after : iterable of RunMetrics
         Runs that did not fail.
-    allowed : float
+    tolerance : float
         Tolerated slowdown as a fraction: 0.05 is 5 %.
     """
-    earlier, later = points(before), points(after)
-    common = [(earlier[name], later[name]) for name in later if name in earlier]
-    return judged(common, allowed)
+    earlier, later = group_by_config(before), group_by_config(after)
+    common = [(earlier[key], later[key]) for key in later if key in earlier]
+    return compare_groups(common, tolerance)
 
 
-def judged(pairs: Sequence[tuple[Group, Group]], allowed: float = 0.0) -> list[Change]:
+def compare_groups(
+    pairs: Sequence[tuple[RunGroup, RunGroup]], tolerance: float = 0.0
+) -> list[TimeChange]:
     """Compare (before, after) pairs of groups as one family of significance tests."""
-    times = [_times(*groups) for groups in pairs]
-    found = [paired(each) for each in times]
-    less = 1.0 / (1.0 + allowed)
-    shorter = [
-        paired([(_scaled(own, less), other) for own, other in each]) for each in times
+    times = [_paired_times(*groups) for groups in pairs]
+    comparisons = [compare_pairs(time_pairs) for time_pairs in times]
+    scale = 1.0 / (1.0 + tolerance)
+    discounted = [
+        compare_pairs(
+            [(_scale_time(later, scale), earlier) for later, earlier in time_pairs]
+        )
+        for time_pairs in times
     ]
     changes = [
-        Change(old, new, _to_target(old, new), one)
-        for (old, new), one in zip(pairs, found, strict=True)
+        TimeChange(old, new, _has_time_to_target(old, new), comparison)
+        for (old, new), comparison in zip(pairs, comparisons, strict=True)
     ]
-    return _told(changes, shorter)
+    return _add_significance(changes, discounted)
 
 
-def _scaled(time: Time, factor: float) -> Time:
-    return Time(time.seconds * factor, time.done, time.resolution * factor)
+def _scale_time(time: CensoredTime, factor: float) -> CensoredTime:
+    return CensoredTime(time.seconds * factor, time.done, time.resolution * factor)
 
 
-def _told(changes: Sequence[Change], shorter: Sequence[Paired | None]) -> list[Change]:
+def _add_significance(
+    changes: Sequence[TimeChange], discounted: Sequence[PairedComparison | None]
+) -> list[TimeChange]:
     """Add the test results to the changes that have a paired comparison."""
-    places = [place for place, change in enumerate(changes) if change.found]
-    found = [one for change in changes if (one := change.found)]
-    told = tell(found)
-    beyond = tell([one for one in shorter if one])
-    judged = list(changes)
-    for place, one, word, over in zip(places, found, told, beyond, strict=True):
-        pairs = wanted(one, len(found)) if word is Told.OPEN else None
-        more = pairs - one.ratio.count if pairs else None
-        regressed = over is Told.SLOWER and not _control_missed(changes[place])
-        judged[place] = replace(changes[place], told=word, more=more, beyond=regressed)
-    return judged
+    indices = [index for index, change in enumerate(changes) if change.comparison]
+    comparisons = [
+        comparison for change in changes if (comparison := change.comparison)
+    ]
+    results = holm_significance(comparisons)
+    beyond_tolerance = holm_significance(
+        [comparison for comparison in discounted if comparison]
+    )
+    tested = list(changes)
+    for index, comparison, result, excess in zip(
+        indices, comparisons, results, beyond_tolerance, strict=True
+    ):
+        pairs = (
+            pairs_needed(comparison, len(comparisons))
+            if result is Significance.INCONCLUSIVE
+            else None
+        )
+        more_repeats = pairs - comparison.ratio.count if pairs else None
+        regressed = excess is Significance.SLOWER and not _control_missed(
+            changes[index]
+        )
+        tested[index] = replace(
+            changes[index],
+            significance=result,
+            more_repeats=more_repeats,
+            is_regression=regressed,
+        )
+    return tested
 
 
-def _control_missed(change: Change) -> bool:
+def _control_missed(change: TimeChange) -> bool:
     """Return whether a control missed its target, which is not a regression."""
     facts = change.after.first.trial.facts
     is_control = facts is not None and facts.control
-    return is_control and change.to_target and any(map(missed, change.after.rows))
+    return (
+        is_control and change.to_target and any(map(missed_target, change.after.rows))
+    )
 
 
-def _to_target(before: Group, after: Group) -> bool:
+def _has_time_to_target(before: RunGroup, after: RunGroup) -> bool:
     """Return whether any of the runs has a time to target."""
     return any(map(seconds_to_target, (*before.rows, *after.rows)))
 
 
-def _times(before: Group, after: Group) -> list[tuple[Time, Time]]:
+def _paired_times(
+    before: RunGroup, after: RunGroup
+) -> list[tuple[CensoredTime, CensoredTime]]:
     """Return the (after, before) times of every repeat that both groups have."""
-    time = seconds_until_target if _to_target(before, after) else seconds_per_epoch
-    return by_repeat(after.rows, before.rows, time)
+    time = (
+        censored_time_to_target
+        if _has_time_to_target(before, after)
+        else seconds_per_epoch
+    )
+    return pair_by_repeat(after.rows, before.rows, time)

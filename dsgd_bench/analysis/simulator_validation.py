@@ -13,25 +13,25 @@ from pathlib import Path
 import numpy as np
 
 from dsgd_bench.analysis import definitions
-from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
-from dsgd_bench.analysis.summary import Group
+from dsgd_bench.analysis.summary import RunGroup
 
 RESAMPLED = "resampled"
 
 
 @dataclass(frozen=True)
-class Pair:
+class ValidationPair:
     """One configuration, both measured and simulated.
 
     Attributes
     ----------
-    measured, simulated : Line
+    measured, simulated : ConfigSummary
         The configuration's line in each of the two tables.
     """
 
-    measured: Line
-    simulated: Line
+    measured: ConfigSummary
+    simulated: ConfigSummary
 
     @property
     def case(self) -> str:
@@ -42,11 +42,11 @@ class Pair:
     def error(self) -> float | None:
         """Relative error of the median time per epoch: simulated / measured - 1."""
         epochs = (
-            x.group.values(lambda row: row.times.per_epoch)
-            for x in (self.simulated, self.measured)
+            summary.group.values(lambda row: row.times.per_epoch)
+            for summary in (self.simulated, self.measured)
         )
-        found = ratio_of_medians(*epochs)
-        return found.value - 1.0 if found else None
+        ratio = ratio_of_medians(*epochs)
+        return ratio.value - 1.0 if ratio else None
 
     @property
     def distance(self) -> float | None:
@@ -55,19 +55,23 @@ class Pair:
         This is the largest difference, in [0, 1], between the two empirical CDFs, each
         pooled over all runs.
         """
-        values, one, other = shares(self.measured.group, self.simulated.group)
-        return float(np.abs(one - other).max()) if values.size else None
+        values, measured_cdf, simulated_cdf = staleness_cdfs(
+            self.measured.group, self.simulated.group
+        )
+        return (
+            float(np.abs(measured_cdf - simulated_cdf).max()) if values.size else None
+        )
 
 
 @dataclass(frozen=True)
-class Errors:
+class ValidationErrors:
     """Summary of the relative errors in time per epoch over several pairs.
 
     Attributes
     ----------
     median, worst : float
         Median and maximum of the absolute values of the errors.
-    pair : Pair
+    pair : ValidationPair
         The pair with the largest error.
     count : int
         Number of pairs that have an error value.
@@ -75,64 +79,72 @@ class Errors:
 
     median: float
     worst: float
-    pair: Pair
+    pair: ValidationPair
     count: int
 
 
-def pairs(lines: Iterable[tuple[Path, Line]]) -> list[Pair]:
+def match_pairs(
+    summaries: Iterable[tuple[Path, ConfigSummary]],
+) -> list[ValidationPair]:
     """Match simulated configurations with measured ones, in simulated order.
 
     Parameters
     ----------
-    lines : iterable of (Path, Line)
+    summaries : iterable of (Path, Line)
         Study folder and line of each configuration. Only lines from the same folder
         are matched.
     """
-    known: dict[object, list[Line]] = {}
-    simulated: list[tuple[Path, Line]] = []
-    for folder, line in lines:
-        if line.group.first.fabric == "virtual":
-            simulated.append((folder, line))
+    measured_by_key: dict[object, list[ConfigSummary]] = {}
+    simulated: list[tuple[Path, ConfigSummary]] = []
+    for folder, summary in summaries:
+        if summary.group.first.fabric == "virtual":
+            simulated.append((folder, summary))
         else:
-            for free in (False, True):
-                point = (folder, *_point(line, computing=free))
-                known.setdefault(point, []).append(line)
-    found = []
-    for folder, line in simulated:
-        resampled = line.group.first.trial.factors.get("compute.mode") == RESAMPLED
-        measured = known.get((folder, *_point(line, computing=resampled)), [])
+            for ignore_compute in (False, True):
+                key = (folder, *_match_key(summary, ignore_compute=ignore_compute))
+                measured_by_key.setdefault(key, []).append(summary)
+    matched = []
+    for folder, summary in simulated:
+        resampled = summary.group.first.trial.factors.get("compute.mode") == RESAMPLED
+        measured = measured_by_key.get(
+            (folder, *_match_key(summary, ignore_compute=resampled)), []
+        )
         if len(measured) > 1:  # possibly one configuration under both definitions
-            legacy = definitions.has_legacy(line.group.rows)
+            legacy = definitions.has_legacy(summary.group.rows)
             measured = [
-                each
-                for each in measured
-                if definitions.has_legacy(each.group.rows) == legacy
+                candidate
+                for candidate in measured
+                if definitions.has_legacy(candidate.group.rows) == legacy
             ]
         if len(measured) == 1:  # otherwise the match is missing or ambiguous
-            found.append(Pair(measured[0], line))
-    return found
+            matched.append(ValidationPair(measured[0], summary))
+    return matched
 
 
-def errors(found: Sequence[Pair]) -> Errors | None:
+def summarize_errors(matched: Sequence[ValidationPair]) -> ValidationErrors | None:
     """Summarize the errors of the pairs; None if no pair has times per epoch."""
-    sizes = [(abs(pair.error), pair) for pair in found if pair.error is not None]
-    if not sizes:
+    magnitudes = [(abs(pair.error), pair) for pair in matched if pair.error is not None]
+    if not magnitudes:
         return None
-    worst, pair = max(sizes, key=lambda each: each[0])
-    return Errors(median([size for size, _ in sizes]), worst, pair, len(sizes))
+    worst, pair = max(magnitudes, key=lambda item: item[0])
+    return ValidationErrors(
+        median([magnitude for magnitude, _ in magnitudes]), worst, pair, len(magnitudes)
+    )
 
 
-def shares(one: Group, other: Group) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+def staleness_cdfs(
+    first: RunGroup, second: RunGroup
+) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return the empirical staleness CDFs of two groups.
 
     Returns
     -------
     values : array, shape (v,)
         Sorted staleness values that occur in either group; empty if a group has none.
-    one, other : array, shape (v,)
+    first, second : array, shape (v,)
         The CDF of each group at `values`.
     """
-    counts = [_counts(group) for group in (one, other)]
+    counts = [_staleness_counts(group) for group in (first, second)]
     if not all(counts):
         return np.empty(0), np.empty(0), np.empty(0)
     values = sorted(set().union(*counts))
@@ -140,24 +152,26 @@ def shares(one: Group, other: Group) -> tuple[np.ndarray, np.ndarray, np.ndarray
     return np.array(values), sums[0] / sums[0][-1], sums[1] / sums[1][-1]
 
 
-def _counts(group: Group) -> Counter[int]:
+def _staleness_counts(group: RunGroup) -> Counter[int]:
     total: Counter[int] = Counter()
     for row in group.rows:
         total.update(dict(row.staleness.counts))
     return total
 
 
-def _point(line: Line, *, computing: bool) -> tuple[object, ...]:
+def _match_key(summary: ConfigSummary, *, ignore_compute: bool) -> tuple[object, ...]:
     """Return the settings on which a measured and a simulated line must agree.
 
-    If `computing` is true, the compute settings may differ as well as the network.
+    If `ignore_compute` is true, the compute settings may differ as well as the network.
     """
-    free = ("network", "links", "compute") if computing else ("network", "links")
-    factors = line.group.first.trial.factors.items()
+    ignored = (
+        ("network", "links", "compute") if ignore_compute else ("network", "links")
+    )
+    factors = summary.group.first.trial.factors.items()
     # times per epoch and staleness do not depend on the definition of time to target
     kept = sorted(
         (name, value)
         for name, value in factors
-        if name.partition(".")[0] not in free and name != definitions.FACTOR
+        if name.partition(".")[0] not in ignored and name != definitions.DEFINITION_KEY
     )
-    return computing, *kept
+    return ignore_compute, *kept

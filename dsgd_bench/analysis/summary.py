@@ -17,21 +17,26 @@ from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.algorithm_facts import algorithm_facts
 from dsgd_bench.analysis.metrics import step_time, trace_metrics
 from dsgd_bench.analysis.metrics.run_record import (
-    Asked,
-    Measure,
-    Row,
+    Metric,
+    RunMetrics,
+    TrialInfo,
     per_epoch,
     seconds_to_target,
-    shares,
+    span_fractions,
 )
-from dsgd_bench.analysis.origin import Origin
+from dsgd_bench.analysis.origin import RunEnvironment
 from dsgd_bench.analysis.stats.medians import (
     Estimate,
     censored_estimate,
     estimate,
     median,
 )
-from dsgd_bench.analysis.stats.paired import Paired, Time, difference, paired
+from dsgd_bench.analysis.stats.paired import (
+    CensoredTime,
+    PairedComparison,
+    compare_pairs,
+    estimate_difference,
+)
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.slowdowns.stored import slowdown_facts, slowed_workers
@@ -45,19 +50,19 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True)
-class Group:
+class RunGroup:
     """The runs of one configuration, with their counts, medians and intervals.
 
     Attributes
     ----------
-    rows : tuple of Row
+    rows : tuple of RunMetrics
         All runs, including failed ones, sorted by repeat.
     """
 
-    rows: tuple[Row, ...]
+    rows: tuple[RunMetrics, ...]
 
     @property
-    def first(self) -> Row:
+    def first(self) -> RunMetrics:
         """The first run, whose settings and labels represent the group."""
         return self.rows[0]
 
@@ -79,7 +84,7 @@ class Group:
     @property
     def time_to_target(self) -> Estimate | None:
         """The median in seconds, with misses as infinite; None if no run met it."""
-        times = map(seconds_until_target, self.rows)
+        times = map(censored_time_to_target, self.rows)
         ends = [time.seconds for time in times if time and not time.done]
         return censored_estimate(self.times, ends)
 
@@ -94,69 +99,78 @@ class Group:
         total: Counter[str] = Counter()
         for row in self.rows:
             total.update(dict(row.times.seconds))
-        return shares(total)
+        return span_fractions(total)
 
-    def values(self, of: Measure) -> tuple[float, ...]:
+    def values(self, metric: Metric) -> tuple[float, ...]:
         """Return the values of a metric for the runs that have it."""
-        found = (of(row) for row in self.rows)
-        return tuple(float(value) for value in found if value is not None)
+        values = (metric(row) for row in self.rows)
+        return tuple(float(value) for value in values if value is not None)
 
-    def against(self, other: "Group", time: "Timed") -> Paired | None:
+    def compare_times(
+        self, other: "RunGroup", time: "TimeMetric"
+    ) -> PairedComparison | None:
         """Compare times with another group, pairing the runs by repeat and seed."""
-        return paired(by_repeat(self.rows, other.rows, time))
+        return compare_pairs(pair_by_repeat(self.rows, other.rows, time))
 
-    def above(self, other: "Group", of: Measure) -> Estimate | None:
+    def paired_difference(self, other: "RunGroup", metric: Metric) -> Estimate | None:
         """Return the paired difference of a metric: this group minus `other`."""
-        return difference(by_repeat(self.rows, other.rows, of))
+        return estimate_difference(pair_by_repeat(self.rows, other.rows, metric))
 
-    def median(self, of: Measure) -> float | None:
+    def median(self, metric: Metric) -> float | None:
         """Return the median of a metric over the runs that have it."""
-        values = self.values(of)
+        values = self.values(metric)
         return median(values) if values else None
 
-    def median_to_target(self, of: Measure) -> float | None:
+    def median_to_target(self, metric: Metric) -> float | None:
         """Return the median of a cost to the target, with misses as infinite.
 
         The cost can be epochs or energy, for example. Return None if no run has it.
         """
-        values = self.values(of)
-        misses = sum(missed(row) and of(row) is None for row in self.rows)
+        values = self.values(metric)
+        misses = sum(missed_target(row) and metric(row) is None for row in self.rows)
         return median([*values, *[inf] * misses]) if values else None
 
-    def maximum(self, of: Measure) -> float | None:
+    def maximum(self, metric: Metric) -> float | None:
         """Return the maximum of a metric over the runs that have it."""
-        return max(self.values(of), default=None)
+        return max(self.values(metric), default=None)
 
 
-def by_repeat(
-    rows: Iterable[Row], others: Iterable[Row], of: Callable[[Row], T | None]
+def pair_by_repeat(
+    rows: Iterable[RunMetrics],
+    others: Iterable[RunMetrics],
+    metric: Callable[[RunMetrics], T | None],
 ) -> list[tuple[T, T]]:
     """Pair the values of runs that have the same repeat and seed.
 
     Parameters
     ----------
-    rows, others : iterable of Row
+    rows, others : iterable of RunMetrics
         The two sets of runs, each with at most one run per repeat and seed.
-    of : callable
+    metric : callable
         Extracts the value from a run. Pairs that contain None are dropped.
     """
-    theirs = {(row.trial.repeat, row.trial.seed): of(row) for row in others}
-    found = [(of(row), theirs.get((row.trial.repeat, row.trial.seed))) for row in rows]
+    other_values = {(row.trial.repeat, row.trial.seed): metric(row) for row in others}
+    pairs = [
+        (metric(row), other_values.get((row.trial.repeat, row.trial.seed)))
+        for row in rows
+    ]
     return [
-        (own, other) for own, other in found if own is not None and other is not None
+        (value, other)
+        for value, other in pairs
+        if value is not None and other is not None
     ]
 
 
-Timed = Callable[[Row], Time | None]
+TimeMetric = Callable[[RunMetrics], CensoredTime | None]
 """Accessor for a run's possibly censored time; it returns None if there is none."""
 
 
-def seconds_per_epoch(row: Row) -> Time | None:
-    """Return the time per epoch as a `Time`, for paired comparisons."""
-    return Time(row.times.per_epoch) if row.times.per_epoch else None
+def seconds_per_epoch(row: RunMetrics) -> CensoredTime | None:
+    """Return the time per epoch as a `CensoredTime`, for paired comparisons."""
+    return CensoredTime(row.times.per_epoch) if row.times.per_epoch else None
 
 
-def missed(row: Row) -> bool:
+def missed_target(row: RunMetrics) -> bool:
     """Return whether a run exhausted its budget or diverged before its target.
 
     A crashed or unreadable run is missing data, not a miss.
@@ -165,49 +179,51 @@ def missed(row: Row) -> bool:
     return bool(row.trial.target) and ended and not row.reached
 
 
-def seconds_until_target(row: Row) -> Time | None:
+def censored_time_to_target(row: RunMetrics) -> CensoredTime | None:
     """Return the time to target, censored for a miss; None for a run without result."""
     if row.target.seconds is not None:
-        return Time(row.target.seconds, resolution=row.target.gap or 0.0)
-    if not missed(row):
+        return CensoredTime(row.target.seconds, resolution=row.target.resolution or 0.0)
+    if not missed_target(row):
         return None
     if row.status == "diverged" or not row.quality.curve:
-        return Time(inf, done=False)
-    return Time(row.quality.curve[-1][0], done=False)
+        return CensoredTime(inf, done=False)
+    return CensoredTime(row.quality.curve[-1][0], done=False)
 
 
-def summarize(trace: "Trace") -> Row:
-    """Summarize a trace as a `Row`, even if it contains invalid values."""
+def summarize(trace: "Trace") -> RunMetrics:
+    """Summarize a trace as a `RunMetrics`, even if it contains invalid values."""
     with np.errstate(all="ignore"):  # damaged traces contain infinities
-        limits = step_time.limits(trace)
+        limits = step_time.step_time_bounds(trace)
         servers = int(np.count_nonzero(trace["serves"] == 1.0))
-        return Row(
-            trial=asked(trace.trial, trace.study, limits.links, servers=servers),
+        return RunMetrics(
+            trial=trial_info(trace.trial, trace.study, limits.links, servers=servers),
             status=trace.status,
             reason=trace.reason,
             fabric=trace.fabric,
             interruptions=len(trace.interruptions),
             provenance=trace.provenance,
             progress=trace.progress,
-            origin=Origin.of(trace.provenance),
-            target=trace_metrics.target(trace),
-            times=trace_metrics.times(trace),
-            traffic=trace_metrics.traffic(trace),
-            staleness=trace_metrics.staleness(trace),
-            weights=trace_metrics.weights(trace),
-            quality=trace_metrics.quality(trace),
+            origin=RunEnvironment.of(trace.provenance),
+            target=trace_metrics.target_metrics(trace),
+            times=trace_metrics.timing_metrics(trace),
+            traffic=trace_metrics.traffic_metrics(trace),
+            staleness=trace_metrics.staleness_metrics(trace),
+            weights=trace_metrics.weight_metrics(trace),
+            quality=trace_metrics.quality_metrics(trace),
             limits=limits,
         )
 
 
-def labeled(
+def row_without_trace(
     trial: "Trial", *, study: str, status: str, reason: str, fabric: str = ""
-) -> Row:
+) -> RunMetrics:
     """Return a row with only the settings and status, for a run without a trace."""
-    return Row(asked(trial, study), status, reason, fabric)
+    return RunMetrics(trial_info(trial, study), status, reason, fabric)
 
 
-def asked(trial: "Trial", study: str, links: str = "", *, servers: int = 0) -> Asked:
+def trial_info(
+    trial: "Trial", study: str, links: str = "", *, servers: int = 0
+) -> TrialInfo:
     """Return the settings and labels of a trial.
 
     Parameters
@@ -221,21 +237,21 @@ def asked(trial: "Trial", study: str, links: str = "", *, servers: int = 0) -> A
     servers : int
         Number of parameter servers, used if the algorithm's facts are unknown.
     """
-    factors = labels.factors(trial)
+    factors = labels.config_settings(trial)
     if links:
         factors["links"] = links
     algorithm = algorithm_facts(trial)
     settings = trial.algorithm.settings
     servers = algorithm.servers(settings, trial.ranks) if algorithm else servers
     slowdown = slowdown_facts(trial)
-    return Asked(
+    return TrialInfo(
         study=study,
         id=trial_id(trial),
-        point=trial_id(replace(trial, seed=0, repeat=0, inputs=())),
+        config_id=trial_id(replace(trial, seed=0, repeat=0, inputs=())),
         factors=factors,
         algorithm=trial.algorithm.kind,
         label=naming.algorithm_label(trial),
-        slowdown=labels.slowdown(trial),
+        slowdown=labels.slowdown_label(trial),
         settings=settings,
         slow=slowed_workers(trial, trial.ranks - servers),
         slow_factor=None if trial.slowdown.links.label else slowdown.constant,
@@ -243,19 +259,23 @@ def asked(trial: "Trial", study: str, links: str = "", *, servers: int = 0) -> A
         servers=servers,
         repeat=trial.repeat,
         seed=trial.seed,
-        target=labels.target(trial.measure),
+        target=labels.target_label(trial.measure),
         facts=algorithm,
         random_slowdown=slowdown.random,
     )
 
 
-def combine(rows: Iterable[Row]) -> list[Group]:
+def group_runs(rows: Iterable[RunMetrics]) -> list[RunGroup]:
     """Group rows by study, fabric and configuration, in order of first appearance."""
-    found: dict[object, list[Row]] = {}
+    rows_by_config: dict[object, list[RunMetrics]] = {}
     for row in rows:
-        point = tuple(sorted(row.trial.factors.items()))
-        found.setdefault((row.trial.study, row.fabric, point), []).append(row)
+        settings = tuple(sorted(row.trial.factors.items()))
+        rows_by_config.setdefault((row.trial.study, row.fabric, settings), []).append(
+            row
+        )
     return [
-        Group(tuple(sorted(same, key=lambda row: (row.trial.repeat, row.trial.seed))))
-        for same in found.values()
+        RunGroup(
+            tuple(sorted(repeats, key=lambda row: (row.trial.repeat, row.trial.seed)))
+        )
+        for repeats in rows_by_config.values()
     ]

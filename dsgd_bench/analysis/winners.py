@@ -11,44 +11,44 @@ from math import inf, log
 from typing import NamedTuple, TypeGuard
 
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.metrics.run_record import Row, per_epoch
-from dsgd_bench.analysis.stats.paired import DIGITS
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, per_epoch
+from dsgd_bench.analysis.stats.paired import LOG_RATIO_DIGITS
 
-CHOICES = ("algorithm.", "optimizer.")
+TUNED_PREFIXES = ("algorithm.", "optimizer.")
 """Prefixes of the settings whose best values are selected for each cell."""
 
-CONDITIONS = ("ranks", "compute.", "network.", "problem.", "slowdown.")
+CONDITION_PREFIXES = ("ranks", "compute.", "network.", "problem.", "slowdown.")
 """Prefixes of the settings that describe the machine and the workload."""
 
-FAILED = ("crashed", "diverged", "unreadable")
+FAILED_STATUSES = ("crashed", "diverged", "unreadable")
 
-Place = tuple[float, float]
+Coordinates = tuple[float, float]
 """A value of each of the two settings."""
 
 
-def seconds(line: Line) -> float:
+def median_seconds(summary: ConfigSummary) -> float:
     """Return the median time to target, or per epoch where the study has no target.
 
     Runs that missed the target count as infinite. The result is also infinite if any
     run failed in a way that leaves its time unknown.
     """
-    group = line.group
+    group = summary.group
     if group.first.trial.target:
         time, unknown = group.time_to_target, ("crashed", "unreadable")
         failed = any(group.statuses[status] for status in unknown)
     else:
         time = group.time_per_epoch
-        failed = any(group.statuses[status] for status in FAILED)
+        failed = any(group.statuses[status] for status in FAILED_STATUSES)
     return inf if time is None or failed else time.value
 
 
-def ranked(lines: Sequence[Line]) -> list[Line]:
-    """Return lines by their `seconds`; those that missed the target come last."""
-    return sorted(lines, key=seconds)
+def sort_by_time(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]:
+    """Return lines by their `median_seconds`; those that missed the target come last."""
+    return sorted(summaries, key=median_seconds)
 
 
-def surely(first: Line, other: Line) -> bool:
+def leads_every_repeat(first: ConfigSummary, other: ConfigSummary) -> bool:
     """Return whether `first` led in every repeat by more than the resolution.
 
     Runs with the same repeat share their data, initial model, gradient times and
@@ -58,41 +58,46 @@ def surely(first: Line, other: Line) -> bool:
     return all(_leads(row, others.get(row.trial.repeat)) for row in first.group.rows)
 
 
-def _leads(row: Row, other: Row | None) -> bool:
+def _leads(row: RunMetrics, other: RunMetrics | None) -> bool:
     if other is None:
         return run_seconds(row) < inf
-    resolution = max(row.target.gap or 0.0, other.target.gap or 0.0)
+    resolution = max(row.target.resolution or 0.0, other.target.resolution or 0.0)
     lead = run_seconds(other) - run_seconds(row)
-    return round(lead - resolution, DIGITS) > 0.0
+    return round(lead - resolution, LOG_RATIO_DIGITS) > 0.0
 
 
-def run_seconds(row: Row) -> float:
-    """Return the time of one run, as `seconds` does for a configuration."""
-    found = row.target.seconds if row.trial.target else per_epoch(row)
-    return inf if found is None else found
+def run_seconds(row: RunMetrics) -> float:
+    """Return the time of one run, as `median_seconds` does for a configuration."""
+    time = row.target.seconds if row.trial.target else per_epoch(row)
+    return inf if time is None else time
 
 
 @dataclass(frozen=True)
-class Cell:
+class WinnerCell:
     """Results under one pair of conditions; `lines` is sorted fastest first."""
 
-    lines: tuple[Line, ...]
+    lines: tuple[ConfigSummary, ...]
 
     @property
     def winner(self) -> str:
         """The fastest algorithm; empty if none reached the target."""
         first = self.lines[0]
-        return first.algorithm if seconds(first) < inf else ""
+        return first.algorithm if median_seconds(first) < inf else ""
 
     @property
-    def gain(self) -> float | None:
+    def speedup(self) -> float | None:
         """Speedup of the winner over the reference; None if unknown."""
-        taken = [seconds(line) for line in self.lines if line.is_reference]
-        known = taken and 0 < seconds(self.lines[0]) <= taken[0] < inf
-        return taken[0] / seconds(self.lines[0]) if known else None
+        reference_times = [
+            median_seconds(summary) for summary in self.lines if summary.is_reference
+        ]
+        is_known = (
+            reference_times
+            and 0 < median_seconds(self.lines[0]) <= reference_times[0] < inf
+        )
+        return reference_times[0] / median_seconds(self.lines[0]) if is_known else None
 
 
-class Border(NamedTuple):
+class WinnerChange(NamedTuple):
     """A change of winner: the changed setting, its new value, and the new winner."""
 
     key: str
@@ -113,52 +118,55 @@ class WinnerMap:
     """
 
     keys: tuple[str, str]
-    cells: Mapping[Place, Cell]
+    cells: Mapping[Coordinates, WinnerCell]
 
     def values(self, axis: int) -> list[float]:
         """Return all values of one of the settings, ascending."""
-        return sorted({place[axis] for place in self.cells})
+        return sorted({position[axis] for position in self.cells})
 
-    def border(self, place: Place) -> Border | None:
+    def nearest_change(self, position: Coordinates) -> WinnerChange | None:
         """Return the smallest change of one setting that changes the winner.
 
         The size of a change is the ratio of the values. Return None if there is none.
         """
-        here = self.cells[place].winner
-        found = [
-            (_apart(other[axis], place[axis]), axis, other)
+        winner = self.cells[position].winner
+        changes = [
+            (_log_distance(other[axis], position[axis]), axis, other)
             for axis in (0, 1)
             for other, cell in self.cells.items()
-            if other[1 - axis] == place[1 - axis] and cell.winner not in (here, "")
+            if other[1 - axis] == position[1 - axis] and cell.winner not in (winner, "")
         ]
-        if not found:
+        if not changes:
             return None
-        _, axis, other = min(found)
-        return Border(self.keys[axis], other[axis], self.cells[other].winner)
+        _, axis, other = min(changes)
+        return WinnerChange(self.keys[axis], other[axis], self.cells[other].winner)
 
 
-def winner_map(lines: Sequence[Line]) -> WinnerMap | None:
+def winner_map(summaries: Sequence[ConfigSummary]) -> WinnerMap | None:
     """Return the map of a study's winners; None if it does not vary two conditions."""
-    lines = [line for line in lines if not line.is_control]
-    factors = [line.group.first.trial.factors for line in lines]
-    keys = labels.differing(factors, but=CHOICES)
-    if len(keys) != 2 or not all(key.startswith(CONDITIONS) for key in keys):
+    summaries = [summary for summary in summaries if not summary.is_control]
+    factors = [summary.group.first.trial.factors for summary in summaries]
+    keys = labels.varying_keys(factors, exclude=TUNED_PREFIXES)
+    if len(keys) != 2 or not all(key.startswith(CONDITION_PREFIXES) for key in keys):
         return None
-    found: dict[Place, list[Line]] = {}
-    for line, settings in zip(lines, factors, strict=True):
-        across, down = (settings.get(key) for key in keys)
-        if not (_is_number(across) and _is_number(down)):
+    by_position: dict[Coordinates, list[ConfigSummary]] = {}
+    for summary, settings in zip(summaries, factors, strict=True):
+        x, y = (settings.get(key) for key in keys)
+        if not (_is_number(x) and _is_number(y)):
             return None
-        found.setdefault((across, down), []).append(line)
-    if len({line.algorithm for line in lines}) < 2:
+        by_position.setdefault((x, y), []).append(summary)
+    if len({summary.algorithm for summary in summaries}) < 2:
         return None
-    cells = {place: Cell(tuple(ranked(same))) for place, same in found.items()}
+    cells = {
+        position: WinnerCell(tuple(sort_by_time(competitors)))
+        for position, competitors in by_position.items()
+    }
     return WinnerMap((keys[0], keys[1]), cells)
 
 
-def _apart(one: float, other: float) -> float:
+def _log_distance(first: float, second: float) -> float:
     """Return the absolute log ratio of two values; infinite unless both are > 0."""
-    return abs(log(one / other)) if one > 0 and other > 0 else inf
+    return abs(log(first / second)) if first > 0 and second > 0 else inf
 
 
 def _is_number(value: object) -> TypeGuard[float]:

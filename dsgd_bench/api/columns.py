@@ -15,11 +15,11 @@ if TYPE_CHECKING:
 
 NUMBER = int | float
 
-SHOWN = 4
+MAX_VALUES_SHOWN = 4
 """Maximum number of distinct values printed per column."""
 
 
-class Columns(Mapping[str, NDArray[Any]]):
+class ResultTable(Mapping[str, NDArray[Any]]):
     """A mapping of column names to equal-length arrays: ``trials["time_to_target"]``.
 
     Missing numbers are NaN, and missing strings are empty.
@@ -42,15 +42,19 @@ class Columns(Mapping[str, NDArray[Any]]):
         self._row = row
         headings = list(records[0]) if records else []
         self._arrays = {
-            each.name: _array([record[each] for record in records], bool(each.unit))
-            for each in headings
+            heading.name: _to_array(
+                [record[heading] for record in records], bool(heading.unit)
+            )
+            for heading in headings
         }
-        self.units = {each.name: each.unit for each in headings if each.unit}
+        self.units = {
+            heading.name: heading.unit for heading in headings if heading.unit
+        }
 
     def __getitem__(self, name: str) -> NDArray[Any]:
         if name not in self._arrays:
-            near = nearest(name, self._arrays)
-            raise KeyError(f"there is no column {name!r}{near}")
+            hint = nearest(name, self._arrays)
+            raise KeyError(f"there is no column {name!r}{hint}")
         return self._arrays[name]
 
     if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled attributes
@@ -76,13 +80,13 @@ class Columns(Mapping[str, NDArray[Any]]):
 
     def __repr__(self) -> str:
         rows = len(next(iter(self.values()), ()))
-        wide = max(map(len, map(self._header, self)), default=0)
+        width = max(map(len, map(self._header, self)), default=0)
         lines = [f"<{rows} {self._row}{'s' * (rows != 1)}, {len(self)} columns>"]
         for name, values in self.items():
-            different = list(dict.fromkeys(map(_shown, values.tolist())))
-            more = ["..."] * (len(different) > SHOWN)
-            shown = ", ".join([*different[:SHOWN], *more])
-            lines.append(f"  {self._header(name):{wide}}  {shown}")
+            distinct = list(dict.fromkeys(map(_format_value, values.tolist())))
+            ellipsis = ["..."] * (len(distinct) > MAX_VALUES_SHOWN)
+            shown = ", ".join([*distinct[:MAX_VALUES_SHOWN], *ellipsis])
+            lines.append(f"  {self._header(name):{width}}  {shown}")
         return "\n".join(lines)
 
     def _header(self, name: str) -> str:
@@ -111,29 +115,29 @@ class Columns(Mapping[str, NDArray[Any]]):
             If xarray is not installed.
         """
         variables = {
-            name: ((self._row,), values, self._said(name))
+            name: ((self._row,), values, self._attributes(name))
             for name, values in self.items()
         }
         return frames.dataset(variables, {})
 
-    def _said(self, name: str) -> dict[str, str]:
+    def _attributes(self, name: str) -> dict[str, str]:
         return {"units": self.units[name]} if name in self.units else {}
 
 
-def _array(values: Sequence[Any], measured: bool) -> NDArray[Any]:
+def _to_array(values: Sequence[Any], has_unit: bool) -> NDArray[Any]:
     """Return the values as a numeric, boolean or string array.
 
-    If all values are None, the array is numeric (NaN) if `measured`, otherwise strings.
+    If all values are None, the array is numeric (NaN) if `has_unit`, otherwise strings.
     """
-    known = [value for value in values if value is not None]
-    if known == list(values) and all(isinstance(value, NUMBER) for value in known):
+    present = [value for value in values if value is not None]
+    if present == list(values) and all(isinstance(value, NUMBER) for value in present):
         return np.array(values)
-    if all(isinstance(value, NUMBER) for value in known) and (known or measured):
-        return np.array([np.nan if each is None else each for each in values], float)
+    if all(isinstance(value, NUMBER) for value in present) and (present or has_unit):
+        return np.array([np.nan if item is None else item for item in values], float)
     return np.array(["" if value is None else str(value) for value in values])
 
 
-def _shown(value: Any) -> str:
+def _format_value(value: Any) -> str:
     if value != value or value == "":  # noqa: PLR0124 (NaN test)
         return "-"
     return f"{value:.4g}" if isinstance(value, float) else str(value)

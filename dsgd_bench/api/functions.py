@@ -18,7 +18,11 @@ from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.host import environment
-from dsgd_bench.recommender.engine import Recommendation, results_of, simulated
+from dsgd_bench.recommender.engine import (
+    Recommendation,
+    results_of,
+    simulate_with_progress,
+)
 from dsgd_bench.recommender.engine import recommend as _recommend
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.ranges import Few
@@ -100,16 +104,16 @@ def run(
             "this process is a rank of an MPI job, but db.run launches its own ranks: "
             "start the program without mpiexec, or use dsgd-bench run"
         )
-    chosen = _study(study, ranks)
-    place = Machine() if machine is None else config.read_machine(machine)
-    plan.check(chosen, place)
-    config.check_measured(chosen)
-    chosen = unhashed_results.adopt(chosen, Path(results))
+    resolved = _resolve_study(study, ranks)
+    machine_spec = Machine() if machine is None else config.read_machine(machine)
+    plan.check(resolved, machine_spec)
+    config.check_measured(resolved)
+    resolved = unhashed_results.adopt(resolved, Path(results))
     if rerun_legacy:
-        legacy_trials.set_aside(chosen, Path(results))
-    with study_display(chosen, silent=not progress) as display:
-        outcome = runner.run_study(chosen, place, Path(results), display)
-    return results_of(outcome, chosen)
+        legacy_trials.set_aside(resolved, Path(results))
+    with study_display(resolved, silent=not progress) as display:
+        outcome = runner.run_study(resolved, machine_spec, Path(results), display)
+    return results_of(outcome, resolved)
 
 
 def simulate(  # noqa: PLR0913 (mirrors the command-line options)
@@ -173,14 +177,16 @@ def simulate(  # noqa: PLR0913 (mirrors the command-line options)
     's'
     """
     environment.check_working_folder()
-    over = None if profile is None else str(profile)
-    chosen = networks.simulated(_study(study, ranks), over, seed)
-    jobs = _count(jobs, "jobs")
+    network = None if profile is None else str(profile)
+    resolved = networks.simulated(_resolve_study(study, ranks), network, seed)
+    jobs = _positive_int(jobs, "jobs")
     if rerun_legacy:
-        legacy_trials.set_aside(chosen, Path(results))
+        legacy_trials.set_aside(resolved, Path(results))
     with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
-        outcome = simulated(chosen, Path(results), jobs, silent=not progress)
-    return results_of(outcome, chosen)
+        outcome = simulate_with_progress(
+            resolved, Path(results), jobs, silent=not progress
+        )
+    return results_of(outcome, resolved)
 
 
 def recommend(
@@ -230,13 +236,15 @@ def recommend(
         raise ConfigError(
             f"{show(asked)} is not a Conditions object: pass db.Conditions(ranks=64)"
         )
-    repeats, jobs = _count(repeats, "repeats"), _count(jobs, "jobs")
+    repeats, jobs = _positive_int(repeats, "repeats"), _positive_int(jobs, "jobs")
 
     def simulate(study: Study) -> StudyOutcome:
         if rerun_legacy:
             legacy_trials.set_aside(study, Path(results))
         with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
-            return simulated(study, Path(results), jobs, silent=not progress)
+            return simulate_with_progress(
+                study, Path(results), jobs, silent=not progress
+            )
 
     return _recommend(asked, repeats, simulate)
 
@@ -270,13 +278,13 @@ def load(*folders: str | PathLike[str]) -> Results:
     return Results(*map(Path, folders))
 
 
-def _count(value: int, name: str) -> int:
+def _positive_int(value: int, name: str) -> int:
     """Validate that the argument called `name` is a positive integer."""
-    found: int = read_value(from_dict.builtin(value), Few, name)
-    return found
+    checked: int = read_value(from_dict.builtin(value), Few, name)
+    return checked
 
 
-def _study(study: AnyStudy, ranks: int | Sequence[int] | None) -> Study:
+def _resolve_study(study: AnyStudy, ranks: int | Sequence[int] | None) -> Study:
     """Return the study, reading it if necessary and overriding its rank counts."""
     if isinstance(study, Study) and ranks is None:
         if not study.tables:  # a trial read from a trace keeps its recorded inputs

@@ -5,7 +5,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from dsgd_bench.api.columns import Columns
+from dsgd_bench.api.columns import ResultTable
 from dsgd_bench.io.trial_folder import Outcome
 from dsgd_bench.report import Report, read_report
 from dsgd_bench.report.export import records
@@ -15,46 +15,46 @@ from dsgd_bench.spec.strict import nearest
 from dsgd_bench.trace import Trace, open_trace, trials
 
 if TYPE_CHECKING:
-    from dsgd_bench.report.figures.single_figure import Picture
+    from dsgd_bench.report.figures.single_figure import LazyFigure
 
 Item = TypeVar("Item")
 
-SHOWN = 4
-"""Maximum number of keys that the ``repr`` of an `OnDemand` lists."""
+MAX_KEYS_SHOWN = 4
+"""Maximum number of keys that the ``repr`` of an `LazyMapping` lists."""
 
 
-class OnDemand(Mapping[str, Item], Generic[Item]):
+class LazyMapping(Mapping[str, Item], Generic[Item]):
     """A read-only mapping that creates a value each time its key is looked up.
 
     Parameters
     ----------
-    what : str
+    noun : str
         Noun for the values, such as ``"trace"``, used in messages.
-    makers : mapping of str to callable
+    factories : mapping of str to callable
         Factory function for each key.
     """
 
-    def __init__(self, what: str, makers: Mapping[str, Callable[[], Item]]) -> None:
-        self._what, self._makers = what, makers
+    def __init__(self, noun: str, factories: Mapping[str, Callable[[], Item]]) -> None:
+        self._noun, self._factories = noun, factories
 
     def __getitem__(self, name: str) -> Item:
-        if name not in self._makers:
-            near = nearest(name, self._makers)
-            raise KeyError(f"there is no {self._what} {name!r}{near}")
-        return self._makers[name]()
+        if name not in self._factories:
+            hint = nearest(name, self._factories)
+            raise KeyError(f"there is no {self._noun} {name!r}{hint}")
+        return self._factories[name]()
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._makers)
+        return iter(self._factories)
 
     def __len__(self) -> int:
-        return len(self._makers)
+        return len(self._factories)
 
     def _ipython_key_completions_(self) -> list[str]:
         return list(self)
 
     def __repr__(self) -> str:
-        some = [*list(self)[:SHOWN], *["..."] * (len(self) > SHOWN)]
-        return f"<{len(self)} {self._what}s: {', '.join(some)}>"
+        keys = [*list(self)[:MAX_KEYS_SHOWN], *["..."] * (len(self) > MAX_KEYS_SHOWN)]
+        return f"<{len(self)} {self._noun}s: {', '.join(keys)}>"
 
 
 class Results:
@@ -79,14 +79,16 @@ class Results:
 
     def __init__(self, *folders: Path, ids: Collection[str] | None = None) -> None:
         self._folders = folders
-        found = [
-            (trials.id_of(each), each) for at in folders for each in trials.find(at)
+        listed = [
+            (trials.id_of(trial), trial)
+            for root in folders
+            for trial in trials.find(root)
         ]
         self._trials = {
-            name: folder for name, folder in found if ids is None or name in ids
+            name: folder for name, folder in listed if ids is None or name in ids
         }
         ended = {Outcome.FINISHED, Outcome.FAILED}
-        if not any(each.outcome in ended for each in self._trials.values()):
+        if not any(trial.outcome in ended for trial in self._trials.values()):
             _ = self.report  # raises a TraceError that describes the folder's state
 
     @cached_property
@@ -95,30 +97,30 @@ class Results:
         return read_report(*self._folders, ids=self._trials)
 
     @cached_property
-    def points(self) -> Columns:
+    def points(self) -> ResultTable:
         """One row per configuration: medians over its repeats, with intervals.
 
         The columns are the same as in ``summary.csv``.
         """
-        return Columns("point", records.points(self.report.studies))
+        return ResultTable("point", records.config_records(self.report.studies))
 
     @cached_property
-    def trials(self) -> Columns:
+    def trials(self) -> ResultTable:
         """One row per trial, failed ones included."""
-        return Columns("trial", records.runs(self.report.studies))
+        return ResultTable("trial", records.run_records(self.report.studies))
 
     @property
-    def traces(self) -> OnDemand[Trace]:
+    def traces(self) -> LazyMapping[Trace]:
         """The traces of finished trials, keyed by ``trial_id`` and read on access."""
-        makers = {
+        factories = {
             name: partial(open_trace, folder.trace)
             for name, folder in self._trials.items()
             if folder.outcome == Outcome.FINISHED
         }
-        return OnDemand("trace", makers)
+        return LazyMapping("trace", factories)
 
     @cached_property
-    def figures(self) -> "OnDemand[Picture]":
+    def figures(self) -> "LazyMapping[LazyFigure]":
         """The report's figures, keyed by name and drawn on demand.
 
         Raises
@@ -128,17 +130,21 @@ class Results:
         """
         from dsgd_bench.report.figures import single_figure
 
-        return OnDemand("figure", single_figure.of(self.report.studies))
+        return LazyMapping(
+            "figure", single_figure.figure_factories(self.report.studies)
+        )
 
     @property
     def verdicts(self) -> list[Verdict]:
         """The winner of each condition, with its time and a one-sentence summary."""
-        return [each for study in self.report.studies for each in study.verdicts]
+        return [verdict for study in self.report.studies for verdict in study.verdicts]
 
     @property
     def warnings(self) -> list[str]:
         """The warnings of all studies, which should be read before using the data."""
-        return [each.text for study in self.report.studies for each in study.cautions]
+        return [
+            warning.text for study in self.report.studies for warning in study.cautions
+        ]
 
     if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled attributes
 

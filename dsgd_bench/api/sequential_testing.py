@@ -7,16 +7,16 @@ from functools import partial
 
 from msgspec import structs
 
-from dsgd_bench.analysis.comparison import Line, compare
-from dsgd_bench.analysis.metrics.run_record import Row
-from dsgd_bench.analysis.summary import Group, combine
+from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.summary import RunGroup, group_runs
 from dsgd_bench.bench import flags
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import printing
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study.runner import StudyOutcome
 
-FEW = 10
+UNCAPPED_REPEATS = 10
 """Number of repeats up to which the estimated need is added in full. Beyond it, a round
 at most doubles the repeats, because an estimate from few runs is unreliable."""
 
@@ -33,11 +33,11 @@ def add_until_told(verb: argparse.ArgumentParser) -> None:
     )
 
 
-def repeated(
+def run_until_significant(
     study: Study,
     run: Callable[[Study], StudyOutcome],
-    most: int | None,
-    agreed: Callable[[Callable[[], Study | None]], Study | None] = lambda ask: ask(),
+    max_repeats: int | None,
+    broadcast: Callable[[Callable[[], Study | None]], Study | None] = lambda ask: ask(),
 ) -> tuple[StudyOutcome, Study]:
     """Run a study, then add repeats while comparisons are inconclusive.
 
@@ -50,9 +50,9 @@ def repeated(
         The initial study.
     run : callable
         Function that runs a study.
-    most : int or None
+    max_repeats : int or None
         Maximum number of repeats per configuration. None adds no repeats.
-    agreed : callable
+    broadcast : callable
         Function that calls its argument on one rank and broadcasts the result.
 
     Returns
@@ -61,16 +61,16 @@ def repeated(
         The outcome of all trials, and the study including the added trials.
     """
     outcome = run(study)
-    while most and not (outcome.failed or outcome.stopped or outcome.elsewhere):
-        added = agreed(partial(_addition, study, outcome, most))
+    while max_repeats and not (outcome.failed or outcome.stopped or outcome.elsewhere):
+        added = broadcast(partial(_next_round, study, outcome, max_repeats))
         if added is None:
             break
-        outcome = _joined(outcome, run(added))
+        outcome = _merge_outcomes(outcome, run(added))
         study = structs.replace(study, trials=(*study.trials, *added.trials))
     return outcome, study
 
 
-def _joined(first: StudyOutcome, later: StudyOutcome) -> StudyOutcome:
+def _merge_outcomes(first: StudyOutcome, later: StudyOutcome) -> StudyOutcome:
     """Merge the outcomes of two consecutive runs."""
     return replace(
         first,
@@ -82,27 +82,35 @@ def _joined(first: StudyOutcome, later: StudyOutcome) -> StudyOutcome:
     )
 
 
-def _addition(study: Study, outcome: StudyOutcome, most: int) -> Study | None:
+def _next_round(study: Study, outcome: StudyOutcome, max_repeats: int) -> Study | None:
     """Return and announce the next round of repeats; None if there is none."""
     from dsgd_bench import report
 
     simulated = any(trial.network is not None for trial in study.trials)
     rows = [
         row
-        for each in report.read_report(outcome.folder).studies
-        if each.folder == outcome.folder and each.simulated == simulated
-        for row in each.rows
+        for reported in report.read_report(outcome.folder).studies
+        if reported.folder == outcome.folder and reported.simulated == simulated
+        for row in reported.rows
     ]
-    lines = compare(combine(_requested(rows, study.trials)))
-    trials = tuple(more_repeats(study.trials, lines, most))
+    summaries = compare_configs(group_runs(_requested_rows(rows, study.trials)))
+    trials = tuple(additional_trials(study.trials, summaries, max_repeats))
     if not trials:
         return None
-    open_ = ", ".join(dict.fromkeys(line.algorithm for line in lines if line.more))
-    printing.complain(f"inconclusive so far: {open_}; adding {len(trials)} trials")
+    inconclusive = ", ".join(
+        dict.fromkeys(
+            summary.algorithm for summary in summaries if summary.more_repeats
+        )
+    )
+    printing.complain(
+        f"inconclusive so far: {inconclusive}; adding {len(trials)} trials"
+    )
     return structs.replace(study, trials=trials)
 
 
-def _requested(rows: Sequence[Row], trials: Sequence[Trial]) -> list[Row]:
+def _requested_rows(
+    rows: Sequence[RunMetrics], trials: Sequence[Trial]
+) -> list[RunMetrics]:
     """Return `rows` without the repeats that the study has not requested yet.
 
     The folder may hold repeats added by an earlier, possibly killed, command. Ignoring
@@ -110,12 +118,16 @@ def _requested(rows: Sequence[Row], trials: Sequence[Trial]) -> list[Row]:
     with the same trials. Finished trials are skipped as usual.
     """
     ids = {trial_id(trial) for trial in trials}
-    points = {row.trial.point for row in rows if row.trial.id in ids}
-    return [row for row in rows if row.trial.id in ids or row.trial.point not in points]
+    config_ids = {row.trial.config_id for row in rows if row.trial.id in ids}
+    return [
+        row
+        for row in rows
+        if row.trial.id in ids or row.trial.config_id not in config_ids
+    ]
 
 
-def more_repeats(
-    trials: Sequence[Trial], lines: Sequence[Line], most: int
+def additional_trials(
+    trials: Sequence[Trial], summaries: Sequence[ConfigSummary], max_repeats: int
 ) -> Iterator[Trial]:
     """Yield more repeats of configurations whose comparison is still inconclusive.
 
@@ -125,25 +137,33 @@ def more_repeats(
     ----------
     trials : sequence of Trial
         The study's trials. Configurations that have none of them are ignored.
-    lines : sequence of Line
+    summaries : sequence of ConfigSummary
         Summaries and comparisons of the configurations so far.
-    most : int
+    max_repeats : int
         Maximum number of repeats per configuration.
     """
-    known = {trial_id(trial): trial for trial in trials}
-    wanted: dict[str, tuple[Group, int]] = {}
-    for line in lines:
-        if line.against_reference is None or line.reference is None or not line.more:
+    trials_by_id = {trial_id(trial): trial for trial in trials}
+    wanted: dict[str, tuple[RunGroup, int]] = {}
+    for summary in summaries:
+        if (
+            summary.relative_to_reference is None
+            or summary.reference is None
+            or not summary.more_repeats
+        ):
             continue
         # Repeats in which both missed the target form no pair, but were run.
-        now = min(len(line.group.rows), len(line.reference.rows))
-        repeats = min(now + line.more, max(2 * now, FEW), most)
-        for group in (line.group, line.reference):
+        current = min(len(summary.group.rows), len(summary.reference.rows))
+        repeats = min(
+            current + summary.more_repeats,
+            max(2 * current, UNCAPPED_REPEATS),
+            max_repeats,
+        )
+        for group in (summary.group, summary.reference):
             first = group.first.trial.id
-            _, others = wanted.get(first, (group, 0))
-            wanted[first] = group, max(repeats, others)
+            _, planned = wanted.get(first, (group, 0))
+            wanted[first] = group, max(repeats, planned)
     for first, (group, repeats) in wanted.items():
-        if (trial := known.get(first)) is not None:
+        if (trial := trials_by_id.get(first)) is not None:
             done = {row.trial.repeat for row in group.rows}
             seed = trial.seed - trial.repeat
             for repeat in sorted(set(range(repeats)) - done):

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from dsgd_bench.analysis.labels import fact
-from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import provenance
@@ -24,14 +24,16 @@ FEW = 4
 """Maximum number of hosts or machine-file keys to list; the rest are only counted."""
 
 
-def sentences(outcome: StudyOutcome, rows: Sequence[Row], of: int) -> Iterator[str]:
+def sentences(
+    outcome: StudyOutcome, rows: Sequence[RunMetrics], of: int
+) -> Iterator[str]:
     """Yield messages on the number, time, hosts and settings of skipped trials.
 
     Parameters
     ----------
     outcome : StudyOutcome
         Outcome of the current run.
-    rows : sequence of Row
+    rows : sequence of RunMetrics
         Per-run metrics of the study's trials.
     of : int
         Number of trials requested.

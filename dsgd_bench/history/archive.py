@@ -16,24 +16,29 @@ from typing import Any
 import msgspec
 
 from dsgd_bench.analysis import definitions
-from dsgd_bench.analysis.metrics.run_record import Quality, Row, Target, Times
-from dsgd_bench.analysis.regressions import began
-from dsgd_bench.analysis.summary import asked
+from dsgd_bench.analysis.metrics.run_record import (
+    QualityMetrics,
+    RunMetrics,
+    TargetMetrics,
+    TimingMetrics,
+)
+from dsgd_bench.analysis.regressions import start_time
+from dsgd_bench.analysis.summary import trial_info
 from dsgd_bench.config import identity
 from dsgd_bench.errors import ConfigError, TraceError
-from dsgd_bench.history.run_set import Runs
+from dsgd_bench.history.run_set import RunSet
 from dsgd_bench.io import files, user_text
 from dsgd_bench.io.escape import plain
 from dsgd_bench.io.trial_folder import TrialFolder
-from dsgd_bench.report.export.publishing import DEFAULT_POLICY, Policy
+from dsgd_bench.report.export.publishing import DEFAULT_POLICY, PublishingPolicy
 from dsgd_bench.report.provenance_warnings import facts
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import trials
 
-SCHEMA = 2
+SCHEMA_VERSION = 2
 """Schema version of `COLUMNS`, stored as the database's ``user_version``."""
 
-APPLICATION = int.from_bytes(b"DSGD")
+APPLICATION_ID = int.from_bytes(b"DSGD")
 """SQLite ``application_id`` that identifies a database as a dsgd-bench archive."""
 
 COLUMNS = {
@@ -73,18 +78,20 @@ ADDED_IN_2 = {
 }
 """The columns that schema 1 lacks, and their SQL values for its runs."""
 
-WAIT = 10.0
+LOCK_TIMEOUT_SECONDS = 10.0
 """Seconds to wait while another process holds the write lock."""
 
-SHORTEST = 7
+MIN_PREFIX_LENGTH = 7
 """Minimum length of a date or commit prefix that selects runs."""
 
-POINT = "original_point"
+ORIGINAL_CONFIG_KEY = "original_point"
 """Provenance key that stores a run's configuration id from before redaction, so that
 the run can still be matched with runs in a results folder."""
 
 
-def add(path: Path, runs: Runs, policy: Policy = DEFAULT_POLICY) -> int:
+def add_runs(
+    path: Path, runs: RunSet, policy: PublishingPolicy = DEFAULT_POLICY
+) -> int:
     """Add the runs of results folders to an archive; return how many are new.
 
     The archive is created if it does not exist, and stores only the metadata that
@@ -96,38 +103,40 @@ def add(path: Path, runs: Runs, policy: Policy = DEFAULT_POLICY) -> int:
         If the file is not a supported archive, or cannot be written.
     """
     records = list(_records(runs, policy))
-    with _opened(path, "rwc") as base:
-        base.execute("BEGIN IMMEDIATE")  # only one process may create the table
-        if _is_empty(base):
+    with _open_database(path, "rwc") as connection:
+        connection.execute("BEGIN IMMEDIATE")  # only one process may create the table
+        if _is_empty(connection):
             columns = ", ".join(f"{name} {kind}" for name, (kind, _) in COLUMNS.items())
-            base.execute(f"CREATE TABLE run ({columns}, PRIMARY KEY (id, began, host))")
-            base.execute(f"PRAGMA application_id = {APPLICATION}")
-            base.execute(f"PRAGMA user_version = {SCHEMA}")
-        if _check(base, path) < SCHEMA:
-            _upgrade(base)
-        before = base.total_changes
+            connection.execute(
+                f"CREATE TABLE run ({columns}, PRIMARY KEY (id, began, host))"
+            )
+            connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
+            connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
+        if _check_schema(connection, path) < SCHEMA_VERSION:
+            _upgrade(connection)
+        before = connection.total_changes
         values = ", ".join(f":{name}" for name in COLUMNS)
         insert = f"INSERT OR IGNORE INTO run ({', '.join(COLUMNS)}) VALUES ({values})"
-        base.executemany(insert, records)
-        return base.total_changes - before
+        connection.executemany(insert, records)
+        return connection.total_changes - before
 
 
-def _upgrade(base: sqlite3.Connection) -> None:
+def _upgrade(connection: sqlite3.Connection) -> None:
     """Add the columns of schema 2 to an archive of schema 1."""
     for name, value in ADDED_IN_2.items():
         kind, _ = COLUMNS[name]
-        base.execute(f"ALTER TABLE run ADD COLUMN {name} {kind} DEFAULT {value}")
-    base.execute(f"PRAGMA user_version = {SCHEMA}")
+        connection.execute(f"ALTER TABLE run ADD COLUMN {name} {kind} DEFAULT {value}")
+    connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
 
 
-def read(path: Path, words: Sequence[str] = ()) -> Runs:
+def read_archive(path: Path, selectors: Sequence[str] = ()) -> RunSet:
     """Return the archived runs that match all of the given selectors.
 
     Parameters
     ----------
     path : Path
         The archive file.
-    words : sequence of str
+    selectors : sequence of str
         Selectors, each a date prefix, a commit prefix or a host name.
 
     Raises
@@ -136,31 +145,34 @@ def read(path: Path, words: Sequence[str] = ()) -> Runs:
         If the file is not a supported archive, or no run matches.
     """
 
-    def chosen(*values: str) -> bool:
+    def matches(*values: str) -> bool:
         return all(
-            word in values or (len(word) >= SHORTEST and _begins(values, word))
-            for word in words
+            selector in values
+            or (
+                len(selector) >= MIN_PREFIX_LENGTH and _matches_prefix(values, selector)
+            )
+            for selector in selectors
         )
 
-    with _reading(path) as base:
-        if _is_empty(base):  # the process that created it was killed
-            raise TraceError(_nothing(path, words, None))
+    with _open_for_reading(path) as connection:
+        if _is_empty(connection):  # the process that created it was killed
+            raise TraceError(_no_match_message(path, selectors, None))
         columns = "*"
-        if _check(base, path) < SCHEMA:
+        if _check_schema(connection, path) < SCHEMA_VERSION:
             columns += "".join(f", {sql} AS {name}" for name, sql in ADDED_IN_2.items())
-        base.row_factory = sqlite3.Row
-        base.create_function("chosen", 3, chosen)
+        connection.row_factory = sqlite3.Row
+        connection.create_function("chosen", 3, matches)
         select = f"SELECT {columns} FROM run"
         where = "WHERE chosen(began, revision, host) ORDER BY began"
-        found = base.execute(f"{select} {where}").fetchall()
-        newest = base.execute(f"{select} ORDER BY began DESC").fetchone()
-    if newest is not None and not all(map(_is_well_typed, (newest, *found))):
+        records = connection.execute(f"{select} {where}").fetchall()
+        newest = connection.execute(f"{select} ORDER BY began DESC").fetchone()
+    if newest is not None and not all(map(_is_well_typed, (newest, *records))):
         raise TraceError(f"{path} {DAMAGED}")
-    if not found:
-        raise TraceError(_nothing(path, words, newest))
-    name = "@".join([str(path), *words])
+    if not records:
+        raise TraceError(_no_match_message(path, selectors, newest))
+    name = "@".join([str(path), *selectors])
     try:
-        return Runs(name, tuple(map(_row, found)))
+        return RunSet(name, tuple(map(_to_run_metrics, records)))
     except ConfigError as error:
         raise TraceError(f"{path} has runs from a newer version: {error}") from None
     except (ValueError, RecursionError):
@@ -172,47 +184,47 @@ def count_unfiltered(path: Path) -> int:
 
     Earlier versions stored such runs, and adding to an archive does not change them.
     """
-    policy = Policy(names=True)
-    with _reading(path) as base:
+    policy = PublishingPolicy(names=True)
+    with _open_for_reading(path) as connection:
         query = "SELECT machine, count(*) FROM run GROUP BY machine"
-        machines = base.execute(query).fetchall()
+        machines = connection.execute(query).fetchall()
     try:
         return sum(
             count
             for text, count in machines
             if any(
                 policy.machine_setting(key, value) != value
-                for key, value in _text_table(text).items()
+                for key, value in _decode_string_map(text).items()
             )
         )
     except (ValueError, TypeError, RecursionError):
         raise TraceError(f"{path} {DAMAGED}") from None
 
 
-def selection(text: str) -> tuple[Path, list[str]]:
+def split_selectors(text: str) -> tuple[Path, list[str]]:
     """Split ``PATH@SELECTOR@...`` into the path and its selectors.
 
     A file name may itself contain ``@``, so the longest existing path is chosen.
     """
-    words = text.split("@")
-    for count in range(len(words), 0, -1):
-        path = Path("@".join(words[:count]))
+    parts = text.split("@")
+    for count in range(len(parts), 0, -1):
+        path = Path("@".join(parts[:count]))
         if user_text.is_there(path):
-            return path, words[count:]
+            return path, parts[count:]
     return Path(text), []
 
 
-def revision(row: Row) -> str:
+def commit_hash(row: RunMetrics) -> str:
     """Return the dsgd_bench commit that produced a run, or ``""`` if unknown."""
     return facts(row.provenance).get("commit.hash", "")
 
 
-def _begins(values: Sequence[str], word: str) -> bool:
-    day, commit, _ = values
-    return day.startswith(word) or commit.startswith(word)
+def _matches_prefix(values: Sequence[str], selector: str) -> bool:
+    date, commit, _ = values
+    return date.startswith(selector) or commit.startswith(selector)
 
 
-def _records(runs: Runs, policy: Policy) -> Iterator[dict[str, Any]]:
+def _records(runs: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]:
     """Yield the database record of each run."""
     for row in runs.rows:
         trial = trials.trial_in(TrialFolder(runs.traces[row.trial.id].parent))
@@ -223,16 +235,16 @@ def _records(runs: Runs, policy: Policy) -> Iterator[dict[str, Any]]:
         provenance = policy.provenance_facts(facts(row.provenance))
         labels = row.trial
         if identity.trial_id(published) != identity.trial_id(trial):
-            provenance[POINT] = row.trial.point
-            labels = asked(published, row.trial.study)
+            provenance[ORIGINAL_CONFIG_KEY] = row.trial.config_id
+            labels = trial_info(published, row.trial.study)
         machine = {
             key: policy.machine_setting(key, text) for key, text in row.machine.items()
         }
         record = {
             "id": row.trial.id,
-            "began": began(row),
+            "began": start_time(row),
             "host": facts(row.provenance).get("host.name", ""),
-            "revision": revision(row),
+            "revision": commit_hash(row),
             "study": row.trial.study,
             "algorithm": labels.label,
             "ranks": row.trial.ranks,
@@ -250,20 +262,20 @@ def _records(runs: Runs, policy: Policy) -> Iterator[dict[str, Any]]:
             "machine": json.dumps(machine),
             **_target_columns(row),
         }
-        yield {name: _stored(value) for name, value in record.items()}
+        yield {name: _finite_or_null(value) for name, value in record.items()}
 
 
-def _target_columns(row: Row) -> dict[str, Any]:
+def _target_columns(row: RunMetrics) -> dict[str, Any]:
     return {
-        "target_definition": definitions.definition(row) or "",
+        "target_definition": definitions.target_definition(row) or "",
         "target_rule": row.target.rule or "",
-        "target_gap": row.target.gap,
+        "target_gap": row.target.resolution,
         "free_average_time": row.target.free_average,
         "final_all_reduce": row.target.all_reduce,
     }
 
 
-def _stored(value: Any) -> Any:
+def _finite_or_null(value: Any) -> Any:
     """Return a value for storage, replacing NaN and infinities with None (NULL)."""
     return None if isinstance(value, float) and not isfinite(value) else value
 
@@ -278,39 +290,39 @@ def _is_well_typed(record: sqlite3.Row) -> bool:
     )
 
 
-def _text_table(text: str) -> dict[str, str]:
+def _decode_string_map(text: str) -> dict[str, str]:
     """Decode a JSON object of strings; raise `ValueError` for anything else."""
     return msgspec.convert(json.loads(text), dict[str, str])
 
 
-def _row(found: sqlite3.Row) -> Row:
-    """Convert a database record to a `Row`, like one read from a trace."""
-    trial = identity.today(Trial.from_json(found["trial"]))
-    provenance = _text_table(found["provenance"])
-    described = asked(trial, found["study"], found["links"])
-    if point := provenance.pop(POINT, ""):
-        described = replace(described, id=found["id"], point=point)
-    ended, loss = found["ended"], found["loss"]
-    return Row(
-        trial=described,
-        status=found["status"],
+def _to_run_metrics(record: sqlite3.Row) -> RunMetrics:
+    """Convert a database record to a `RunMetrics`, like one read from a trace."""
+    trial = identity.today(Trial.from_json(record["trial"]))
+    provenance = _decode_string_map(record["provenance"])
+    info = trial_info(trial, record["study"], record["links"])
+    if config_id := provenance.pop(ORIGINAL_CONFIG_KEY, ""):
+        info = replace(info, id=record["id"], config_id=config_id)
+    ended, loss = record["ended"], record["loss"]
+    return RunMetrics(
+        trial=info,
+        status=record["status"],
         reason="",
-        fabric=found["fabric"],
-        provenance=provenance | {"time_utc": found["began"]},
-        machine=_text_table(found["machine"]),
-        target=Target(
-            seconds=found["time_to_target"],
-            gap=found["target_gap"],
-            rule=found["target_rule"] or None,
-            free_average=found["free_average_time"],
-            all_reduce=found["final_all_reduce"],
+        fabric=record["fabric"],
+        provenance=provenance | {"time_utc": record["began"]},
+        machine=_decode_string_map(record["machine"]),
+        target=TargetMetrics(
+            seconds=record["time_to_target"],
+            resolution=record["target_gap"],
+            rule=record["target_rule"] or None,
+            free_average=record["free_average_time"],
+            all_reduce=record["final_all_reduce"],
             legacy=trial.measure.has_target
-            and found["target_definition"] != definitions.CAUSAL,
+            and record["target_definition"] != definitions.CAUSAL,
         ),
-        times=Times(per_epoch=found["time_per_epoch"]),
-        quality=Quality(
+        times=TimingMetrics(per_epoch=record["time_per_epoch"]),
+        quality=QualityMetrics(
             loss=loss,
-            accuracy=found["accuracy"],
+            accuracy=record["accuracy"],
             curve=() if ended is None else ((ended, loss),),
         ),
     )
@@ -318,91 +330,104 @@ def _row(found: sqlite3.Row) -> Row:
 
 # ---------------------------------------------------------------- the database
 
-NO_ARCHIVE = "is not an archive: give a file that dsgd-bench archive wrote"
+NOT_AN_ARCHIVE = "is not an archive: give a file that dsgd-bench archive wrote"
 DAMAGED = "is damaged or truncated: restore a backup, or archive the results again"
 
-WRONG = {
+SQLITE_MESSAGES = {
     sqlite3.SQLITE_BUSY: "is still locked by another process after "
-    f"{WAIT:g} s: try again later",
+    f"{LOCK_TIMEOUT_SECONDS:g} s: try again later",
     sqlite3.SQLITE_CANTOPEN: "cannot be opened: create it with dsgd-bench archive, in "
     "an existing folder",
     sqlite3.SQLITE_CORRUPT: DAMAGED,
-    sqlite3.SQLITE_NOTADB: NO_ARCHIVE,
+    sqlite3.SQLITE_NOTADB: NOT_AN_ARCHIVE,
     sqlite3.SQLITE_READONLY: "or its folder is write-protected: use a writable copy",
     sqlite3.SQLITE_FULL: "cannot be written: free some disk space",
 }
 """Error messages by SQLite error code."""
 
-NO_ROLLBACK = (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR)
+ROLLBACK_ERRORS = (
+    sqlite3.SQLITE_READONLY,
+    sqlite3.SQLITE_CANTOPEN,
+    sqlite3.SQLITE_IOERR,
+)
 """Error codes of a journal that cannot be rolled back or removed."""
 
 
 @contextmanager
-def _opened(path: Path, mode: str) -> Iterator[sqlite3.Connection]:
+def _open_database(path: Path, mode: str) -> Iterator[sqlite3.Connection]:
     """Open a database in a ``with`` block, converting errors to `TraceError`."""
-    address = f"{path.absolute().as_uri()}?mode={mode}"
+    uri = f"{path.absolute().as_uri()}?mode={mode}"
     try:
         files.refuse_other_kinds(path)
-        with closing(sqlite3.connect(address, uri=True, timeout=WAIT)) as base, base:
-            yield base
+        with (
+            closing(
+                sqlite3.connect(uri, uri=True, timeout=LOCK_TIMEOUT_SECONDS)
+            ) as connection,
+            connection,
+        ):
+            yield connection
     except OSError as error:
         raise TraceError(f"{path} cannot be used ({error.strerror})") from None
     except sqlite3.Error as error:
         code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # primary result code
-        said = WRONG.get(code, f"cannot be used ({plain(str(error))})")
+        message = SQLITE_MESSAGES.get(code, f"cannot be used ({plain(str(error))})")
         journal = Path(f"{path}-journal")
-        if code in NO_ROLLBACK and user_text.is_there(journal):
-            said = (
+        if code in ROLLBACK_ERRORS and user_text.is_there(journal):
+            message = (
                 "has an interrupted transaction that cannot be rolled back without "
                 f"write access: copy it with {journal.name} to a writable folder"
             )
-        raise TraceError(f"{path} {said}") from None
+        raise TraceError(f"{path} {message}") from None
     except UnicodeDecodeError:  # SQLite's error message quotes corrupt text
         raise TraceError(f"{path} {DAMAGED}") from None
 
 
 @contextmanager
-def _reading(path: Path) -> Iterator[sqlite3.Connection]:
+def _open_for_reading(path: Path) -> Iterator[sqlite3.Connection]:
     """Open a database for queries only.
 
     Mode ``ro`` could not roll back the journal of a writer that was killed. With mode
     ``rw``, SQLite still opens a write-protected file for reading.
     """
-    with _opened(path, "rw") as base:
-        base.execute("PRAGMA query_only = ON")
-        yield base
+    with _open_database(path, "rw") as connection:
+        connection.execute("PRAGMA query_only = ON")
+        yield connection
 
 
-def _is_empty(base: sqlite3.Connection) -> bool:
+def _is_empty(connection: sqlite3.Connection) -> bool:
     # SQLite before 3.33 does not support the newer name sqlite_schema.
-    return not base.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
+    return not connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
 
 
-def _check(base: sqlite3.Connection, path: Path) -> int:
+def _check_schema(connection: sqlite3.Connection, path: Path) -> int:
     """Return an archive's schema; reject other files, later schemas and damage."""
     application, schema, state = (
-        base.execute(f"PRAGMA {name}").fetchone()[0]
+        connection.execute(f"PRAGMA {name}").fetchone()[0]
         for name in ("application_id", "user_version", "quick_check(1)")
     )
-    if application != APPLICATION:
-        raise TraceError(f"{path} {NO_ARCHIVE}")
-    if schema > SCHEMA:
+    if application != APPLICATION_ID:
+        raise TraceError(f"{path} {NOT_AN_ARCHIVE}")
+    if schema > SCHEMA_VERSION:
         raise TraceError(
             f"{path} has schema {schema}, and this version of dsgd-bench reads up to "
-            f"{SCHEMA}: update dsgd-bench"
+            f"{SCHEMA_VERSION}: update dsgd-bench"
         )
     query = "SELECT type FROM sqlite_master WHERE name = 'run' COLLATE NOCASE"
-    if state != "ok" or [kind for (kind,) in base.execute(query)] != ["table"]:
+    if state != "ok" or [kind for (kind,) in connection.execute(query)] != ["table"]:
         raise TraceError(f"{path} {DAMAGED}")
     return int(schema)
 
 
-def _nothing(path: Path, words: Sequence[str], newest: sqlite3.Row | None) -> str:
+def _no_match_message(
+    path: Path, selectors: Sequence[str], newest: sqlite3.Row | None
+) -> str:
     """Return the error message for an empty selection, with example selectors."""
     if newest is None:
         return f"{path} has no runs: add some with dsgd-bench archive"
-    some = filter(None, (newest["began"][:10], newest["revision"][:12], newest["host"]))
+    examples = filter(
+        None, (newest["began"][:10], newest["revision"][:12], newest["host"])
+    )
     return (
-        f"{path} has no run that matches {' and '.join(words)}: give a date, a commit "
-        f"or a host, such as {' or '.join(some)}"
+        f"{path} has no run that matches {' and '.join(selectors)}: give a date, a commit "
+        f"or a host, such as {' or '.join(examples)}"
     )

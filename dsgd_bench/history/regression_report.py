@@ -9,43 +9,51 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from dsgd_bench.analysis import definitions
-from dsgd_bench.analysis.metrics.run_record import Row
-from dsgd_bench.analysis.regressions import Change, Point, between, point, points
-from dsgd_bench.analysis.stats.paired import Told, fewest
-from dsgd_bench.analysis.summary import Group
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.regressions import (
+    ConfigKey,
+    TimeChange,
+    compare_runs,
+    config_key,
+    group_by_config,
+)
+from dsgd_bench.analysis.stats.paired import Significance, min_pairs
+from dsgd_bench.analysis.summary import RunGroup
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.history import provenance_diff, regression_table
-from dsgd_bench.history.regression_table import Changed
-from dsgd_bench.history.run_set import Runs, counted
+from dsgd_bench.history.regression_table import ChangeRow
+from dsgd_bench.history.run_set import RunSet, pluralize
 from dsgd_bench.io.escape import plain
 from dsgd_bench.report import legacy_warning
 from dsgd_bench.report.export import fom
 from dsgd_bench.report.tables import renderers, results
 
-FEW = 4
+MAX_LISTED_CONFIGS = 4
 """Maximum number of configurations that a message lists; the rest are counted."""
 
 
 @dataclass(frozen=True)
-class Compared:
+class RunComparison:
     """The performance changes between two sets of runs.
 
     Attributes
     ----------
-    before, after : Runs
-    changes : tuple of Change
+    before, after : RunSet
+    changes : tuple of TimeChange
         One entry per configuration that occurs in both sets.
     allowed : float or None
         Tolerated slowdown as a fraction (0.05 is 5 %); None for no regression check.
     """
 
-    before: Runs
-    after: Runs
-    changes: tuple[Change, ...]
+    before: RunSet
+    after: RunSet
+    changes: tuple[TimeChange, ...]
     allowed: float | None = None
 
     @classmethod
-    def of(cls, before: Runs, after: Runs, allowed: float | None = None) -> "Compared":
+    def of(
+        cls, before: RunSet, after: RunSet, allowed: float | None = None
+    ) -> "RunComparison":
         """Compare two sets of runs.
 
         Raises
@@ -53,46 +61,48 @@ class Compared:
         ConfigError
             If the sets have no configuration in common.
         """
-        mixed = _mixed_points(before, after)
+        mixed = _mixed_configs(before, after)
         earlier, later = (_comparable(runs.rows, mixed) for runs in (before, after))
-        changes = between(earlier, later, allowed or 0.0)
+        changes = compare_runs(earlier, later, allowed or 0.0)
         if not changes:
-            raise ConfigError(_apart(before, after))
+            raise ConfigError(_no_overlap_message(before, after))
         return cls(before, after, tuple(changes), allowed)
 
     @property
-    def beyond(self) -> list[Change]:
+    def regressions(self) -> list[TimeChange]:
         """The configurations that are significantly slower by more than `allowed`."""
-        return [change for change in self.changes if change.beyond]
+        return [change for change in self.changes if change.is_regression]
 
     @property
-    def blind(self) -> str:
+    def too_few_repeats(self) -> str:
         """A message if there are too few repeats for any significance, else ``""``."""
-        judged = [change.found.ratio for change in self.changes if change.found]
-        most = max((ratio.count for ratio in judged), default=0)
-        needed = fewest(max(len(judged), 1))
-        if most >= needed:
+        ratios = [
+            change.comparison.ratio for change in self.changes if change.comparison
+        ]
+        repeats = max((ratio.count for ratio in ratios), default=0)
+        needed = min_pairs(max(len(ratios), 1))
+        if repeats >= needed:
             return ""
-        configurations = counted(len(self.changes), "configuration")
+        configurations = pluralize(len(self.changes), "configuration")
         return (
-            f"with {counted(most, 'repeat')} of {configurations}, no difference can be "
+            f"with {pluralize(repeats, 'repeat')} of {configurations}, no difference can be "
             f"statistically significant: set study.repeats to at least {needed}"
         )
 
     def lines(self) -> Iterator[str]:
         """Yield FOM lines: each configuration's time ratio, and counts of changes."""
-        for change in (each.change for _, study in self._studies for each in study):
-            if change.found:
-                name, ratio = self._name(change.after), change.found.ratio
+        for change in (row.change for _, study in self._studies for row in study):
+            if change.comparison:
+                name, ratio = self._name(change.after), change.comparison.ratio
                 yield fom.line(f"after_over_before[{name}]", ratio.value, "1")
                 yield fom.line(f"after_over_before_low[{name}]", ratio.low, "1")
                 yield fom.line(f"after_over_before_high[{name}]", ratio.high, "1")
-        told = [change.told for change in self.changes]
-        yield fom.line("points", len(told), "count")
-        yield fom.line("points_faster", told.count(Told.FASTER), "count")
-        yield fom.line("points_slower", told.count(Told.SLOWER), "count")
+        results = [change.significance for change in self.changes]
+        yield fom.line("points", len(results), "count")
+        yield fom.line("points_faster", results.count(Significance.FASTER), "count")
+        yield fom.line("points_slower", results.count(Significance.SLOWER), "count")
         if self.allowed is not None:
-            yield fom.line("points_beyond", len(self.beyond), "count")
+            yield fom.line("points_beyond", len(self.regressions), "count")
 
     def terminal(self, *, columns: int | None = None) -> str:
         """Return the time changes, environment differences and omitted runs as text.
@@ -105,24 +115,33 @@ class Compared:
         limit = renderers.width() if columns is None else columns
         parts = []
         for name, changed in self._studies:
-            table = regression_table.table(changed)
+            table = regression_table.comparison_table(changed)
             parts += [plain(f"{name}:"), renderers.text(table, limit)]
             parts += [*results.notes(table, []), ""]
         old = [row for change in self.changes for row in change.before.rows]
         new = [row for change in self.changes for row in change.after.rows]
         names = (self.before.name, self.after.name)
-        parts += [renderers.text(provenance_diff.table(names, old, new), limit), ""]
-        return "\n".join([*parts, *map(plain, self._sentences())])
+        parts += [
+            renderers.text(provenance_diff.differences_table(names, old, new), limit),
+            "",
+        ]
+        return "\n".join([*parts, *map(plain, self._messages())])
 
-    def _sentences(self) -> Iterator[str]:
-        earlier, later = points(self.before.rows), points(self.after.rows)
+    def _messages(self) -> Iterator[str]:
+        earlier, later = (
+            group_by_config(self.before.rows),
+            group_by_config(self.after.rows),
+        )
         yield from self._legacy_warnings()
-        yield from self._left_out(self.before, earlier, later)
-        yield from self._left_out(self.after, later, earlier)
-        if self.allowed is not None and not self.blind:
-            which = self._few([change.after for change in self.beyond]) or "none"
+        yield from self._exclusion_messages(self.before, earlier, later)
+        yield from self._exclusion_messages(self.after, later, earlier)
+        if self.allowed is not None and not self.too_few_repeats:
+            names = (
+                self._list_configs([change.after for change in self.regressions])
+                or "none"
+            )
             percent = 100 * self.allowed
-            yield f"Significantly slower by more than {percent:g} %: {which}."
+            yield f"Significantly slower by more than {percent:g} %: {names}."
 
     def _legacy_warnings(self) -> Iterator[str]:
         """Yield a warning if any compared run uses the legacy time to target."""
@@ -130,55 +149,62 @@ class Compared:
         if not any(definitions.has_legacy(group.rows) for group in groups):
             return
         yield f"Warning: some runs use {legacy_warning.CAUSE}."
-        mixed = _mixed_points(self.before, self.after)
-        if affected := [c.after for c in self.changes if point(c.after.first) in mixed]:
+        mixed = _mixed_configs(self.before, self.after)
+        if affected := [
+            c.after for c in self.changes if config_key(c.after.first) in mixed
+        ]:
             yield (
                 "Other runs use the current definition, so only the time per epoch is "
-                f"compared for: {self._few(affected)}."
+                f"compared for: {self._list_configs(affected)}."
             )
         yield legacy_warning.REMEDY
 
-    def _left_out(
-        self, runs: Runs, own: Mapping[Point, Group], other: Mapping[Point, Group]
+    def _exclusion_messages(
+        self,
+        runs: RunSet,
+        groups: Mapping[ConfigKey, RunGroup],
+        other_groups: Mapping[ConfigKey, RunGroup],
     ) -> Iterator[str]:
         """Yield messages about the runs that are excluded from the comparison."""
-        alone = [group for name, group in own.items() if name not in other]
-        if alone:
-            yield f"Only in {runs.name}: {self._few(alone)}."
-        again = len(runs.rows) - sum(len(group.rows) for group in own.values())
-        if again:
+        unmatched = [
+            group for name, group in groups.items() if name not in other_groups
+        ]
+        if unmatched:
+            yield f"Only in {runs.name}: {self._list_configs(unmatched)}."
+        superseded = len(runs.rows) - sum(len(group.rows) for group in groups.values())
+        if superseded:
             yield (
-                f"Excluded from {runs.name}: {counted(again, 'earlier run')} of "
+                f"Excluded from {runs.name}: {pluralize(superseded, 'earlier run')} of "
                 "trials that were run again."
             )
-        yield from runs.left_out()
+        yield from runs.exclusion_messages()
 
     @cached_property
-    def _studies(self) -> list[tuple[str, list[Changed]]]:
-        return list(regression_table.studies(self.changes))
+    def _studies(self) -> list[tuple[str, list[ChangeRow]]]:
+        return list(regression_table.group_by_study(self.changes))
 
-    def _few(self, groups: Sequence[Group]) -> str:
-        names = [self._name(group) for group in groups[:FEW]]
-        more = len(groups) - FEW
-        return "; ".join([*names, *([f"and {more} more"] if more > 0 else [])])
+    def _list_configs(self, groups: Sequence[RunGroup]) -> str:
+        names = [self._name(group) for group in groups[:MAX_LISTED_CONFIGS]]
+        omitted = len(groups) - MAX_LISTED_CONFIGS
+        return "; ".join([*names, *([f"and {omitted} more"] if omitted > 0 else [])])
 
-    def _name(self, group: Group) -> str:
+    def _name(self, group: RunGroup) -> str:
         """Return a configuration's name, as used in both FOM lines and messages."""
-        return self._named[point(group.first)]
+        return self._names[config_key(group.first)]
 
     @cached_property
-    def _named(self) -> dict[Point, str]:
-        every = points(self.before.rows) | points(self.after.rows)
-        rows = {name: group.first for name, group in every.items()}
-        named = fom.names(list(rows.values()), seeds=False)
+    def _names(self) -> dict[ConfigKey, str]:
+        groups = group_by_config(self.before.rows) | group_by_config(self.after.rows)
+        rows = {name: group.first for name, group in groups.items()}
+        names = fom.trial_names(list(rows.values()), seeds=False)
         return {
-            name: named[row.trial.study, row.trial.id] for name, row in rows.items()
+            name: names[row.trial.study, row.trial.id] for name, row in rows.items()
         }
 
 
-def _mixed_points(before: Runs, after: Runs) -> set[Point]:
+def _mixed_configs(before: RunSet, after: RunSet) -> set[ConfigKey]:
     """Return common configurations that mix legacy and current times to target."""
-    earlier, later = points(before.rows), points(after.rows)
+    earlier, later = group_by_config(before.rows), group_by_config(after.rows)
     return {
         name
         for name in earlier.keys() & later.keys()
@@ -186,23 +212,23 @@ def _mixed_points(before: Runs, after: Runs) -> set[Point]:
     }
 
 
-def _comparable(rows: Sequence[Row], mixed: set[Point]) -> list[Row]:
+def _comparable(rows: Sequence[RunMetrics], mixed: set[ConfigKey]) -> list[RunMetrics]:
     """Return the runs, clearing the time to target of configurations in `mixed`."""
     return [
         replace(row, target=replace(row.target, seconds=None))
-        if point(row) in mixed
+        if config_key(row) in mixed
         else row
         for row in rows
     ]
 
 
-def _apart(before: Runs, after: Runs) -> str:
+def _no_overlap_message(before: RunSet, after: RunSet) -> str:
     """Return the error message for two sets of runs that cannot be compared."""
     for runs in (before, after):
         if not runs.rows:
             return f"{runs.name} has no valid finished run: there is nothing to compare"
-    groups = [list(points(runs.rows).values()) for runs in (before, after)]
+    groups = [list(group_by_config(runs.rows).values()) for runs in (before, after)]
     return (
         f"{before.name} and {after.name} have no configuration in common: in the most "
-        f"similar pair, {provenance_diff.apart(*groups)}"
+        f"similar pair, {provenance_diff.describe_closest_configs(*groups)}"
     )

@@ -4,91 +4,101 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from dsgd_bench.analysis import definitions
-from dsgd_bench.analysis.comparison import Line, compare
-from dsgd_bench.analysis.regressions import Change
-from dsgd_bench.analysis.stats.paired import Told
-from dsgd_bench.analysis.summary import Group
+from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
+from dsgd_bench.analysis.regressions import TimeChange
+from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.analysis.summary import RunGroup
 from dsgd_bench.report.tables.numbers import NONE, estimated, number
 from dsgd_bench.report.tables.results import Column, Table
 
 
-class Changed(NamedTuple):
+class ChangeRow(NamedTuple):
     """One table row: a configuration, labeled as in its report, and its change."""
 
-    line: Line
-    change: Change
+    line: ConfigSummary
+    change: TimeChange
 
 
-def studies(changes: Sequence[Change]) -> Iterator[tuple[str, list[Changed]]]:
+def group_by_study(
+    changes: Sequence[TimeChange],
+) -> Iterator[tuple[str, list[ChangeRow]]]:
     """Yield each study's name and changed configurations, in report order."""
-    found: dict[str, dict[int, Change]] = {}
+    by_study: dict[str, dict[int, TimeChange]] = {}
     for change in changes:
-        study = found.setdefault(change.after.first.trial.study, {})
+        study = by_study.setdefault(change.after.first.trial.study, {})
         study[id(change.after)] = change
-    for name, of in sorted(found.items()):
-        lines = compare([change.after for change in of.values()])
-        yield name, [Changed(line, of[id(line.group)]) for line in lines]
+    for name, study_changes in sorted(by_study.items()):
+        summaries = compare_configs([change.after for change in study_changes.values()])
+        yield (
+            name,
+            [
+                ChangeRow(summary, study_changes[id(summary.group)])
+                for summary in summaries
+            ],
+        )
 
 
-def table(changed: Sequence[Changed]) -> Table:
+def comparison_table(rows: Sequence[ChangeRow]) -> Table:
     """Return the table of times before and after, their ratio and its significance."""
-    units = {_unit(each) for each in changed}
+    units = {_unit(row) for row in rows}
     unit = units.pop() if len(units) == 1 else ""
     columns = [
-        Column("case", "", lambda each: each.line.case, left=True),
-        Column("algorithm", "", lambda each: each.line.algorithm, left=True),
+        Column("case", "", lambda row: row.line.case, left=True),
+        Column("algorithm", "", lambda row: row.line.algorithm, left=True),
         Column(
-            "slowdown", "", lambda each: each.line.group.first.trial.slowdown, left=True
+            "slowdown", "", lambda row: row.line.group.first.trial.slowdown, left=True
         ),
         Column("time", "", _unit, left=True),
-        Column("before", unit, lambda each: _time(each.change, each.change.before)),
-        Column("after", unit, lambda each: _time(each.change, each.change.after)),
-        Column("after / before", "1", _ratio),
-        Column("verdict", "", told),
-        Column("more repeats", "needed", lambda each: str(each.change.more or NONE)),
+        Column("before", unit, lambda row: _format_time(row.change, row.change.before)),
+        Column("after", unit, lambda row: _format_time(row.change, row.change.after)),
+        Column("after / before", "1", _format_ratio),
+        Column("verdict", "", format_verdict),
+        Column(
+            "more repeats", "needed", lambda row: str(row.change.more_repeats or NONE)
+        ),
     ]
-    needless = {
-        "case": not any(each.line.case for each in changed),
+    hidden = {
+        "case": not any(row.line.case for row in rows),
         "time": bool(unit),
-        "more repeats": not any(each.change.more for each in changed),
+        "more repeats": not any(row.change.more_repeats for row in rows),
     }
-    columns = [column for column in columns if not needless.get(column.name)]
-    cells = tuple(tuple(column.cell(each) for column in columns) for each in changed)
+    columns = [column for column in columns if not hidden.get(column.name)]
+    cells = tuple(tuple(column.cell(row) for column in columns) for row in rows)
     return Table(tuple(columns), cells)
 
 
-def told(each: Changed) -> str:
+def format_verdict(row: ChangeRow) -> str:
     """Return the verdict cell: "faster", "slower", or why neither can be claimed."""
-    found = each.change.found
-    if found is None:
+    comparison = row.change.comparison
+    if comparison is None:
         return "no common repeat"
-    if found.ratio.low == found.ratio.high == 1.0:
+    if comparison.ratio.low == comparison.ratio.high == 1.0:
         return "equal"
     if (
-        found.below_resolution
-        and each.change.told is Told.OPEN
-        and not each.change.more
+        comparison.below_resolution
+        and row.change.significance is Significance.INCONCLUSIVE
+        and not row.change.more_repeats
     ):
         return "below resolution"
-    return each.change.told.label
+    return row.change.significance.label
 
 
-def _unit(each: Changed) -> str:
-    if not each.change.to_target:
+def _unit(row: ChangeRow) -> str:
+    if not row.change.to_target:
         return "s per epoch"
-    return definitions.marked("s to target", each.change.after.rows)
+    return definitions.mark_if_legacy("s to target", row.change.after.rows)
 
 
-def _time(change: Change, group: Group) -> str:
+def _format_time(change: TimeChange, group: RunGroup) -> str:
     """Return the median time, with the count of runs at the target if any missed."""
-    found = group.time_to_target if change.to_target else group.time_per_epoch
-    shown = number(found.value if found else None)
-    if found is not None and found.bound is not None:
-        shown = estimated(found)
+    time = group.time_to_target if change.to_target else group.time_per_epoch
+    text = number(time.value if time else None)
+    if time is not None and time.bound is not None:
+        text = estimated(time)
     if not change.to_target or group.reached == len(group.rows):
-        return shown
-    return f"{shown} ({group.reached}/{len(group.rows)})"
+        return text
+    return f"{text} ({group.reached}/{len(group.rows)})"
 
 
-def _ratio(each: Changed) -> str:
-    return estimated(each.change.found.ratio) if each.change.found else NONE
+def _format_ratio(row: ChangeRow) -> str:
+    return estimated(row.change.comparison.ratio) if row.change.comparison else NONE

@@ -6,20 +6,20 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.io.trial_folder import Outcome
 from dsgd_bench.report.collect import collect
 
 
 @dataclass(frozen=True)
-class Runs:
+class RunSet:
     """The valid runs from one source: a results folder or an archive.
 
     Attributes
     ----------
     name : str
         The source, as the user specified it.
-    rows : tuple of Row
+    rows : tuple of RunMetrics
         Finished runs that pass verification.
     failed, invalid, unfinished : int
         Numbers of excluded trials that crashed, that finished but fail verification or
@@ -29,31 +29,31 @@ class Runs:
     """
 
     name: str
-    rows: tuple[Row, ...]
+    rows: tuple[RunMetrics, ...]
     failed: int = 0
     invalid: int = 0
     unfinished: int = 0
     traces: Mapping[str, Path] = field(default_factory=dict)
 
-    def left_out(self) -> Iterator[str]:
+    def exclusion_messages(self) -> Iterator[str]:
         """Yield one message per reason for excluding trials, with their count."""
-        for count, why in (
+        for count, reason in (
             (self.failed, "failed"),
             (self.invalid, "failed verification"),
             (self.unfinished, "did not finish"),
         ):
             if count:
-                trials = counted(count, "trial")
-                yield f"Excluded from {self.name}: {trials} that {why}."
+                trials = pluralize(count, "trial")
+                yield f"Excluded from {self.name}: {trials} that {reason}."
 
 
-def counted(count: int, what: str) -> str:
+def pluralize(count: int, noun: str) -> str:
     """Return "1 trial" or "2 trials"."""
-    return f"{count} {what}{'s' * (count != 1)}"
+    return f"{count} {noun}{'s' * (count != 1)}"
 
 
 @np.errstate(all="ignore")  # damaged traces can contain infinities
-def read(folder: Path) -> Runs:
+def read_runs(folder: Path) -> RunSet:
     """Read every trial under a results folder.
 
     Raises
@@ -61,7 +61,7 @@ def read(folder: Path) -> Runs:
     TraceError
         If there is no finished or failed trial.
     """
-    rows: list[Row] = []
+    rows: list[RunMetrics] = []
     states: list[Outcome] = []
     traces: dict[str, Path] = {}
     for study in collect(folder):
@@ -73,4 +73,4 @@ def read(folder: Path) -> Runs:
     failed, finished = states.count(Outcome.FAILED), states.count(Outcome.FINISHED)
     invalid = finished - len(rows) + states.count(Outcome.UNREADABLE)
     unfinished = len(states) - failed - finished - states.count(Outcome.UNREADABLE)
-    return Runs(str(folder), tuple(rows), failed, invalid, unfinished, traces)
+    return RunSet(str(folder), tuple(rows), failed, invalid, unfinished, traces)

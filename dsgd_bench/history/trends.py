@@ -5,77 +5,86 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 from dsgd_bench.analysis import definitions, labels
-from dsgd_bench.analysis.metrics.run_record import Row
-from dsgd_bench.analysis.regressions import Change, Point, began, judged, point
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.regressions import (
+    ConfigKey,
+    TimeChange,
+    compare_groups,
+    config_key,
+    start_time,
+)
 from dsgd_bench.analysis.stats.medians import Estimate
-from dsgd_bench.analysis.stats.paired import Told
-from dsgd_bench.analysis.summary import Group
+from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.analysis.summary import RunGroup
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.history import provenance_diff
-from dsgd_bench.history.archive import revision
-from dsgd_bench.history.run_set import Runs
+from dsgd_bench.history.archive import commit_hash
+from dsgd_bench.history.run_set import RunSet
 from dsgd_bench.io.escape import token
 from dsgd_bench.report import legacy_warning
 from dsgd_bench.report.export import fom
 from dsgd_bench.report.tables.numbers import NONE, estimated
 from dsgd_bench.report.tables.results import Column, Table
 
-COMMIT, SHORT = "commit.hash", 12
+COMMIT_KEY, COMMIT_DIGITS = "commit.hash", 12
 """Provenance key of the commit hash, and the number of its digits that are shown."""
 
-TO_TARGET = "s to target"
+TO_TARGET_UNIT = "s to target"
 
-FEW = 2
+MAX_LISTED_DIFFERENCES = 2
 """Maximum number of environment differences that are listed; the rest are counted."""
 
 
 @dataclass(frozen=True)
-class Entry:
+class HistoryEntry:
     """One measurement of a configuration in its history.
 
     Attributes
     ----------
-    group : Group
+    group : RunGroup
         The runs of this measurement.
     time : Estimate or None
         Median time to target or time per epoch, in seconds.
-    change : Change or None
+    change : TimeChange or None
         Comparison with the previous entry; None for the first entry, and where the
         definition of time to target changes.
     """
 
-    group: Group
+    group: RunGroup
     time: Estimate | None
-    change: Change | None
+    change: TimeChange | None
 
     @property
-    def began(self) -> str:
+    def started(self) -> str:
         """The start time of the earliest run."""
-        return min(map(began, self.group.rows))
+        return min(map(start_time, self.group.rows))
 
     @property
     def told(self) -> bool:
         """Whether the change from the previous entry is statistically significant."""
-        return self.change is not None and self.change.told is not Told.OPEN
+        return (
+            self.change is not None
+            and self.change.significance is not Significance.INCONCLUSIVE
+        )
 
 
 @dataclass(frozen=True)
-class History:
+class ConfigHistory:
     """A configuration's history; `name` is its FOM name, `unit` names the metric."""
 
     name: str
     unit: str
-    entries: tuple[Entry, ...]
+    entries: tuple[HistoryEntry, ...]
 
 
-def histories(runs: Runs, words: Sequence[str] = ()) -> list[History]:
+def select_histories(runs: RunSet, filters: Sequence[str] = ()) -> list[ConfigHistory]:
     """Return the histories of the configurations that match all filters, by name.
 
     Parameters
     ----------
-    runs : Runs
+    runs : RunSet
         The runs of an archive.
-    words : sequence of str
+    filters : sequence of str
         Filters: name components such as ``"adpsgd"``, or settings such as
         ``"ranks=4"``. One string may hold several, comma-separated as in FOM names.
 
@@ -84,99 +93,117 @@ def histories(runs: Runs, words: Sequence[str] = ()) -> list[History]:
     ConfigError
         If no configuration matches.
     """
-    found: dict[Point, list[Row]] = {}
-    for row in sorted(runs.rows, key=began):
-        found.setdefault(point(row), []).append(row)
-    named = dict(_named(list(found.values())))
-    asked = {part for word in words for part in word.split(",") if part}
-    asked = {part for part in asked if not part.startswith("seed=")}
-    chosen = [name for name in sorted(named) if asked <= _parts(name, named[name][-1])]
-    if not chosen:
+    rows_by_config: dict[ConfigKey, list[RunMetrics]] = {}
+    for row in sorted(runs.rows, key=start_time):
+        rows_by_config.setdefault(config_key(row), []).append(row)
+    named = dict(_name_configs(list(rows_by_config.values())))
+    required = {part for text in filters for part in text.split(",") if part}
+    required = {part for part in required if not part.startswith("seed=")}
+    selected = [
+        name
+        for name in sorted(named)
+        if required <= _matching_filters(name, named[name][-1])
+    ]
+    if not selected:
         raise ConfigError(
             f"{runs.name} has no configuration that matches "
-            f"{' and '.join(sorted(asked))}: give parts of a name such as {min(named)}"
+            f"{' and '.join(sorted(required))}: give parts of a name such as {min(named)}"
         )
-    return [_history(name, named[name]) for name in chosen]
+    return [_build_history(name, named[name]) for name in selected]
 
 
-def _named(points: Sequence[Sequence[Row]]) -> Iterator[tuple[str, Sequence[Row]]]:
+def _name_configs(
+    configs: Sequence[Sequence[RunMetrics]],
+) -> Iterator[tuple[str, Sequence[RunMetrics]]]:
     """Yield each configuration's name, which is unique in its study, and its runs."""
-    studies: dict[str, list[Sequence[Row]]] = {}
-    for rows in points:
+    studies: dict[str, list[Sequence[RunMetrics]]] = {}
+    for rows in configs:
         studies.setdefault(rows[-1].trial.study, []).append(rows)
-    for study, of in studies.items():
-        called = fom.names([rows[-1] for rows in of], seeds=False)
-        before = f"study={token(study)}," if len(studies) > 1 else ""
-        for rows in of:
-            yield before + called[study, rows[-1].trial.id], rows
+    for study, study_configs in studies.items():
+        names = fom.trial_names([rows[-1] for rows in study_configs], seeds=False)
+        prefix = f"study={token(study)}," if len(studies) > 1 else ""
+        for rows in study_configs:
+            yield prefix + names[study, rows[-1].trial.id], rows
 
 
-def _parts(name: str, row: Row) -> set[str]:
+def _matching_filters(name: str, row: RunMetrics) -> set[str]:
     """Return the filters that match a configuration: name components and settings."""
     settings = row.trial.factors.items()
-    return {*name.split(","), *(token(f"{k}={labels.brief(v)}") for k, v in settings)}
+    return {
+        *name.split(","),
+        *(token(f"{k}={labels.format_short(v)}") for k, v in settings),
+    }
 
 
-def parted(rows: Iterable[Row]) -> list[Group]:
+def split_measurements(rows: Iterable[RunMetrics]) -> list[RunGroup]:
     """Split a configuration's chronologically ordered runs into measurements.
 
     A new measurement begins when the commit or the definition of time to target
     changes, or when a repeat is run again.
     """
-    found: list[dict[tuple[int, int], Row]] = []
-    last = None
+    measurements: list[dict[tuple[int, int], RunMetrics]] = []
+    last_version = None
     for row in rows:
-        version = revision(row), row.target.legacy
+        version = commit_hash(row), row.target.legacy
         repeat = row.trial.repeat, row.trial.seed
-        if version != last or repeat in found[-1]:
-            found.append({})
-        found[-1][repeat], last = row, version
-    return [Group(tuple(row for _, row in sorted(runs.items()))) for runs in found]
+        if version != last_version or repeat in measurements[-1]:
+            measurements.append({})
+        measurements[-1][repeat], last_version = row, version
+    return [
+        RunGroup(tuple(row for _, row in sorted(runs.items()))) for runs in measurements
+    ]
 
 
-def _history(name: str, rows: Sequence[Row]) -> History:
-    groups = parted(rows)
+def _build_history(name: str, rows: Sequence[RunMetrics]) -> ConfigHistory:
+    groups = split_measurements(rows)
     reached = any(group.reached for group in groups)
     times = [
         group.time_to_target if reached else group.time_per_epoch for group in groups
     ]
     pairs = {
-        place: (old, new)
-        for place, (old, new) in enumerate(pairwise(groups), 1)
+        index: (old, new)
+        for index, (old, new) in enumerate(pairwise(groups), 1)
         if not (reached and definitions.is_mixed(old.rows + new.rows))
     }
-    changes = dict(zip(pairs, judged(list(pairs.values())), strict=True))
-    entries = tuple(map(Entry, groups, times, map(changes.get, range(len(groups)))))
-    return History(name, TO_TARGET if reached else "s per epoch", entries)
+    changes = dict(zip(pairs, compare_groups(list(pairs.values())), strict=True))
+    entries = tuple(
+        map(HistoryEntry, groups, times, map(changes.get, range(len(groups))))
+    )
+    return ConfigHistory(name, TO_TARGET_UNIT if reached else "s per epoch", entries)
 
 
-def warnings(histories: Iterable[History]) -> list[str]:
+def legacy_warnings(histories: Iterable[ConfigHistory]) -> list[str]:
     """Return a warning if any time to target shown uses the legacy definition."""
-    shown = (e for each in histories if each.unit == TO_TARGET for e in each.entries)
+    shown = (
+        entry
+        for history in histories
+        if history.unit == TO_TARGET_UNIT
+        for entry in history.entries
+    )
     if not any(definitions.has_legacy(entry.group.rows) for entry in shown):
         return []
     return [
-        f"Warning: times marked {definitions.MARK} use {legacy_warning.CAUSE}. They "
+        f"Warning: times marked {definitions.LEGACY_SUFFIX} use {legacy_warning.CAUSE}. They "
         "are not compared with other times.",
         legacy_warning.REMEDY,
     ]
 
 
-def table(history: History) -> Table:
+def history_table(history: ConfigHistory) -> Table:
     """Return a table with one row per measurement of the configuration."""
     columns = (
         Column(
             "started",
             "UTC",
-            lambda entry: entry.began[: provenance_diff.MINUTES],
+            lambda entry: entry.started[: provenance_diff.TIMESTAMP_LENGTH],
             left=True,
         ),
-        Column("commit", "", _commit, left=True),
+        Column("commit", "", _format_commit, left=True),
         Column("runs", "", lambda entry: str(len(entry.group.rows))),
-        Column("time", history.unit, lambda entry: _time(entry, history.unit)),
-        Column("ratio to previous", "1", _ratio),
-        Column("verdict", "", _verdict),
-        Column("other changes", "", _besides),
+        Column("time", history.unit, lambda entry: _format_time(entry, history.unit)),
+        Column("ratio to previous", "1", _format_ratio),
+        Column("verdict", "", _format_verdict),
+        Column("other changes", "", _format_other_changes),
     )
     cells = tuple(
         tuple(column.cell(entry) for column in columns) for entry in history.entries
@@ -184,28 +211,40 @@ def table(history: History) -> Table:
     return Table(columns, cells)
 
 
-def _time(entry: Entry, unit: str) -> str:
+def _format_time(entry: HistoryEntry, unit: str) -> str:
     text = estimated(entry.time)
-    return definitions.marked(text, entry.group.rows) if unit == TO_TARGET else text
+    return (
+        definitions.mark_if_legacy(text, entry.group.rows)
+        if unit == TO_TARGET_UNIT
+        else text
+    )
 
 
-def _commit(entry: Entry) -> str:
-    return revision(entry.group.first)[:SHORT] or NONE
+def _format_commit(entry: HistoryEntry) -> str:
+    return commit_hash(entry.group.first)[:COMMIT_DIGITS] or NONE
 
 
-def _ratio(entry: Entry) -> str:
-    found = entry.change and entry.change.found
-    return estimated(found.ratio) if found else NONE
+def _format_ratio(entry: HistoryEntry) -> str:
+    comparison = entry.change and entry.change.comparison
+    return estimated(comparison.ratio) if comparison else NONE
 
 
-def _verdict(entry: Entry) -> str:
-    return entry.change.told.label if entry.change else NONE
+def _format_verdict(entry: HistoryEntry) -> str:
+    return entry.change.significance.label if entry.change else NONE
 
 
-def _besides(entry: Entry) -> str:
+def _format_other_changes(entry: HistoryEntry) -> str:
     """List environment differences, except the commit, in this and the prior entry."""
     runs = entry.group.rows
     before = entry.change.before.rows if entry.change else runs
-    names = [name for name in provenance_diff.between(before, runs) if name != COMMIT]
-    more = [f"and {len(names) - FEW} more"] if len(names) > FEW else []
-    return ", ".join([*names[:FEW], *more]) or NONE
+    names = [
+        name
+        for name in provenance_diff.find_differences(before, runs)
+        if name != COMMIT_KEY
+    ]
+    omitted = (
+        [f"and {len(names) - MAX_LISTED_DIFFERENCES} more"]
+        if len(names) > MAX_LISTED_DIFFERENCES
+        else []
+    )
+    return ", ".join([*names[:MAX_LISTED_DIFFERENCES], *omitted]) or NONE

@@ -9,8 +9,8 @@ from typing import TypeAlias
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.winners import ranked, run_seconds, seconds
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.winners import median_seconds, run_seconds, sort_by_time
 from dsgd_bench.api.results import Results
 from dsgd_bench.config import conditions, naming
 from dsgd_bench.config.conditions import Conditions
@@ -23,11 +23,11 @@ from dsgd_bench.report.tables.numbers import scaled
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.runner import StudyOutcome
 
-MARGIN = 1.2
+TIME_LIMIT_FACTOR = 1.2
 """Time limit in the sensitivity analysis, as a multiple of the winner's expected time
 to target."""
 
-Simulate: TypeAlias = Callable[[Study], StudyOutcome]
+Simulator: TypeAlias = Callable[[Study], StudyOutcome]
 """Function that simulates the unfinished trials of a study."""
 
 
@@ -62,21 +62,21 @@ class Recommendation:
     failed: tuple[str, ...]
 
     def __repr__(self) -> str:
-        lines = _lines(self.results)
-        said = (
+        summaries = _summaries(self.results)
+        parts = (
             control_warning(self.results),
-            question(self.asked),
-            renderers.text(ranking.table(lines), renderers.width()),
-            ranking.missed(lines),
-            *short_recordings(self.results),
+            describe_conditions(self.asked),
+            renderers.text(ranking.ranking_table(summaries), renderers.width()),
+            ranking.describe_misses(summaries),
+            *input_warnings(self.results),
             f"Not simulated: {', '.join(self.left_out)}." if self.left_out else "",
             self.verdict,
             self.changes,
         )
-        return "\n".join(filter(None, said))
+        return "\n".join(filter(None, parts))
 
 
-def recommend(asked: Conditions, repeats: int, simulate: Simulate) -> Recommendation:
+def recommend(asked: Conditions, repeats: int, simulate: Simulator) -> Recommendation:
     """Rank the algorithms by simulation, and test the winner under nearby conditions.
 
     Parameters
@@ -86,7 +86,8 @@ def recommend(asked: Conditions, repeats: int, simulate: Simulate) -> Recommenda
     repeats : int
         Number of simulations per algorithm.
     simulate : callable
-        Function that simulates the unfinished trials of a study, such as `simulated`.
+        Function that simulates the unfinished trials of a study, such as
+        `simulate_with_progress`.
 
     Raises
     ------
@@ -98,23 +99,23 @@ def recommend(asked: Conditions, repeats: int, simulate: Simulate) -> Recommenda
     """
     study = conditions.study(asked, repeats)
     outcome = simulate(study)
-    found = results_of(outcome, study)
-    check_target(found)
-    lines = ranking.candidates(_lines(found))
-    changes, failed_beside = _changes(asked, lines, simulate)
+    results = results_of(outcome, study)
+    check_target(results)
+    summaries = ranking.candidates(_summaries(results))
+    changes, failed_variations = _analyze_sensitivity(asked, summaries, simulate)
     kinds = {trial.algorithm.kind for trial in study.trials}
     return Recommendation(
         asked,
-        tuple(line.algorithm for line in ranked(lines)),
-        ranking.verdict(lines),
+        tuple(summary.algorithm for summary in sort_by_time(summaries)),
+        ranking.describe_winner(summaries),
         changes,
         tuple(name for name in ALGORITHMS if name not in kinds),
-        found,
-        failures(outcome) + failed_beside,
+        results,
+        failure_messages(outcome) + failed_variations,
     )
 
 
-def simulated(
+def simulate_with_progress(
     study: Study, results: Path, jobs: int, *, silent: bool = False
 ) -> StudyOutcome:
     """Simulate the unfinished trials, `jobs` at a time, with a progress display.
@@ -143,7 +144,7 @@ def results_of(outcome: StudyOutcome, study: Study) -> Results:
     return Results(outcome.folder, ids={trial_id(trial) for trial in study.trials})
 
 
-def failures(outcome: StudyOutcome) -> tuple[str, ...]:
+def failure_messages(outcome: StudyOutcome) -> tuple[str, ...]:
     """Return one message per failed trial, with the reason."""
     return tuple(
         f"{naming.label(trial.algorithm)} failed: {reason}"
@@ -151,7 +152,7 @@ def failures(outcome: StudyOutcome) -> tuple[str, ...]:
     )
 
 
-def check_target(found: Results) -> None:
+def check_target(results: Results) -> None:
     """Reject a target that is too easy to rank the algorithms.
 
     Raises
@@ -159,8 +160,8 @@ def check_target(found: Results) -> None:
     ConfigError
         If the initial model of any repeat already meets the target.
     """
-    for study in found.report.studies:
-        rows = (row for line in study.lines for row in line.group.rows)
+    for study in results.report.studies:
+        rows = (row for summary in study.lines for row in summary.group.rows)
         if early := [row for row in rows if run_seconds(row) == 0]:
             raise ConfigError(
                 f"the initial model already meets the target "
@@ -168,90 +169,107 @@ def check_target(found: Results) -> None:
             )
 
 
-def control_warning(found: Results) -> str:
+def control_warning(results: Results) -> str:
     """Return the warning that the workload does not need communication, or ``""``."""
-    return verdict.control_warning(verdict.decide(_lines(found)))
+    return verdict.control_warning(verdict.decide(_summaries(results)))
 
 
-def short_recordings(found: Results) -> list[str]:
+def input_warnings(results: Results) -> list[str]:
     """Return the report's warnings on short speed recordings and legacy traces."""
-    cautions = (each for study in found.report.studies for each in study.cautions)
+    reported = (
+        warning for study in results.report.studies for warning in study.cautions
+    )
     kinds = warnings.SHORT_RECORDINGS, legacy_warning.KIND
-    return [each.text for each in cautions if each.kind in kinds]
+    return [warning.text for warning in reported if warning.kind in kinds]
 
 
-def question(asked: Conditions) -> str:
+def describe_conditions(asked: Conditions) -> str:
     """Describe the requested conditions in one line."""
-    given = (asked.latency, "s"), (asked.rate, "bit/s")
-    links = " and ".join(scaled(value, unit) for value, unit in given if value)
+    overrides = (asked.latency, "s"), (asked.rate, "bit/s")
+    links = " and ".join(scaled(value, unit) for value, unit in overrides if value)
     network = f"{asked.profile} with {links}" if links else asked.profile
-    machine = [f"{asked.ranks} ranks over {network}", _uneven(asked)]
+    machine = [f"{asked.ranks} ranks over {network}", _describe_stragglers(asked)]
     if asked.link_rate:
-        rate = scaled(asked.link_rate, "bit/s")
-        machine.append(f"{asked.slow_links} with a link of {rate}")
-    job = (
+        bandwidth = scaled(asked.link_rate, "bit/s")
+        machine.append(f"{asked.slow_links} with a link of {bandwidth}")
+    workload = (
         asked.study,
         f"model size {asked.bytes / 1e6:g} MB" if asked.bytes else "",
         f"gradient time {asked.gradient:g} s",
         "" if asked.target is None else f"target loss {asked.target:g}",
     )
-    return f"{', '.join(machine)}: {', '.join(filter(None, job))}"
+    return f"{', '.join(machine)}: {', '.join(filter(None, workload))}"
 
 
-def _uneven(asked: Conditions) -> str:
+def _describe_stragglers(asked: Conditions) -> str:
     if asked.speeds:
         return f"speeds recorded in {asked.speeds}"
-    uneven = f"{asked.slow_ranks} of them {asked.slow:g} times slower"
-    return uneven if asked.slow > 1 else "all equally fast"
+    stragglers = f"{asked.slow_ranks} of them {asked.slow:g} times slower"
+    return stragglers if asked.slow > 1 else "all equally fast"
 
 
-def _lines(found: Results) -> tuple[Line, ...]:
-    return found.report.studies[0].lines
+def _summaries(results: Results) -> tuple[ConfigSummary, ...]:
+    return results.report.studies[0].lines
 
 
-def _changes(
-    asked: Conditions, lines: Sequence[Line], simulate: Simulate
+def _analyze_sensitivity(
+    asked: Conditions, summaries: Sequence[ConfigSummary], simulate: Simulator
 ) -> tuple[str, tuple[str, ...]]:
     """Run the sensitivity analysis; return its summary and the failed trials.
 
     Under each variation of the conditions, every algorithm is simulated once, up to
-    `MARGIN` times the winner's expected time to target. That estimate can be too low if
-    speeds vary over time, so a variation in which no algorithm reaches the target
-    within the limit is simulated again with the full budget.
+    `TIME_LIMIT_FACTOR` times the winner's expected time to target. That estimate can be
+    too low if speeds vary over time, so a variation in which no algorithm reaches the
+    target within the limit is simulated again with the full budget.
     """
-    if not ranking.leaders(lines):
+    if not ranking.leaders(summaries):
         return "", ()
-    first = ranked(lines)[0]
+    winner = sort_by_time(summaries)[0]
     # the variations use the same seed as the first repeat
-    taken = run_seconds(min(first.group.rows, key=lambda row: row.trial.repeat))
-    if taken == inf:
-        taken = seconds(first)
-    whole, limits = {}, {}
-    for each in conditions.variations(asked):
-        words = _difference(asked, each)
-        whole[words] = conditions.without_control(conditions.study(each, 1))
-        limits[words] = MARGIN * taken * conditions.slower(asked, each)
-    short = {words: conditions.ending(whole[words], limits[words]) for words in whole}
-    there, failed = _together(short, simulate)
+    winner_seconds = run_seconds(
+        min(winner.group.rows, key=lambda row: row.trial.repeat)
+    )
+    if winner_seconds == inf:
+        winner_seconds = median_seconds(winner)
+    full_studies, limits = {}, {}
+    for variation in conditions.variations(asked):
+        label = _describe_variation(asked, variation)
+        full_studies[label] = conditions.without_control(conditions.study(variation, 1))
+        limits[label] = (
+            TIME_LIMIT_FACTOR * winner_seconds * conditions.slower(asked, variation)
+        )
+    limited = {
+        label: conditions.ending(full_studies[label], limits[label])
+        for label in full_studies
+    }
+    results, failed = _simulate_together(limited, simulate)
     # synchronous algorithms run some steps past the limit and may reach the target then
-    late = [w for w in whole if min(map(seconds, there[w]), default=0.0) > limits[w]]
+    late = [
+        name
+        for name in full_studies
+        if min(map(median_seconds, results[name]), default=0.0) > limits[name]
+    ]
     if late:
-        longer, more = _together({words: whole[words] for words in late}, simulate)
-        there, failed = there | longer, failed + more
-    return ranking.changes(lines, there), failed
+        extended, more_failed = _simulate_together(
+            {label: full_studies[label] for label in late}, simulate
+        )
+        results, failed = results | extended, failed + more_failed
+    return ranking.describe_sensitivity(summaries, results), failed
 
 
-def _together(
-    studies: Mapping[str, Study], simulate: Simulate
-) -> tuple[dict[str, tuple[Line, ...]], tuple[str, ...]]:
+def _simulate_together(
+    studies: Mapping[str, Study], simulate: Simulator
+) -> tuple[dict[str, tuple[ConfigSummary, ...]], tuple[str, ...]]:
     """Simulate several studies as one; return their summaries and the failures."""
     trials = tuple(trial for study in studies.values() for trial in study.trials)
     outcome = simulate(structs.replace(next(iter(studies.values())), trials=trials))
-    found = {name: _lines(results_of(outcome, each)) for name, each in studies.items()}
-    return found, failures(outcome)
+    summaries = {
+        name: _summaries(results_of(outcome, part)) for name, part in studies.items()
+    }
+    return summaries, failure_messages(outcome)
 
 
-def _difference(asked: Conditions, other: Conditions) -> str:
+def _describe_variation(asked: Conditions, other: Conditions) -> str:
     """Describe how the variation `other` differs from the requested conditions."""
     if other.gradient != asked.gradient:
         return f"a gradient time of {scaled(other.gradient, 's')}"

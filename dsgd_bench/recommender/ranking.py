@@ -3,13 +3,13 @@
 from collections.abc import Mapping, Sequence
 from math import inf
 
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.winners import ranked, seconds, surely
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.winners import leads_every_repeat, median_seconds, sort_by_time
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.numbers import TIMES, number, percent
 from dsgd_bench.report.tables.results import Column, Table
 
-SENTENCES = {
+COST_DESCRIPTIONS = {
     "compute": "computes {} % of the time",
     "injected": "spends {} % of the time in injected delays",
     "waiting": "waits for others {} % of the time",
@@ -18,144 +18,169 @@ SENTENCES = {
 }
 """Description of a worker's activity for each time category."""
 
-BUSY = 0.9
-"""Minimum share of compute time at which `why` names computing, not an overhead."""
+COMPUTE_BOUND_FRACTION = 0.9
+"""Minimum share of compute time at which `describe_main_cost` names computing, not an overhead."""
 
-CLEARLY = 1.1
+MIN_CLEAR_SPEEDUP = 1.1
 """Speedup needed to report a different winner under conditions simulated only once."""
 
 
-def candidates(lines: Sequence[Line]) -> list[Line]:
+def candidates(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]:
     """Return the configurations that can be recommended: all except the control."""
-    return [line for line in lines if not line.is_control]
+    return [summary for summary in summaries if not summary.is_control]
 
 
-def table(lines: Sequence[Line]) -> Table:
+def ranking_table(summaries: Sequence[ConfigSummary]) -> Table:
     """Return the ranking table, with each algorithm's times, traffic and main cost.
 
     The control comes last and is not numbered.
     """
-    order = ranked(candidates(lines))
-    places = {id(line): str(place) for place, line in enumerate(order, 1)}
-    order += [line for line in lines if line.is_control]
+    order = sort_by_time(candidates(summaries))
+    places = {id(summary): str(place) for place, summary in enumerate(order, 1)}
+    order += [summary for summary in summaries if summary.is_control]
     columns = (
-        Column("", "", lambda line: places.get(id(line), ""), left=True),
+        Column("", "", lambda summary: places.get(id(summary), ""), left=True),
         Column("algorithm", "", _name, left=True),
-        Column("main cost", "", why, left=True, wide=True),
+        Column("main cost", "", describe_main_cost, left=True, wide=True),
         Column("time to target", "s", results.time_to_target),
         Column(results.AGAINST, f"{TIMES} to target", results.against),
-        Column("epoch", "s", lambda line: _median(line, "time_per_epoch")),
+        Column("epoch", "s", lambda summary: _format_median(summary, "time_per_epoch")),
         Column("staleness", "mean/max", results.staleness),
-        Column("sent", "MB/grad.", _megabytes),
+        Column("sent", "MB/grad.", _format_megabytes),
     )
-    cells = tuple(tuple(column.cell(line) for column in columns) for line in order)
+    cells = tuple(
+        tuple(column.cell(summary) for column in columns) for summary in order
+    )
     return Table(columns, cells)
 
 
-def _name(line: Line) -> str:
-    return f"{line.algorithm} (control)" if line.is_control else line.algorithm
+def _name(summary: ConfigSummary) -> str:
+    return f"{summary.algorithm} (control)" if summary.is_control else summary.algorithm
 
 
-def _median(line: Line, name: str) -> str:
-    found = getattr(line.group, name)
-    return number(found.value if found else None)
+def _format_median(summary: ConfigSummary, name: str) -> str:
+    estimate = getattr(summary.group, name)
+    return number(estimate.value if estimate else None)
 
 
-def _megabytes(line: Line) -> str:
-    found = line.group.median(lambda row: row.traffic.bytes_out)
-    return number(None if found is None else found / 1e6)
+def _format_megabytes(summary: ConfigSummary) -> str:
+    sent_bytes = summary.group.median(lambda row: row.traffic.bytes_out)
+    return number(None if sent_bytes is None else sent_bytes / 1e6)
 
 
-def why(line: Line) -> str:
+def describe_main_cost(summary: ConfigSummary) -> str:
     """Describe the workers' largest overhead, or their compute share if it is high."""
-    shares = {span: line.group.shares.get(span, 0.0) for span in SENTENCES}
+    shares = {span: summary.group.shares.get(span, 0.0) for span in COST_DESCRIPTIONS}
     if not any(shares.values()):
         return ""
-    most = "compute"
-    if shares["compute"] < BUSY:
-        most = max(
+    largest = "compute"
+    if shares["compute"] < COMPUTE_BOUND_FRACTION:
+        largest = max(
             (span for span in shares if span != "compute"), key=shares.__getitem__
         )
-    return SENTENCES[most].format(percent(shares[most]))
+    return COST_DESCRIPTIONS[largest].format(percent(shares[largest]))
 
 
-def missed(lines: Sequence[Line]) -> str:
+def describe_misses(summaries: Sequence[ConfigSummary]) -> str:
     """Return a sentence listing algorithms that missed the target in any run."""
-    late = [
-        line for line in candidates(lines) if line.group.reached < len(line.group.rows)
+    missing = [
+        summary
+        for summary in candidates(summaries)
+        if summary.group.reached < len(summary.group.rows)
     ]
-    if not late:
+    if not missing:
         return ""
-    steps = late[0].group.first.trial.factors.get("budget.steps")
-    ended = f"within {steps} steps per worker" if steps else "within the budget"
-    names = ", ".join(line.algorithm for line in late)
-    return f"Missed the target {ended} in at least one repeat: {names}."
+    steps = missing[0].group.first.trial.factors.get("budget.steps")
+    budget = f"within {steps} steps per worker" if steps else "within the budget"
+    names = ", ".join(summary.algorithm for summary in missing)
+    return f"Missed the target {budget} in at least one repeat: {names}."
 
 
-def leaders(lines: Sequence[Line]) -> list[str]:
+def leaders(summaries: Sequence[ConfigSummary]) -> list[str]:
     """Return the fastest algorithm, followed by those that it does not always beat.
 
     The list is empty if no algorithm reached the target in most repeats. The control is
     never included.
     """
-    lines = candidates(lines)
-    if min(map(seconds, lines), default=inf) == inf:
+    summaries = candidates(summaries)
+    if min(map(median_seconds, summaries), default=inf) == inf:
         return []
-    first, *others = ranked(lines)
-    close = [line.algorithm for line in others if not surely(first, line)]
+    first, *others = sort_by_time(summaries)
+    close = [
+        summary.algorithm
+        for summary in others
+        if not leads_every_repeat(first, summary)
+    ]
     return [first.algorithm, *close]
 
 
-def verdict(lines: Sequence[Line]) -> str:
+def describe_winner(summaries: Sequence[ConfigSummary]) -> str:
     """Return a sentence naming the fastest algorithm and how clear its lead is."""
-    if not (found := leaders(lines)):
+    if not (leading := leaders(summaries)):
         return "No algorithm reached the target in most repeats."
-    first, *others = ranked(candidates(lines))
-    said = f"{first.algorithm} reaches the target first"
-    if close := found[1:]:
-        return f"{said}, but its lead over {', '.join(close)} is within noise."
+    first, *others = sort_by_time(candidates(summaries))
+    opening = f"{first.algorithm} reaches the target first"
+    if close := leading[1:]:
+        return f"{opening}, but its lead over {', '.join(close)} is within noise."
     if not others:
-        return f"{said}: it is the only candidate."
-    if seconds(others[0]) == inf:
-        return f"{said}: no other algorithm reaches it in most repeats."
-    runs, ahead = len(first.group.rows), seconds(others[0]) / seconds(first)
-    gain = f"{number(ahead)} {TIMES} faster than {others[0].algorithm}"
-    return f"{said}, in {runs} of {runs} repeats, {gain}."
+        return f"{opening}: it is the only candidate."
+    if median_seconds(others[0]) == inf:
+        return f"{opening}: no other algorithm reaches it in most repeats."
+    runs, speedup = (
+        len(first.group.rows),
+        median_seconds(others[0]) / median_seconds(first),
+    )
+    gain = f"{number(speedup)} {TIMES} faster than {others[0].algorithm}"
+    return f"{opening}, in {runs} of {runs} repeats, {gain}."
 
 
-def changes(lines: Sequence[Line], beside: Mapping[str, Sequence[Line]]) -> str:
+def describe_sensitivity(
+    summaries: Sequence[ConfigSummary],
+    variations: Mapping[str, Sequence[ConfigSummary]],
+) -> str:
     """Describe whether the winner changes under alternative conditions.
 
-    A different winner is reported only if it clearly beats all the `leaders` of `lines`
-    under the alternative condition.
+    A different winner is reported only if it clearly beats all the `leaders` of
+    `summaries` under the alternative condition.
 
     Parameters
     ----------
-    lines : sequence of Line
+    summaries : sequence of ConfigSummary
         Results under the main condition.
-    beside : mapping of str to sequence of Line
+    variations : mapping of str to sequence of ConfigSummary
         Results under each alternative condition, keyed by its description.
     """
-    here = leaders(lines)
-    unknown = [words for words, found in beside.items() if not leaders(found)]
-    firsts = {w: _another(here, beside[w]) for w in beside if w not in unknown}
-    said = []
-    if others := [f"{name} with {words}" for words, name in firsts.items() if name]:
-        said.append(f"The winner would be {', and '.join(others)}.")
-    elif firsts:
-        said.append(f"The winner is unchanged with {', and with '.join(firsts)}.")
+    leading = leaders(summaries)
+    unknown = [
+        variation for variation, results in variations.items() if not leaders(results)
+    ]
+    winners = {
+        variant: _different_winner(leading, variations[variant])
+        for variant in variations
+        if variant not in unknown
+    }
+    sentences = []
+    if others := [
+        f"{name} with {variation}" for variation, name in winners.items() if name
+    ]:
+        sentences.append(f"The winner would be {', and '.join(others)}.")
+    elif winners:
+        sentences.append(f"The winner is unchanged with {', and with '.join(winners)}.")
     if unknown:
         conditions = ", or with ".join(unknown)
-        said.append(f"No algorithm reaches the target with {conditions}.")
-    return " ".join(said)
+        sentences.append(f"No algorithm reaches the target with {conditions}.")
+    return " ".join(sentences)
 
 
-def _another(here: Sequence[str], lines: Sequence[Line]) -> str:
-    """Return the fastest algorithm if it clearly beats all in `here`, else ``""``."""
-    first = ranked(candidates(lines))[0]
+def _different_winner(
+    leading: Sequence[str], summaries: Sequence[ConfigSummary]
+) -> str:
+    """Return the fastest algorithm if it clearly beats all in `leading`, else ``""``."""
+    first = sort_by_time(candidates(summaries))[0]
     ahead = all(
-        seconds(line) > CLEARLY * seconds(first) and surely(first, line)
-        for line in lines
-        if line.algorithm in here
+        median_seconds(summary) > MIN_CLEAR_SPEEDUP * median_seconds(first)
+        and leads_every_repeat(first, summary)
+        for summary in summaries
+        if summary.algorithm in leading
     )
     return first.algorithm if ahead else ""

@@ -167,7 +167,7 @@ def _check(trace: Trace) -> None:
         raise TraceError(
             f"{trace.path} is from a crashed run: use the trace of a finished run"
         )
-    for name, found, expected in value_ranges.impossible(trace):
+    for name, found, expected in value_ranges.find_invalid_values(trace):
         if name in (*NEEDED, *NEEDED_OF_RANKS):
             raise TraceError(
                 f"{trace.path} has {found} in {name}, but must have {expected}: "

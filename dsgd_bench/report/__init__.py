@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd_bench.analysis.metrics.run_record import Row
-from dsgd_bench.analysis.verification.results import Verification
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.escape import plain
 from dsgd_bench.io.files import write_text
@@ -243,17 +243,17 @@ class Standing:
     ----------
     report : Report
         The report that contains the trials.
-    rows : tuple of Row
+    rows : tuple of RunMetrics
         Metrics of each trial, including crashed ones.
-    verified : tuple of Verification
+    verified : tuple of TrialVerification
         Verification result of each finished trial.
     states : tuple of (str, str)
         Id and outcome of each trial; `Collected` lists the outcomes.
     """
 
     report: Report
-    rows: tuple[Row, ...]
-    verified: tuple[Verification, ...]
+    rows: tuple[RunMetrics, ...]
+    verified: tuple[TrialVerification, ...]
     states: tuple[tuple[str, str], ...]
 
     @property
@@ -277,9 +277,9 @@ class Standing:
         )
 
     def lines(self, spelling: fom.Spelling = "both") -> Iterator[str]:
-        """Yield the figures of merit, see `fom.lines`."""
+        """Yield the figures of merit, see `fom.fom_lines`."""
         states = [state for _, state in self.states]
-        return fom.lines(self.rows, self.verified, states, spelling)
+        return fom.fom_lines(self.rows, self.verified, states, spelling)
 
     def mllog(self) -> Iterator[str]:
         """Yield the MLPerf log lines of every trial that passes verification."""
@@ -287,7 +287,7 @@ class Standing:
         for study in self.report.studies:
             for row in study.rows:
                 if row.trial.id in valid:
-                    yield from mllog.lines(open_trace(study.traces[row.trial.id]))
+                    yield from mllog.mllog_lines(open_trace(study.traces[row.trial.id]))
 
     def sentinel(self) -> str:
         """Return the final status line: FAIL if any trial crashed or is invalid."""
@@ -383,9 +383,9 @@ def _texts(report: Report, drawings: Sequence["Drawing"], out: Path) -> dict[str
     pictures = [drawing.path.relative_to(out).as_posix() for drawing in drawings]
     studies, command = report.studies, report.command
     texts = {
-        MARKDOWN: summary_files.markdown(studies, command, pictures),
-        CSV: summary_files.comma_separated(studies),
-        JSON: summary_files.as_json(studies, command),
+        MARKDOWN: summary_files.to_markdown(studies, command, pictures),
+        CSV: summary_files.to_csv(studies),
+        JSON: summary_files.to_json(studies, command),
         PAGE: page.render(studies, command, drawings),
     }
     loads = {study.name: study.loads for study in studies if study.loads}

@@ -4,7 +4,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.io.escape import plain
 from dsgd_bench.report import verdict
@@ -80,7 +80,7 @@ def _table(study: Study, limit: int) -> list[str]:
     return [*parts, paragraph(notes, limit)] if notes else parts
 
 
-def _fit(lines: Sequence[Line], limit: int) -> tuple[Table, set[str]]:
+def _fit(lines: Sequence[ConfigSummary], limit: int) -> tuple[Table, set[str]]:
     """Return the fullest table that fits, and the labels that need their own line.
 
     Up to two trailing columns are dropped before the confidence intervals are.
@@ -100,7 +100,7 @@ def _fit(lines: Sequence[Line], limit: int) -> tuple[Table, set[str]]:
     return table, overflow
 
 
-def _columns(lines: Sequence[Line]) -> list[Column]:
+def _columns(lines: Sequence[ConfigSummary]) -> list[Column]:
     """Return the columns, the most important first."""
     has_target = any(line.group.first.trial.target for line in lines)
     columns = [Column("algorithm", "", _label, left=True)]
@@ -118,15 +118,15 @@ def _columns(lines: Sequence[Line]) -> list[Column]:
     return [*columns, Column("waiting [%]", "", _waiting)]
 
 
-def _label(line: Line) -> str:
+def _label(line: ConfigSummary) -> str:
     return plain(line.algorithm) + " (control)" * line.is_control
 
 
-def _epoch(line: Line) -> str:
+def _epoch(line: ConfigSummary) -> str:
     return number(line.group.median(lambda row: row.times.per_epoch))
 
 
-def _waiting(line: Line) -> str:
+def _waiting(line: ConfigSummary) -> str:
     return percent(line.group.shares.get("waiting"))
 
 
@@ -152,7 +152,7 @@ def _checks(study: Study, limit: int) -> Iterator[str]:
         summary, *failures, _ = verification.terminal(study.verified, limit)
         yield paragraph(summary, limit, "! ")
         yield from failures
-    if unmet := sum(len(answer.having(FAILS)) for answer in study.answers):
+    if unmet := sum(len(answer.with_verdict(FAILS)) for answer in study.answers):
         checks = "1 check fails" if unmet == 1 else f"{unmet} checks fail"
         text = f"Expected behavior from the papers: {checks}; see --verbose."
         yield paragraph(text, limit, "! ")

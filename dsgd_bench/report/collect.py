@@ -9,11 +9,11 @@ import numpy as np
 
 from dsgd_bench.analysis import definitions
 from dsgd_bench.analysis.metrics import servers
-from dsgd_bench.analysis.metrics.run_record import Row
-from dsgd_bench.analysis.metrics.servers import Load
-from dsgd_bench.analysis.summary import labeled, summarize
-from dsgd_bench.analysis.verification.invariants import verify
-from dsgd_bench.analysis.verification.results import Verification
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.metrics.servers import ServerLoad
+from dsgd_bench.analysis.summary import row_without_trace, summarize
+from dsgd_bench.analysis.verification.invariants import verify_trace
+from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError, TraceError
 from dsgd_bench.host import provenance
@@ -35,11 +35,11 @@ class Collected:
         The study folder.
     fabric : str
         ``"mpi"`` or ``"virtual"``; the two never share a results table.
-    rows : list of Row
+    rows : list of RunMetrics
         Metrics of each finished or failed trial.
-    loads : list of Load
+    loads : list of ServerLoad
         Server load of each finished trial that has parameter servers.
-    verified : list of Verification
+    verified : list of TrialVerification
         Verification result of each finished trial.
     unreadable : list of (Path, str)
         Missing or damaged traces, each with a description of the problem.
@@ -61,9 +61,9 @@ class Collected:
 
     folder: Path
     fabric: str = "mpi"
-    rows: list[Row] = field(default_factory=list)
-    loads: list[Load] = field(default_factory=list)
-    verified: list[Verification] = field(default_factory=list)
+    rows: list[RunMetrics] = field(default_factory=list)
+    loads: list[ServerLoad] = field(default_factory=list)
+    verified: list[TrialVerification] = field(default_factory=list)
     unreadable: list[tuple[Path, str]] = field(default_factory=list)
     unfinished: list[TrialFolder] = field(default_factory=list)
     nameless: list[tuple[TrialFolder, str]] = field(default_factory=list)
@@ -114,7 +114,7 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[Collected]
     if not any(ended & set(each.states.values()) for each in studies.values()):
         raise TraceError(_nothing(folder, list(studies.values())))
     for collected in studies.values():
-        collected.rows = definitions.separated(collected.rows)
+        collected.rows = definitions.separate_legacy_runs(collected.rows)
     return list(studies.values())
 
 
@@ -140,8 +140,8 @@ def _add_ready(
         _check_owner(trace, folder, collected.ids[folder])
         # A damaged trace can break summarizing, whether or not it passes verification.
         with reading(path), np.errstate(all="ignore"):
-            verified = verify(trace)
-            row, load = summarize(trace), servers.load(trace)
+            verified = verify_trace(trace)
+            row, load = summarize(trace), servers.server_load(trace)
     except DsgdError as error:
         problem = " ".join(str(error).split())
         collected.unreadable.append((path, problem))
@@ -208,7 +208,7 @@ def _add_label(
     if _is_copy(collected, folder, trial_id(job.trial)):
         return
     collected.rows.append(
-        labeled(
+        row_without_trace(
             job.trial,
             study=job.study,
             status=status,

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.report.collect import Collected
 
 
@@ -14,16 +14,16 @@ class Evidence:
 
     Attributes
     ----------
-    lines : sequence of Line
+    lines : sequence of ConfigSummary
         The configurations in the study's results table.
     collected : Collected
         The contents of the study folder, including unreadable and unfinished trials.
     """
 
-    lines: Sequence[Line]
+    lines: Sequence[ConfigSummary]
     collected: Collected
 
     @property
-    def rows(self) -> list[Row]:
+    def rows(self) -> list[RunMetrics]:
         """Every run of the study."""
         return [row for line in self.lines for row in line.group.rows]

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from dsgd_bench.analysis.links import Links
-from dsgd_bench.analysis.recordings import Recording, ending_before, starting_after
+from dsgd_bench.analysis.recordings import RecordedSeries, ending_before, starting_after
 from dsgd_bench.io.escape import plain
 from dsgd_bench.report.evidence import Evidence
 from dsgd_bench.report.tables.numbers import number
@@ -27,8 +27,8 @@ def short_recordings(evidence: Evidence) -> Iterator[str]:
 
     Also warn about runs that ended before their recording had any effect.
     """
-    late: Counter[Recording] = Counter()
-    longer: dict[Recording, list[float]] = {}
+    late: Counter[RecordedSeries] = Counter()
+    longer: dict[RecordedSeries, list[float]] = {}
     for row in evidence.rows:
         seconds = row.quality.curve[-1][0] if row.quality.curve else 0.0
         for recording in ending_before(seconds, row.trial.factors):

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from math import inf
 
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.winners import seconds
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report import verdict
 from dsgd_bench.report.evidence import Evidence
 
@@ -19,7 +19,9 @@ def no_traffic(evidence: Evidence) -> Iterator[str]:
         if result.winner and result.measure == verdict.TO_TARGET
         for line in result.lines
         if _sent_nothing(line)
-        and seconds(line) <= verdict.CONTROL_FACTOR * seconds(result.winner) < inf
+        and median_seconds(line)
+        <= verdict.CONTROL_FACTOR * median_seconds(result.winner)
+        < inf
     ]
     for name in dict.fromkeys(names):
         yield (
@@ -30,7 +32,7 @@ def no_traffic(evidence: Evidence) -> Iterator[str]:
         )
 
 
-def _sent_nothing(line: Line) -> bool:
+def _sent_nothing(line: ConfigSummary) -> bool:
     return not line.is_control and all(
         row.trial.workers > 1 and row.traffic.bytes_out == 0 for row in line.group.rows
     )

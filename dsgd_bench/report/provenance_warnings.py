@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.host import provenance
 from dsgd_bench.report.evidence import Evidence
 
@@ -66,7 +66,7 @@ def mixed_machines(evidence: Evidence) -> Iterator[str]:
         )
 
 
-def settings(rows: Sequence[Row]) -> dict[str, list[str]]:
+def settings(rows: Sequence[RunMetrics]) -> dict[str, list[str]]:
     """Return, for each machine file key, its value in each run with a known file.
 
     Keys that match `IDLE` are omitted.

@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.comparison import Line, compare
-from dsgd_bench.analysis.expectations.checks import judge
-from dsgd_bench.analysis.expectations.findings import Answer
-from dsgd_bench.analysis.metrics.run_record import Row
-from dsgd_bench.analysis.metrics.servers import Load
-from dsgd_bench.analysis.summary import Group, combine
-from dsgd_bench.analysis.verification.results import Verification
+from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
+from dsgd_bench.analysis.expectations.checks import check_expectations
+from dsgd_bench.analysis.expectations.findings import ExpectationResult
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.metrics.servers import ServerLoad
+from dsgd_bench.analysis.summary import RunGroup, group_runs
+from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.host import placement
 from dsgd_bench.io.trial_folder import Outcome, TrialFolder
 from dsgd_bench.report import provenance_warnings, verdict, warnings
@@ -32,17 +32,17 @@ class Study:
     ----------
     name : str
         Name of the study.
-    lines : tuple of Line
+    lines : tuple of ConfigSummary
         One summary per configuration, in the order of the table.
     results, work : Table
         The main results table, and the secondary table of quality, work and traffic.
     cautions : tuple of Caution
         The warnings that apply.
-    loads : tuple of Load
+    loads : tuple of ServerLoad
         Server load of each trial that has parameter servers.
-    answers : tuple of Answer
+    answers : tuple of ExpectationResult
         Results of the checks against the papers' expectations.
-    verified : tuple of Verification
+    verified : tuple of TrialVerification
         Verification result of each finished trial.
     folder : Path
         The study's results folder.
@@ -57,13 +57,13 @@ class Study:
     """
 
     name: str
-    lines: tuple[Line, ...]
+    lines: tuple[ConfigSummary, ...]
     results: Table
     work: Table
     cautions: tuple[Caution, ...]
-    loads: tuple[Load, ...] = ()
-    answers: tuple[Answer, ...] = ()
-    verified: tuple[Verification, ...] = ()
+    loads: tuple[ServerLoad, ...] = ()
+    answers: tuple[ExpectationResult, ...] = ()
+    verified: tuple[TrialVerification, ...] = ()
     folder: Path = Path()
     states: Mapping[TrialFolder, Outcome] = field(default_factory=dict)
     ids: Mapping[TrialFolder, str] = field(default_factory=dict)
@@ -73,14 +73,14 @@ class Study:
     @classmethod
     def of(cls, collected: Collected) -> "Study":
         """Analyze the trials collected from one study folder."""
-        lines = tuple(compare(combine(collected.rows)))
+        lines = tuple(compare_configs(group_runs(collected.rows)))
         cautions = tuple(warnings.cautions(Evidence(lines, collected)))
         invalid = {trial.trial_id for trial in collected.verified if trial.failed}
         verdicts = tuple(verdict.decide(lines, invalid))
         if warning := verdict.control_warning(verdicts):
             cautions = (Caution(verdict.NO_COMMUNICATION, warning), *cautions)
         results, work = tables.results(lines), tables.work(lines)
-        loads, answers = tuple(collected.loads), tuple(judge(lines))
+        loads, answers = tuple(collected.loads), tuple(check_expectations(lines))
         return cls(
             collected.name,
             lines,
@@ -119,12 +119,12 @@ class Study:
         return [*tables.notes(self.results, self.lines), *told]
 
     @property
-    def groups(self) -> list[Group]:
+    def groups(self) -> list[RunGroup]:
         """The runs of the study, as one group per configuration."""
         return [line.group for line in self.lines]
 
     @property
-    def rows(self) -> list[Row]:
+    def rows(self) -> list[RunMetrics]:
         """All runs of the study, ordered by configuration."""
         return [row for group in self.groups for row in group.rows]
 
@@ -140,7 +140,7 @@ class Study:
         for name, say in _COMMON.items():
             values = {group.first.trial.factors.get(name) for group in self.groups}
             if len(values) == 1 and (value := values.pop()) is not None:
-                words.append(say.format(labels.text(value)))
+                words.append(say.format(labels.format_value(value)))
         targets = {group.first.trial.target for group in self.groups}
         target = targets.pop() if len(targets) == 1 else None
         if target:

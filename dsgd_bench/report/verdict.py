@@ -9,10 +9,10 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from math import inf, isclose
 
-from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.definitions import has_legacy
 from dsgd_bench.analysis.leader import find_leader
-from dsgd_bench.analysis.winners import seconds
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.tables.numbers import TIMES, number
 from dsgd_bench.report.verdict_reason import explain
 
@@ -48,25 +48,25 @@ class Verdict:
     condition : str
         Label of the case and slowdown; empty if the study has only one condition and
         no slowdown.
-    lines : tuple of Line
+    lines : tuple of ConfigSummary
         All configurations of the condition, the control included, best first.
     sentence : str
         The result in one sentence of plain text.
-    winner : Line or None
+    winner : ConfigSummary or None
         The fastest configuration that is not a control. None if there is no ranking:
         the target is missed or met at the start, or all trials failed.
     certainty : Certainty
         Whether the lead over all other algorithms is statistically significant.
-    tied : tuple of Line
+    tied : tuple of ConfigSummary
         Configurations that differ from the winner by less than the resolution.
     """
 
     condition: str
-    lines: tuple[Line, ...]
+    lines: tuple[ConfigSummary, ...]
     sentence: str
-    winner: Line | None = None
+    winner: ConfigSummary | None = None
     certainty: Certainty = Certainty.NO_WINNER
-    tied: tuple[Line, ...] = ()
+    tied: tuple[ConfigSummary, ...] = ()
 
     @property
     def measure(self) -> str:
@@ -76,7 +76,7 @@ class Verdict:
     @property
     def seconds(self) -> float | None:
         """The winner's median `measure`."""
-        return None if self.winner is None else seconds(self.winner)
+        return None if self.winner is None else median_seconds(self.winner)
 
     @property
     def text(self) -> str:
@@ -84,7 +84,7 @@ class Verdict:
         return f"{self.condition}: {self.sentence}" if self.condition else self.sentence
 
     @property
-    def competitive_control(self) -> Line | None:
+    def competitive_control(self) -> ConfigSummary | None:
         """The control, if it reaches the target within `CONTROL_FACTOR` of the best."""
         controls = [line for line in self.lines if line.is_control]
         others = [line for line in self.lines if not line.is_control]
@@ -92,8 +92,8 @@ class Verdict:
             return None
         if self.measure != TO_TARGET:
             return None
-        time = seconds(controls[0])
-        close = 0.0 < time < inf and time <= CONTROL_FACTOR * seconds(others[0])
+        time = median_seconds(controls[0])
+        close = 0.0 < time < inf and time <= CONTROL_FACTOR * median_seconds(others[0])
         return controls[0] if close else None
 
     def record(self) -> dict[str, object]:
@@ -114,17 +114,19 @@ class Verdict:
         return f"<Verdict: {self.text}>"
 
 
-def decide(lines: Sequence[Line], invalid: Collection[str] = ()) -> list[Verdict]:
+def decide(
+    lines: Sequence[ConfigSummary], invalid: Collection[str] = ()
+) -> list[Verdict]:
     """Return one verdict per condition of a study, in the order of its table.
 
     Parameters
     ----------
-    lines : sequence of Line
+    lines : sequence of ConfigSummary
         All configurations of the study.
     invalid : collection of str
         Ids of the trials that fail verification.
     """
-    conditions: dict[tuple[str, str], list[Line]] = {}
+    conditions: dict[tuple[str, str], list[ConfigSummary]] = {}
     for line in lines:
         key = (line.case, line.group.first.trial.slowdown)
         conditions.setdefault(key, []).append(line)
@@ -157,7 +159,7 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
     return (
         f"This workload does not need communication{where}: workers that never"
         f" communicate ({control.algorithm}) reach the target in"
-        f" {number(seconds(control))} s, and {others}{example}. The ranking does not"
+        f" {number(median_seconds(control))} s, and {others}{example}. The ranking does not"
         " show which algorithm communicates best; set a tighter target or use a harder"
         " problem."
     )
@@ -185,7 +187,7 @@ def note(verdicts: Sequence[Verdict]) -> str:
     return " ".join(parts)
 
 
-def _decide(condition: str, lines: tuple[Line, ...]) -> Verdict:
+def _decide(condition: str, lines: tuple[ConfigSummary, ...]) -> Verdict:
     """Return the verdict of one condition, whose lines are sorted by result."""
     if obstacle := _obstacle(lines):
         return Verdict(condition, lines, obstacle)
@@ -221,7 +223,7 @@ def _decide(condition: str, lines: tuple[Line, ...]) -> Verdict:
     return Verdict(condition, lines, sentence, winner, certainty, tied)
 
 
-def _obstacle(lines: Sequence[Line]) -> str:
+def _obstacle(lines: Sequence[ConfigSummary]) -> str:
     """Return the reason why a condition has no winner, or ``""`` if it has one."""
     contenders = _contenders(lines)
     if not contenders:
@@ -229,17 +231,17 @@ def _obstacle(lines: Sequence[Line]) -> str:
     if not any(map(_has_result, contenders)):
         return "Every algorithm has failed trials, so there is no winner."
     best = contenders[0]
-    if seconds(best) == 0.0 and _has_target(best):
+    if median_seconds(best) == 0.0 and _has_target(best):
         return (
             "The initial model already meets the target, so there is no winner; set a"
             " tighter target."
         )
-    if seconds(best) == inf:
+    if median_seconds(best) == inf:
         return _describe_miss(lines)
     return ""
 
 
-def _describe_miss(lines: Sequence[Line]) -> str:
+def _describe_miss(lines: Sequence[ConfigSummary]) -> str:
     """Return the sentence for a condition in which no contender has a finite median."""
     contenders = _contenders(lines)
     best = contenders[0]
@@ -263,7 +265,7 @@ def _describe_miss(lines: Sequence[Line]) -> str:
     )
 
 
-def _lead(winner: Line, tied: Sequence[Line]) -> str:
+def _lead(winner: ConfigSummary, tied: Sequence[ConfigSummary]) -> str:
     """Return the main clause: the winner, or the tied leaders, and the time."""
     names = _list_names([line.algorithm for line in (winner, *tied)])
     if _has_target(winner):
@@ -275,33 +277,35 @@ def _lead(winner: Line, tied: Sequence[Line]) -> str:
     return f"{names} {verb} per epoch, at {_time(winner)}"
 
 
-def _time(line: Line) -> str:
+def _time(line: ConfigSummary) -> str:
     """Return a median time with its unit, and the number of runs that missed."""
     runs = len(line.group.rows)
     missed = runs - line.group.reached if _has_target(line) else 0
     suffix = f" ({missed} of its {runs} runs missed)" if missed else ""
-    return f"{number(seconds(line))} s{suffix}"
+    return f"{number(median_seconds(line))} s{suffix}"
 
 
-def _margins(winner: Line, others: Sequence[Line]) -> str:
+def _margins(winner: ConfigSummary, others: Sequence[ConfigSummary]) -> str:
     """Return the winner's speedup over each of `others`, or their misses."""
     speedups = [
         f"{_speedup(winner, line)} than {line.algorithm}"
         for line in others
-        if seconds(line) < inf
+        if median_seconds(line) < inf
     ]
     misses = [
-        f"{line.algorithm} {_failure(line)}" for line in others if seconds(line) == inf
+        f"{line.algorithm} {_failure(line)}"
+        for line in others
+        if median_seconds(line) == inf
     ]
     clauses = [" and ".join(speedups), f"while {' and '.join(misses)}" * bool(misses)]
     return ", ".join(filter(None, clauses))
 
 
-def _speedup(winner: Line, other: Line) -> str:
+def _speedup(winner: ConfigSummary, other: ConfigSummary) -> str:
     """Return "1.50 x faster", by the paired estimate of the table where it has one."""
-    ratio = seconds(other) / seconds(winner)
+    ratio = median_seconds(other) / median_seconds(winner)
     for line, reference, power in ((winner, other, -1), (other, winner, 1)):
-        paired = line.against_reference
+        paired = line.relative_to_reference
         if paired and line.reference is reference.group and 0.0 < paired.value < inf:
             ratio = paired.value**power
     if ratio <= 1.0:  # the lower median need not be the faster one seed by seed
@@ -311,7 +315,7 @@ def _speedup(winner: Line, other: Line) -> str:
     return f"{number(ratio)} {TIMES} faster"
 
 
-def _failure(line: Line) -> str:
+def _failure(line: ConfigSummary) -> str:
     """Return a verb phrase explaining why a configuration has no finite time."""
     group, runs = line.group, len(line.group.rows)
     if group.statuses["diverged"] == runs:
@@ -323,7 +327,9 @@ def _failure(line: Line) -> str:
 
 
 def _certainty(
-    winner: Line, rivals: Sequence[Line], tied: Sequence[Line]
+    winner: ConfigSummary,
+    rivals: Sequence[ConfigSummary],
+    tied: Sequence[ConfigSummary],
 ) -> tuple[Certainty, str]:
     """Return the certainty of the winner's lead, and a phrase describing it."""
     counts = sorted({len(line.group.rows) for line in (winner, *rivals)})
@@ -353,14 +359,16 @@ def _certainty(
     )
 
 
-def _is_tied(winner: Line, other: Line) -> bool:
+def _is_tied(winner: ConfigSummary, other: ConfigSummary) -> bool:
     """Return whether two times differ by less than their resolution."""
     leader = find_leader([winner, other])
     lead = leader.runner_up if leader else None
     if lead and lead.significant:
         return False
-    equal = isclose(seconds(winner), seconds(other))  # simulated times can be equal
-    return equal or bool(lead and lead.below_resolution and seconds(other) < inf)
+    equal = isclose(
+        median_seconds(winner), median_seconds(other)
+    )  # simulated times can be equal
+    return equal or bool(lead and lead.below_resolution and median_seconds(other) < inf)
 
 
 def _flag_legacy(verdict: Verdict) -> Verdict:
@@ -392,34 +400,34 @@ def _add_caveat(verdict: Verdict, reason: str) -> Verdict:
     return replace(verdict, sentence=sentence, certainty=certainty)
 
 
-def _rank_key(line: Line) -> tuple[float, bool, float, float]:
+def _rank_key(line: ConfigSummary) -> tuple[float, bool, float, float]:
     """Sort by time; without one, by the share of runs at the target, then by loss."""
-    time = seconds(line)
+    time = median_seconds(line)
     if time < inf:
         return time, line.is_control, 0.0, 0.0
     share = line.group.reached / len(line.group.rows)
     return inf, not _has_result(line), -share, _final_loss(line)
 
 
-def _final_loss(line: Line) -> float:
+def _final_loss(line: ConfigSummary) -> float:
     loss = line.group.median(lambda row: row.quality.loss)
     return loss if loss is not None and loss < inf else inf
 
 
-def _contenders(lines: Sequence[Line]) -> list[Line]:
+def _contenders(lines: Sequence[ConfigSummary]) -> list[ConfigSummary]:
     return [line for line in lines if not line.is_control]
 
 
-def _has_target(line: Line) -> bool:
+def _has_target(line: ConfigSummary) -> bool:
     return bool(line.group.first.trial.target)
 
 
-def _has_result(line: Line) -> bool:
+def _has_result(line: ConfigSummary) -> bool:
     """Return False if any run crashed or is unreadable, so that its time is unknown."""
     return not any(row.status in ("crashed", "unreadable") for row in line.group.rows)
 
 
-def _learning_rates(lines: Sequence[Line]) -> set[object]:
+def _learning_rates(lines: Sequence[ConfigSummary]) -> set[object]:
     return {
         line.group.first.trial.factors.get("optimizer.lr")
         for line in _contenders(lines)

@@ -6,9 +6,9 @@ where one is charged. The reason is the term that contributes most to the differ
 
 from math import inf
 
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.metrics.run_record import Row, per_epoch
-from dsgd_bench.analysis.winners import seconds
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, per_epoch
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.tables.numbers import TIMES, number, percent
 
 MIN_FACTOR = 1.05
@@ -23,22 +23,22 @@ ACTIVITIES = {
 """Time categories that can be a reason, besides waiting."""
 
 
-def explain(winner: Line, loser: Line) -> str:
+def explain(winner: ConfigSummary, loser: ConfigSummary) -> str:
     """Return the main reason why `loser` is slower; ``""`` if none stands out."""
-    if loser.group.statuses["diverged"] or seconds(loser) < MIN_FACTOR * seconds(
-        winner
-    ):
+    if loser.group.statuses["diverged"] or median_seconds(
+        loser
+    ) < MIN_FACTOR * median_seconds(winner):
         return ""
     epoch = _ratio(loser.group.median(per_epoch), winner.group.median(per_epoch))
     reasons = [(epoch, _time_sink(winner, loser))]
-    if loser.group.first.trial.target and seconds(loser) < inf:
+    if loser.group.first.trial.target and median_seconds(loser) < inf:
         samples = _ratio(loser.group.median(_epochs), winner.group.median(_epochs))
         charge = loser.group.median(_charge) or 0.0
         extra = charge - (winner.group.median(_charge) or 0.0)
         reasons += [
             (samples, f"needed {number(samples)} {TIMES} as many samples"),
             (
-                _ratio(seconds(loser), seconds(loser) - extra),
+                _ratio(median_seconds(loser), median_seconds(loser) - extra),
                 f"needed {number(charge)} s for the final all-reduce",
             ),
         ]
@@ -46,10 +46,10 @@ def explain(winner: Line, loser: Line) -> str:
     return f"{loser.algorithm} {reason}" if factor >= MIN_FACTOR and reason else ""
 
 
-def _time_sink(winner: Line, loser: Line) -> str:
+def _time_sink(winner: ConfigSummary, loser: ConfigSummary) -> str:
     """Return the time category in which `loser` loses most seconds per epoch."""
 
-    def cost(line: Line, category: str) -> float:
+    def cost(line: ConfigSummary, category: str) -> float:
         epoch = line.group.median(per_epoch) or 0.0
         return epoch * line.group.shares.get(category, 0.0)
 
@@ -66,7 +66,7 @@ def _time_sink(winner: Line, loser: Line) -> str:
     return f"spent {share} % of the time {ACTIVITIES[category]}"
 
 
-def _awaited(line: Line) -> str:
+def _awaited(line: ConfigSummary) -> str:
     """Return the straggler if every run waited mostly for it, else a general term."""
     trial = line.group.first.trial
     ranks = set(line.group.values(lambda row: row.times.waited_for))
@@ -75,11 +75,11 @@ def _awaited(line: Line) -> str:
     return "other ranks"
 
 
-def _epochs(row: Row) -> float | None:
+def _epochs(row: RunMetrics) -> float | None:
     return row.target.epochs
 
 
-def _charge(row: Row) -> float | None:
+def _charge(row: RunMetrics) -> float | None:
     """Return the seconds of the final all-reduce that a time to target includes."""
     if not row.reached:
         return None

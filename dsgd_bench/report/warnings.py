@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.stats.medians import MIN_RUNS
-from dsgd_bench.analysis.summary import missed
+from dsgd_bench.analysis.summary import missed_target
 from dsgd_bench.io.trial_folder import JOB, LOG
 from dsgd_bench.report import legacy_warning, no_traffic_warning
 from dsgd_bench.report.divergence import divergence_advice
@@ -121,7 +121,7 @@ def flatters(evidence: Evidence) -> Iterator[str]:
     """Warn about configurations in which only some runs reached the target."""
     for line in evidence.lines:
         group = line.group
-        misses = sum(map(missed, group.rows))
+        misses = sum(map(missed_target, group.rows))
         if misses and group.reached and not line.is_control:
             yield (
                 f"{_name(line)}: {misses} of {len(group.rows)} runs did not reach the"
@@ -206,7 +206,7 @@ def shared_gpus(evidence: Evidence) -> Iterator[str]:
         )
 
 
-def _shared_cores(row: Row) -> str:
+def _shared_cores(row: RunMetrics) -> str:
     """Return a short phrase describing how the ranks of a run shared cores."""
     places = row.origin.placement
     cores = row.origin.cores or row.origin.cores_allowed
@@ -290,16 +290,16 @@ def unsaid(evidence: Evidence) -> Iterator[str]:
 def coarse_copies(evidence: Evidence) -> Iterator[str]:
     """Warn about the coarsest time to target if its resolution exceeds `COARSE`."""
     gaps = {
-        row.target.gap / row.target.seconds: row
+        row.target.resolution / row.target.seconds: row
         for row in evidence.rows
-        if row.target.gap and row.target.seconds
+        if row.target.resolution and row.target.seconds
     }
     if gaps and max(gaps) > COARSE:
         row = gaps[max(gaps)]
         yield (
             f"The time to target of {row.trial.label}, {row.trial.slowdown}"
             f" ({number(row.target.seconds)} s) has a resolution of only"
-            f" {number(row.target.gap)} s, because snapshots were far apart at the"
+            f" {number(row.target.resolution)} s, because snapshots were far apart at the"
             " crossing. Smaller differences are not significant. Raise measure.copies,"
             " or lower study.budget."
         )
@@ -354,7 +354,7 @@ def _active(progress: Mapping[str, Any]) -> set[str]:
     return words
 
 
-def _in_doubt(row: Row) -> bool:
+def _in_doubt(row: RunMetrics) -> bool:
     """Return whether the lowest loss is within `DOUBT` standard errors of target."""
     target = row.trial.factors.get("measure.target.loss")
     losses = [loss for _, loss in row.quality.curve]
@@ -364,7 +364,9 @@ def _in_doubt(row: Row) -> bool:
     return bool(abs(min(losses) - target) < DOUBT * error)
 
 
-def _with_status(evidence: Evidence, status: str) -> Iterator[tuple[Line, list[Row]]]:
+def _with_status(
+    evidence: Evidence, status: str
+) -> Iterator[tuple[ConfigSummary, list[RunMetrics]]]:
     for line in evidence.lines:
         rows = [row for row in line.group.rows if row.status == status]
         if rows:
@@ -375,11 +377,11 @@ def _because(reason: str) -> str:
     return f" ({reason.rstrip('.')})" if reason else ""
 
 
-def _runs(rows: Sequence[Row], line: Line) -> str:
+def _runs(rows: Sequence[RunMetrics], line: ConfigSummary) -> str:
     return f"{len(rows)} of {len(line.group.rows)} runs"
 
 
-def _name(line: Line) -> str:
+def _name(line: ConfigSummary) -> str:
     """Return a configuration's label: its case, algorithm and slowdown."""
     words = [line.case, line.algorithm]
     if line.group.first.trial.slowdown != "none":

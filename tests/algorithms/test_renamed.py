@@ -13,12 +13,12 @@ import pytest
 import dsgd_bench
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.bounds import bound
-from dsgd_bench.analysis.comparison import compare
-from dsgd_bench.analysis.expectations.checks import judge
+from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.expectations.checks import check_expectations
 from dsgd_bench.analysis.links import Links
-from dsgd_bench.analysis.metrics.step_time import counted_bytes
-from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.analysis.metrics.step_time import nic_traffic_ratio
+from dsgd_bench.analysis.summary import group_runs, summarize
+from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.report.tables import results
@@ -86,12 +86,12 @@ def told(kind: str, recorded: Callable[..., Trace], *, copy: bool) -> dict[str, 
     warm_up = 3 if "warmup" in ALGORITHMS[kind].settings else None
     own = [recorded(COPY if copy else kind, factor, warm_up) for factor in FACTORS]
     rows = [summarize(trace) for trace in own]
-    lines = compare(combine(rows))
+    lines = compare_configs(group_runs(rows))
     return {
-        "verification": [verify(trace).checks for trace in own],
-        "expectations": judge(lines),
+        "verification": [verify_trace(trace).checks for trace in own],
+        "expectations": check_expectations(lines),
         "bounds": [bound(trace.trial, 1000, LINKS) for trace in own],
-        "counted": [counted_bytes(trace) for trace in own],
+        "counted": [nic_traffic_ratio(trace) for trace in own],
         "lines": [results.results(lines).cells, results.work(lines).cells],
     }
 

@@ -14,7 +14,7 @@ from msgspec import structs
 
 from dsgd_bench import trace
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.base import Fabric
@@ -190,7 +190,7 @@ def test_a_stop_near_the_crossing_moves_it_by_at_most_a_step(kind, stop, tmp_pat
     expected = at_once(trial, tmp_path / "whole").time_to_target.seconds
     parts = in_parts(trial, tmp_path / "parts", round(expected / 0.01) + stop)
     assert parts.time_to_target.seconds == pytest.approx(expected, abs=0.0105)
-    assert verify(parts).failed == ()
+    assert verify_trace(parts).failed == ()
 
 
 # --- all algorithms: no work is lost or repeated
@@ -222,7 +222,7 @@ def test_a_trial_in_parts_has_one_whole_trace(kind: str, tmp_path: Path) -> None
     staleness = parts["staleness"]
     assert (staleness[np.isfinite(staleness)] >= 0).all()
     assert not trace.checkpoint.find(tmp_path)
-    assert verify(parts).failed == ()
+    assert verify_trace(parts).failed == ()
 
 
 @every
@@ -237,7 +237,7 @@ def test_a_resumed_trial_with_a_budget_in_seconds_is_valid(kind, seconds, tmp_pa
             break
     resumed = trace.open_trace(tmp_path / "trace.h5")
     assert resumed.interruptions or seconds < 0.5
-    assert verify(resumed).failed == ()
+    assert verify_trace(resumed).failed == ()
 
 
 @pytest.mark.parametrize(
@@ -249,7 +249,7 @@ def test_a_resumed_trial_that_misses_its_budget_is_invalid(seconds, check, tmp_p
     trial = a_trial("adpsgd", 3, slowdown=slow, budget=BudgetSpec(seconds=0.5))
     resumed = in_parts(trial, tmp_path, 2, 3)
     resumed.trial = structs.replace(trial, budget=BudgetSpec(seconds=seconds))
-    assert [failed.name for failed in verify(resumed).failed] == [check]
+    assert [failed.name for failed in verify_trace(resumed).failed] == [check]
 
 
 def stopped_and_resumed(

@@ -19,7 +19,7 @@ import pytest
 from msgspec.structs import replace
 
 from dsgd_bench import graphs
-from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -85,7 +85,7 @@ def allreduce(tmp_path_factory: pytest.TempPathFactory) -> dict[Any, Trace]:
     return dict(zip(keys, simulate(folder, *trials), strict=True))
 
 
-def exponents(rows: list[Row]) -> list[float]:
+def exponents(rows: list[RunMetrics]) -> list[float]:
     """Return the exponents of the power laws between neighboring runs."""
     points = [(np.log(row.times.gradients), np.log(row.quality.excess)) for row in rows]
     return [(e - f) / (m - n) for (n, f), (m, e) in pairwise(points)]
@@ -173,7 +173,7 @@ def test_own_models_of_dpsgd_are_off_by_what_the_graph_lets_through(
     steps = np.arange(65)[:, None]
     spread = lr**2 * ((1 - factors**steps) / (1 - factors)).sum(axis=1) / n
     apart = float(np.trapezoid(spread * (trace.optimum or 0.0))) / 64
-    assert (row.quality.own_excess or 0.0) - (
+    assert (row.quality.local_excess or 0.0) - (
         row.quality.excess or 0.0
     ) == pytest.approx(apart, rel=0.1)
 

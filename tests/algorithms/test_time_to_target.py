@@ -10,7 +10,7 @@ from msgspec.structs import replace
 import dsgd_bench as db
 from dsgd_bench import problems, trace
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.spec.trial import BudgetSpec
 from dsgd_bench.study import simulation
 from dsgd_bench.trace import grid
@@ -95,7 +95,7 @@ def assert_matches_brute_force(traced, yields):
     read = traced.time_to_target
     assert read.seconds == pytest.approx(expected, rel=0.02, abs=step * 1.001)
     assert read.free_average == pytest.approx(free, rel=0.02, abs=step * 1.001)
-    assert [check for check in verify(traced).checks if not check.passed] == []
+    assert [check for check in verify_trace(traced).checks if not check.passed] == []
 
 
 @pytest.mark.parametrize("factor", [1, 4])
@@ -120,7 +120,7 @@ def test_snapshots_give_the_time_of_live_evaluation(kind, factor, tmp_path):
     live = simulate(trial, tmp_path)[0].time_to_target
     traced = simulate(trial, tmp_path, live=False)[0]
     assert traced.time_to_target.seconds == pytest.approx(live.seconds, rel=0.012)
-    assert [check for check in verify(traced).checks if not check.passed] == []
+    assert [check for check in verify_trace(traced).checks if not check.passed] == []
 
 
 @pytest.mark.parametrize("live", [True, False])
@@ -251,5 +251,5 @@ def test_verification_finds_a_trace_that_breaks_the_rules(
     path = simulate(trial_of("dpsgd"), tmp_path)[0].path
     with h5py.File(path, "r+") as file:
         file[variable][...] = file[variable][()] * change
-    checks = verify(trace.open_trace(path)).checks
+    checks = verify_trace(trace.open_trace(path)).checks
     assert check in [each.name for each in checks if not each.passed]

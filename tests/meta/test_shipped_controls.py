@@ -72,8 +72,8 @@ def test_the_learning_rate_of_the_control_alone_renames_nothing(shared, control,
     tables = tables_of("smoke")
     tables["optimizer"]["lr"] = shared
     tables["algorithm"][-1]["optimizer"]["lr"] = control
-    factors = [labels.factors(trial) for trial in db.read_study(tables).trials]
-    assert ("optimizer.lr" in labels.differing(factors)) == named
+    factors = [labels.config_settings(trial) for trial in db.read_study(tables).trials]
+    assert ("optimizer.lr" in labels.varying_keys(factors)) == named
 
 
 def test_overriding_the_algorithm_kind_replaces_the_control_too():

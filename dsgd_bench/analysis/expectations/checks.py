@@ -7,101 +7,105 @@ gradient and t_m seconds per exchange; b bytes per model.
 
 from collections.abc import Sequence
 
-from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations import staleness, timing, traffic
 from dsgd_bench.analysis.expectations.findings import (
     TIMES,
     TOLERANCE,
-    Answer,
     Expectation,
-    percent,
+    ExpectationResult,
+    format_percent,
 )
-from dsgd_bench.analysis.expectations.timing import CLEAR, IDLE, OVERLAP
+from dsgd_bench.analysis.expectations.timing import (
+    MAX_WAITING_FRACTION,
+    MIN_DECISIVE_FACTOR,
+    OVERLAP_TOLERANCE,
+)
 
-RULE = "the algorithm's update rule"
-ADPSGD = "arXiv:1710.06952, slow-worker table"
-DASGD = "arXiv:2309.03754, set-staleness"
+UPDATE_RULE_SOURCE = "the algorithm's update rule"
+ADPSGD_SOURCE = "arXiv:1710.06952, slow-worker table"
+DASGD_SOURCE = "arXiv:2309.03754, set-staleness"
 
 EXPECTATIONS = (
     Expectation(
         "all-wait",
         "If workers wait for all others or for their neighbors, a straggler makes every"
-        f" worker's step take s t_c to s t_c + t_m (± {percent(TOLERANCE)}).",
-        ADPSGD,
+        f" worker's step take s t_c to s t_c + t_m (± {format_percent(TOLERANCE)}).",
+        ADPSGD_SOURCE,
         f"{TIMES} slowdown",
-        timing.all_wait,
+        timing.check_synchronous_slowdown,
     ),
     Expectation(
         "rates-add-up",
         "If no worker waits for another, stragglers slow an epoch by a factor of at"
-        f" most 1 / ((n - m)/n + m/(n s)) (± {percent(TOLERANCE)}).",
-        ADPSGD,
+        f" most 1 / ((n - m)/n + m/(n s)) (± {format_percent(TOLERANCE)}).",
+        ADPSGD_SOURCE,
         f"{TIMES} slowdown",
-        timing.rates_add_up,
+        timing.check_asynchronous_slowdown,
     ),
     Expectation(
         "share-of-work",
         "If no worker waits for another, the other workers take about s times as many"
-        f" steps as a straggler (± {percent(TOLERANCE)}).",
-        RULE,
+        f" steps as a straggler (± {format_percent(TOLERANCE)}).",
+        UPDATE_RULE_SOURCE,
         f"{TIMES} steps",
-        timing.share_of_work,
+        timing.check_step_ratio,
     ),
     Expectation(
         "first-to-target",
         "An algorithm in which no worker waits for another reaches the target before"
-        f" AllReduce-SGD if a straggler is at least {CLEAR:g} times slower.",
+        f" AllReduce-SGD if a straggler is at least {MIN_DECISIVE_FACTOR:g} times slower.",
         "arXiv:1710.06952, claims",
         f"{TIMES} time to target",
-        timing.first_to_target,
+        timing.check_faster_to_target,
     ),
     Expectation(
         "overlap",
         "Communicating during the gradient computation, or less often, is no slower"
-        f" than communicating after each gradient (+ {percent(OVERLAP)}).",
+        f" than communicating after each gradient (+ {format_percent(OVERLAP_TOLERANCE)}).",
         "arXiv:1705.09056, 1811.10792, 2005.06728",
         f"{TIMES} time per epoch",
-        timing.overlaps,
+        timing.check_overlap,
     ),
     Expectation(
         "traffic",
         "A worker sends as many models per gradient as its algorithm declares (± one"
         " message, and the data in flight at the end).",
-        RULE,
+        UPDATE_RULE_SOURCE,
         "models per gradient",
-        traffic.per_gradient,
+        traffic.check_worker_traffic,
     ),
     Expectation(
         "servers",
         "The total traffic of the servers equals the workers' traffic: n b in each"
         " direction per round.",
-        RULE,
+        UPDATE_RULE_SOURCE,
         "models per gradient",
-        traffic.servers,
+        traffic.check_server_traffic,
     ),
     Expectation(
         "nobody-waits",
         "With no server and no synchronized steps, workers wait less than"
-        f" {percent(IDLE)} of the time.",
-        RULE,
+        f" {format_percent(MAX_WAITING_FRACTION)} of the time.",
+        UPDATE_RULE_SOURCE,
         "% of the time",
-        timing.nobody_waits,
+        timing.check_no_waiting,
     ),
     Expectation(
         "only-the-server",
         "With an asynchronous server, a straggler does not make other workers wait"
-        f" longer (+ {percent(IDLE)} of the time), and they wait only for the server.",
-        RULE,
+        f" longer (+ {format_percent(MAX_WAITING_FRACTION)} of the time), and they wait only for the server.",
+        UPDATE_RULE_SOURCE,
         "% of the time",
-        timing.only_the_server,
+        timing.check_server_waiting,
     ),
     Expectation(
         "for-the-slow-one",
         "If the workers stay in lockstep, they wait for the straggler, which waits less"
         " than any other worker.",
-        RULE,
+        UPDATE_RULE_SOURCE,
         "% of the time",
-        timing.for_the_slow_one,
+        timing.check_straggler_waiting,
     ),
     Expectation(
         "bounded",
@@ -109,32 +113,32 @@ EXPECTATIONS = (
         " version old after the warm-up.",
         "arXiv:1811.10792, Algorithm 2; 2005.06728",
         "staleness",
-        staleness.bounded,
+        staleness.check_staleness_bound,
     ),
     Expectation(
         "typical-staleness",
         "Gradients that are applied one at a time have a mean staleness of n - 1, with"
-        f" or without a straggler (± {percent(TOLERANCE)}; more if DASGD sends sums of"
+        f" or without a straggler (± {format_percent(TOLERANCE)}; more if DASGD sends sums of"
         " K > 1 gradients).",
-        f"equal worker speeds; {DASGD}",
+        f"equal worker speeds; {DASGD_SOURCE}",
         "staleness",
-        staleness.typical,
+        staleness.check_mean_staleness,
     ),
     Expectation(
         "slow-is-stale",
         "A straggler's gradients have a staleness of about s (n - 1)"
-        f" (± {percent(TOLERANCE)}).",
-        f"{RULE}; {DASGD}",
+        f" (± {format_percent(TOLERANCE)}).",
+        f"{UPDATE_RULE_SOURCE}; {DASGD_SOURCE}",
         "staleness",
-        staleness.slow_is_stale,
+        staleness.check_straggler_staleness,
     ),
     Expectation(
         "others-are-not",
         "With a straggler, the staleness of the other workers is still at most n - 1"
-        f" (+ {percent(TOLERANCE)}).",
-        f"{RULE}; {DASGD}",
+        f" (+ {format_percent(TOLERANCE)}).",
+        f"{UPDATE_RULE_SOURCE}; {DASGD_SOURCE}",
         "staleness",
-        staleness.others_are_not,
+        staleness.check_other_workers_staleness,
     ),
     Expectation(
         "older-models",
@@ -142,7 +146,7 @@ EXPECTATIONS = (
         " those models more stale.",
         "arXiv:2210.14026",
         "staleness",
-        staleness.older_models,
+        staleness.check_mixed_model_staleness,
     ),
     Expectation(
         "same-model",
@@ -150,22 +154,22 @@ EXPECTATIONS = (
         " gradients, and for DASGD once all gradients have arrived.",
         "arXiv:2309.03754",
         "consensus distance",
-        staleness.same_model,
+        staleness.check_equal_replicas,
     ),
     Expectation(
         "weights",
         "Push-sum weights stay positive, and sum to n in synchronous algorithms.",
         "arXiv:1811.10792",
         "minimum weight",
-        staleness.positive_weights,
+        staleness.check_push_sum_weights,
     ),
     Expectation(
         "jitter",
         "Algorithms that wait only for neighbors, less often, or later tolerate random"
-        f" delays at least as well as AllReduce-SGD (+ {percent(OVERLAP)}).",
+        f" delays at least as well as AllReduce-SGD (+ {format_percent(OVERLAP_TOLERANCE)}).",
         "arXiv:1705.09056, 1811.10792",
         f"{TIMES} AllReduce-SGD's slowdown",
-        timing.jitter,
+        timing.check_random_delays,
     ),
     Expectation(
         "slow-network",
@@ -173,20 +177,20 @@ EXPECTATIONS = (
         " and DASGD with K = 1 is the slowest.",
         "arXiv:1705.09056, 1811.10792, 2005.06728",
         "",
-        timing.slow_network,
+        timing.check_slow_network,
     ),
 )
 """All expectations, in report order."""
 
 
-def judge(lines: Sequence[Line]) -> list[Answer]:
+def check_expectations(summaries: Sequence[ConfigSummary]) -> list[ExpectationResult]:
     """Check every expectation that applies to the study.
 
     Expectations that yield no finding are omitted, which is the case for most of them
     if the study has no slowdown.
     """
-    found = [
-        Answer(expectation, tuple(expectation.check(lines)))
+    results = [
+        ExpectationResult(expectation, tuple(expectation.check(summaries)))
         for expectation in EXPECTATIONS
     ]
-    return [answer for answer in found if answer.findings]
+    return [result for result in results if result.findings]

@@ -4,14 +4,14 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from dsgd_bench.algorithms.base import Algorithm
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.stats.medians import Estimate, median
-from dsgd_bench.analysis.summary import Group
+from dsgd_bench.analysis.summary import RunGroup
 
 HOLDS, FAILS = "holds", "does not hold"
-FEW = "inconclusive (too few runs)"
-OPEN = "not checked"
+INCONCLUSIVE = "inconclusive (too few runs)"
+NOT_CHECKED = "not checked"
 """The four verdicts of a finding, as they are displayed."""
 NOT_MEASURED = "no run recorded this metric"
 TIMES = "\N{MULTIPLICATION SIGN}"
@@ -21,7 +21,7 @@ and variable step times."""
 
 
 @dataclass(frozen=True)
-class Finding:
+class ExpectationFinding:
     """Result of checking one expectation on one line of the table.
 
     Attributes
@@ -33,7 +33,7 @@ class Finding:
     low, high : float or None
         Expected range, including the tolerance; None for an unbounded side.
     verdict : str
-        `HOLDS`, `FAILS`, `FEW` or `OPEN`.
+        `HOLDS`, `FAILS`, `INCONCLUSIVE` or `NOT_CHECKED`.
     why : str
         Explanation of the verdict; empty if the numbers need none.
     """
@@ -67,120 +67,143 @@ class Expectation:
     sentence: str
     source: str
     unit: str
-    check: Callable[[Sequence[Line]], Iterable[Finding]]
+    check: Callable[[Sequence[ConfigSummary]], Iterable[ExpectationFinding]]
 
 
 @dataclass(frozen=True)
-class Answer:
+class ExpectationResult:
     """All findings of one expectation in one study."""
 
     expectation: Expectation
-    findings: tuple[Finding, ...]
+    findings: tuple[ExpectationFinding, ...]
 
-    def having(self, verdict: str) -> list[Finding]:
+    def with_verdict(self, verdict: str) -> list[ExpectationFinding]:
         """Return the findings with the given verdict."""
         return [finding for finding in self.findings if finding.verdict == verdict]
 
     @property
     def verdict(self) -> str:
         """The most severe verdict: one failure outweighs any number of passes."""
-        found = {finding.verdict for finding in self.findings}
-        return next(each for each in (FAILS, FEW, HOLDS, OPEN) if each in found)
+        verdicts = {finding.verdict for finding in self.findings}
+        return next(
+            verdict
+            for verdict in (FAILS, INCONCLUSIVE, HOLDS, NOT_CHECKED)
+            if verdict in verdicts
+        )
 
 
-def judged(
-    line: Line,
+def check_range(
+    summary: ConfigSummary,
     measured: float | Estimate | None,
     *,
     low: float | None = None,
     high: float | None = None,
     why: str = "",
-) -> Finding:
-    """Check that `measured` is in [low, high]; the verdict is `OPEN` if it is None.
+) -> ExpectationFinding:
+    """Check that `measured` is in [low, high]; the verdict is `NOT_CHECKED` if it is None.
 
     An `Estimate` fails only if its entire confidence interval is outside the range;
-    otherwise, if its value is outside, the verdict is `FEW`.
-    `why` explains a value outside the range and defaults to `circumstances(line)`.
+    otherwise, if its value is outside, the verdict is `INCONCLUSIVE`.
+    `why` explains a value outside the range and defaults to
+    `describe_run_conditions(line)`.
     """
     if measured is None:
-        return unknown(line, NOT_MEASURED)
+        return not_checked(summary, NOT_MEASURED)
     value = measured.value if isinstance(measured, Estimate) else measured
-    if _inside(value, value, low, high):
-        return Finding(name(line), value, low, high, HOLDS)
+    if _intervals_overlap(value, value, low, high):
+        return ExpectationFinding(config_label(summary), value, low, high, HOLDS)
     verdict = FAILS
     if isinstance(measured, Estimate) and (
-        measured.confidence is None or _inside(measured.low, measured.high, low, high)
+        measured.confidence is None
+        or _intervals_overlap(measured.low, measured.high, low, high)
     ):
-        verdict = FEW
-    return Finding(name(line), value, low, high, verdict, why or circumstances(line))
+        verdict = INCONCLUSIVE
+    return ExpectationFinding(
+        config_label(summary),
+        value,
+        low,
+        high,
+        verdict,
+        why or describe_run_conditions(summary),
+    )
 
 
-def _inside(least: float, most: float, low: float | None, high: float | None) -> bool:
+def _intervals_overlap(
+    start: float, end: float, low: float | None, high: float | None
+) -> bool:
     """Return whether the intervals [least, most] and [low, high] overlap."""
-    return (low is None or most >= low) and (high is None or least <= high)
+    return (low is None or end >= low) and (high is None or start <= high)
 
 
-def unknown(line: Line | None, why: str) -> Finding:
+def not_checked(summary: ConfigSummary | None, why: str) -> ExpectationFinding:
     """Return an undecidable finding with the given reason."""
-    return Finding(name(line) if line else "", None, None, None, OPEN, why)
+    return ExpectationFinding(
+        config_label(summary) if summary else "", None, None, None, NOT_CHECKED, why
+    )
 
 
-def failed(finding: Finding, why: str) -> Finding:
+def mark_failed(finding: ExpectationFinding, why: str) -> ExpectationFinding:
     """Return a copy of the finding, marked as failed for the given reason."""
     return replace(finding, verdict=FAILS, why=why)
 
 
-def name(line: Line) -> str:
+def config_label(summary: ConfigSummary) -> str:
     """Return the label of a line: its case, algorithm and slowdown."""
-    slowdown = line.group.first.trial.slowdown
-    words = [line.case, line.algorithm, slowdown if slowdown != "none" else ""]
-    return ", ".join(word for word in words if word)
+    slowdown = summary.group.first.trial.slowdown
+    parts = [summary.case, summary.algorithm, slowdown if slowdown != "none" else ""]
+    return ", ".join(part for part in parts if part)
 
 
-def entry(line: Line) -> Algorithm | None:
+def facts_of(summary: ConfigSummary) -> Algorithm | None:
     """Return the facts of the line's algorithm; None if they are unknown."""
-    return line.group.first.trial.facts
+    return summary.group.first.trial.facts
 
 
-def slowed(lines: Sequence[Line]) -> Iterator[tuple[Line, Group, float]]:
+def straggler_configs(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[tuple[ConfigSummary, RunGroup, float]]:
     """Yield (line, baseline, factor) for lines in which only some workers are slow."""
-    for line in lines:
-        row = line.group.first
-        some = 0 < row.trial.slow_ranks < row.trial.workers
+    for summary in summaries:
+        row = summary.group.first
+        has_stragglers = 0 < row.trial.slow_ranks < row.trial.workers
         if (
-            some
-            and line.baseline
+            has_stragglers
+            and summary.baseline
             and row.trial.slow_factor
             and row.trial.slow_factor > 1.0
         ):
-            yield line, line.baseline, row.trial.slow_factor
+            yield summary, summary.baseline, row.trial.slow_factor
 
 
-def slower(baseline: Group, factor: float) -> tuple[float, float]:
+def step_time_range(baseline: RunGroup, factor: float) -> tuple[float, float]:
     """Return the range of a straggler's step time relative to a normal step.
 
     Only the gradient computation is slowed. The rest of a step either takes the same
     time or overlaps with the gradient, so the range is ``1 + (s - 1) c`` to s. Here s
     is `factor`, and c is the fraction of time that `baseline` spends computing.
     """
-    computing = baseline.shares.get("compute", 1.0)
-    return 1.0 + (factor - 1.0) * computing, factor
+    compute_fraction = baseline.shares.get("compute", 1.0)
+    return 1.0 + (factor - 1.0) * compute_fraction, factor
 
 
-PerRank = Callable[[Row], Sequence[float]]
+PerRankMetric = Callable[[RunMetrics], Sequence[float]]
 """Accessor for a per-worker metric: ``lambda row: row.staleness.per_rank``."""
 
 
-def per_rank(group: Group, of: PerRank) -> list[float]:
+def per_rank_medians(group: RunGroup, metric: PerRankMetric) -> list[float]:
     """Return each worker's median of a per-worker metric over the runs."""
-    runs = [values for row in group.rows if (values := of(row))]
-    return [median(each) for each in zip(*runs, strict=True)] if runs else []
+    runs = [values for row in group.rows if (values := metric(row))]
+    return (
+        [median(rank_values) for rank_values in zip(*runs, strict=True)] if runs else []
+    )
 
 
-def split(line: Line, of: PerRank) -> tuple[list[float], list[float]]:
+def split_by_straggler(
+    summary: ConfigSummary, metric: PerRankMetric
+) -> tuple[list[float], list[float]]:
     """Return a per-worker metric for the stragglers and for the other workers."""
-    values = per_rank(line.group, of)
-    slow = set(line.group.first.trial.slow)
+    values = per_rank_medians(summary.group, metric)
+    slow = set(summary.group.first.trial.slow)
     return (
         [value for rank, value in enumerate(values) if rank in slow],
         [value for rank, value in enumerate(values) if rank not in slow],
@@ -192,29 +215,31 @@ def mean(values: Sequence[float]) -> float | None:
     return sum(values) / len(values) if values else None
 
 
-def circumstances(line: Line) -> str:
+def describe_run_conditions(summary: ConfigSummary) -> str:
     """Describe the time breakdown of a line and its baseline, and the step counts."""
-    words = [f"{_shares(line.group)} of the time"]
-    if line.baseline and line.baseline is not line.group:
-        words.append(f"without slowdown {_shares(line.baseline)}")
-    row = line.group.first
+    parts = [f"{_format_time_fractions(summary.group)} of the time"]
+    if summary.baseline and summary.baseline is not summary.group:
+        parts.append(f"without slowdown {_format_time_fractions(summary.baseline)}")
+    row = summary.group.first
     if row.origin.oversubscribed:
         cores = row.origin.cores or "fewer"
-        words.append(f"{row.trial.ranks} ranks share {cores} cores")
-    steps = [count for row in line.group.rows for count in row.times.steps_per_rank]
+        parts.append(f"{row.trial.ranks} ranks share {cores} cores")
+    steps = [count for row in summary.group.rows for count in row.times.steps_per_rank]
     if steps:
         fewest, most = min(steps), max(steps)
-        counted = f"{fewest} to {most}" if fewest < most else f"{most}"
-        words.append(f"{counted} steps per worker")
-    return "; ".join(words)
+        step_range = f"{fewest} to {most}" if fewest < most else f"{most}"
+        parts.append(f"{step_range} steps per worker")
+    return "; ".join(parts)
 
 
-def _shares(group: Group) -> str:
+def _format_time_fractions(group: RunGroup) -> str:
     shown = ("compute", "waiting", "transfer", "update")
     shares = group.shares
-    return ", ".join(f"{span} {percent(shares.get(span, 0.0))}" for span in shown)
+    return ", ".join(
+        f"{span} {format_percent(shares.get(span, 0.0))}" for span in shown
+    )
 
 
-def percent(share: float) -> str:
+def format_percent(fraction: float) -> str:
     """Format a fraction as a percentage with a no-break space: "25 %"."""
-    return f"{100 * share:.0f}\N{NO-BREAK SPACE}%"
+    return f"{100 * fraction:.0f}\N{NO-BREAK SPACE}%"

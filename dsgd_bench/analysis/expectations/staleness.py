@@ -7,151 +7,192 @@ from collections.abc import Iterator, Sequence
 from math import inf
 
 from dsgd_bench.algorithms.facts import amount
-from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations.findings import (
     TOLERANCE,
-    Finding,
-    entry,
-    failed,
-    judged,
+    ExpectationFinding,
+    check_range,
+    facts_of,
+    mark_failed,
     mean,
-    slowed,
-    slower,
-    split,
-    unknown,
+    not_checked,
+    split_by_straggler,
+    step_time_range,
+    straggler_configs,
 )
-from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 
-ROUNDING = 1e-4
+DISTANCE_TOLERANCE = 1e-4
 """Consensus distance that counts as zero. For replicas that are only eventually
 identical, it is relative to the largest distance during the run."""
-IN_STEP = "equally fast simulated workers stay in lockstep: set compute.variation"
-WEIGHTS = 1e-5
+LOCKSTEP_REASON = (
+    "equally fast simulated workers stay in lockstep: set compute.variation"
+)
+WEIGHT_SUM_TOLERANCE = 1e-5
 """Tolerated deviation of the sum of 32-bit push-sum weights from n, relative to n."""
 
 
-def bounded(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_staleness_bound(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Compare the maximum staleness with the bound that the algorithm enforces."""
-    for line in lines:
-        algorithm, row = entry(line), line.group.first
+    for summary in summaries:
+        algorithm, row = facts_of(summary), summary.group.first
         if algorithm is None or (
             algorithm.staleness == "steps" and row.trial.workers < 2
         ):
             continue  # a single worker receives no messages, so none is stale
         setup = algorithm.setup(row.trial.settings, row.trial.ranks)
-        least, most = algorithm.stale(setup)
-        if most == inf:
+        minimum, maximum = algorithm.stale(setup)
+        if maximum == inf:
             continue
         # The lower bound applies only after the warm-up and one step with no message.
         warm_up = amount(algorithm.warm_up, setup)
-        begun = warm_up + 1 < min(row.times.steps_per_rank, default=0)
-        low = least if least and begun and row.trial.workers > 1 else None
-        yield judged(
-            line,
-            line.group.maximum(lambda row: row.staleness.largest),
+        past_warm_up = warm_up + 1 < min(row.times.steps_per_rank, default=0)
+        low = minimum if minimum and past_warm_up and row.trial.workers > 1 else None
+        yield check_range(
+            summary,
+            summary.group.maximum(lambda row: row.staleness.maximum),
             low=low,
-            high=most,
+            high=maximum,
         )
 
 
-def _in_step(row: Row) -> bool:
+def _is_in_lockstep(row: RunMetrics) -> bool:
     """Return whether the workers are simulated without compute-time variation."""
     exact = row.trial.factors.get("compute.variation", 0.0) == 0.0
     return row.fabric == "virtual" and exact
 
 
-def typical(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_mean_staleness(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Compare the mean staleness with its value at equal worker speeds."""
-    for line in lines:
-        if _counts_all(line):
-            row = line.group.first
-            low, high = _ordinary(line)
+    for summary in summaries:
+        if _has_global_staleness(summary):
+            row = summary.group.first
+            low, high = _mean_staleness_range(summary)
             # Short runs fall below it: their first gradients are hardly delayed.
             low = low * (1 - TOLERANCE) if row.trial.workers > 1 else 0.0
-            average = line.group.median(lambda row: row.staleness.mean)
-            found = judged(line, average, low=low, high=high * (1 + TOLERANCE))
-            too_fresh = average is not None and average < low
-            yield unknown(line, IN_STEP) if too_fresh and _in_step(row) else found
-
-
-def slow_is_stale(lines: Sequence[Line]) -> Iterator[Finding]:
-    """Compare a straggler's staleness with the others' gradients during its step."""
-    for line, baseline, factor in slowed(lines):
-        if _counts_all(line):
-            row = line.group.first
-            slow, _ = split(line, lambda row: row.staleness.per_rank)
-            fast = row.trial.workers - row.trial.slow_ranks
-            low, high = (
-                s * fast + row.trial.slow_ranks - 1 for s in slower(baseline, factor)
+            average = summary.group.median(lambda row: row.staleness.mean)
+            finding = check_range(
+                summary, average, low=low, high=high * (1 + TOLERANCE)
             )
-            unsent = _ordinary(line)[1] - _ordinary(line)[0]
-            yield judged(
-                line,
-                mean(slow),
+            too_fresh = average is not None and average < low
+            yield (
+                not_checked(summary, LOCKSTEP_REASON)
+                if too_fresh and _is_in_lockstep(row)
+                else finding
+            )
+
+
+def check_straggler_staleness(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
+    """Compare a straggler's staleness with the others' gradients during its step."""
+    for summary, baseline, factor in straggler_configs(summaries):
+        if _has_global_staleness(summary):
+            row = summary.group.first
+            stragglers, _ = split_by_straggler(
+                summary, lambda row: row.staleness.per_rank
+            )
+            fast_workers = row.trial.workers - row.trial.slow_ranks
+            low, high = (
+                s * fast_workers + row.trial.slow_ranks - 1
+                for s in step_time_range(baseline, factor)
+            )
+            unsent = (
+                _mean_staleness_range(summary)[1] - _mean_staleness_range(summary)[0]
+            )
+            yield check_range(
+                summary,
+                mean(stragglers),
                 low=low * (1 - TOLERANCE),
                 high=(high + unsent) * (1 + TOLERANCE),
             )
 
 
-def others_are_not(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_other_workers_staleness(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Check that a straggler does not increase the staleness of the other workers."""
-    for line, _, _ in slowed(lines):
-        if _counts_all(line):
-            _, others = split(line, lambda row: row.staleness.per_rank)
-            high = _ordinary(line)[1] * (1 + TOLERANCE)
-            yield judged(line, mean(others), high=high)
+    for summary, _, _ in straggler_configs(summaries):
+        if _has_global_staleness(summary):
+            _, others = split_by_straggler(summary, lambda row: row.staleness.per_rank)
+            high = _mean_staleness_range(summary)[1] * (1 + TOLERANCE)
+            yield check_range(summary, mean(others), high=high)
 
 
-def older_models(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_mixed_model_staleness(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Check that mixed models are at least as stale as they are without slowdown."""
-    for line, baseline, _ in slowed(lines):
-        algorithm = entry(line)
+    for summary, baseline, _ in straggler_configs(summaries):
+        algorithm = facts_of(summary)
         if (
             algorithm
             and algorithm.staleness == "steps"
             and algorithm.keeps_step is False
         ):
             before = baseline.median(lambda row: row.staleness.mean)
-            yield judged(
-                line, line.group.median(lambda row: row.staleness.mean), low=before
+            yield check_range(
+                summary,
+                summary.group.median(lambda row: row.staleness.mean),
+                low=before,
             )
 
 
-def same_model(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_equal_replicas(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Check the consensus distance of algorithms whose replicas should be equal."""
-    for line in lines:
-        algorithm, group = entry(line), line.group
+    for summary in summaries:
+        algorithm, group = facts_of(summary), summary.group
         if algorithm and "identical" in algorithm.traits:
-            yield judged(
-                line, group.maximum(lambda row: row.quality.widest), high=ROUNDING
+            yield check_range(
+                summary,
+                group.maximum(lambda row: row.quality.max_distance),
+                high=DISTANCE_TOLERANCE,
             )
         elif algorithm and "eventually-identical" in algorithm.traits:
-            widest = group.maximum(lambda row: row.quality.widest) or 0.0
-            last = group.maximum(lambda row: row.quality.distance)
-            yield judged(line, last, high=ROUNDING * max(widest, ROUNDING))
+            max_distance = group.maximum(lambda row: row.quality.max_distance) or 0.0
+            final_distance = group.maximum(lambda row: row.quality.distance)
+            yield check_range(
+                summary,
+                final_distance,
+                high=DISTANCE_TOLERANCE * max(max_distance, DISTANCE_TOLERANCE),
+            )
 
 
-def positive_weights(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_push_sum_weights(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Check that push-sum weights are positive and sum to n."""
-    for line in lines:
-        algorithm, row = entry(line), line.group.first
+    for summary in summaries:
+        algorithm, row = facts_of(summary), summary.group.first
         if not algorithm or "push-sum" not in algorithm.traits:
             continue
         if not amount(
             algorithm.weighted, algorithm.setup(row.trial.settings, row.trial.ranks)
         ):
             continue
-        least = min(line.group.values(lambda row: row.weights.least), default=None)
-        found = judged(line, least, low=1e-12, why="a weight is not positive")
-        missing = line.group.maximum(lambda row: row.weights.departure) or 0.0
-        if missing > WEIGHTS:
-            found = failed(found, f"the sum of the weights is off by {missing:.2g} n")
-        yield found
+        min_weight = min(
+            summary.group.values(lambda row: row.weights.minimum), default=None
+        )
+        finding = check_range(
+            summary, min_weight, low=1e-12, why="a weight is not positive"
+        )
+        sum_error = summary.group.maximum(lambda row: row.weights.departure) or 0.0
+        if sum_error > WEIGHT_SUM_TOLERANCE:
+            finding = mark_failed(
+                finding, f"the sum of the weights is off by {sum_error:.2g} n"
+            )
+        yield finding
 
 
-def _counts_all(line: Line) -> bool:
+def _has_global_staleness(summary: ConfigSummary) -> bool:
     """Return whether staleness is unbounded and counts the updates of all workers."""
-    algorithm, trial = entry(line), line.group.first.trial
+    algorithm, trial = facts_of(summary), summary.group.first.trial
     families = ("gradients", "versions", "sets")
     return (
         algorithm is not None
@@ -161,16 +202,16 @@ def _counts_all(line: Line) -> bool:
     )
 
 
-def _ordinary(line: Line) -> tuple[float, float]:
+def _mean_staleness_range(summary: ConfigSummary) -> tuple[float, float]:
     """Return the range of mean staleness, n - 1 to (n - 1)(K + 1)/2.
 
     K is the number of gradients that are summed into one message.
     """
-    algorithm, row = entry(line), line.group.first
+    algorithm, row = facts_of(summary), summary.group.first
     others = row.trial.workers - 1.0
     if algorithm is None:
         return others, others
-    sums = amount(
+    gradients_per_message = amount(
         algorithm.summed, algorithm.setup(row.trial.settings, row.trial.ranks)
     )
-    return others, others * (sums + 1) / 2
+    return others, others * (gradients_per_message + 1) / 2

@@ -6,217 +6,279 @@ seconds per exchange.
 
 from collections.abc import Iterator, Sequence
 
-from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations.findings import (
     HOLDS,
     NOT_MEASURED,
     TOLERANCE,
-    Finding,
-    circumstances,
-    entry,
-    failed,
-    judged,
+    ExpectationFinding,
+    check_range,
+    config_label,
+    describe_run_conditions,
+    facts_of,
+    mark_failed,
     mean,
-    name,
-    slowed,
-    slower,
-    split,
-    unknown,
+    not_checked,
+    split_by_straggler,
+    step_time_range,
+    straggler_configs,
 )
 from dsgd_bench.analysis.metrics import straggler
-from dsgd_bench.analysis.summary import Group
+from dsgd_bench.analysis.summary import RunGroup
 
-IDLE = 0.05
+MAX_WAITING_FRACTION = 0.05
 """Largest fraction of time spent waiting that still counts as not waiting."""
-OVERLAP = 0.1
+OVERLAP_TOLERANCE = 0.1
 """Relative noise tolerance when overlapped and sequential exchanges are compared."""
-CLEAR = 4.0
+MIN_DECISIVE_FACTOR = 4.0
 """Slowdown factor from which better convergence should not make up for waiting."""
 
-LOCKS = "without a helper thread, averaging waits for the locks on both replicas"
+LOCK_WAIT_REASON = (
+    "without a helper thread, averaging waits for the locks on both replicas"
+)
 """Explanation of waiting in asynchronous algorithms that have no helper thread."""
 
 
-def all_wait(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_synchronous_slowdown(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Check that a straggler sets the pace of algorithms that keep workers in step."""
-    for line, baseline, factor in slowed(lines):
-        if line.group.first.trial.keeps_step and line.against_baseline:
-            computing = baseline.shares.get("compute", 1.0)
+    for summary, baseline, factor in straggler_configs(summaries):
+        if summary.group.first.trial.keeps_step and summary.relative_to_baseline:
+            compute_fraction = baseline.shares.get("compute", 1.0)
             # t_m adds to s t_c or overlaps with it; the unit is t_c + t_m.
-            low = factor * computing * (1 - TOLERANCE)
-            high = (1 + (factor - 1) * computing) * (1 + TOLERANCE)
-            yield judged(line, line.against_baseline, low=low, high=high)
+            low = factor * compute_fraction * (1 - TOLERANCE)
+            high = (1 + (factor - 1) * compute_fraction) * (1 + TOLERANCE)
+            yield check_range(summary, summary.relative_to_baseline, low=low, high=high)
 
 
-def rates_add_up(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_asynchronous_slowdown(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Check that an asynchronous algorithm loses only the straggler's throughput."""
-    for line, baseline, factor in slowed(lines):
-        row = line.group.first
-        if _keeps_own_pace(line) and line.against_baseline:
+    for summary, baseline, factor in straggler_configs(summaries):
+        row = summary.group.first
+        if _runs_independently(summary) and summary.relative_to_baseline:
             low, high = (
-                straggler.predicted(
+                straggler.predicted_slowdown(
                     row.trial.workers, row.trial.slow_ranks, s, synchronous=False
                 )
-                for s in slower(baseline, factor)
+                for s in step_time_range(baseline, factor)
             )
-            yield judged(
-                line,
-                line.against_baseline,
+            yield check_range(
+                summary,
+                summary.relative_to_baseline,
                 low=low * (1 - TOLERANCE),
                 high=high * (1 + TOLERANCE),
             )
 
 
-def share_of_work(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_step_ratio(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Check the number of steps that the other workers take per straggler step."""
-    for line, baseline, factor in slowed(lines):
-        if _keeps_own_pace(line):
-            slow, others = split(line, lambda row: row.times.steps_per_rank)
-            low, high = slower(baseline, factor)
-            own, theirs = mean(slow), mean(others)
-            ratio = theirs / own if own and theirs else None
-            yield judged(
-                line, ratio, low=low * (1 - TOLERANCE), high=high * (1 + TOLERANCE)
+    for summary, baseline, factor in straggler_configs(summaries):
+        if _runs_independently(summary):
+            stragglers, others = split_by_straggler(
+                summary, lambda row: row.times.steps_per_rank
+            )
+            low, high = step_time_range(baseline, factor)
+            straggler_steps, other_steps = mean(stragglers), mean(others)
+            ratio = (
+                other_steps / straggler_steps
+                if straggler_steps and other_steps
+                else None
+            )
+            yield check_range(
+                summary, ratio, low=low * (1 - TOLERANCE), high=high * (1 + TOLERANCE)
             )
 
 
-def overlaps(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_overlap(summaries: Sequence[ConfigSummary]) -> Iterator[ExpectationFinding]:
     """Compare the time per epoch of overlapped and non-overlapped variants."""
-    for line in lines:
-        algorithm, row = entry(line), line.group.first
-        form = algorithm.overlapped_form_of if algorithm else ""
-        for other in lines if row.trial.slow_factor == 1.0 else ():
-            beside = other.group.first
-            same = (line.case, row.trial.slowdown) == (
+    for summary in summaries:
+        algorithm, row = facts_of(summary), summary.group.first
+        sequential_kind = algorithm.overlapped_form_of if algorithm else ""
+        for other in summaries if row.trial.slow_factor == 1.0 else ():
+            other_row = other.group.first
+            same_condition = (summary.case, row.trial.slowdown) == (
                 other.case,
-                beside.trial.slowdown,
+                other_row.trial.slowdown,
             )
-            if same and form == beside.trial.algorithm:
-                own, its = line.group.time_per_epoch, other.group.time_per_epoch
-                ratio = own.value / its.value if own and its else None
-                yield judged(line, ratio, high=1 + OVERLAP)
+            if same_condition and sequential_kind == other_row.trial.algorithm:
+                overlapped, sequential = (
+                    summary.group.time_per_epoch,
+                    other.group.time_per_epoch,
+                )
+                ratio = (
+                    overlapped.value / sequential.value
+                    if overlapped and sequential
+                    else None
+                )
+                yield check_range(summary, ratio, high=1 + OVERLAP_TOLERANCE)
 
 
-def first_to_target(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_faster_to_target(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Compare the time to the target with AllReduce-SGD's under a slowdown."""
-    for line, _, factor in slowed(lines):
-        row = line.group.first
-        if factor < CLEAR or row.trial.keeps_step is not False or not row.trial.target:
+    for summary, _, factor in straggler_configs(summaries):
+        row = summary.group.first
+        if (
+            factor < MIN_DECISIVE_FACTOR
+            or row.trial.keeps_step is not False
+            or not row.trial.target
+        ):
             continue
-        if (algorithm := entry(line)) and algorithm.control:
+        if (algorithm := facts_of(summary)) and algorithm.control:
             continue
-        ratio = line.against_reference
+        ratio = summary.relative_to_reference
         if ratio:
-            yield judged(line, ratio, high=1.0)
-        elif line.reference is None:
-            yield unknown(line, "the study has no AllReduce-SGD to compare with")
-        elif not line.reference_failed and not line.group.reached:
-            found = unknown(line, "")
-            yield failed(found, "missed the target, which AllReduce-SGD reached")
-        elif line.group.reached and line.reference_failed:
-            yield Finding(name(line), None, None, 1.0, HOLDS, "AllReduce-SGD missed it")
+            yield check_range(summary, ratio, high=1.0)
+        elif summary.reference is None:
+            yield not_checked(summary, "the study has no AllReduce-SGD to compare with")
+        elif not summary.reference_missed_target and not summary.group.reached:
+            finding = not_checked(summary, "")
+            yield mark_failed(finding, "missed the target, which AllReduce-SGD reached")
+        elif summary.group.reached and summary.reference_missed_target:
+            yield ExpectationFinding(
+                config_label(summary), None, None, 1.0, HOLDS, "AllReduce-SGD missed it"
+            )
         else:
-            yield unknown(line, "both algorithms missed the target: raise study.budget")
+            yield not_checked(
+                summary, "both algorithms missed the target: raise study.budget"
+            )
 
 
-def jitter(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_random_delays(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Compare the slowdown due to random delays with AllReduce-SGD's."""
-    shown = [line for line in lines if _claims(line, "absorbs-delays")]
-    random = [line for line in shown if line.group.first.trial.random_slowdown]
-    for line in random:
-        row = line.group.first
+    claiming = [
+        summary for summary in summaries if _has_claim(summary, "absorbs-delays")
+    ]
+    randomly_delayed = [
+        summary for summary in claiming if summary.group.first.trial.random_slowdown
+    ]
+    for summary in randomly_delayed:
+        row = summary.group.first
         reference = next(
             (
-                other.against_baseline
-                for other in lines
+                other.relative_to_baseline
+                for other in summaries
                 if other.is_reference
                 and (other.case, other.group.first.trial.slowdown)
-                == (line.case, row.trial.slowdown)
+                == (summary.case, row.trial.slowdown)
             ),
             None,
         )
-        if line.against_baseline is None or reference is None:
-            yield unknown(line, "needs AllReduce-SGD and runs without slowdown")
+        if summary.relative_to_baseline is None or reference is None:
+            yield not_checked(summary, "needs AllReduce-SGD and runs without slowdown")
             continue
-        ratio = line.against_baseline.value / reference.value
-        yield judged(line, ratio, high=1 + OVERLAP)
-    if shown and not random:
-        yield unknown(None, "the study has no random slowdown")
+        ratio = summary.relative_to_baseline.value / reference.value
+        yield check_range(summary, ratio, high=1 + OVERLAP_TOLERANCE)
+    if claiming and not randomly_delayed:
+        yield not_checked(None, "the study has no random slowdown")
 
 
-def slow_network(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_slow_network(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Report that the papers' claims about slow networks are not checked."""
-    if any(_claims(line, "slow-network") for line in lines):
-        slow = any("links" in line.group.first.trial.slowdown for line in lines)
-        never = "the study has no slow links"
-        yield unknown(None, "no paper covers these slow links" if slow else never)
+    if any(_has_claim(summary, "slow-network") for summary in summaries):
+        has_slow_links = any(
+            "links" in summary.group.first.trial.slowdown for summary in summaries
+        )
+        no_links_reason = "the study has no slow links"
+        yield not_checked(
+            None,
+            "no paper covers these slow links" if has_slow_links else no_links_reason,
+        )
 
 
-def nobody_waits(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_no_waiting(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Check the waiting time of algorithms in which no worker waits for another."""
-    for line in lines:
-        algorithm = entry(line)
+    for summary in summaries:
+        algorithm = facts_of(summary)
         if algorithm and algorithm.waits_for == "none":
-            why = f"{LOCKS}; " if algorithm.in_turn else ""
-            yield judged(
-                line,
-                _waiting(line.group),
-                high=100 * IDLE,
-                why=why + circumstances(line),
+            why = f"{LOCK_WAIT_REASON}; " if algorithm.in_turn else ""
+            yield check_range(
+                summary,
+                _waiting_percent(summary.group),
+                high=100 * MAX_WAITING_FRACTION,
+                why=why + describe_run_conditions(summary),
             )
 
 
-def only_the_server(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_server_waiting(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Check that the workers of an asynchronous server wait only for the server."""
-    for line, baseline, _ in slowed(lines):
-        algorithm, row = entry(line), line.group.first
-        if algorithm and algorithm.waits_for == "servers" and not _restarts(line):
-            before = _waiting(baseline) or 0.0
-            found = judged(line, _waiting(line.group), high=before + 100 * IDLE)
-            rank = line.group.median(lambda row: row.times.waited_for)
+    for summary, baseline, _ in straggler_configs(summaries):
+        algorithm, row = facts_of(summary), summary.group.first
+        if (
+            algorithm
+            and algorithm.waits_for == "servers"
+            and not _restarts_gradients(summary)
+        ):
+            before = _waiting_percent(baseline) or 0.0
+            finding = check_range(
+                summary,
+                _waiting_percent(summary.group),
+                high=before + 100 * MAX_WAITING_FRACTION,
+            )
+            rank = summary.group.median(lambda row: row.times.waited_for)
             if rank is not None and rank < row.trial.workers:
-                found = failed(
-                    found, f"rank {rank:.0f}, a worker, caused the most waits"
+                finding = mark_failed(
+                    finding, f"rank {rank:.0f}, a worker, caused the most waits"
                 )
-            yield found
+            yield finding
 
 
-def for_the_slow_one(lines: Sequence[Line]) -> Iterator[Finding]:
+def check_straggler_waiting(
+    summaries: Sequence[ConfigSummary],
+) -> Iterator[ExpectationFinding]:
     """Check that workers that keep in step wait for the straggler."""
-    for line, _, _ in slowed(lines):
-        algorithm, row = entry(line), line.group.first
+    for summary, _, _ in straggler_configs(summaries):
+        algorithm, row = facts_of(summary), summary.group.first
         if not algorithm or not algorithm.keeps_step:
             continue
-        slow, others = split(line, lambda row: row.times.waiting_per_rank)
-        if not slow:
-            yield unknown(line, NOT_MEASURED)
+        stragglers, others = split_by_straggler(
+            summary, lambda row: row.times.waiting_per_rank
+        )
+        if not stragglers:
+            yield not_checked(summary, NOT_MEASURED)
             continue
-        found = judged(line, 100 * max(slow), high=100 * min(others))
-        rank = line.group.median(lambda row: row.times.waited_for)
-        meet = algorithm.waits_for == "all"
-        if meet and rank is not None and rank not in row.trial.slow:
-            found = failed(found, f"rank {rank:.0f} caused the most waits")
-        yield found
+        finding = check_range(summary, 100 * max(stragglers), high=100 * min(others))
+        rank = summary.group.median(lambda row: row.times.waited_for)
+        waits_for_all = algorithm.waits_for == "all"
+        if waits_for_all and rank is not None and rank not in row.trial.slow:
+            finding = mark_failed(finding, f"rank {rank:.0f} caused the most waits")
+        yield finding
 
 
-def _restarts(line: Line) -> bool:
+def _restarts_gradients(summary: ConfigSummary) -> bool:
     """Return whether other workers' progress can make a worker abandon a gradient."""
-    algorithm = entry(line)
+    algorithm = facts_of(summary)
     return algorithm is not None and "restarts" in algorithm.traits
 
 
-def _keeps_own_pace(line: Line) -> bool:
+def _runs_independently(summary: ConfigSummary) -> bool:
     """Return whether each worker computes gradients independently of the others."""
-    return line.group.first.trial.keeps_step is False and not _restarts(line)
+    return summary.group.first.trial.keeps_step is False and not _restarts_gradients(
+        summary
+    )
 
 
-def _claims(line: Line, claim: str) -> bool:
+def _has_claim(summary: ConfigSummary, claim: str) -> bool:
     """Return whether a paper makes this claim about the line's algorithm."""
-    algorithm = entry(line)
+    algorithm = facts_of(summary)
     return algorithm is not None and claim in algorithm.claims
 
 
-def _waiting(group: Group) -> float | None:
+def _waiting_percent(group: RunGroup) -> float | None:
     """Return the percentage of time that the workers spent waiting."""
     share = group.shares.get("waiting")
     return None if share is None else 100 * share

@@ -8,10 +8,10 @@ import numpy as np
 if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
 
-BLOCKED = ("waiting", "transfer")
+BLOCKED_SPANS = ("waiting", "transfer")
 """Time categories in which the training thread does no work on its own model."""
 
-SLICES = 100
+TIME_SLICES = 100
 """Number of equal time slices into which a run is divided."""
 
 
@@ -38,28 +38,32 @@ class BlockedMap:
         Traces record only the total blocked time of a step, so it is spread evenly
         over the step.
         """
-        works = trace["serves"] == 0.0
-        starts = trace["start"][works]
-        ends = starts + trace["duration"][works]
-        spent = np.sum([trace[span][works] for span in BLOCKED], axis=0)
-        until = float(np.nanmax(ends, initial=0.0))
-        if not 0.0 < until < np.inf:
+        is_worker = trace["serves"] == 0.0
+        starts = trace["start"][is_worker]
+        ends = starts + trace["duration"][is_worker]
+        blocked_seconds = np.sum(
+            [trace[span][is_worker] for span in BLOCKED_SPANS], axis=0
+        )
+        end_time = float(np.nanmax(ends, initial=0.0))
+        if not 0.0 < end_time < np.inf:
             return cls()
-        edges = np.linspace(0.0, until, SLICES + 1)
-        rows = zip(starts, ends, spent, strict=True)
-        shares = [_shares(edges, *row) for row in rows]
-        return cls(until, np.array(shares, dtype=np.float32))
+        edges = np.linspace(0.0, end_time, TIME_SLICES + 1)
+        rows = zip(starts, ends, blocked_seconds, strict=True)
+        fractions = [_blocked_fractions(edges, *row) for row in rows]
+        return cls(end_time, np.array(fractions, dtype=np.float32))
 
 
-def _shares(
-    edges: np.ndarray, starts: np.ndarray, ends: np.ndarray, spent: np.ndarray
+def _blocked_fractions(
+    edges: np.ndarray, starts: np.ndarray, ends: np.ndarray, blocked_seconds: np.ndarray
 ) -> np.ndarray:
     """Return one worker's blocked fraction per slice, from its cumulative time."""
-    taken = np.isfinite(ends + spent)
-    if not taken.any():
+    recorded = np.isfinite(ends + blocked_seconds)
+    if not recorded.any():
         return np.full(len(edges) - 1, np.nan)
-    times = np.stack([starts[taken], ends[taken]], axis=1).ravel()
-    after = np.cumsum(spent[taken])
-    sums = np.stack([after - spent[taken], after], axis=1).ravel()
-    shares = np.diff(np.interp(edges, times, sums)) / np.diff(edges)
-    return np.where(edges[:-1] < times[-1], shares.clip(0.0, 1.0), np.nan)
+    times = np.stack([starts[recorded], ends[recorded]], axis=1).ravel()
+    cumulative = np.cumsum(blocked_seconds[recorded])
+    sums = np.stack(
+        [cumulative - blocked_seconds[recorded], cumulative], axis=1
+    ).ravel()
+    fractions = np.diff(np.interp(edges, times, sums)) / np.diff(edges)
+    return np.where(edges[:-1] < times[-1], fractions.clip(0.0, 1.0), np.nan)

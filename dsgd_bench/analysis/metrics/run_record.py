@@ -13,19 +13,19 @@ from typing import Any
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import Bound
 from dsgd_bench.analysis.metrics.blocked_time import BlockedMap
-from dsgd_bench.analysis.origin import Origin
+from dsgd_bench.analysis.origin import RunEnvironment
 
 SPANS = ("compute", "injected", "waiting", "transfer", "update", "snapshot", "other")
 """Time categories (spans) of a step; they sum to the step's duration."""
 
 
 @dataclass(frozen=True)
-class Asked:
+class TrialInfo:
     """The settings of a trial, with the labels that reports use.
 
     Attributes
     ----------
-    study, id, point : str
+    study, id, config_id : str
         Study name, trial id and configuration id. The configuration id is the id of
         the trial with repeat 0 and seed 0, so all repeats share it.
     factors : dict
@@ -53,7 +53,7 @@ class Asked:
 
     study: str
     id: str
-    point: str
+    config_id: str
     factors: Mapping[str, Any]
     algorithm: str
     label: str
@@ -91,7 +91,7 @@ class Asked:
 
 
 @dataclass(frozen=True)
-class Target:
+class TargetMetrics:
     """Time to target of a run, with None for a miss; see `trace.time_to_target`.
 
     Attributes
@@ -100,7 +100,7 @@ class Target:
         Time to target, from the common start.
     epochs : float or None
         Samples processed by all workers until then, in epochs.
-    gap : float or None
+    resolution : float or None
         Resolution of `seconds`: the width of the interval that contains the crossing.
     rule : str or None
         The `trace.time_to_target.Rule` that selected the model; None if `legacy`.
@@ -117,7 +117,7 @@ class Target:
 
     seconds: float | None = None
     epochs: float | None = None
-    gap: float | None = None
+    resolution: float | None = None
     rule: str | None = None
     free_average: float | None = None
     all_reduce: float | None = None
@@ -125,7 +125,7 @@ class Target:
 
 
 @dataclass(frozen=True)
-class Times:
+class TimingMetrics:
     """Timing metrics of the workers.
 
     Attributes
@@ -168,7 +168,7 @@ class Times:
     @property
     def shares(self) -> dict[str, float]:
         """Return each span's fraction of the workers' time; empty without steps."""
-        return shares(self.seconds)
+        return span_fractions(self.seconds)
 
     @property
     def gradients(self) -> int:
@@ -177,7 +177,7 @@ class Times:
 
 
 @dataclass(frozen=True)
-class Traffic:
+class TrafficMetrics:
     """Communication volume per gradient; values are None if there are no gradients.
 
     Attributes
@@ -192,7 +192,7 @@ class Traffic:
         Bytes sent and received by all servers together; None without servers.
     exchanges : float or None
         Pairwise exchanges started.
-    counted : float or None
+    nic_ratio : float or None
         Ratio of the payload counted by the NICs to the bytes recorded by the fabric.
     """
 
@@ -203,61 +203,62 @@ class Traffic:
     server_out: float | None = None
     server_in: float | None = None
     exchanges: float | None = None
-    counted: float | None = None
+    nic_ratio: float | None = None
 
 
 @dataclass(frozen=True)
-class Staleness:
+class StalenessMetrics:
     """Staleness statistics of gradients and mixed models.
 
     Attributes
     ----------
     kind : str
         The algorithm's definition of staleness: a key of `algorithms.facts.STALENESS`.
-    mean, largest : float or None
+    mean, maximum : float or None
         Mean and maximum over the gradients of all workers.
     per_rank : tuple of float
         Mean over each worker's gradients; empty if no staleness was recorded.
     counts : tuple of (int, int)
         Histogram of (staleness, number of gradients), in ascending order.
-    loose_mean, loose_largest : float or None
-        The loose set-staleness, S_avg and S_max (`analysis.metrics.staleness.loose`).
-    age_mean, age_largest : float or None
+    loose_mean, loose_max : float or None
+        The loose set-staleness, S_avg and S_max
+        (`analysis.metrics.staleness.loose_set_staleness`).
+    age_mean, age_max : float or None
         Mean and maximum, over the steps that mix models, of the worker's step number
         minus the step number of the oldest model mixed in.
     """
 
     kind: str = "none"
     mean: float | None = None
-    largest: float | None = None
+    maximum: float | None = None
     per_rank: tuple[float, ...] = ()
     counts: tuple[tuple[int, int], ...] = ()
     loose_mean: float | None = None
-    loose_largest: float | None = None
+    loose_max: float | None = None
     age_mean: float | None = None
-    age_largest: float | None = None
+    age_max: float | None = None
 
 
 @dataclass(frozen=True)
-class Weights:
+class WeightMetrics:
     """Push-sum weights after each step; values are None for other algorithms.
 
     Attributes
     ----------
-    least, most : float or None
+    minimum, maximum : float or None
         Minimum and maximum over all workers and steps.
-    departure : float or None
+    sum_error : float or None
         Largest relative deviation of the sum of the workers' weights from n; only for
         synchronous algorithms.
     """
 
-    least: float | None = None
-    most: float | None = None
-    departure: float | None = None
+    minimum: float | None = None
+    maximum: float | None = None
+    sum_error: float | None = None
 
 
 @dataclass(frozen=True)
-class Quality:
+class QualityMetrics:
     """Model quality at the evaluation points.
 
     Attributes
@@ -266,9 +267,9 @@ class Quality:
         Final loss and accuracy of the average model, and final consensus distance.
     loss_error : float or None
         Standard error of `loss`; 0 if it was evaluated on the full training set.
-    widest : float or None
+    max_distance : float or None
         Largest consensus distance at any evaluation point.
-    excess, own_excess : float or None
+    excess, local_excess : float or None
         Loss minus the optimum, averaged over the run, for the average model and for
         the workers' local models (mean over workers). None if the optimum is unknown.
     curve : tuple of (float, float)
@@ -279,14 +280,14 @@ class Quality:
     loss_error: float | None = None
     accuracy: float | None = None
     distance: float | None = None
-    widest: float | None = None
+    max_distance: float | None = None
     excess: float | None = None
-    own_excess: float | None = None
+    local_excess: float | None = None
     curve: tuple[tuple[float, float], ...] = ()
 
 
 @dataclass(frozen=True)
-class Limits:
+class StepTimeBounds:
     """Lower bounds on the time per step, derived from the machine file.
 
     Attributes
@@ -305,12 +306,12 @@ class Limits:
 
 
 @dataclass(frozen=True)
-class Row:
+class RunMetrics:
     """All metrics of one run that reports need; unavailable values are None.
 
     Attributes
     ----------
-    trial : Asked
+    trial : TrialInfo
         Settings of the trial.
     status, reason : str
         How the run ended. A run that left no trace counts as "crashed".
@@ -320,7 +321,7 @@ class Row:
         Number of times the run was stopped and resumed.
     provenance, progress : dict
         As stored in the trace.
-    origin : Origin
+    origin : RunEnvironment
         The type-checked provenance fields that are used in calculations.
     machine : dict
         Keys of the machine file with their values as text; empty if unknown.
@@ -328,22 +329,22 @@ class Row:
         The measured metrics.
     """
 
-    trial: Asked
+    trial: TrialInfo
     status: str
     reason: str
     fabric: str = ""
     interruptions: int = 0
     provenance: Mapping[str, Any] = field(default_factory=dict)
     progress: Mapping[str, Any] = field(default_factory=dict)
-    origin: Origin = field(default_factory=Origin)
+    origin: RunEnvironment = field(default_factory=RunEnvironment)
     machine: Mapping[str, str] = field(default_factory=dict)
-    target: Target = Target()
-    times: Times = Times()
-    traffic: Traffic = Traffic()
-    staleness: Staleness = Staleness()
-    weights: Weights = Weights()
-    quality: Quality = Quality()
-    limits: Limits = Limits()
+    target: TargetMetrics = TargetMetrics()
+    times: TimingMetrics = TimingMetrics()
+    traffic: TrafficMetrics = TrafficMetrics()
+    staleness: StalenessMetrics = StalenessMetrics()
+    weights: WeightMetrics = WeightMetrics()
+    quality: QualityMetrics = QualityMetrics()
+    limits: StepTimeBounds = StepTimeBounds()
 
     @property
     def reached(self) -> bool:
@@ -358,41 +359,41 @@ class Row:
         return None if seconds is None or power is None else power * seconds
 
     @property
-    def over_bound(self) -> float | None:
+    def ratio_to_bound(self) -> float | None:
         """Ratio of the time per step to its lower bound."""
-        return self._over(self.limits.bound)
+        return self._ratio_to(self.limits.bound)
 
     @property
-    def over_bare(self) -> float | None:
+    def ratio_to_raw_mpi(self) -> float | None:
         """Ratio of the time per step to its lower bound at the raw-MPI bandwidth."""
-        return self._over(self.limits.reached)
+        return self._ratio_to(self.limits.reached)
 
-    def _over(self, bound: Bound | None) -> float | None:
+    def _ratio_to(self, bound: Bound | None) -> float | None:
         if self.times.per_step is None or bound is None:
             return None
         return self.times.per_step / bound.seconds
 
 
-Measure = Callable[[Row], float | None]
+Metric = Callable[[RunMetrics], float | None]
 """Accessor for a scalar metric of a run: ``lambda row: row.staleness.mean``."""
 
 
-def seconds_to_target(row: Row) -> float | None:
+def seconds_to_target(row: RunMetrics) -> float | None:
     """Return the time to target in seconds."""
     return row.target.seconds
 
 
-def per_epoch(row: Row) -> float | None:
+def per_epoch(row: RunMetrics) -> float | None:
     """Return the time per epoch in seconds."""
     return row.times.per_epoch
 
 
-def per_step(row: Row) -> float | None:
+def per_step(row: RunMetrics) -> float | None:
     """Return the time per step in seconds."""
     return row.times.per_step
 
 
-def shares(seconds: Mapping[str, float]) -> dict[str, float]:
+def span_fractions(seconds: Mapping[str, float]) -> dict[str, float]:
     """Return each span's fraction of the total; empty if that is 0 or not finite."""
     total = sum(seconds.values())
     if not 0.0 < total < inf:

@@ -13,28 +13,28 @@ from math import exp, log
 import numpy as np
 
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.metrics.run_record import Measure, Row
+from dsgd_bench.analysis.metrics.run_record import Metric, RunMetrics
 from dsgd_bench.analysis.stats.medians import Estimate, estimate
 
-CONDITIONS = ("ranks", "budget.", "optimizer.lr")
+CURVE_PREFIXES = ("ranks", "budget.", "optimizer.lr")
 """Prefixes of the settings that may differ along a curve and between curves."""
 
-OCTAVE = 2
+MIN_GRADIENT_RATIO = 2
 """Minimum ratio of a curve's largest to smallest gradient count for fitting a slope."""
 
 
-def of_average(row: Row) -> float | None:
+def average_model_excess(row: RunMetrics) -> float | None:
     """Return the excess loss of the average model."""
     return row.quality.excess
 
 
-def of_own(row: Row) -> float | None:
+def local_model_excess(row: RunMetrics) -> float | None:
     """Return the mean excess loss of the workers' local models."""
-    return row.quality.own_excess
+    return row.quality.local_excess
 
 
 @dataclass(frozen=True)
-class Curve:
+class ScalingCurve:
     """The runs of one algorithm and worker count, sorted by number of gradients.
 
     Attributes
@@ -43,30 +43,32 @@ class Curve:
         Label of the algorithm and of any other settings that the study varies.
     workers : int
         Number of ranks that compute gradients.
-    rows : tuple of Row
+    rows : tuple of RunMetrics
         The runs, all of which have a positive `excess`.
     """
 
     algorithm: str
     workers: int
-    rows: tuple[Row, ...]
+    rows: tuple[RunMetrics, ...]
 
     @property
     def gradients(self) -> tuple[int, ...]:
         """Total number of gradients of each run."""
         return tuple(row.times.gradients for row in self.rows)
 
-    def excess(self, of: Measure) -> tuple[float, ...]:
-        """Return `of_average` or `of_own`, one number per run."""
-        return tuple(of(row) or 0.0 for row in self.rows)
+    def excess(self, metric: Metric) -> tuple[float, ...]:
+        """Return `average_model_excess` or `local_model_excess`, one number per run."""
+        return tuple(metric(row) or 0.0 for row in self.rows)
 
-    def slope(self, of: Measure) -> float:
-        """Return the exponent of a power law fitted to `of_average` or `of_own`.
+    def slope(self, metric: Metric) -> float:
+        """Return the exponent of a power law fitted to `average_model_excess` or `local_model_excess`.
 
         The fit uses least squares on log-log axes.
         """
-        found = np.polyfit(np.log(self.gradients), np.log(self.excess(of)), 1)
-        return float(found[0])
+        coefficients = np.polyfit(
+            np.log(self.gradients), np.log(self.excess(metric)), 1
+        )
+        return float(coefficients[0])
 
     def steps_to(self, excess: float) -> float | None:
         """Return the steps per worker that the average model needs for an excess loss.
@@ -74,87 +76,96 @@ class Curve:
         Values between runs are interpolated on log-log axes. Return None if `excess` is
         outside the range of the runs.
         """
-        found = self._at(excess, self.gradients)
-        return None if found is None else found / self.workers
+        gradients = self._interpolate(excess, self.gradients)
+        return None if gradients is None else gradients / self.workers
 
     def seconds_to(self, excess: float) -> float | None:
         """Return the run time needed for an excess loss, interpolated as `steps_to`."""
-        return self._at(excess, [row.quality.curve[-1][0] for row in self.rows])
+        return self._interpolate(
+            excess, [row.quality.curve[-1][0] for row in self.rows]
+        )
 
-    def _at(self, excess: float, values: Sequence[float]) -> float | None:
-        known = sorted(zip(self.excess(of_average), values, strict=True))
-        if not known[0][0] <= excess <= known[-1][0]:
+    def _interpolate(self, excess: float, values: Sequence[float]) -> float | None:
+        samples = sorted(zip(self.excess(average_model_excess), values, strict=True))
+        if not samples[0][0] <= excess <= samples[-1][0]:
             return None
-        at, found = np.log(known).T
-        return exp(float(np.interp(log(excess), at, found)))
+        log_excess, log_values = np.log(samples).T
+        return exp(float(np.interp(log(excess), log_excess, log_values)))
 
 
-def curves(rows: Sequence[Row]) -> list[Curve]:
+def scaling_curves(rows: Sequence[RunMetrics]) -> list[ScalingCurve]:
     """Return a study's curves, by algorithm in order of appearance, then by workers.
 
     The list is empty unless the study varies both the number of workers and the number
     of gradients, and the optimal loss is known.
     """
-    known = [
+    usable = [
         row
         for row in rows
         if (row.quality.excess or 0.0) > 0.0
-        and (row.quality.own_excess or 0.0) > 0.0
+        and (row.quality.local_excess or 0.0) > 0.0
         and row.quality.curve
     ]
     varying = [
         name
-        for name in labels.differing([row.trial.factors for row in known])
-        if not name.startswith(CONDITIONS)
+        for name in labels.varying_keys([row.trial.factors for row in usable])
+        if not name.startswith(CURVE_PREFIXES)
     ]
-    found: dict[tuple[str, int], list[Row]] = {}
-    for row in known:
-        words = (row.trial.label, labels.chosen(row.trial.factors, varying))
-        name = ", ".join(word for word in words if word)
-        found.setdefault((name, row.trial.workers), []).append(row)
-    names = list(dict.fromkeys(name for name, _ in found))
-    drawn = [
-        Curve(name, workers, tuple(sorted(same, key=lambda row: row.times.gradients)))
-        for (name, workers), same in sorted(
-            found.items(), key=lambda item: (names.index(item[0][0]), item[0][1])
+    rows_by_curve: dict[tuple[str, int], list[RunMetrics]] = {}
+    for row in usable:
+        parts = (row.trial.label, labels.format_settings(row.trial.factors, varying))
+        name = ", ".join(part for part in parts if part)
+        rows_by_curve.setdefault((name, row.trial.workers), []).append(row)
+    names = list(dict.fromkeys(name for name, _ in rows_by_curve))
+    result = [
+        ScalingCurve(
+            name,
+            workers,
+            tuple(sorted(curve_rows, key=lambda row: row.times.gradients)),
+        )
+        for (name, workers), curve_rows in sorted(
+            rows_by_curve.items(),
+            key=lambda item: (names.index(item[0][0]), item[0][1]),
         )
     ]
-    drawn = [each for each in drawn if _is_long(each)]
-    return drawn if len({each.workers for each in drawn}) > 1 else []
+    result = [curve for curve in result if _is_long_enough(curve)]
+    return result if len({curve.workers for curve in result}) > 1 else []
 
 
-def reference(among: Sequence[Curve]) -> Curve:
+def reference_curve(curves: Sequence[ScalingCurve]) -> ScalingCurve:
     """Return the reference curve: the first one with the fewest workers."""
-    return min(among, key=lambda each: each.workers)
+    return min(curves, key=lambda curve: curve.workers)
 
 
-def target(among: Sequence[Curve]) -> float:
+def target_excess(curves: Sequence[ScalingCurve]) -> float:
     """Return the excess loss at which speedup is measured.
 
     It is the geometric midpoint of the reference curve's range.
     """
-    excess = reference(among).excess(of_average)
+    excess = reference_curve(curves).excess(average_model_excess)
     return exp((log(max(excess)) + log(min(excess))) / 2)
 
 
-def speedup(curve: Curve, among: Sequence[Curve], what: str) -> float | None:
+def speedup(
+    curve: ScalingCurve, curves: Sequence[ScalingCurve], quantity: str
+) -> float | None:
     """Return the speedup over the reference, in ``steps`` per worker or ``seconds``.
 
     The curves are compared at the same excess loss of the average model. Return None
     if either curve does not pass through that loss.
     """
-    excess, base = target(among), reference(among)
-    if what == "steps":
-        theirs, ours = base.steps_to(excess), curve.steps_to(excess)
+    excess, base = target_excess(curves), reference_curve(curves)
+    if quantity == "steps":
+        base_cost, cost = base.steps_to(excess), curve.steps_to(excess)
     else:
-        theirs, ours = base.seconds_to(excess), curve.seconds_to(excess)
-    return theirs / ours if theirs and ours else None
+        base_cost, cost = base.seconds_to(excess), curve.seconds_to(excess)
+    return base_cost / cost if base_cost and cost else None
 
 
-def slopes(same: Sequence[Curve], of: Measure) -> Estimate | None:
+def median_slope(curves: Sequence[ScalingCurve], metric: Metric) -> Estimate | None:
     """Return the median slope of the curves, with its confidence interval."""
-    return estimate([curve.slope(of) for curve in same])
+    return estimate([curve.slope(metric) for curve in curves])
 
 
-def _is_long(curve: Curve) -> bool:
-    return curve.gradients[-1] >= OCTAVE * curve.gradients[0]
+def _is_long_enough(curve: ScalingCurve) -> bool:
+    return curve.gradients[-1] >= MIN_GRADIENT_RATIO * curve.gradients[0]

@@ -19,12 +19,12 @@ from dsgd_bench.config import naming
 if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
 
-SPARE = 0.1
+MIN_IDLE_FRACTION = 0.1
 """Idle fraction below which the servers count as saturated."""
 
 
 @dataclass(frozen=True)
-class Load:
+class ServerLoad:
     """Server load of one trial, or its median over the repeats of a configuration.
 
     Attributes
@@ -58,11 +58,11 @@ class Load:
 
     @property
     def saturated(self) -> bool:
-        """Whether the servers are idle for less than `SPARE` of their time."""
-        return self.waiting < SPARE
+        """Whether the servers are idle for less than `MIN_IDLE_FRACTION` of their time."""
+        return self.waiting < MIN_IDLE_FRACTION
 
 
-NUMBERS = (
+LOAD_METRICS = (
     "rate",
     "unhindered",
     "waiting",
@@ -72,61 +72,69 @@ NUMBERS = (
     "bytes_in",
     "bytes_out",
 )
-"""Attributes of `Load` that are measured."""
+"""Attributes of `ServerLoad` that are measured."""
 
 
-def load(trace: "Trace") -> Load | None:
+def server_load(trace: "Trace") -> ServerLoad | None:
     """Return the server load of a trial; None if it has no servers or took no steps."""
-    serves = trace["serves"] > 0
-    works = ~serves & (trace["steps_done"] > 0)
-    if not serves.any() or not works.any() or not trace["steps_done"][serves].all():
+    is_server = trace["serves"] > 0
+    is_worker = ~is_server & (trace["steps_done"] > 0)
+    if (
+        not is_server.any()
+        or not is_worker.any()
+        or not trace["steps_done"][is_server].all()
+    ):
         return None
     steps, elapsed = trace["steps_done"], trace["elapsed"]
     busy = np.nansum(trace["compute"] + trace["injected"], axis=1)
-    lasted = np.nansum(trace["duration"][serves])
+    server_seconds = np.nansum(trace["duration"][is_server])
 
-    def share(span: str) -> float:
-        return float(np.nansum(trace[span][serves]) / lasted)
+    def fraction(span: str) -> float:
+        return float(np.nansum(trace[span][is_server]) / server_seconds)
 
-    def flow(name: str) -> float:
-        return float(np.mean(np.nansum(trace[name][serves], axis=1) / elapsed[serves]))
+    def bytes_per_second(name: str) -> float:
+        return float(
+            np.mean(np.nansum(trace[name][is_server], axis=1) / elapsed[is_server])
+        )
 
-    spans = {span: share(span) for span in ("waiting", "transfer", "update")}
-    own_paces = steps[works] / np.maximum(busy[works], np.finfo(float).tiny)
-    return Load(
-        algorithm=_without_servers(trace),
-        workers=int((~serves).sum()),
-        servers=int(serves.sum()),
-        rate=float(np.sum(steps[works] / elapsed[works])),
-        unhindered=float(own_paces.sum()),
+    spans = {span: fraction(span) for span in ("waiting", "transfer", "update")}
+    compute_throughputs = steps[is_worker] / np.maximum(
+        busy[is_worker], np.finfo(float).tiny
+    )
+    return ServerLoad(
+        algorithm=_label_without_servers(trace),
+        workers=int((~is_server).sum()),
+        servers=int(is_server.sum()),
+        rate=float(np.sum(steps[is_worker] / elapsed[is_worker])),
+        unhindered=float(compute_throughputs.sum()),
         other=1.0 - sum(spans.values()),
-        bytes_in=flow("bytes_in"),
-        bytes_out=flow("bytes_out"),
+        bytes_in=bytes_per_second("bytes_in"),
+        bytes_out=bytes_per_second("bytes_out"),
         **spans,
     )
 
 
-def points(loads: Sequence[Load]) -> list[Load]:
+def median_loads(loads: Sequence[ServerLoad]) -> list[ServerLoad]:
     """Return the medians over repeats, by algorithm, servers and workers, ascending."""
-    found: dict[tuple[str, int, int], list[Load]] = {}
-    for each in loads:
-        key = (each.algorithm, each.servers, each.workers)
-        found.setdefault(key, []).append(each)
+    by_config: dict[tuple[str, int, int], list[ServerLoad]] = {}
+    for run in loads:
+        key = (run.algorithm, run.servers, run.workers)
+        by_config.setdefault(key, []).append(run)
     return [
-        Load(
+        ServerLoad(
             algorithm=algorithm,
             workers=workers,
             servers=servers,
             **{
-                name: median([float(getattr(each, name)) for each in same])
-                for name in NUMBERS
+                name: median([float(getattr(run, name)) for run in repeats])
+                for name in LOAD_METRICS
             },
         )
-        for (algorithm, servers, workers), same in sorted(found.items())
+        for (algorithm, servers, workers), repeats in sorted(by_config.items())
     ]
 
 
-def knee(line: Sequence[Load]) -> float | None:
+def saturation_point(loads: Sequence[ServerLoad]) -> float | None:
     """Return the number of workers at which the servers saturate.
 
     This is the number of workers that would deliver the highest observed throughput if
@@ -135,18 +143,20 @@ def knee(line: Sequence[Load]) -> float | None:
 
     Parameters
     ----------
-    line : sequence of Load
+    loads : sequence of ServerLoad
         Configurations that differ in the number of workers.
     """
-    if not any(point.saturated for point in line):
+    if not any(config.saturated for config in loads):
         return None
-    best = max(line, key=lambda point: point.rate)
+    best = max(loads, key=lambda config: config.rate)
     return best.rate * best.workers / best.unhindered
 
 
-def _without_servers(trace: "Trace") -> str:
+def _label_without_servers(trace: "Trace") -> str:
     trial = trace.trial
-    words = (f"servers {trial.algorithm.settings.get('servers')}", "")
+    omitted = (f"servers {trial.algorithm.settings.get('servers')}", "")
     return ", ".join(
-        word for word in naming.algorithm_label(trial).split(", ") if word not in words
+        part
+        for part in naming.algorithm_label(trial).split(", ")
+        if part not in omitted
     )

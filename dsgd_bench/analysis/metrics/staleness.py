@@ -3,11 +3,13 @@
 import numpy as np
 from numpy.typing import NDArray
 
-Table = NDArray[np.float64]
+StepArray = NDArray[np.float64]
 """One variable, shape (workers, steps), padded with NaN."""
 
 
-def loose(created: Table, seen: Table, delivered: Table) -> NDArray[np.float64]:
+def loose_set_staleness(
+    created: StepArray, seen: StepArray, delivered: StepArray
+) -> NDArray[np.float64]:
     """Return the loose set-staleness at every gradient, in the order of creation.
 
     The value counts the earlier gradients that at least one worker is missing just
@@ -33,18 +35,22 @@ def loose(created: Table, seen: Table, delivered: Table) -> NDArray[np.float64]:
     array of shape (gradients,)
         Empty if the trace has no delivery counts; zeros for a single worker.
     """
-    known = np.isfinite(created)
-    times = np.sort(created[known])
+    recorded = np.isfinite(created)
+    times = np.sort(created[recorded])
     if not np.isfinite(delivered).any():
         return np.empty(0)
     if len(created) == 1:
         return np.zeros(len(times))
-    lacking = np.zeros(len(times))
-    for own, when, count in zip(created, seen, delivered, strict=True):
-        told = np.isfinite(count)
-        counts = np.concatenate([[0.0], count[told]])
-        have = counts[np.searchsorted(when[told], times, side="right")]
-        made = np.searchsorted(own[np.isfinite(own)], times, side="left")
+    missing = np.zeros(len(times))
+    for created_at, sampled_at, count in zip(created, seen, delivered, strict=True):
+        sampled = np.isfinite(count)
+        counts = np.concatenate([[0.0], count[sampled]])
+        delivered_count = counts[
+            np.searchsorted(sampled_at[sampled], times, side="right")
+        ]
+        created_count = np.searchsorted(
+            created_at[np.isfinite(created_at)], times, side="left"
+        )
         # Clamp at 0: the count may have been sampled just after the step's gradient.
-        lacking += np.maximum(made - have, 0.0)
-    return lacking
+        missing += np.maximum(created_count - delivered_count, 0.0)
+    return missing

@@ -12,35 +12,35 @@ from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import amount
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm, algorithm_facts
 from dsgd_bench.analysis.links import Links, payload
-from dsgd_bench.analysis.metrics.run_record import Limits
-from dsgd_bench.analysis.origin import Origin
+from dsgd_bench.analysis.metrics.run_record import StepTimeBounds
+from dsgd_bench.analysis.origin import RunEnvironment
 from dsgd_bench.plugins import loader
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial
     from dsgd_bench.trace import Trace
 
-FILLING = 1
+SKIPPED_STEPS = 1
 """Initial steps that are skipped, in addition to warm-up, because they may not wait."""
 
-FEWEST = 3
+MIN_STEPS = 3
 """Minimum number of remaining steps needed to compute a time per step."""
 
 
-def limits(trace: "Trace") -> Limits:
+def step_time_bounds(trace: "Trace") -> StepTimeBounds:
     """Return the link bandwidths of a run and the lower bounds that they imply."""
     links = Links.of(trace.provenance)
     if links is None:
-        return Limits()
-    Origin.of(trace.provenance)  # rejects values of the wrong type
+        return StepTimeBounds()
+    RunEnvironment.of(trace.provenance)  # rejects values of the wrong type
     algorithm = algorithm_facts(trace.trial)
     if algorithm is None or isinstance(algorithm, StoredAlgorithm):
-        nominal, reached = trace.bounds
+        nominal, achieved = trace.bounds
     else:
         from dsgd_bench.trace.bounds import run_bounds  # its package loads HDF5
 
-        nominal, reached = run_bounds(trace.trial, trace.model_bytes, trace.provenance)
-    return Limits(bound=nominal, reached=reached, links=links.label)
+        nominal, achieved = run_bounds(trace.trial, trace.model_bytes, trace.provenance)
+    return StepTimeBounds(bound=nominal, reached=achieved, links=links.label)
 
 
 def time_per_step(trace: "Trace") -> float | None:
@@ -48,30 +48,30 @@ def time_per_step(trace: "Trace") -> float | None:
 
     Return None if the run crashed or a worker took too few steps.
     """
-    works = trace["serves"] == 0.0
-    starts = trace["start"][works]
+    is_worker = trace["serves"] == 0.0
+    starts = trace["start"][is_worker]
     steps = np.isfinite(starts).sum(axis=1)
-    skipped = FILLING + _warm_up(trace.trial)
-    enough = bool((steps >= skipped + FEWEST).all()) and steps.size > 0
+    skipped = SKIPPED_STEPS + _warm_up_steps(trace.trial)
+    enough = bool((steps >= skipped + MIN_STEPS).all()) and steps.size > 0
     if trace.status == "crashed" or not enough:
         return None
     last = (np.arange(steps.size), steps - 1)
-    ends = starts[last] + trace["duration"][works][last]
+    ends = starts[last] + trace["duration"][is_worker][last]
     rates = (steps - skipped) / (ends - starts[:, skipped])
     return float(steps.size / rates.sum())
 
 
-def _warm_up(trial: "Trial") -> int:
+def _warm_up_steps(trial: "Trial") -> int:
     """Return the number of warm-up steps, which use a different update rule."""
-    known = algorithm_facts(trial)
-    if known is None:
+    facts = algorithm_facts(trial)
+    if facts is None:
         return 0
     return int(
-        amount(known.warm_up, known.setup(trial.algorithm.settings, trial.ranks))
+        amount(facts.warm_up, facts.setup(trial.algorithm.settings, trial.ranks))
     )
 
 
-def counted_bytes(trace: "Trace") -> float | None:
+def nic_traffic_ratio(trace: "Trace") -> float | None:
     """Return the ratio of the payload counted by the NICs to the recorded traffic.
 
     The ratio is 1 if both agree. The NIC counters include acknowledgments and frame
@@ -79,21 +79,23 @@ def counted_bytes(trace: "Trace") -> float | None:
     a host (their traffic bypasses the NIC), or if the algorithm's facts do not
     determine its traffic on the links.
     """
-    counted = np.asarray(trace["link_bytes_out"], np.float64)
+    nic_bytes = np.asarray(trace["link_bytes_out"], np.float64)
     trial, n = trace.trial, trace.trial.ranks
     sent = float(np.nansum(trace["bytes_out"]) + np.nansum(trace["drain_bytes_out"]))
-    known = algorithm_facts(trial)
-    if known is None or not _declares_traffic(known):
+    facts = algorithm_facts(trial)
+    if facts is None or not _declares_traffic(facts):
         return None
-    if known.one_sided:
-        into = np.nansum(trace["bytes_in"]) + np.nansum(trace["drain_bytes_in"])
-        sent += float(into)
-    share = amount(known.all_reduced, known.setup(trial.algorithm.settings, n))
-    sent *= (1 - share) + share * 2 * (n - 1) / n
-    alone = counted.size == n and bool((trace["node_ranks"] == 1).all())
-    if not alone or not np.isfinite(counted).all() or not sent:
+    if facts.one_sided:
+        received = np.nansum(trace["bytes_in"]) + np.nansum(trace["drain_bytes_in"])
+        sent += float(received)
+    all_reduce_fraction = amount(
+        facts.all_reduced, facts.setup(trial.algorithm.settings, n)
+    )
+    sent *= (1 - all_reduce_fraction) + all_reduce_fraction * 2 * (n - 1) / n
+    one_rank_per_host = nic_bytes.size == n and bool((trace["node_ranks"] == 1).all())
+    if not one_rank_per_host or not np.isfinite(nic_bytes).all() or not sent:
         return None
-    return float(payload(trace.provenance) * counted.sum() / sent)
+    return float(payload(trace.provenance) * nic_bytes.sum() / sent)
 
 
 def _declares_traffic(algorithm: Algorithm) -> bool:

@@ -10,7 +10,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.analysis.metrics.run_record import per_epoch
 from dsgd_bench.analysis.stats.medians import Estimate
-from dsgd_bench.analysis.summary import Group, seconds_per_epoch
+from dsgd_bench.analysis.summary import RunGroup, seconds_per_epoch
 
 PAPER = "Lian et al., Asynchronous Decentralized Parallel SGD, ICML 2018"
 PAPER_SETTING = "ResNet-20 on CIFAR-10, 16 workers, one of them slowed"
@@ -38,7 +38,7 @@ class PaperPoint:
     ratio: float
 
 
-PAPER_RANKS, PAPER_SLOW = 16, 1
+PAPER_RANKS, PAPER_STRAGGLERS = 16, 1
 
 
 def paper_points(algorithm: str) -> list[PaperPoint]:
@@ -49,21 +49,21 @@ def paper_points(algorithm: str) -> list[PaperPoint]:
     return published_points(ALGORITHMS.get(algorithm))
 
 
-def published_points(known: Facts | None) -> list[PaperPoint]:
+def published_points(facts: Facts | None) -> list[PaperPoint]:
     """Return the published values listed in an algorithm's facts; empty if none."""
-    if known is None or known.paper_times is None:
+    if facts is None or facts.paper_times is None:
         return []
-    table = known.paper_times
+    table = facts.paper_times
     return [
         PaperPoint(table.name, factor, seconds, seconds / table.seconds[1.0])
         for factor, seconds in table.seconds.items()
     ]
 
 
-def paper_ratio(group: Group) -> float | None:
+def paper_slowdown(group: RunGroup) -> float | None:
     """Return the paper's ratio if the group matches its setup; otherwise None."""
     row = group.first
-    if row.trial.workers != PAPER_RANKS or row.trial.slow_ranks > PAPER_SLOW:
+    if row.trial.workers != PAPER_RANKS or row.trial.slow_ranks > PAPER_STRAGGLERS:
         return None
     ratios = {point.factor: point.ratio for point in published_points(row.trial.facts)}
     return (
@@ -71,7 +71,9 @@ def paper_ratio(group: Group) -> float | None:
     )
 
 
-def predicted(workers: int, slow: int, factor: float, *, synchronous: bool) -> float:
+def predicted_slowdown(
+    workers: int, slow: int, factor: float, *, synchronous: bool
+) -> float:
     """Return the predicted time per epoch relative to a run without slowdown.
 
     Of n workers, m are s times slower. In an asynchronous algorithm the workers'
@@ -93,10 +95,10 @@ def predicted(workers: int, slow: int, factor: float, *, synchronous: bool) -> f
     return 1.0 / ((workers - slow) / workers + slow / (workers * factor))
 
 
-def measured(group: Group, baseline: Group) -> Estimate | None:
+def measured_slowdown(group: RunGroup, baseline: RunGroup) -> Estimate | None:
     """Return the paired ratio of time per epoch to the baseline's; None if no data."""
     if group is baseline:
         count = len(group.values(per_epoch))
         return Estimate(1.0, 1.0, 1.0, count, None) if count else None
-    found = group.against(baseline, seconds_per_epoch)
-    return found.ratio if found else None
+    comparison = group.compare_times(baseline, seconds_per_epoch)
+    return comparison.ratio if comparison else None

@@ -85,13 +85,13 @@ def median_ranks(
     (j, n + 1 - j), which is exact for any continuous distribution. Return None if even
     j = 1 does not reach the confidence level; at 95 %, that means fewer than 6 values.
     """
-    outside, found = 0, 0
+    tail_count, rank = 0, 0
     for j in range(1, count // 2 + 1):
-        outside += comb(count, j - 1)
-        if 1.0 - 2.0 * outside / 2**count < confidence:
+        tail_count += comb(count, j - 1)
+        if 1.0 - 2.0 * tail_count / 2**count < confidence:
             break
-        found = j
-    return (found, count + 1 - found) if found else None
+        rank = j
+    return (rank, count + 1 - rank) if rank else None
 
 
 def median_interval(
@@ -169,9 +169,9 @@ def ratio_of_medians(
         low = min(numerator) / max(denominator)
         high = max(numerator) / min(denominator)
         return Estimate(value, low, high, count, None)
-    stream = np.random.default_rng(seed)
-    ratios = _resampled_medians(numerator, resamples, stream) / _resampled_medians(
-        denominator, resamples, stream
+    rng = np.random.default_rng(seed)
+    ratios = _resampled_medians(numerator, resamples, rng) / _resampled_medians(
+        denominator, resamples, rng
     )
     tail = (1.0 - CONFIDENCE) / 2.0
     low, high = np.quantile(ratios, [tail, 1.0 - tail])
@@ -179,9 +179,9 @@ def ratio_of_medians(
 
 
 def _resampled_medians(
-    values: Sequence[float], resamples: int, stream: np.random.Generator
+    values: Sequence[float], resamples: int, rng: np.random.Generator
 ) -> np.ndarray:
     """Return the medians, shape (resamples,), of samples drawn with replacement."""
     pool = np.asarray(values, dtype=np.float64)
-    drawn = stream.integers(0, pool.size, size=(resamples, pool.size))
+    drawn = rng.integers(0, pool.size, size=(resamples, pool.size))
     return np.asarray(np.median(pool[drawn], axis=1))

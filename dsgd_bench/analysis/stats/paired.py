@@ -36,25 +36,25 @@ Floats = NDArray[np.float64]
 POWER = 0.8
 """Statistical power for which additional repeats are planned."""
 
-EFFICIENCY = 0.955
+RELATIVE_EFFICIENCY = 0.955
 """Efficiency of the signed-rank test relative to the t-test, for normal log ratios."""
 
 
-MOST = max(LOOK_SHARES)
+MAX_PAIRS = max(LOOK_SHARES)
 """Largest number of pairs that is ever recommended or run."""
 
-STEEPEST = 700.0
+MAX_LOG_RATIO = 700.0
 """Largest log ratio whose exponential safely fits a float; damaged traces exceed it."""
 
-NEVER = 1e6
-"""Sentinel for an infinite log ratio. Its mean with any finite one exceeds `STEEPEST`,
+INFINITE_LOG_RATIO = 1e6
+"""Sentinel for an infinite log ratio. Its mean with any finite one exceeds `MAX_LOG_RATIO`,
 and its mean with its negative is 0 instead of NaN."""
 
-DIGITS = 9
+LOG_RATIO_DIGITS = 9
 """Decimal places kept in log ratios, so that rounding errors do not break ties."""
 
 
-class Time(NamedTuple):
+class CensoredTime(NamedTuple):
     """The time of one run.
 
     Attributes
@@ -73,7 +73,7 @@ class Time(NamedTuple):
     resolution: float = 0.0
 
 
-class Told(Enum):
+class Significance(Enum):
     """Result of a significance test between two algorithms.
 
     The values are written to the ``told`` column of CSV and JSON files, which scripts
@@ -82,16 +82,16 @@ class Told(Enum):
 
     FASTER = "faster"
     SLOWER = "slower"
-    OPEN = "cannot be told yet"
+    INCONCLUSIVE = "cannot be told yet"
 
     @property
     def label(self) -> str:
         """The result for display: "faster", "slower" or "inconclusive"."""
-        return "inconclusive" if self is Told.OPEN else self.value
+        return "inconclusive" if self is Significance.INCONCLUSIVE else self.value
 
 
 @dataclass(frozen=True)
-class Paired:
+class PairedComparison:
     """Ratio of the times of two algorithms, estimated from paired runs.
 
     Attributes
@@ -100,12 +100,13 @@ class Paired:
         Hodges-Lehmann estimate of the ratio of the times, below 1 where the first
         algorithm is faster. Censored times count as infinite, so the value and its
         bounds can be 0 or infinity.
-    chance : float
+    single_test_p : float
         Two-sided p-value of a single test of all pairs, ignoring the resolution.
     deviation : float
         Standard deviation of the log ratios; 0 for a single pair.
     p_value : float or None
-        Two-sided sequential p-value, which decides significance; None means `chance`.
+        Two-sided sequential p-value, which decides significance; None means
+        `single_test_p`.
     shift : float or None
         Magnitude of the log ratio that remains after allowing for the resolution and
         for censored times; None means the full magnitude.
@@ -116,7 +117,7 @@ class Paired:
     """
 
     ratio: Estimate
-    chance: float
+    single_test_p: float
     deviation: float
     p_value: float | None = None
     shift: float | None = None
@@ -126,10 +127,12 @@ class Paired:
     @property
     def sequential_p(self) -> float:
         """The p-value that remains valid when tests are repeated as runs are added."""
-        return self.chance if self.p_value is None else self.p_value
+        return self.single_test_p if self.p_value is None else self.p_value
 
 
-def paired(pairs: Sequence[tuple[Time, Time]]) -> Paired | None:
+def compare_pairs(
+    pairs: Sequence[tuple[CensoredTime, CensoredTime]],
+) -> PairedComparison | None:
     """Compare the times of pairs of runs that share their seeds.
 
     A pair is dropped if both times are censored or one is zero. A censored time counts
@@ -143,35 +146,44 @@ def paired(pairs: Sequence[tuple[Time, Time]]) -> Paired | None:
 
     Returns
     -------
-    Paired or None
+    PairedComparison or None
         None if no pair is left.
     """
-    known = [pair for pair in pairs if _is_informative(*pair)]
-    if not known:
+    informative = [pair for pair in pairs if _is_informative(*pair)]
+    if not informative:
         return None
-    count = len(known)
-    logs = np.array([_log_ratio(one.seconds, other.seconds) for one, other in known])
-    late = np.array([not one.done for one, _ in known])
-    ahead = np.array([not other.done for _, other in known])
-    lower, upper = np.where(ahead, -NEVER, logs), np.where(late, NEVER, logs)
-    counted = np.where(late, NEVER, lower)
-    least, typical, most = _averages(lower, counted, upper)
-    if abs(np.median(typical)) > STEEPEST >= abs(np.median(counted)):
+    count = len(informative)
+    logs = np.array(
+        [_log_ratio(first.seconds, second.seconds) for first, second in informative]
+    )
+    first_censored = np.array([not first.done for first, _ in informative])
+    second_censored = np.array([not second.done for _, second in informative])
+    lower, upper = (
+        np.where(second_censored, -INFINITE_LOG_RATIO, logs),
+        np.where(first_censored, INFINITE_LOG_RATIO, logs),
+    )
+    censored_as_infinite = np.where(first_censored, INFINITE_LOG_RATIO, lower)
+    lower_averages, averages, upper_averages = _walsh_averages(
+        lower, censored_as_infinite, upper
+    )
+    if abs(np.median(averages)) > MAX_LOG_RATIO >= abs(np.median(censored_as_infinite)):
         # The Hodges-Lehmann estimate becomes infinite once 29 % of the pairs are
         # censored. Use the plain median, which tolerates up to 50 %.
-        typical = counted
-    ratio = _ratio(least, typical, most, count)
+        averages = censored_as_infinite
+    ratio = _estimate_ratio(lower_averages, averages, upper_averages, count)
     # The signed-rank statistic is the number of Walsh averages on the minority side.
-    against = min(int((most >= 0.0).sum()), int((least <= 0.0).sum()))
-    chance = min(2 * _chance(count, against), 1.0)
+    statistic = min(
+        int((upper_averages >= 0.0).sum()), int((lower_averages <= 0.0).sum())
+    )
+    single_test_p = min(2 * _signed_rank_p(count, statistic), 1.0)
     if ratio.value < 1.0:
-        known, logs = [(other, one) for one, other in known], -logs
-    margins = np.array([_margin(slow, fast) for slow, fast in known])
-    logs, capped = _capped(logs), _capped(margins)
-    observed, shift = map(float, np.median(_averages(logs, capped), axis=1))
-    return Paired(
+        informative, logs = [(second, first) for first, second in informative], -logs
+    margins = np.array([_margin(slow, fast) for slow, fast in informative])
+    logs, capped = _clip_infinite(logs), _clip_infinite(margins)
+    observed, shift = map(float, np.median(_walsh_averages(logs, capped), axis=1))
+    return PairedComparison(
         ratio,
-        chance,
+        single_test_p,
         deviation=float(np.std(logs, ddof=1)) if count > 1 else 0.0,
         p_value=1.0 if ratio.value == 1.0 else _sequential_p(margins),
         shift=max(shift, 0.0),
@@ -180,54 +192,58 @@ def paired(pairs: Sequence[tuple[Time, Time]]) -> Paired | None:
     )
 
 
-def _is_informative(one: Time, other: Time) -> bool:
+def _is_informative(first: CensoredTime, second: CensoredTime) -> bool:
     """Return whether a pair bounds the ratio of its times."""
-    return (one.done or other.done) and all(
+    return (first.done or second.done) and all(
         run.seconds > 0.0 and (run.seconds < inf or not run.done)
-        for run in (one, other)
+        for run in (first, second)
     )
 
 
 def _log_ratio(numerator: float, denominator: float) -> float:
-    """Return the logarithm of a ratio of times, with `NEVER` for infinity."""
+    """Return the logarithm of a ratio of times, with `INFINITE_LOG_RATIO` for infinity."""
     if denominator == inf or not numerator > 0.0:
-        return -NEVER
+        return -INFINITE_LOG_RATIO
     if numerator == inf:
-        return NEVER
+        return INFINITE_LOG_RATIO
     value = log(numerator) - log(denominator)
-    return round(min(max(value, -STEEPEST), STEEPEST), DIGITS)
+    return round(min(max(value, -MAX_LOG_RATIO), MAX_LOG_RATIO), LOG_RATIO_DIGITS)
 
 
-def _margin(slow: Time, fast: Time) -> float:
+def _margin(slow: CensoredTime, fast: CensoredTime) -> float:
     """Return the smallest log ratio of `slow` to `fast` that the two times allow."""
     if not fast.done:
-        return -NEVER
+        return -INFINITE_LOG_RATIO
     resolution = max(slow.resolution, fast.resolution)
     return _log_ratio(slow.seconds - resolution, fast.seconds)
 
 
-def _capped(logs: Floats) -> Floats:
+def _clip_infinite(logs: Floats) -> Floats:
     """Clip infinite log ratios to the largest finite one, for planning repeats."""
     sizes = np.abs(logs)
-    largest = float(sizes[sizes <= STEEPEST].max(initial=log(2.0)))
+    largest = float(sizes[sizes <= MAX_LOG_RATIO].max(initial=log(2.0)))
     return logs.clip(-largest, largest)
 
 
-def _ratio(least: Floats, typical: Floats, most: Floats, count: int) -> Estimate:
+def _estimate_ratio(
+    lower_averages: Floats, averages: Floats, upper_averages: Floats, count: int
+) -> Estimate:
     """Return the estimate of a ratio from the Walsh averages of its logarithms."""
-    middle, lowest, highest, confidence = _bounded(least, typical, most, count)
-    value, low, high = _exp(middle), _exp(lowest), _exp(highest)
+    middle, lowest, highest, confidence = _median_with_interval(
+        lower_averages, averages, upper_averages, count
+    )
+    value, low, high = _safe_exp(middle), _safe_exp(lowest), _safe_exp(highest)
     if 0.0 < value < inf:
         low, high = min(low, value), max(high, value)
     bound = None
     if value in (0.0, inf):
-        limit = _exp(float(np.median(least if value else most)))
+        limit = _safe_exp(float(np.median(lower_averages if value else upper_averages)))
         bound = limit if 0.0 < limit < inf else None
     return Estimate(value, low, high, count, confidence, bound)
 
 
-def _exp(value: float) -> float:
-    if abs(value) <= STEEPEST:
+def _safe_exp(value: float) -> float:
+    if abs(value) <= MAX_LOG_RATIO:
         return exp(value)
     return inf if value > 0.0 else 0.0
 
@@ -241,58 +257,65 @@ def _sequential_p(margins: Floats) -> float:
     levels = [1.0, 2.0 ** (1 - agreeing) / UNANIMOUS_SHARE]
     for count, share in LOOK_SHARES.items():
         if count <= len(margins):
-            one, other = _all_pairs(count)
-            against = int((margins[one] + margins[other] <= 0.0).sum())
-            levels.append(2.0 * _chance(count, against) / share)
+            i, j = _index_pairs(count)
+            statistic = int((margins[i] + margins[j] <= 0.0).sum())
+            levels.append(2.0 * _signed_rank_p(count, statistic) / share)
     return min(levels)
 
 
-def difference(pairs: Sequence[tuple[float, float]]) -> Estimate | None:
+def estimate_difference(pairs: Sequence[tuple[float, float]]) -> Estimate | None:
     """Return the Hodges-Lehmann estimate of the difference within pairs."""
     if not pairs:
         return None
-    (apart,) = _averages(np.array([one - other for one, other in pairs]))
-    value, low, high, confidence = _bounded(apart, apart, apart, len(pairs))
+    (averages,) = _walsh_averages(np.array([first - second for first, second in pairs]))
+    value, low, high, confidence = _median_with_interval(
+        averages, averages, averages, len(pairs)
+    )
     return Estimate(value, low, high, len(pairs), confidence)
 
 
-def _bounded(
-    least: NDArray[np.float64],
-    typical: NDArray[np.float64],
-    most: NDArray[np.float64],
+def _median_with_interval(
+    lower_averages: NDArray[np.float64],
+    averages: NDArray[np.float64],
+    upper_averages: NDArray[np.float64],
     count: int,
 ) -> tuple[float, float, float, float | None]:
     """Return the median of the Walsh averages, its interval, and the confidence level.
 
     With too few values, the bounds are the extremes and the level is None.
     """
-    outside = _outside(count, 1.0 - CONFIDENCE)
-    low, high = float(least[max(outside - 1, 0)]), float(most[-max(outside, 1)])
-    return float(np.median(typical)), low, high, CONFIDENCE if outside else None
+    rank = _interval_rank(count, 1.0 - CONFIDENCE)
+    low, high = (
+        float(lower_averages[max(rank - 1, 0)]),
+        float(upper_averages[-max(rank, 1)]),
+    )
+    return float(np.median(averages)), low, high, CONFIDENCE if rank else None
 
 
-def tell(comparisons: Sequence[Paired]) -> list[Told]:
+def holm_significance(comparisons: Sequence[PairedComparison]) -> list[Significance]:
     """Test each comparison for significance, with Holm's correction.
 
     The family-wise error rate is at most 5 %, regardless of the number of comparisons
     and of how often the test is repeated as runs are added.
     """
-    found = [Told.OPEN] * len(comparisons)
+    results = [Significance.INCONCLUSIVE] * len(comparisons)
     order = sorted(range(len(comparisons)), key=lambda i: comparisons[i].sequential_p)
-    for left, place in zip(range(len(order), 0, -1), order, strict=True):
-        one = comparisons[place]
-        if one.sequential_p * left > ALPHA:
+    for remaining, index in zip(range(len(order), 0, -1), order, strict=True):
+        comparison = comparisons[index]
+        if comparison.sequential_p * remaining > ALPHA:
             break
-        found[place] = Told.FASTER if one.ratio.value < 1.0 else Told.SLOWER
-    return found
+        results[index] = (
+            Significance.FASTER if comparison.ratio.value < 1.0 else Significance.SLOWER
+        )
+    return results
 
 
-def wanted(one: Paired, comparisons: int = 1) -> int | None:
+def pairs_needed(comparison: PairedComparison, comparisons: int = 1) -> int | None:
     """Estimate the number of pairs needed to detect the currently observed difference.
 
     Parameters
     ----------
-    one : Paired
+    comparison : PairedComparison
         The comparison so far.
     comparisons : int
         Number of comparisons in the test family.
@@ -301,28 +324,40 @@ def wanted(one: Paired, comparisons: int = 1) -> int | None:
     -------
     int or None
         The number of pairs at the next scheduled test that has enough power. None if
-        no test up to `MOST` pairs has, or if the difference is below the resolution of
-        the times.
+        no test up to `MAX_PAIRS` pairs has, or if the difference is below the
+        resolution of the times.
     """
-    count, first = one.ratio.count, fewest(comparisons)
-    shift = abs(log(one.ratio.value)) if one.shift is None else one.shift
+    count, first_look = comparison.ratio.count, min_pairs(comparisons)
+    shift = (
+        abs(log(comparison.ratio.value))
+        if comparison.shift is None
+        else comparison.shift
+    )
     if not shift:
         # A few noisy pairs are too little evidence to give up.
-        return first if count < first and one.ratio.value != 1.0 else None
+        return (
+            first_look if count < first_look and comparison.ratio.value != 1.0 else None
+        )
     normal = NormalDist()
-    agreement = normal.cdf(shift / one.deviation) if one.deviation else 1.0
-    if count < first and one.unanimous and agreement ** (first - count) >= POWER:
-        return first
+    agreement = (
+        normal.cdf(shift / comparison.deviation) if comparison.deviation else 1.0
+    )
+    if (
+        count < first_look
+        and comparison.unanimous
+        and agreement ** (first_look - count) >= POWER
+    ):
+        return first_look
     for pairs, share in LOOK_SHARES.items():
         level = ALPHA * share / comparisons
-        clear = normal.inv_cdf(1.0 - level / 2.0) + normal.inv_cdf(POWER)
-        needed = (clear * one.deviation / shift) ** 2 / EFFICIENCY
+        z_sum = normal.inv_cdf(1.0 - level / 2.0) + normal.inv_cdf(POWER)
+        needed = (z_sum * comparison.deviation / shift) ** 2 / RELATIVE_EFFICIENCY
         if pairs > count and pairs >= needed and 2.0 ** (1 - pairs) <= level:
             return pairs
-    return first if count < first else None
+    return first_look if count < first_look else None
 
 
-def fewest(comparisons: int = 1) -> int:
+def min_pairs(comparisons: int = 1) -> int:
     """Return the minimum number of pairs at which any difference can be significant.
 
     Parameters
@@ -333,24 +368,24 @@ def fewest(comparisons: int = 1) -> int:
     return unanimous_pairs(comparisons)
 
 
-def _averages(*rows: NDArray[np.float64]) -> NDArray[np.float64]:
+def _walsh_averages(*rows: NDArray[np.float64]) -> NDArray[np.float64]:
     """Return the Walsh averages of each row: ``(x[i] + x[j]) / 2`` for all i <= j.
 
     The result has shape (rows, pairs), and each row is sorted in ascending order.
     """
     values = np.stack(rows)
-    one, other = _all_pairs(values.shape[1])
-    return np.sort((values[:, one] + values[:, other]) / 2.0, axis=1)
+    i, j = _index_pairs(values.shape[1])
+    return np.sort((values[:, i] + values[:, j]) / 2.0, axis=1)
 
 
 @cache
-def _all_pairs(count: int) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
-    one, other = np.triu_indices(count)
-    return one, other
+def _index_pairs(count: int) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
+    i, j = np.triu_indices(count)
+    return i, j
 
 
 @cache
-def _rank_sums(count: int) -> NDArray[np.float64]:
+def _signed_rank_cdf(count: int) -> NDArray[np.float64]:
     """Return the null CDF of the signed-rank statistic at 0, 1, 2, ...
 
     Each of the ranks 1 to `count` is in the sum with probability 1/2.
@@ -364,14 +399,14 @@ def _rank_sums(count: int) -> NDArray[np.float64]:
     return np.cumsum(density)
 
 
-def _chance(count: int, total: int) -> float:
+def _signed_rank_p(count: int, total: int) -> float:
     """Return the null probability that the signed-rank statistic is at most `total`."""
-    return float(_rank_sums(count)[total])
+    return float(_signed_rank_cdf(count)[total])
 
 
-def _outside(count: int, level: float) -> int:
+def _interval_rank(count: int, level: float) -> int:
     """Return the rank, from either end, of the Walsh averages that bound the interval.
 
     Ranks start at 1. The result is 0 if there are too few values for an interval.
     """
-    return int(np.searchsorted(_rank_sums(count), level / 2.0, side="right"))
+    return int(np.searchsorted(_signed_rank_cdf(count), level / 2.0, side="right"))

@@ -20,14 +20,14 @@ from dsgd_bench.analysis.metrics import trace_metrics
 from dsgd_bench.analysis.metrics.run_record import SPANS
 from dsgd_bench.analysis.verification import value_ranges
 from dsgd_bench.analysis.verification.results import (
-    ROUNDING,
-    Check,
-    Verification,
-    at_least,
-    at_most,
-    equal,
+    SUM_TOLERANCE,
+    CheckResult,
+    TrialVerification,
+    check_at_least,
+    check_at_most,
+    check_equal,
 )
-from dsgd_bench.analysis.verification.value_ranges import RESOLUTION
+from dsgd_bench.analysis.verification.value_ranges import CLOCK_TOLERANCE
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.exchanges.termination import REPORT_FRACTION
@@ -38,357 +38,392 @@ from dsgd_bench.trace.variables import VARIABLES
 if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
 
-LUCK = 8.0
+ROUNDING_LAMBDA = 8.0
 """lambda of N. J. Higham and T. Mary (SIAM J. Sci. Comput. 41, 2019): k rounding errors
 sum to at most lambda sqrt(k) unit roundoffs with probability 1 - 2 exp(-lambda^2/2)."""
 
 
-def verify(trace: "Trace") -> Verification:
+def verify_trace(trace: "Trace") -> TrialVerification:
     """Verify the merged trace of a finished trial.
 
     Checks that compare models are skipped if the trial diverged.
     """
     trial = trace.trial
-    words = [
+    parts = [
         f"{naming.algorithm_label(trial)} on {trial.ranks} ranks",
-        labels.slowdown(trial),
+        labels.slowdown_label(trial),
     ]
-    label = f"{', '.join(words)}, seed {trial.seed}"
-    subject = _Subject(trace, algorithm_facts(trial))
-    checks: list[Check] = []
-    with np.errstate(all="ignore"):  # invalid values are reported by `_variables`
-        for find in CHECKS:
+    label = f"{', '.join(parts)}, seed {trial.seed}"
+    context = _CheckContext(trace, algorithm_facts(trial))
+    checks: list[CheckResult] = []
+    with np.errstate(all="ignore"):  # invalid values are reported by `_check_variables`
+        for run_check in CHECKS:
             try:
-                checks += find(subject)
+                checks += run_check(context)
             except Exception:
                 # Invalid data that an earlier check reported explains the exception.
                 if all(check.passed for check in checks):
                     raise
-    return Verification(trial_id(trial), label, tuple(checks))
+    return TrialVerification(trial_id(trial), label, tuple(checks))
 
 
-class _Subject:
+class _CheckContext:
     """A trace, with derived values that several checks share."""
 
     def __init__(self, trace: "Trace", algorithm: Algorithm | None) -> None:
         self.trace, self.trial = trace, trace.trial
         self.has_facts = algorithm is not None
         self.algorithm = algorithm or silent(trace.trial.algorithm.kind)
-        self.works = np.asarray(trace["serves"] == 0.0)
-        self.workers = int(self.works.sum())
-        self.steps = trace["steps_done"][self.works]
-        self.unit = float(np.finfo(trace.trial.problem.dtype).eps) / 2
+        self.is_worker = np.asarray(trace["serves"] == 0.0)
+        self.workers = int(self.is_worker.sum())
+        self.steps = trace["steps_done"][self.is_worker]
+        self.roundoff = float(np.finfo(trace.trial.problem.dtype).eps) / 2
 
     @property
-    def sound(self) -> bool:
+    def is_finite(self) -> bool:
         """Whether the models were finite throughout."""
         losses = self.trace["loss_of_mean"]
         return self.trace.status != "diverged" and bool(np.isfinite(losses).all())
 
-    def carried(self, way: str, *, works: bool | None = None) -> float:
+    def total_bytes(self, direction: str, *, workers: bool | None = None) -> float:
         """Return the bytes of all ranks, workers or servers, including the drain."""
-        every = np.ones_like(self.works)
-        ranks = every if works is None else self.works == works
-        names = (f"bytes_{way}", f"drain_bytes_{way}")
+        all_ranks = np.ones_like(self.is_worker)
+        ranks = all_ranks if workers is None else self.is_worker == workers
+        names = (f"bytes_{direction}", f"drain_bytes_{direction}")
         return sum(float(np.nansum(self.trace[name][ranks])) for name in names)
 
 
-def _variables(s: _Subject) -> Iterator[Check]:
-    why = "no run can record such a value: the file is damaged"
-    found = tuple(value_ranges.impossible(s.trace))
-    for name, is_now, can_be in {each[0]: each for each in found}.values():
-        yield Check(f"variable {name}", False, is_now, can_be, why)
-    if not found:
-        told = "all values valid"
-        yield Check("variables", True, told, told, "a run records only valid values")
+def _check_variables(context: _CheckContext) -> Iterator[CheckResult]:
+    reason = "no run can record such a value: the file is damaged"
+    invalid = tuple(value_ranges.find_invalid_values(context.trace))
+    for name, actual, expected in {item[0]: item for item in invalid}.values():
+        yield CheckResult(f"variable {name}", False, actual, expected, reason)
+    if not invalid:
+        description = "all values valid"
+        yield CheckResult(
+            "variables",
+            True,
+            description,
+            description,
+            "a run records only valid values",
+        )
 
 
-def _spans(s: _Subject) -> Iterator[Check]:
-    trace = s.trace
-    lasted, other = trace["duration"], trace["other"]
-    known = np.isfinite(lasted)
-    error = np.abs(sum(trace[span] for span in SPANS) - lasted)[known]
-    yield at_most(
+def _check_spans(context: _CheckContext) -> Iterator[CheckResult]:
+    trace = context.trace
+    durations, other = trace["duration"], trace["other"]
+    recorded = np.isfinite(durations)
+    error = np.abs(sum(trace[span] for span in SPANS) - durations)[recorded]
+    yield check_at_most(
         "time categories add up",
         error.max(initial=0.0),
-        RESOLUTION,
+        CLOCK_TOLERANCE,
         "s",
         "each second of a step belongs to exactly one time category",
     )
-    yield at_least(
+    yield check_at_least(
         "no time counted twice",
-        other[known].min(initial=0.0),
-        -RESOLUTION,
+        other[recorded].min(initial=0.0),
+        -CLOCK_TOLERANCE,
         "s of 'other'",
         "time that is counted in two categories makes 'other' negative",
     )
-    ends = (trace["start"] + lasted)[:, :-1]
+    ends = (trace["start"] + durations)[:, :-1]
     gaps = (trace["start"][:, 1:] - ends)[np.isfinite(trace["start"][:, 1:])]
-    yield at_least(
+    yield check_at_least(
         "steps do not overlap",
         gaps.min(initial=0.0),
-        -RESOLUTION,
+        -CLOCK_TOLERANCE,
         "s between steps",
         "a single thread runs all steps of a rank",
     )
 
 
-def _gradients(s: _Subject) -> Iterator[Check]:
-    counted, batch = s.trace["samples_done"], s.trial.problem.batch
-    rows = np.isfinite(s.trace["duration"]).sum(axis=1)
-    missing = np.abs(rows - s.trace["steps_done"]).max()
-    yield at_most(
+def _check_gradient_counts(context: _CheckContext) -> Iterator[CheckResult]:
+    samples, batch = context.trace["samples_done"], context.trial.problem.batch
+    rows = np.isfinite(context.trace["duration"]).sum(axis=1)
+    missing = np.abs(rows - context.trace["steps_done"]).max()
+    yield check_at_most(
         "every step recorded", missing, 0.0, "steps", "each step writes one row"
     )
-    wrong = np.abs(counted - np.where(s.works, s.trace["steps_done"] * batch, 0.0))
-    yield at_most(
+    errors = np.abs(
+        samples - np.where(context.is_worker, context.trace["steps_done"] * batch, 0.0)
+    )
+    yield check_at_most(
         "every gradient counted",
-        wrong.max(),
+        errors.max(),
         0.0,
         "samples",
         f"a worker processes {batch} samples per step, and a server processes none",
     )
 
 
-def _lock_step(s: _Subject) -> Iterator[Check]:
-    if s.algorithm.synchronous:
-        yield at_most(
+def _check_equal_steps(context: _CheckContext) -> Iterator[CheckResult]:
+    if context.algorithm.synchronous:
+        yield check_at_most(
             "equal steps",
-            s.steps.max() - s.steps.min(),
+            context.steps.max() - context.steps.min(),
             0.0,
             "steps apart",
             "in a synchronous algorithm, all workers end after the same step",
         )
 
 
-def _budget(s: _Subject) -> Iterator[Check]:
+def _check_budget(context: _CheckContext) -> Iterator[CheckResult]:
     """Check the run against those limits of `budget.Budget` that are exact."""
-    budget, batch = s.trial.budget, s.trial.problem.batch
-    done, n = float(s.steps.sum()), s.workers
+    budget, batch = context.trial.budget, context.trial.problem.batch
+    gradients, n = float(context.steps.sum()), context.workers
     limits = [budget.steps * n] if budget.steps else []
     limits += [ceil(budget.samples / batch)] if budget.samples else []
     if budget.epochs:
-        limits.append(ceil(budget.epochs * s.trace.epoch_samples / batch))
+        limits.append(ceil(budget.epochs * context.trace.epoch_samples / batch))
     if limits:
         limit = min(limits)
-        over = n - 1
-        if not (s.has_facts and s.algorithm.end_together):
+        overshoot = n - 1
+        if not (context.has_facts and context.algorithm.end_together):
             # A worker sees the global gradient count only when it next reports.
-            over = 2 * n * ceil(max(1.0, REPORT_FRACTION * limit / n))
-        yield at_most(
+            overshoot = 2 * n * ceil(max(1.0, REPORT_FRACTION * limit / n))
+        yield check_at_most(
             "within the budget",
-            done,
-            limit + over,
+            gradients,
+            limit + overshoot,
             "gradients",
             f"the budget is {limit} gradients, plus those in progress when it ran out",
         )
     if limits and not budget.seconds:
-        why = "only the budget ends a run"
-        yield at_least("budget used up", done, min(limits), "gradients", why)
+        reason = "only the budget ends a run"
+        yield check_at_least(
+            "budget used up", gradients, min(limits), "gradients", reason
+        )
     if not budget.seconds:
         return
-    last_begun, lasted = _clock_readings(s)
+    last_start, elapsed = _clock_readings(context)
     if not limits:
-        who = lasted[:1] if s.algorithm.end_together else lasted
-        why = "only the budget ends a run"
-        least = budget.seconds - RESOLUTION
-        yield at_least("budget used up", who.min(), least, "s", why)
-    if not s.algorithm.end_together:
-        yield at_most(
+        deciding = elapsed[:1] if context.algorithm.end_together else elapsed
+        reason = "only the budget ends a run"
+        min_seconds = budget.seconds - CLOCK_TOLERANCE
+        yield check_at_least("budget used up", deciding.min(), min_seconds, "s", reason)
+    if not context.algorithm.end_together:
+        yield check_at_most(
             "no step after the time limit",
-            last_begun.max(),
-            budget.seconds + RESOLUTION,
+            last_start.max(),
+            budget.seconds + CLOCK_TOLERANCE,
             "s at the start of the last step",
             "a worker checks its clock before it starts a step",
         )
 
 
-def _clock_readings(s: _Subject) -> tuple[Floats, Floats]:
+def _clock_readings(context: _CheckContext) -> tuple[Floats, Floats]:
     """Return each worker's own clock at the start of its last step, and at its end.
 
     After a stop, every clock resumes from the time at which the last rank stopped. The
     sum of a worker's step durations excludes the time spent waiting for that rank.
     """
-    starts, durations = s.trace["start"][s.works], s.trace["duration"][s.works]
-    resumed = [float(stop.get("seconds", 0.0)) for stop in s.trace.interruptions]
+    starts, durations = (
+        context.trace["start"][context.is_worker],
+        context.trace["duration"][context.is_worker],
+    )
+    resumed = [float(stop.get("seconds", 0.0)) for stop in context.trace.interruptions]
     origins = np.array([0.0, *resumed])
-    last_begun, ended = np.zeros(s.workers), np.full(s.workers, origins[-1])
+    last_start, ended = np.zeros(context.workers), np.full(context.workers, origins[-1])
     for worker, (start, duration) in enumerate(zip(starts, durations, strict=True)):
-        taken = np.isfinite(duration)
-        if not taken.any():
+        recorded = np.isfinite(duration)
+        if not recorded.any():
             continue
-        middles = start[taken] + duration[taken] / 2
+        middles = start[recorded] + duration[recorded] / 2
         segments = np.searchsorted(origins[1:], middles)
-        in_last_segment = duration[taken][segments == segments[-1]]
-        last_begun[worker] = origins[segments[-1]] + in_last_segment[:-1].sum()
-        ended[worker] = max(ended[worker], last_begun[worker] + in_last_segment[-1])
-    return last_begun, ended
+        in_last_segment = duration[recorded][segments == segments[-1]]
+        last_start[worker] = origins[segments[-1]] + in_last_segment[:-1].sum()
+        ended[worker] = max(ended[worker], last_start[worker] + in_last_segment[-1])
+    return last_start, ended
 
 
-def _replicas(s: _Subject) -> Iterator[Check]:
+def _check_replicas(context: _CheckContext) -> Iterator[CheckResult]:
     """Check the consensus distance of replicas that should be identical.
 
     The mean of n equal numbers incurs n rounding errors. If replicas add the same
     gradients in different orders, each gradient adds one rounding error per replica.
     """
-    apart, norm = s.trace["consensus_distance"], s.trace["norm_of_mean"]
-    if not s.sound or np.isnan(norm).all():  # trace formats 1 and 2 have no norms
+    distance, norm = context.trace["consensus_distance"], context.trace["norm_of_mean"]
+    if (
+        not context.is_finite or np.isnan(norm).all()
+    ):  # trace formats 1 and 2 have no norms
         return
-    if "identical" in s.algorithm.traits:
+    if "identical" in context.algorithm.traits:
         # The limit exceeds n roundoffs because the squared differences are rounded too.
-        far = apart / np.maximum(norm, np.finfo(float).tiny)
-        if s.trace.time_to_target is not None and not s.works.all():
-            far = far[-1:]  # during the run the servers' model is ahead of the workers'
-        yield at_most(
+        relative = distance / np.maximum(norm, np.finfo(float).tiny)
+        if context.trace.time_to_target is not None and not context.is_worker.all():
+            relative = relative[
+                -1:
+            ]  # during the run the servers' model is ahead of the workers'
+        yield check_at_most(
             "identical replicas",
-            far.max(),
-            2.0 * (s.trial.ranks + 1) * s.unit,
+            relative.max(),
+            2.0 * (context.trial.ranks + 1) * context.roundoff,
             "consensus distance / model norm",
             "all workers apply the same gradients; averaging adds n rounding errors",
         )
-    if "eventually-identical" in s.algorithm.traits:
-        roundings = float(s.steps.sum()) + s.trial.ranks
-        largest = float((norm + apart).max()) or 1.0
-        yield at_most(
+    if "eventually-identical" in context.algorithm.traits:
+        roundings = float(context.steps.sum()) + context.trial.ranks
+        largest = float((norm + distance).max()) or 1.0
+        yield check_at_most(
             "equal final replicas",
-            float(apart[-1]) / largest,
-            2.0 * LUCK * sqrt(roundings) * s.unit,
+            float(distance[-1]) / largest,
+            2.0 * ROUNDING_LAMBDA * sqrt(roundings) * context.roundoff,
             "consensus distance / model norm",
             "all workers eventually apply the same gradients, in different orders",
         )
 
 
-def _weights(s: _Subject) -> Iterator[Check]:
-    weights = s.trace["weight"][s.works]
-    if "push-sum" not in s.algorithm.traits or not np.isfinite(weights).any():
+def _check_weights(context: _CheckContext) -> Iterator[CheckResult]:
+    weights = context.trace["weight"][context.is_worker]
+    if "push-sum" not in context.algorithm.traits or not np.isfinite(weights).any():
         return
-    yield Check(
+    yield CheckResult(
         "positive weights",
         passed=bool(np.nanmin(weights) > 0.0),
         found=f"{np.nanmin(weights):.4g}",
         expected="above 0",
         why="a rank keeps part of its weight in every step, and receiving only adds",
     )
-    if s.algorithm.synchronous:
+    if context.algorithm.synchronous:
         steps = np.flatnonzero(np.isfinite(weights).all(axis=0))
-        off = np.abs(weights[:, steps].sum(axis=0) / s.workers - 1.0)
+        errors = np.abs(weights[:, steps].sum(axis=0) / context.workers - 1.0)
         # Each step splits a weight into at most n parts and sums at most n parts.
-        allowed = 2.0 * (s.workers + 1) * s.unit * (steps + 1.0)
-        worst = int((off / allowed).argmax())
-        yield at_most(
+        allowed = 2.0 * (context.workers + 1) * context.roundoff * (steps + 1.0)
+        worst = int((errors / allowed).argmax())
+        yield check_at_most(
             "weights add up to n",
-            off[worst],
+            errors[worst],
             allowed[worst],
             f"of n in step {steps[worst]}",
             "exchanges conserve the total weight; each step rounds each part once",
         )
 
 
-def _bytes(s: _Subject) -> Iterator[Check]:
+def _check_bytes(context: _CheckContext) -> Iterator[CheckResult]:
     """Compare bytes sent with bytes received, including those in flight at the end.
 
     A plug-in may drop messages or transfer one-sidedly without declaring it, so only
     invariants that follow from its declared facts are checked.
     """
-    out, into = s.carried("out"), s.carried("in")
-    builtin = not loader.is_pinned(s.trial.algorithm.kind)
-    if s.trial.ranks > s.workers and (builtin or "center" in s.algorithm.traits):
-        for way, sent, got in (
-            ("to servers", s.carried("out", works=True), s.carried("in", works=False)),
+    bytes_out, bytes_in = context.total_bytes("out"), context.total_bytes("in")
+    builtin = not loader.is_pinned(context.trial.algorithm.kind)
+    if context.trial.ranks > context.workers and (
+        builtin or "center" in context.algorithm.traits
+    ):
+        for direction, sent, received in (
+            (
+                "to servers",
+                context.total_bytes("out", workers=True),
+                context.total_bytes("in", workers=False),
+            ),
             (
                 "from servers",
-                s.carried("out", works=False),
-                s.carried("in", works=True),
+                context.total_bytes("out", workers=False),
+                context.total_bytes("in", workers=True),
             ),
         ):
-            why = "both sides count every byte that they send and receive"
-            yield equal(f"bytes {way}", got, sent, "bytes received", why)
-    elif s.algorithm.loses_messages:
-        why = "a message is counted when it is read, and some are never read"
-        most = out * (1 + ROUNDING)
-        yield at_most("received at most sent", into, most, "bytes received", why)
+            reason = "both sides count every byte that they send and receive"
+            yield check_equal(
+                f"bytes {direction}", received, sent, "bytes received", reason
+            )
+    elif context.algorithm.loses_messages:
+        reason = "a message is counted when it is read, and some are never read"
+        limit = bytes_out * (1 + SUM_TOLERANCE)
+        yield check_at_most(
+            "received at most sent", bytes_in, limit, "bytes received", reason
+        )
     elif builtin:
-        why = "both ends count every transfer, even if it completes after the run"
-        yield equal("bytes in and out", into, out, "bytes received", why)
+        reason = "both ends count every transfer, even if it completes after the run"
+        yield check_equal(
+            "bytes in and out", bytes_in, bytes_out, "bytes received", reason
+        )
 
 
-def _clocks(s: _Subject) -> Iterator[Check]:
+def _check_clocks(context: _CheckContext) -> Iterator[CheckResult]:
     # Older traces identify hosts only by name, not by their running kernel.
-    clocks = labels.fact(s.trace.provenance, "clocks")
-    clocks = clocks or labels.fact(s.trace.provenance, "hosts")
-    error = s.trace["clock_error"]
+    clocks = labels.fact(context.trace.provenance, "clocks")
+    clocks = clocks or labels.fact(context.trace.provenance, "hosts")
+    error = context.trace["clock_error"]
     offsets = np.abs(
-        np.stack([s.trace["clock_offset_start"], s.trace["clock_offset_end"]])
+        np.stack(
+            [context.trace["clock_offset_start"], context.trace["clock_offset_end"]]
+        )
     )
-    same = np.zeros(s.trial.ranks, bool)
-    same[0] = True
-    if isinstance(clocks, list) and len(clocks) == s.trial.ranks:
-        same = np.array([clock == clocks[0] for clock in clocks])
-    yield at_most(
+    same_clock = np.zeros(context.trial.ranks, bool)
+    same_clock[0] = True
+    if isinstance(clocks, list) and len(clocks) == context.trial.ranks:
+        same_clock = np.array([clock == clocks[0] for clock in clocks])
+    yield check_at_most(
         "same clock on one host",
-        (offsets - error)[:, same].max(),
+        (offsets - error)[:, same_clock].max(),
         0.0,
         "s beyond the clock error",
         "ranks that run under the same kernel as rank 0 share its clock",
     )
 
 
-def _moments(s: _Subject) -> Iterator[Check]:
-    times = s.trace["copy_time"]
+def _check_evaluation_points(context: _CheckContext) -> Iterator[CheckResult]:
+    times = context.trace["copy_time"]
     if times.size:
-        yield at_least(
+        yield check_at_least(
             "evaluation points in order",
             np.diff(times, axis=1).min(initial=0.0),
             0.0,
             "s between snapshots",
             "snapshots are evaluated in the order in which they were taken",
         )
-    met = bool(trace_metrics.at_target(s.trace).any())
-    met |= trace_metrics.target(s.trace).seconds is not None  # by the median worker
-    stated = s.trace.status == "reached"
-    if s.sound:
-        yield Check(
+    met = bool(trace_metrics.target_met_mask(context.trace).any())
+    met |= (
+        trace_metrics.target_metrics(context.trace).seconds is not None
+    )  # by the median worker
+    reported = context.trace.status == "reached"
+    if context.is_finite:
+        yield CheckResult(
             "status",
-            passed=met == stated,
-            found=s.trace.status,
+            passed=met == reported,
+            found=context.trace.status,
             expected="reached" if met else "not reached",
             why="the status follows from the evaluated losses and accuracies",
         )
 
 
-def _causality(s: _Subject) -> Iterator[Check]:
+def _check_causality(context: _CheckContext) -> Iterator[CheckResult]:
     """Check that evaluated models existed at their times, which are on the grid."""
-    trace, stored = s.trace, s.trace.time_to_target
+    trace, stored = context.trace, context.trace.time_to_target
     times = trace["moment_time"]
     if stored is None or not times.size:  # formats 1 to 8 do not guarantee this
         return
-    yield at_most(
+    yield check_at_most(
         "causal snapshots",
         (trace["copy_time"] - times).max(),
-        RESOLUTION,
+        CLOCK_TOLERANCE,
         "s after their evaluation point",
         "the model evaluated for a time consists of models that existed by then",
     )
     steps = trace["copy_steps"].astype(np.intp)
-    spent = np.pad(np.nancumsum(trace["duration"], axis=1), ((0, 0), (1, 0)))
-    yield at_most(
+    cumulative_seconds = np.pad(
+        np.nancumsum(trace["duration"], axis=1), ((0, 0), (1, 0))
+    )
+    yield check_at_most(
         "causal gradients",
-        (np.take_along_axis(spent, steps, axis=1) - times).max(),
-        RESOLUTION * (1 + steps.max()),
+        (np.take_along_axis(cumulative_seconds, steps, axis=1) - times).max(),
+        CLOCK_TOLERANCE * (1 + steps.max()),
         "s of steps beyond their evaluation point",
         "a snapshot contains only steps that had ended when it was taken",
     )
-    nearest = [grid.time_after(time * (1 - ROUNDING)) for time in times[:-1]]
-    yield at_most(
+    nearest = [grid.time_after(time * (1 - SUM_TOLERANCE)) for time in times[:-1]]
+    yield check_at_most(
         "one time grid",
         np.abs(times[:-1] - nearest).max(initial=0.0),
-        RESOLUTION,
+        CLOCK_TOLERANCE,
         "s from the grid",
         "all trials are evaluated at times of the same grid, and at their end",
     )
     arrays = {name: trace[name] for name in VARIABLES}
-    expected = time_to_target.read(arrays, s.trial)
-    yield Check(
+    expected = time_to_target.read(arrays, context.trial)
+    yield CheckResult(
         "time to target",
         passed=stored == expected,
         found=f"{stored.seconds} s by rule {stored.rule}",
@@ -397,16 +432,18 @@ def _causality(s: _Subject) -> Iterator[Check]:
     )
 
 
-def _staleness(s: _Subject) -> Iterator[Check]:
-    stale = s.trace["staleness"][s.works]
+def _check_staleness(context: _CheckContext) -> Iterator[CheckResult]:
+    stale = context.trace["staleness"][context.is_worker]
     stale = stale[np.isfinite(stale)]
     if not stale.size:
         return
-    setup = s.algorithm.setup(s.trial.algorithm.settings, s.trial.ranks)
-    high = s.algorithm.stale(setup)[1]
-    if s.trace.interruptions and not s.algorithm.synchronous:
+    setup = context.algorithm.setup(
+        context.trial.algorithm.settings, context.trial.ranks
+    )
+    high = context.algorithm.stale(setup)[1]
+    if context.trace.interruptions and not context.algorithm.synchronous:
         high = inf  # no rank waits for a stopped one, so others can get ahead
-    yield Check(
+    yield CheckResult(
         "staleness",
         passed=bool(stale.min() >= 0.0 and stale.max() <= high),
         found=f"{stale.min():g} to {stale.max():g}",
@@ -416,18 +453,18 @@ def _staleness(s: _Subject) -> Iterator[Check]:
     )
 
 
-CHECKS: tuple[Callable[[_Subject], Iterator[Check]], ...] = (
-    _variables,
-    _spans,
-    _gradients,
-    _lock_step,
-    _budget,
-    _replicas,
-    _weights,
-    _bytes,
-    _clocks,
-    _moments,
-    _causality,
-    _staleness,
+CHECKS: tuple[Callable[[_CheckContext], Iterator[CheckResult]], ...] = (
+    _check_variables,
+    _check_spans,
+    _check_gradient_counts,
+    _check_equal_steps,
+    _check_budget,
+    _check_replicas,
+    _check_weights,
+    _check_bytes,
+    _check_clocks,
+    _check_evaluation_points,
+    _check_causality,
+    _check_staleness,
 )
 """All check functions; each yields the results that apply to a trial."""

@@ -3,13 +3,13 @@
 from dataclasses import dataclass
 from math import isclose
 
-ROUNDING = 1e-11
+SUM_TOLERANCE = 1e-11
 """Relative tolerance for sums that differ only in summation order. Byte counts need it
 because they are not integers when a small model is scaled to represent a large one."""
 
 
 @dataclass(frozen=True)
-class Check:
+class CheckResult:
     """Result of one validity check.
 
     Attributes
@@ -32,41 +32,49 @@ class Check:
 
 
 @dataclass(frozen=True)
-class Verification:
+class TrialVerification:
     """All checks of one trial.
 
     Attributes
     ----------
     trial_id, label : str
         Id and description of the trial.
-    checks : tuple of Check
+    checks : tuple of CheckResult
         Results of the checks that apply to the trial.
     """
 
     trial_id: str
     label: str
-    checks: tuple[Check, ...]
+    checks: tuple[CheckResult, ...]
 
     @property
-    def failed(self) -> tuple[Check, ...]:
+    def failed(self) -> tuple[CheckResult, ...]:
         """The checks that failed."""
         return tuple(check for check in self.checks if not check.passed)
 
 
-def equal(name: str, found: float, expected: float, unit: str, why: str) -> Check:
+def check_equal(
+    name: str, actual: float, expected: float, unit: str, reason: str
+) -> CheckResult:
     """Check that a number equals the expected value, up to summation rounding."""
-    told = f"{found:.12g} {unit}"
-    same = isclose(found, expected, rel_tol=ROUNDING)
-    return Check(name, same, told, f"{expected:.12g}", why)
+    formatted = f"{actual:.12g} {unit}"
+    passed = isclose(actual, expected, rel_tol=SUM_TOLERANCE)
+    return CheckResult(name, passed, formatted, f"{expected:.12g}", reason)
 
 
-def at_most(name: str, found: float, high: float, unit: str, why: str) -> Check:
+def check_at_most(
+    name: str, actual: float, high: float, unit: str, reason: str
+) -> CheckResult:
     """Check that a number does not exceed an upper limit."""
-    return Check(
-        name, bool(found <= high), f"{found:.4g} {unit}", f"<= {high:.4g}", why
+    return CheckResult(
+        name, bool(actual <= high), f"{actual:.4g} {unit}", f"<= {high:.4g}", reason
     )
 
 
-def at_least(name: str, found: float, low: float, unit: str, why: str) -> Check:
+def check_at_least(
+    name: str, actual: float, low: float, unit: str, reason: str
+) -> CheckResult:
     """Check that a number is not below a lower limit."""
-    return Check(name, bool(found >= low), f"{found:.4g} {unit}", f">= {low:.4g}", why)
+    return CheckResult(
+        name, bool(actual >= low), f"{actual:.4g} {unit}", f">= {low:.4g}", reason
+    )

@@ -15,81 +15,83 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.analysis.metrics.trace_metrics import UNCOUNTED
+from dsgd_bench.analysis.metrics.trace_metrics import MAX_EXACT_COUNT
 from dsgd_bench.errors import TraceError
 from dsgd_bench.trace.variables import STEP, VARIABLES
 
 if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
 
-RESOLUTION = 1e-6
+CLOCK_TOLERANCE = 1e-6
 """Tolerance in seconds for sums of clock readings. After months of uptime a reading is
 rounded to 2 ns, and a step sums at most a few hundred differences."""
 
-Array = NDArray[np.float64]
+FloatArray = NDArray[np.float64]
 
 
 @dataclass(frozen=True)
-class Rule:
+class ValueRule:
     """Constraints on the values of a variable.
 
     Attributes
     ----------
     low, high : float
         Inclusive bounds.
-    whole : bool
+    integer : bool
         Whether the values must be integers.
-    needed : bool
+    required : bool
         Whether NaN is forbidden. For per-step variables, this applies only to the
         steps that were taken.
     infinite : bool
         Whether infinite values are allowed, as in the metrics of a diverged model.
-    rising : bool
+    monotonic : bool
         Whether the values must be non-decreasing across evaluation points.
     """
 
     low: float = 0.0
     high: float = inf
-    whole: bool = False
-    needed: bool = True
+    integer: bool = False
+    required: bool = True
     infinite: bool = False
-    rising: bool = False
+    monotonic: bool = False
 
     def __str__(self) -> str:
-        what = "integers" if self.whole else "numbers"
-        words = [what] if self.needed else [f"NaN or {what}"]
+        kind = "integers" if self.integer else "numbers"
+        parts = [kind] if self.required else [f"NaN or {kind}"]
         if self.low > -inf:
-            words.append(f"from {0.0 if self.low == -RESOLUTION else self.low:g}")
+            parts.append(f"from {0.0 if self.low == -CLOCK_TOLERANCE else self.low:g}")
         if self.high < inf:
-            words.append(f"up to {self.high:g}")
-        return " ".join(words) + (", non-decreasing" if self.rising else "")
+            parts.append(f"up to {self.high:g}")
+        return " ".join(parts) + (", non-decreasing" if self.monotonic else "")
 
-    def breaks(self, values: Array) -> NDArray[np.bool_]:
+    def violations(self, values: FloatArray) -> NDArray[np.bool_]:
         """Return a mask of the values that violate the rule, ignoring missing ones."""
-        wrong = (values < self.low) | (values > self.high)
+        invalid = (values < self.low) | (values > self.high)
         if not self.infinite:
-            wrong |= np.isinf(values)
-        if self.whole:
-            wrong |= values != np.rint(values)
-        wrong &= ~np.isnan(values)
-        if self.rising and values.size:
-            behind = np.maximum.accumulate(np.nan_to_num(values, nan=-inf), axis=-1)
-            wrong |= values < behind - RESOLUTION
-        return np.asarray(wrong)
+            invalid |= np.isinf(values)
+        if self.integer:
+            invalid |= values != np.rint(values)
+        invalid &= ~np.isnan(values)
+        if self.monotonic and values.size:
+            running_max = np.maximum.accumulate(
+                np.nan_to_num(values, nan=-inf), axis=-1
+            )
+            invalid |= values < running_max - CLOCK_TOLERANCE
+        return np.asarray(invalid)
 
 
-LONGEST = 1e10
+MAX_SECONDS = 1e10
 """Upper limit of any time, in seconds (about three centuries)."""
 
-TIME = Rule(low=-RESOLUTION, high=LONGEST)
-COUNT = Rule(high=UNCOUNTED, whole=True)
-NOTED = Rule(whole=True, needed=False)
-FREE = Rule(low=-inf, needed=False, infinite=True)
-SIZE = Rule(needed=False, infinite=True)
-SHARE = Rule(high=1.0, needed=False)
-SWITCH = Rule(high=1.0, whole=True)
+TIME = ValueRule(low=-CLOCK_TOLERANCE, high=MAX_SECONDS)
+COUNT = ValueRule(high=MAX_EXACT_COUNT, integer=True)
+OPTIONAL_COUNT = ValueRule(integer=True, required=False)
+UNCONSTRAINED = ValueRule(low=-inf, required=False, infinite=True)
+MAGNITUDE = ValueRule(required=False, infinite=True)
+FRACTION = ValueRule(high=1.0, required=False)
+FLAG = ValueRule(high=1.0, integer=True)
 
-RULES: dict[str, Rule] = {
+RULES: dict[str, ValueRule] = {
     **dict.fromkeys(
         (
             *("start", "duration", "compute", "injected", "transfer", "waiting"),
@@ -98,50 +100,54 @@ RULES: dict[str, Rule] = {
         ),
         TIME,
     ),
-    "dropped": SWITCH,
-    "loss": FREE,
+    "dropped": FLAG,
+    "loss": UNCONSTRAINED,
     "samples": COUNT,
-    "staleness": Rule(low=-inf, needed=False),  # below 0: `verify` has a check for it
-    "age": Rule(low=-inf, needed=False),
-    "changes": NOTED,
-    "included": NOTED,
-    "delivered": NOTED,
-    "weight": Rule(needed=False),
-    **dict.fromkeys(("bytes_out", "bytes_in"), Rule()),
+    "staleness": ValueRule(
+        low=-inf, required=False
+    ),  # below 0: `verify` has a check for it
+    "age": ValueRule(low=-inf, required=False),
+    "changes": OPTIONAL_COUNT,
+    "included": OPTIONAL_COUNT,
+    "delivered": OPTIONAL_COUNT,
+    "weight": ValueRule(required=False),
+    **dict.fromkeys(("bytes_out", "bytes_in"), ValueRule()),
     **dict.fromkeys(("messages_out", "messages_in"), COUNT),
-    "waited_for": NOTED,
-    "moment_time": Rule(low=-RESOLUTION, high=LONGEST, rising=True),
-    "moment_samples": Rule(high=UNCOUNTED, rising=True),
-    "loss_of_mean": FREE,
-    "loss_error": SIZE,
-    "accuracy_of_mean": SHARE,
-    "norm_of_mean": SIZE,
-    "consensus_distance": SIZE,
-    "copy_time": Rule(low=-RESOLUTION, high=LONGEST, rising=True),
-    "copy_steps": Rule(high=UNCOUNTED, whole=True, needed=False, rising=True),
-    "local_loss": FREE,
-    "local_accuracy": SHARE,
-    "serves": SWITCH,
-    "node": NOTED,
-    "node_rank": NOTED,
-    "node_ranks": Rule(low=1.0, whole=True, needed=False),
-    "shares_core": Rule(high=1.0, whole=True, needed=False),
+    "waited_for": OPTIONAL_COUNT,
+    "moment_time": ValueRule(low=-CLOCK_TOLERANCE, high=MAX_SECONDS, monotonic=True),
+    "moment_samples": ValueRule(high=MAX_EXACT_COUNT, monotonic=True),
+    "loss_of_mean": UNCONSTRAINED,
+    "loss_error": MAGNITUDE,
+    "accuracy_of_mean": FRACTION,
+    "norm_of_mean": MAGNITUDE,
+    "consensus_distance": MAGNITUDE,
+    "copy_time": ValueRule(low=-CLOCK_TOLERANCE, high=MAX_SECONDS, monotonic=True),
+    "copy_steps": ValueRule(
+        high=MAX_EXACT_COUNT, integer=True, required=False, monotonic=True
+    ),
+    "local_loss": UNCONSTRAINED,
+    "local_accuracy": FRACTION,
+    "serves": FLAG,
+    "node": OPTIONAL_COUNT,
+    "node_rank": OPTIONAL_COUNT,
+    "node_ranks": ValueRule(low=1.0, integer=True, required=False),
+    "shares_core": ValueRule(high=1.0, integer=True, required=False),
     "steps_done": COUNT,
     "samples_done": COUNT,
-    "elapsed": Rule(low=-RESOLUTION, high=LONGEST, needed=False),
-    "clock_offset_start": Rule(low=-inf),
-    "clock_offset_end": Rule(low=-inf),
-    "clock_error": Rule(),
-    **dict.fromkeys(("drain_bytes_out", "drain_bytes_in"), Rule(needed=False)),
-    **dict.fromkeys(("link_bytes_out", "link_bytes_in"), Rule(needed=False)),
-    "energy": Rule(needed=False),
-    "final_all_reduce": Rule(high=LONGEST, needed=False),
+    "elapsed": ValueRule(low=-CLOCK_TOLERANCE, high=MAX_SECONDS, required=False),
+    "clock_offset_start": ValueRule(low=-inf),
+    "clock_offset_end": ValueRule(low=-inf),
+    "clock_error": ValueRule(),
+    **dict.fromkeys(("drain_bytes_out", "drain_bytes_in"), ValueRule(required=False)),
+    **dict.fromkeys(("link_bytes_out", "link_bytes_in"), ValueRule(required=False)),
+    "energy": ValueRule(required=False),
+    "final_all_reduce": ValueRule(high=MAX_SECONDS, required=False),
     **dict.fromkeys(("pair_rank", "pair_partner", "exchanges"), COUNT),
 }
 """The constraints of each trace variable."""
 
 
-def impossible(trace: "Trace") -> Iterator[tuple[str, str, str]]:
+def find_invalid_values(trace: "Trace") -> Iterator[tuple[str, str, str]]:
     """Yield (name, actual, expected) for every variable with an invalid value.
 
     Parameters
@@ -162,65 +168,79 @@ def impossible(trace: "Trace") -> Iterator[tuple[str, str, str]]:
         except TraceError:
             yield name, "missing", "present in every trace"
             continue
-        wrong = _broken(values, RULES[name], taken if dimensions == STEP else None)
-        if wrong:
-            yield name, wrong, str(RULES[name])
-    yield from _unfit(trace, taken)
+        invalid = _first_violation(
+            values, RULES[name], taken if dimensions == STEP else None
+        )
+        if invalid:
+            yield name, invalid, str(RULES[name])
+    yield from _find_inconsistencies(trace, taken)
 
 
-def _broken(values: Array, rule: Rule, taken: NDArray[np.bool_] | None) -> str:
+def _first_violation(
+    values: FloatArray, rule: ValueRule, taken: NDArray[np.bool_] | None
+) -> str:
     """Describe the first violation of a rule; return "" if there is none."""
-    wrong, missing = rule.breaks(values), np.isnan(values)
-    if rule.needed:
-        wrong |= missing if taken is None else missing & taken
+    invalid, missing = rule.violations(values), np.isnan(values)
+    if rule.required:
+        invalid |= missing if taken is None else missing & taken
     if taken is not None:
-        wrong |= ~missing & ~taken
-    if not wrong.any():
+        invalid |= ~missing & ~taken
+    if not invalid.any():
         return ""
-    *rank, at = np.unravel_index(int(wrong.argmax()), wrong.shape)
-    value = "NaN" if missing[*rank, at] else f"{values[*rank, at]:.6g}"
-    return f"{value} at index {at}" + "".join(f" of rank {row}" for row in rank)
+    *rank, index = np.unravel_index(int(invalid.argmax()), invalid.shape)
+    value = "NaN" if missing[*rank, index] else f"{values[*rank, index]:.6g}"
+    return f"{value} at index {index}" + "".join(f" of rank {row}" for row in rank)
 
 
-Unfit = tuple[str, NDArray[np.bool_], str]
+Inconsistency = tuple[str, NDArray[np.bool_], str]
 """Variable name, mask of its inconsistent entries, and the expected condition."""
 
 
-def _unfit(trace: "Trace", taken: NDArray[np.bool_]) -> Iterator[tuple[str, str, str]]:
+def _find_inconsistencies(
+    trace: "Trace", taken: NDArray[np.bool_]
+) -> Iterator[tuple[str, str, str]]:
     """Yield every variable that is inconsistent with other variables."""
-    for rule in (_of_steps, _of_ranks):
+    for check in (_step_inconsistencies, _rank_inconsistencies):
         try:
-            found = list(rule(trace, taken))
+            inconsistencies = list(check(trace, taken))
         except TraceError:
-            continue  # `impossible` has already reported the missing variable
-        for name, wrong, expected in found:
-            if wrong.any():
-                at = np.unravel_index(int(wrong.argmax()), wrong.shape)
-                value = trace[name][at] if trace[name].shape == wrong.shape else "it"
-                where = ", ".join(map(str, map(int, at)))
-                yield name, f"{value:.6g} at index {where}", expected
+            continue  # `find_invalid_values` has already reported the missing variable
+        for name, invalid, expected in inconsistencies:
+            if invalid.any():
+                index = np.unravel_index(int(invalid.argmax()), invalid.shape)
+                value = (
+                    trace[name][index] if trace[name].shape == invalid.shape else "it"
+                )
+                position = ", ".join(map(str, map(int, index)))
+                yield name, f"{value:.6g} at index {position}", expected
 
 
-def _of_steps(trace: "Trace", taken: NDArray[np.bool_]) -> Iterator[Unfit]:
+def _step_inconsistencies(
+    trace: "Trace", taken: NDArray[np.bool_]
+) -> Iterator[Inconsistency]:
     ranks = len(taken)
     gradients = taken & (trace["samples"] > 0)
-    known = np.isfinite(trace["staleness"])
+    has_staleness = np.isfinite(trace["staleness"])
     if trace.staleness == "none":
-        yield "staleness", known, "NaN, since the algorithm has no staleness"
-    yield "staleness", known & ~gradients, "NaN in steps without a gradient"
+        yield "staleness", has_staleness, "NaN, since the algorithm has no staleness"
+    yield "staleness", has_staleness & ~gradients, "NaN in steps without a gradient"
     yield "waited_for", trace["waited_for"] >= ranks, f"a rank below {ranks}"
-    done = trace["elapsed"]
-    spent = np.nansum(trace["duration"], axis=1)
-    off = (done < spent - RESOLUTION * (1 + trace["steps_done"])) & taken.any(axis=1)
-    yield "elapsed", off, "at least the total duration of the rank's steps"
+    elapsed = trace["elapsed"]
+    step_seconds = np.nansum(trace["duration"], axis=1)
+    too_short = (
+        elapsed < step_seconds - CLOCK_TOLERANCE * (1 + trace["steps_done"])
+    ) & taken.any(axis=1)
+    yield "elapsed", too_short, "at least the total duration of the rank's steps"
     yield (
         "elapsed",
-        np.isnan(done) & taken.any(axis=1),
+        np.isnan(elapsed) & taken.any(axis=1),
         "a value for every rank that took a step",
     )
 
 
-def _of_ranks(trace: "Trace", taken: NDArray[np.bool_]) -> Iterator[Unfit]:
+def _rank_inconsistencies(
+    trace: "Trace", taken: NDArray[np.bool_]
+) -> Iterator[Inconsistency]:
     ranks, width = taken.shape
     yield (
         "steps_done",
@@ -228,15 +248,19 @@ def _of_ranks(trace: "Trace", taken: NDArray[np.bool_]) -> Iterator[Unfit]:
         f"at most {width}, the number of recorded steps",
     )
     serves = trace["serves"]
-    order = np.append(False, np.diff(serves) < 0)
-    yield "serves", order, "workers (0) before servers (1)"
+    out_of_order = np.append(False, np.diff(serves) < 0)
+    yield "serves", out_of_order, "workers (0) before servers (1)"
     yield "serves", np.full(ranks, bool((serves == 1).all())), "at least one worker (0)"
     for name in ("node", "pair_rank", "pair_partner"):
         yield name, trace[name] >= ranks, f"below {ranks}"
-    crowded = (trace["node_rank"] >= trace["node_ranks"]) | (
+    bad_rank_count = (trace["node_rank"] >= trace["node_ranks"]) | (
         trace["node_ranks"] > ranks
     )
-    yield "node_ranks", crowded, f"above node_rank, and at most {ranks}"
-    most = trace["samples_done"].sum()
-    over = trace["moment_samples"] > most
-    yield "moment_samples", over, f"at most {most:g}, the total samples of all ranks"
+    yield "node_ranks", bad_rank_count, f"above node_rank, and at most {ranks}"
+    total_samples = trace["samples_done"].sum()
+    too_many = trace["moment_samples"] > total_samples
+    yield (
+        "moment_samples",
+        too_many,
+        f"at most {total_samples:g}, the total samples of all ranks",
+    )

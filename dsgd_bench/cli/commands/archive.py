@@ -40,21 +40,21 @@ def add(verbs: Verbs) -> None:
 def archive(arguments: argparse.Namespace) -> int:
     """Add the runs in results folders to an archive and print how many are new."""
     from dsgd_bench.history import archive, run_set
-    from dsgd_bench.report.export.publishing import Policy
+    from dsgd_bench.report.export.publishing import PublishingPolicy
 
-    policy = Policy(names=arguments.include_names)
+    policy = PublishingPolicy(names=arguments.include_names)
     for folder in arguments.results:
-        found = run_set.read(folder)
-        added = archive.add(arguments.to, found, policy)
-        new = run_set.counted(added, "run")
+        found = run_set.read_runs(folder)
+        added = archive.add_runs(arguments.to, found, policy)
+        new = run_set.pluralize(added, "run")
         known = len(found.rows) - added
         printing.line(
             f"{new} of {folder} added to {arguments.to}, {known} already archived"
         )
-        printing.lines(found.left_out())
+        printing.lines(found.exclusion_messages())
     if unfiltered := archive.count_unfiltered(arguments.to):
         printing.line(
-            f"warning: {arguments.to} has {run_set.counted(unfiltered, 'run')} with an "
+            f"warning: {arguments.to} has {run_set.pluralize(unfiltered, 'run')} with an "
             "unfiltered machine file from an earlier version, which may hold secrets: "
             "archive the results into a new file before you share it"
         )

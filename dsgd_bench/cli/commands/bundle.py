@@ -70,10 +70,12 @@ def bundle(arguments: argparse.Namespace) -> int:
     out = arguments.out or Path(f"{arguments.results[0].resolve().name}.tar.gz")
     check_target("--out", out, folder=True)
     from dsgd_bench.report.export import bundle as bundles
-    from dsgd_bench.report.export.publishing import Policy
+    from dsgd_bench.report.export.publishing import PublishingPolicy
 
-    policy = Policy(names=arguments.include_names, errors=arguments.include_errors)
-    written = bundles.create(arguments.results, out, policy)
+    policy = PublishingPolicy(
+        names=arguments.include_names, errors=arguments.include_errors
+    )
+    written = bundles.create_bundle(arguments.results, out, policy)
     studies = written.report.studies
     runs = sum(len(study.states) for study in studies)
     size = out.stat().st_size / 1e6
@@ -96,7 +98,7 @@ def verify(arguments: argparse.Namespace) -> int:
     """Check a bundle and print the tables recomputed from its traces."""
     from dsgd_bench.report.export import bundle as bundles
 
-    checked = bundles.check(arguments.bundle, arguments.max_size)
+    checked = bundles.check_bundle(arguments.bundle, arguments.max_size)
     printing.lines(checked.report.summary().split("\n"))
     printing.line(f"{checked.files} files match their checksums")
     standing = checked.report.standing()
@@ -105,10 +107,18 @@ def verify(arguments: argparse.Namespace) -> int:
     printing.line(
         f"{len(checks)} checks of {len(standing.verified)} runs, {failed} failed"
     )
-    printing.lines(f"not compared: {part}" for part in checked.skipped[: bundles.FEW])
-    if len(checked.skipped) > bundles.FEW:
-        printing.line(f"not compared: {len(checked.skipped) - bundles.FEW} more parts")
-    printing.lines(f"differs: {each}" for each in checked.differences[: bundles.FEW])
+    printing.lines(
+        f"not compared: {part}"
+        for part in checked.skipped[: bundles.MAX_LISTED_DIFFERENCES]
+    )
+    if len(checked.skipped) > bundles.MAX_LISTED_DIFFERENCES:
+        printing.line(
+            f"not compared: {len(checked.skipped) - bundles.MAX_LISTED_DIFFERENCES} more parts"
+        )
+    printing.lines(
+        f"differs: {each}"
+        for each in checked.differences[: bundles.MAX_LISTED_DIFFERENCES]
+    )
     if not checked.differences:
         printing.line(
             f"all {checked.values} compared values of the report match the traces"

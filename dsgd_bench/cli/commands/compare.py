@@ -10,7 +10,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
 
 if TYPE_CHECKING:
-    from dsgd_bench.history.run_set import Runs
+    from dsgd_bench.history.run_set import RunSet
 
 PERCENT = re.compile(r"(\d{1,6}(?:\.\d{1,6})?)\s*%")
 
@@ -57,26 +57,26 @@ def add(verbs: Verbs) -> None:
     verb.set_defaults(verb=compare)
 
 
-def _read(text: str) -> "Runs":
+def _read(text: str) -> "RunSet":
     """Return the runs in a results folder, or the selected runs of an archive."""
     from dsgd_bench.history import archive, run_set
 
-    path, words = archive.selection(text)
+    path, words = archive.split_selectors(text)
     if path.is_file():
-        return archive.read(path, words)
+        return archive.read_archive(path, words)
     if words:
         raise ConfigError(
             f"{path} is not an archive, so runs cannot be selected with @"
         )
-    return run_set.read(path)
+    return run_set.read_runs(path)
 
 
 def compare(arguments: argparse.Namespace) -> int:
     """Print the changes; with ``--fail-above``, return non-zero on a regression."""
-    from dsgd_bench.history.regression_report import Compared
+    from dsgd_bench.history.regression_report import RunComparison
 
     before, after = _read(arguments.before), _read(arguments.after)
-    found = Compared.of(before, after, arguments.fail_above)
+    found = RunComparison.of(before, after, arguments.fail_above)
     printing.lines(found.lines())
     printing.lines(found.terminal().split("\n"))
     if arguments.fail_above is None:
@@ -85,6 +85,6 @@ def compare(arguments: argparse.Namespace) -> int:
         return FAILED
     if after.invalid:
         return INVALID
-    if found.blind:
-        raise ConfigError(f"--fail-above could never fail: {found.blind}")
-    return SLOWER if found.beyond else 0
+    if found.too_few_repeats:
+        raise ConfigError(f"--fail-above could never fail: {found.too_few_repeats}")
+    return SLOWER if found.regressions else 0

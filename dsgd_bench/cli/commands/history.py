@@ -50,13 +50,13 @@ def history(arguments: argparse.Namespace) -> int:
 
     if arguments.figure is not None:
         output_file.check(arguments.figure)
-    found = trends.histories(
-        archive.read(*archive.selection(arguments.of)), arguments.point
+    found = trends.select_histories(
+        archive.read_archive(*archive.split_selectors(arguments.of)), arguments.point
     )
     for each in found:
-        table = renderers.text(trends.table(each), renderers.width())
+        table = renderers.text(trends.history_table(each), renderers.width())
         printing.lines([f"{each.name}:", *table.split("\n"), ""])
-    printing.lines(trends.warnings(found))
+    printing.lines(trends.legacy_warnings(found))
     if arguments.figure is not None:
-        output_file.write(arguments.figure, lambda: trend_chart.draw(found))
+        output_file.write(arguments.figure, lambda: trend_chart.draw_history(found))
     return 0

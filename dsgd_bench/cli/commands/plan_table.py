@@ -122,7 +122,7 @@ def _evaluation(cost: plan.Cost) -> str:
 def _short_recordings(cost: plan.Cost) -> list[str]:
     """Return warnings on speed or bandwidth recordings that start late or end early."""
     seconds = (cost.seconds or 0.0) - plan.START_SECONDS
-    factors = labels.factors(cost.trial)
+    factors = labels.config_settings(cost.trial)
     late = [
         f"{each.key}: has no effect before {each.first:g} s, and a trial takes about "
         f"{seconds:.4g} s; write times as seconds since the start of the run"
@@ -137,6 +137,6 @@ def _short_recordings(cost: plan.Cost) -> list[str]:
 
 def _cases(trials: Sequence[Trial]) -> list[str]:
     """Return a label for each trial that lists the other swept settings."""
-    factors = [labels.factors(trial) for trial in trials]
-    varying = [name for name in labels.differing(factors) if name != "ranks"]
-    return [labels.chosen(each, varying) for each in factors]
+    factors = [labels.config_settings(trial) for trial in trials]
+    varying = [name for name in labels.varying_keys(factors) if name != "ranks"]
+    return [labels.format_settings(each, varying) for each in factors]

@@ -18,7 +18,7 @@ from dsgd_bench.spec.strict import nearest
 
 if TYPE_CHECKING:
     from dsgd_bench.config.conditions import Conditions
-    from dsgd_bench.recommender.engine import Simulate
+    from dsgd_bench.recommender.engine import Simulator
     from dsgd_bench.report import Report
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.study.runner import StudyOutcome
@@ -260,7 +260,7 @@ def recommend(arguments: argparse.Namespace) -> int:
 
     def simulate(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)
-        return engine.simulated(study, arguments.results, arguments.j)
+        return engine.simulate_with_progress(study, arguments.results, arguments.j)
 
     if arguments.map:
         return _draw_map(asked, arguments, simulate)
@@ -269,7 +269,7 @@ def recommend(arguments: argparse.Namespace) -> int:
 
 
 def _draw_map(
-    asked: "Conditions", arguments: argparse.Namespace, simulate: "Simulate"
+    asked: "Conditions", arguments: argparse.Namespace, simulate: "Simulator"
 ) -> int:
     """Simulate the algorithms on a grid of two conditions and plot the winners."""
     from dsgd_bench.config import conditions
@@ -282,10 +282,10 @@ def _draw_map(
     engine.check_target(found)
     own = conditions.study(asked, 1).trials[0].flat()
     lines = [*filter(None, [engine.control_warning(found)])]
-    lines += [engine.question(asked), *_map(found.report, own)]
-    lines += engine.short_recordings(found)
+    lines += [engine.describe_conditions(asked), *_map(found.report, own)]
+    lines += engine.input_warnings(found)
     lines += found.report.draw(outcome.folder, "winners")
-    return _print(engine.failures(outcome), lines)
+    return _print(engine.failure_messages(outcome), lines)
 
 
 def _print(failed: Sequence[str], lines: Iterable[str]) -> int:

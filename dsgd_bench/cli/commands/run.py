@@ -5,7 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from dsgd_bench.api.sequential_testing import add_until_told, repeated
+from dsgd_bench.api.sequential_testing import add_until_told, run_until_significant
 from dsgd_bench.bench import flags
 from dsgd_bench.cli.output_options import Output, add_output_options
 from dsgd_bench.cli.rerun import add_rerun_legacy, set_aside_legacy
@@ -81,7 +81,7 @@ def run(arguments: argparse.Namespace) -> int:
         with study_display(study) as display:
             return runner.run_study(study, machine, arguments.results, display)
 
-    outcome, study = repeated(study, run_all, arguments.until_told)
+    outcome, study = run_until_significant(study, run_all, arguments.until_told)
     output = Output.choose(arguments)
     return conclude(outcome, study, mllog=arguments.mllog, output=output)
 
@@ -133,7 +133,9 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
                 answer = ask() if fabric.rank == 0 else None
                 return cast("Study | None", fabric.gather(answer)[0])
 
-        outcome, study = repeated(study, run_all, arguments.until_told, agreed)
+        outcome, study = run_until_significant(
+            study, run_all, arguments.until_told, agreed
+        )
         with rank_process.busy(fabric):  # plotting many trials can be slow
             if fabric.rank == 0:
                 output = Output.choose(arguments, in_job=True)

@@ -4,7 +4,7 @@ import argparse
 import json
 from typing import TYPE_CHECKING
 
-from dsgd_bench.api.sequential_testing import add_until_told, repeated
+from dsgd_bench.api.sequential_testing import add_until_told, run_until_significant
 from dsgd_bench.bench import flags
 from dsgd_bench.cli.output_options import Output, add_output_options
 from dsgd_bench.cli.rerun import add_rerun_legacy, set_aside_legacy
@@ -121,7 +121,7 @@ def simulate(arguments: argparse.Namespace) -> int:
                 study, arguments.results, display, arguments.j
             )
 
-    outcome, study = repeated(study, run_all, arguments.until_told)
+    outcome, study = run_until_significant(study, run_all, arguments.until_told)
     output = Output.choose(arguments)
     return conclude(outcome, study, mllog=arguments.mllog, output=output)
 

@@ -45,11 +45,11 @@ def add(verbs: Verbs) -> None:
 def timeline(arguments: argparse.Namespace) -> int:
     """Write the steps of a run as trace events: slices, flow arrows and counters."""
     check_target("--out", arguments.out, folder=True)
-    from dsgd_bench.report.export.timeline import text
+    from dsgd_bench.report.export.timeline import timeline_json
     from dsgd_bench.trace import open_trace
 
     trace = open_trace(arguments.trace)
-    files.write_text(arguments.out, text(trace, arguments.steps))
+    files.write_text(arguments.out, timeline_json(trace, arguments.steps))
     steps = trace["start"].shape[1]
     if steps > arguments.steps:
         shown = f"the first {arguments.steps} of {steps} steps per rank"

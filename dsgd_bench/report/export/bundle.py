@@ -22,24 +22,35 @@ from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import ERROR, JOB, READY, TRACE
 from dsgd_bench.report import Report, _texts, read_report
 from dsgd_bench.report.export import bundle_unpacking
-from dsgd_bench.report.export.bundle_comparison import CLOSE, Comparison
-from dsgd_bench.report.export.bundle_staging import Staging
-from dsgd_bench.report.export.bundle_unpacking import SUMS
-from dsgd_bench.report.export.publishing import DEFAULT_POLICY, Policy
+from dsgd_bench.report.export.bundle_comparison import (
+    RELATIVE_TOLERANCE,
+    ReportComparison,
+)
+from dsgd_bench.report.export.bundle_staging import StagingFolder
+from dsgd_bench.report.export.bundle_unpacking import CHECKSUM_FILE
+from dsgd_bench.report.export.publishing import DEFAULT_POLICY, PublishingPolicy
 from dsgd_bench.report.names import FIGURES, SERVERS, VALIDATION
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.trace import rewriting, trials
 
-__all__ = ["CLOSE", "SUMS", "Checked", "Written", "check", "create", "write"]
+__all__ = [
+    "CHECKSUM_FILE",
+    "RELATIVE_TOLERANCE",
+    "BundleCheck",
+    "BundleContents",
+    "check_bundle",
+    "create_bundle",
+    "write_bundle",
+]
 
-ABOUT, MANIFEST = "README.md", "MANIFEST.json"
+README, MANIFEST = "README.md", "MANIFEST.json"
 RESULTS, REPORT = "results", "report"
 """Subfolders of a bundle: the trial folders grouped by study, and the report."""
 
-KEPT = (JOB, READY, ERROR, TRACE)
+TRIAL_FILES = (JOB, READY, ERROR, TRACE)
 """Files of a trial's folder that a bundle contains."""
 
-FEW = 5
+MAX_LISTED_DIFFERENCES = 5
 """Maximum number of differences to list."""
 
 MAX_REPORT_BYTES = 2**30
@@ -47,7 +58,7 @@ MAX_REPORT_BYTES = 2**30
 
 
 @dataclass(frozen=True)
-class Written:
+class BundleContents:
     """The contents of a new bundle.
 
     Attributes
@@ -66,7 +77,7 @@ class Written:
 
 
 @dataclass(frozen=True)
-class Checked:
+class BundleCheck:
     """The result of verifying a bundle.
 
     Attributes
@@ -90,14 +101,14 @@ class Checked:
     skipped: tuple[str, ...] = ()
 
 
-def write(folders: Sequence[Path], out: Path) -> Report:
-    """Write a bundle with the default policy; return the report. See `create`."""
-    return create(folders, out).report
+def write_bundle(folders: Sequence[Path], out: Path) -> Report:
+    """Write a bundle with the default policy; return the report. See `create_bundle`."""
+    return create_bundle(folders, out).report
 
 
-def create(
-    folders: Sequence[Path], out: Path, policy: Policy = DEFAULT_POLICY
-) -> Written:
+def create_bundle(
+    folders: Sequence[Path], out: Path, policy: PublishingPolicy = DEFAULT_POLICY
+) -> BundleContents:
     """Write the publishable part of the results below `folders` to a bundle.
 
     Raises
@@ -110,19 +121,19 @@ def create(
     original = read_report(*folders)
     with tempfile.TemporaryDirectory() as scratch:
         root = Path(scratch).absolute()
-        staging = Staging(root / RESULTS, policy)
+        staging = StagingFolder(root / RESULTS, policy)
         staging.add(original.studies)
         with _published_report(root) as report:
             if not (written := report.write(REPORT)).whole:
                 raise TraceError(written.remarks[-1])
-            (root / ABOUT).write_text(_readme(report), encoding="utf-8")
+            (root / README).write_text(_readme(report), encoding="utf-8")
         manifest = {"version": __version__, "code": code_digest()}
         (root / MANIFEST).write_text(json.dumps(manifest) + "\n", encoding="utf-8")
         members = _pack(root, out)
-    return Written(original, members, tuple(sorted(staging.plugins)))
+    return BundleContents(original, members, tuple(sorted(staging.plugins)))
 
 
-def check(bundle: Path, max_bytes: int | None = None) -> Checked:
+def check_bundle(bundle: Path, max_bytes: int | None = None) -> BundleCheck:
     """Check a bundle's checksums, and compare its report with its traces.
 
     Parameters
@@ -152,7 +163,7 @@ def check(bundle: Path, max_bytes: int | None = None) -> Checked:
                 "dsgd-bench bundle"
             ) from None
     differences, skipped = tuple(comparison.differences), tuple(comparison.skipped)
-    return Checked(report, count, differences, comparison.values, skipped)
+    return BundleCheck(report, count, differences, comparison.values, skipped)
 
 
 @cache
@@ -183,9 +194,9 @@ def _pack(root: Path, out: Path) -> dict[str, int]:
     """Write a folder and its checksums to `out`; return the size of every file."""
     paths = sorted(path for path in root.rglob("*") if path.is_file())
     members = {path.relative_to(root).as_posix(): path for path in paths}
-    sums = "".join(f"{_digest(path)}  {name}\n" for name, path in members.items())
-    (root / SUMS).write_text(sums, encoding="utf-8")
-    members = {SUMS: root / SUMS} | members
+    sums = "".join(f"{_file_digest(path)}  {name}\n" for name, path in members.items())
+    (root / CHECKSUM_FILE).write_text(sums, encoding="utf-8")
+    members = {CHECKSUM_FILE: root / CHECKSUM_FILE} | members
     top = out.name.partition(".")[0] or "bundle"
     with files.replacing(out) as part, tarfile.open(part, "w:gz") as archive:
         for name, path in members.items():
@@ -196,15 +207,15 @@ def _pack(root: Path, out: Path) -> dict[str, int]:
     return {name: path.stat().st_size for name, path in members.items()}
 
 
-def _digest(path: Path) -> str:
+def _file_digest(path: Path) -> str:
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def _compare(report: Report, root: Path) -> Comparison:
+def _compare(report: Report, root: Path) -> ReportComparison:
     """Compare every text file of a bundle's report with its recomputed form."""
     has_manifest = (root / MANIFEST).exists()
-    comparison = Comparison(
+    comparison = ReportComparison(
         report.studies,
         same_code=_recorded_digest(root) == code_digest(),
         needs_plugins=not has_manifest and _has_plugins(root),
@@ -212,9 +223,9 @@ def _compare(report: Report, root: Path) -> Comparison:
     with np.errstate(all="ignore"):  # damaged traces can contain infinities
         texts = _texts(report, (), root)
     if has_manifest:  # READMEs of older bundles have no parsable table
-        texts[ABOUT] = _readme(report)
+        texts[README] = _readme(report)
     for name, text in texts.items():
-        path = root / name if name == ABOUT else root / REPORT / name
+        path = root / name if name == README else root / REPORT / name
         if name in (SERVERS, VALIDATION) and not (
             comparison.same_code or path.exists()
         ):
@@ -223,7 +234,7 @@ def _compare(report: Report, root: Path) -> Comparison:
             limit = min(files.size(path), MAX_REPORT_BYTES)  # allocated up front
             comparison.add(name, files.read_text(path, limit=limit), text)
         except OSError as error:
-            comparison.differ(f"{name} cannot be read ({error.strerror})")
+            comparison.add_difference(f"{name} cannot be read ({error.strerror})")
     for path in sorted((root / REPORT).glob("*")):
         if path.name == FIGURES:
             comparison.skipped.append("the figures")

@@ -24,7 +24,7 @@ from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.results import Table
 from dsgd_bench.spec.source import PINNED
 
-CLOSE = 1e-6
+RELATIVE_TOLERANCE = 1e-6
 """Relative tolerance of numbers, for rounding that depends on the NumPy build."""
 
 REQUIRED_COLUMNS = (
@@ -56,7 +56,7 @@ _FIGURES = re.compile(
 
 
 @dataclass
-class Comparison:
+class ReportComparison:
     """The comparison of the files of one bundle.
 
     Attributes
@@ -90,9 +90,9 @@ class Comparison:
             else:
                 self._compare_page(name, stored, recomputed)
         except (csv.Error, ValueError, OverflowError, RecursionError) as error:
-            self.differ(f"{name} cannot be read ({_short(error)})")
+            self.add_difference(f"{name} cannot be read ({_truncate(error)})")
 
-    def differ(self, difference: str) -> None:
+    def add_difference(self, difference: str) -> None:
         """Record a mismatch."""
         if len(self.differences) < MAX_DIFFERENCES:
             self.differences.append(difference)
@@ -101,21 +101,23 @@ class Comparison:
         if part not in self.skipped:
             self.skipped.append(part)
 
-    def _value(
-        self, place: str, stored: object, value: object, *, same: bool, row: object
+    def _record_value(
+        self, location: str, stored: object, value: object, *, same: bool, row: object
     ) -> None:
         """Record a compared value; `row` is its recomputed row or configuration."""
         if not (same or self.same_code):
-            same = bundle_revisions.is_respelled(stored, value)
-            if not same and bundle_revisions.is_recomputed(place, self.studies):
-                self._skip(bundle_revisions.SKIPPED)
+            same = bundle_revisions.differs_only_in_format(stored, value)
+            if not same and bundle_revisions.has_new_method(location, self.studies):
+                self._skip(bundle_revisions.SKIPPED_STATISTICS)
                 return
         if not same and self.needs_plugins and _PLUGIN_NAME.search(str(row)):
             self._skip("values that an earlier version computed by running a plug-in")
             return
         self.values += 1
         if not same:
-            self.differ(f"{place}: stored {_short(stored)}, recomputed {_short(value)}")
+            self.add_difference(
+                f"{location}: stored {_truncate(stored)}, recomputed {_truncate(value)}"
+            )
 
     def _compare_csv(self, name: str, stored: str, recomputed: str) -> None:
         old_header, *old_rows = [*csv.reader(io.StringIO(stored))] or [[]]
@@ -125,34 +127,46 @@ class Comparison:
             each for each in required if each in header and each not in old_header
         ]
         if missing or set(old_header).isdisjoint(header):
-            self.differ(
-                f"{name} lacks the columns {_short(', '.join(missing or header))}"
+            self.add_difference(
+                f"{name} lacks the columns {_truncate(', '.join(missing or header))}"
             )
             return
         if len(old_rows) != len(rows):
-            self.differ(f"{name} has {len(old_rows)} rows instead of {len(rows)}")
+            self.add_difference(
+                f"{name} has {len(old_rows)} rows instead of {len(rows)}"
+            )
             return
-        self._unknown(name, "columns", [c for c in old_header if c not in header])
+        self._record_unknown(
+            name, "columns", [c for c in old_header if c not in header]
+        )
         for number, (old_row, row) in enumerate(zip(old_rows, rows, strict=True), 1):
-            place = (
+            location = (
                 f"configuration {number}" if name == CSV else f"{name}, row {number}"
             )
             if len(old_row) != len(old_header):
-                self.differ(f"{place} has {len(old_row)} of {len(old_header)} cells")
+                self.add_difference(
+                    f"{location} has {len(old_row)} of {len(old_header)} cells"
+                )
                 continue
             cells = dict(zip(header, row, strict=True))
             for column, old in zip(old_header, old_row, strict=True):
                 if (new := cells.get(column)) is not None:
                     reworded = not self.same_code and column in PROSE_COLUMNS
-                    same = _same_numbers(old, new) if reworded else _same(old, new)
-                    self._value(f"{place}, {column}", old, new, same=same, row=row)
+                    same = (
+                        _same_numbers(old, new) if reworded else _same_value(old, new)
+                    )
+                    self._record_value(
+                        f"{location}, {column}", old, new, same=same, row=row
+                    )
 
-    def _unknown(self, name: str, kind: str, entries: Sequence[str]) -> None:
+    def _record_unknown(self, name: str, kind: str, entries: Sequence[str]) -> None:
         """Record stored columns or keys that this version does not compute."""
         if entries and self.same_code:
-            self.differ(f"{name} has unknown {kind}: {_short(', '.join(entries))}")
+            self.add_difference(
+                f"{name} has unknown {kind}: {_truncate(', '.join(entries))}"
+            )
         elif entries:
-            self._skip(f"unknown {kind} of {name}: {_short(', '.join(entries))}")
+            self._skip(f"unknown {kind} of {name}: {_truncate(', '.join(entries))}")
 
     def _compare_json(self, name: str, stored: Any, recomputed: Any) -> None:
         if self.same_code:
@@ -171,22 +185,26 @@ class Comparison:
         self._compare_tree(f"{name}, points", old_points, points)
 
     def _compare_tree(
-        self, place: str, old: Any, new: Any, point: object = None
+        self, location: str, old: Any, new: Any, point: object = None
     ) -> None:
         if isinstance(old, dict) and isinstance(new, dict):
             point = point or new.get("settings")
             if self.same_code and (keys := sorted(old.keys() ^ new.keys())):
-                self.differ(f"{place} has different keys: {_short(', '.join(keys))}")
+                self.add_difference(
+                    f"{location} has different keys: {_truncate(', '.join(keys))}"
+                )
             for key in old:
                 if key in new:
                     self._compare_tree(
-                        f"{place}.{_short(key)}", old[key], new[key], point
+                        f"{location}.{_truncate(key)}", old[key], new[key], point
                     )
         elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
             for index, pair in enumerate(zip(old, new, strict=True)):
-                self._compare_tree(f"{place}[{index}]", pair[0], pair[1], point)
+                self._compare_tree(f"{location}[{index}]", pair[0], pair[1], point)
         elif self.same_code or not (isinstance(old, str) and isinstance(new, str)):
-            self._value(place, old, new, same=_same(str(old), str(new)), row=point)
+            self._record_value(
+                location, old, new, same=_same_value(str(old), str(new)), row=point
+            )
 
     def _compare_page(self, name: str, stored: str, recomputed: str) -> None:
         parse: Callable[[str], list[PageTable]] = table_parser.markdown_tables
@@ -196,21 +214,21 @@ class Comparison:
         candidates = parse(stored)
         for study in self.studies:
             (results,) = parse(render(study.results)) or [[]]
-            place = f"{name}, results of {study.name}"
+            location = f"{name}, results of {study.name}"
             has_numbers = _similarity(results, results) > 0
-            if has_numbers and not self._compare_table(place, candidates, results):
-                self.differ(f"{name} lacks the results table of {study.name}")
+            if has_numbers and not self._compare_table(location, candidates, results):
+                self.add_difference(f"{name} lacks the results table of {study.name}")
         for study in self.studies:
             (work,) = parse(render(study.work)) or [[]]
             self._compare_table(f"{name}, work of {study.name}", candidates, work)
         changed = _first_changed_line(stored, recomputed)
         if changed and self.same_code:
-            self.differ(f"{name}: {changed}")
+            self.add_difference(f"{name}: {changed}")
         elif changed:
             self._skip("the text of the pages, which another version wrote")
 
     def _compare_table(
-        self, place: str, candidates: list[PageTable], table: PageTable
+        self, location: str, candidates: list[PageTable], table: PageTable
     ) -> bool:
         """Compare `table` with the most similar candidate; return False if none is."""
         stored = max(candidates, key=lambda each: _similarity(each, table), default=[])
@@ -219,27 +237,29 @@ class Comparison:
         candidates.remove(stored)
         old_rows, rows = len(stored[0].cells), len(table[0].cells)
         if old_rows != rows:
-            self.differ(f"{place}: stored {old_rows} rows, recomputed {rows}")
+            self.add_difference(
+                f"{location}: stored {old_rows} rows, recomputed {rows}"
+            )
             return True
         for old in stored:
             namesakes = [column for column in table if column.header == old.header]
             if namesakes:
                 equal = [column for column in namesakes if column.cells == old.cells]
-                self._compare_column(place, old, (equal or namesakes)[0], table)
+                self._compare_column(location, old, (equal or namesakes)[0], table)
             elif any(old.cells) and all(old.cells != each.cells for each in table):
-                self._skip(f"column {_short(old.header)} of the pages")
+                self._skip(f"column {_truncate(old.header)} of the pages")
         return True
 
     def _compare_column(
-        self, place: str, stored: PageColumn, column: PageColumn, table: PageTable
+        self, location: str, stored: PageColumn, column: PageColumn, table: PageTable
     ) -> None:
         pairs = zip(stored.cells, column.cells, strict=True)
         for number, (old, new) in enumerate(pairs, 1):
             # A label that belongs to another row is misplaced, not reworded.
             same = old == new or (_same_numbers(old, new) and old not in column.cells)
             row = [each.cells[number - 1] for each in table]
-            cell = f"{place}, row {number}, {column.header}"
-            self._value(cell, old, new, same=same, row=row)
+            cell = f"{location}, row {number}, {column.header}"
+            self._record_value(cell, old, new, same=same, row=row)
 
 
 def _similarity(stored: PageTable, table: PageTable) -> int:
@@ -259,7 +279,7 @@ def _first_changed_line(stored: str, recomputed: str) -> str:
         if old != new:
             pairs = enumerate(zip_longest(old, new))
             start = max(0, next(i for i, (a, b) in pairs if a != b) - 20)
-            return f"stored '{_short(old[start:])}', recomputed '{_short(new[start:])}'"
+            return f"stored '{_truncate(old[start:])}', recomputed '{_truncate(new[start:])}'"
     return ""
 
 
@@ -267,19 +287,21 @@ def _lines(page: str) -> Iterator[str]:
     return filter(None, _FIGURES.sub("", page).split("\n"))
 
 
-def _same(one: str, other: str) -> bool:
+def _same_value(first: str, other: str) -> bool:
     try:
-        return one == other or isclose(float(one), float(other), rel_tol=CLOSE)
+        return first == other or isclose(
+            float(first), float(other), rel_tol=RELATIVE_TOLERANCE
+        )
     except ValueError:
         return False
 
 
-def _same_numbers(one: str, other: str) -> bool:
+def _same_numbers(first: str, other: str) -> bool:
     """Return whether two texts contain the same numbers, ignoring their wording."""
-    old, new = (sorted(_NUMBER.findall(text), key=float) for text in (one, other))
-    return len(old) == len(new) and all(map(_same, old, new))
+    old, new = (sorted(_NUMBER.findall(text), key=float) for text in (first, other))
+    return len(old) == len(new) and all(map(_same_value, old, new))
 
 
-def _short(value: object) -> str:
+def _truncate(value: object) -> str:
     text = str(value)
     return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}..."

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from dsgd_bench.report.study import Study
 
-SKIPPED = "statistics of legacy times to target, whose method has changed"
+SKIPPED_STATISTICS = "statistics of legacy times to target, whose method has changed"
 
 _RULE = re.compile(r", rule \d+")
 _SINGLE_RUN = re.compile(r"\.each\[\d+\]")
@@ -19,7 +19,7 @@ _WITH_MISSES = re.compile(
 )
 
 
-def is_respelled(stored: object, value: object) -> bool:
+def differs_only_in_format(stored: object, value: object) -> bool:
     """Return whether two values differ only in how this version formats them.
 
     An algorithm's label includes its rule version once that version is outdated, and
@@ -30,15 +30,17 @@ def is_respelled(stored: object, value: object) -> bool:
     return isinstance(value, str) and _RULE.sub("", value) == _RULE.sub("", str(stored))
 
 
-def is_recomputed(place: str, studies: Sequence[Study]) -> bool:
+def has_new_method(location: str, studies: Sequence[Study]) -> bool:
     """Return whether this version computes a statistic over legacy runs differently.
 
     Significance tests now account for the resolution of the times, and a missed target
     counts as an infinite time in medians and ratios.
     """
     legacy = [row for study in studies for row in study.rows if row.target.legacy]
-    if not legacy or _SINGLE_RUN.search(place):
+    if not legacy or _SINGLE_RUN.search(location):
         return False
-    if _SIGNIFICANCE.search(place):
+    if _SIGNIFICANCE.search(location):
         return True
-    return bool(_WITH_MISSES.search(place)) and not all(row.reached for row in legacy)
+    return bool(_WITH_MISSES.search(location)) and not all(
+        row.reached for row in legacy
+    )

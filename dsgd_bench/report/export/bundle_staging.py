@@ -14,7 +14,7 @@ from dsgd_bench.io import files
 from dsgd_bench.io.escape import plain
 from dsgd_bench.io.redaction import WITHHELD
 from dsgd_bench.io.trial_folder import TrialFolder
-from dsgd_bench.report.export.publishing import Policy
+from dsgd_bench.report.export.publishing import PublishingPolicy
 from dsgd_bench.report.study import Study
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import rewriting, trials
@@ -30,7 +30,7 @@ DAMAGED_JSON = (
 """Exceptions raised by a job file that is missing or has an unexpected structure."""
 
 
-class Staging:
+class StagingFolder:
     """A folder that receives the published form of trials.
 
     Attributes
@@ -39,7 +39,7 @@ class Staging:
         File or module names of the plug-ins whose source code was copied.
     """
 
-    def __init__(self, root: Path, policy: Policy) -> None:
+    def __init__(self, root: Path, policy: PublishingPolicy) -> None:
         self._root, self._policy = root, policy
         self._private_values: dict[str, list[str]] = {}
         self.plugins: set[str] = set()
@@ -54,14 +54,14 @@ class Staging:
         OSError
             If a copy cannot be written.
         """
-        places = _places(studies, self._policy)
+        paths = _study_paths(studies, self._policy)
         for study in studies:
             for folder in study.states:
-                self._add_trial(folder, self._root / places[study.folder])
+                self._add_trial(folder, self._root / paths[study.folder])
 
-    def _add_trial(self, source: TrialFolder, home: Path) -> None:
+    def _add_trial(self, source: TrialFolder, study_folder: Path) -> None:
         name = self._folder_name(source)
-        target = TrialFolder(home / name)
+        target = TrialFolder(study_folder / name)
         if target.path.exists():
             raise ConfigError(
                 f"{source} differs from another trial only in a secret, which is not "
@@ -114,24 +114,24 @@ class Staging:
         return job
 
 
-def _places(studies: Sequence[Study], policy: Policy) -> dict[Path, str]:
+def _study_paths(studies: Sequence[Study], policy: PublishingPolicy) -> dict[Path, str]:
     """Return a distinct relative path for each study folder."""
     folders = {study.folder: study.folder.resolve() for study in studies}
     names = Counter(path.name for path in folders.values())
-    places: dict[Path, str] = {}
+    paths: dict[Path, str] = {}
     for folder, path in folders.items():
         name = _public_name(path, policy)
         parent = _public_name(path.parent, policy)
-        place = f"{parent}/{name}" if names[path.name] > 1 else name
+        relative = f"{parent}/{name}" if names[path.name] > 1 else name
         number = 1
-        while place in places.values():
+        while relative in paths.values():
             number += 1
-            place = f"{parent}-{number}/{name}"
-        places[folder] = place
-    return places
+            relative = f"{parent}-{number}/{name}"
+        paths[folder] = relative
+    return paths
 
 
-def _public_name(folder: Path, policy: Policy) -> str:
+def _public_name(folder: Path, policy: PublishingPolicy) -> str:
     """Return the name of a folder, unless it is named after a user."""
     is_personal = folder.parent.name in ("home", "Users")
     with suppress(KeyError, OSError, RuntimeError):  # a user without a passwd entry

@@ -22,7 +22,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.escape import plain
 
-SUMS = "SHA256SUMS"
+CHECKSUM_FILE = "SHA256SUMS"
 
 MAX_BYTES = 16 * 10**9
 MAX_EXPANSION = 100
@@ -42,7 +42,7 @@ DECOMPRESSORS: dict[bytes, Callable[..., Any]] = {
     b"BZh": bz2.open,
     b"\xfd7zXZ": lzma.open,
 }
-DAMAGE = (
+CORRUPTION_ERRORS = (
     tarfile.TarError, zlib.error, lzma.LZMAError, EOFError, OSError, ValueError,
     IndexError, OverflowError, RecursionError,
 )  # fmt: skip
@@ -73,7 +73,7 @@ def unpack(bundle: Path, folder: Path, max_bytes: int | None = None) -> int:
                 (folder / name).parent.mkdir(parents=True, exist_ok=True)
                 with (folder / name).open("xb") as file:
                     shutil.copyfileobj(content, file)
-    except DAMAGE as error:
+    except CORRUPTION_ERRORS as error:
         if isinstance(error, OSError) and error.errno in files.FULL:
             raise TraceError(
                 f"{bundle} cannot be unpacked in {folder.parent} ({error.strerror}): "
@@ -158,15 +158,17 @@ def _check_sums(bundle: Path, limit: int) -> int:
     listed = None
     with closing(_members(bundle, limit)) as members:
         for name, content in members:
-            if name in digests or (name == SUMS and listed is not None):
+            if name in digests or (name == CHECKSUM_FILE and listed is not None):
                 raise ValueError(f"it contains {name} twice")
-            if name == SUMS:
+            if name == CHECKSUM_FILE:
                 listed = _read_sums(content)
             else:
                 digest = hashlib.file_digest(cast(Any, content), "sha256")
                 digests[name] = digest.hexdigest()
     if listed is None:
-        raise TraceError(f"{bundle} has no {SUMS}: it is not a dsgd-bench bundle")
+        raise TraceError(
+            f"{bundle} has no {CHECKSUM_FILE}: it is not a dsgd-bench bundle"
+        )
     wrong = sorted(
         name for name in listed | digests if listed.get(name) != digests.get(name)
     )
@@ -174,7 +176,7 @@ def _check_sums(bundle: Path, limit: int) -> int:
         raise TraceError(
             f"{bundle} was modified after it was created: "
             f"{plain(', '.join(wrong[:NAMES_SHOWN]))[:500]} "
-            f"{'does' if len(wrong) == 1 else 'do'} not match {SUMS}; copy it again"
+            f"{'does' if len(wrong) == 1 else 'do'} not match {CHECKSUM_FILE}; copy it again"
         )
     return len(digests)
 
@@ -184,11 +186,11 @@ def _read_sums(content: IO[bytes]) -> dict[str, str]:
     listed: dict[str, str] = {}
     for number, line in enumerate(iter(lambda: content.readline(2**13), b""), 1):
         if number > MAX_MEMBERS:
-            raise ValueError(f"{SUMS} has more than {MAX_MEMBERS} lines")
+            raise ValueError(f"{CHECKSUM_FILE} has more than {MAX_MEMBERS} lines")
         if not (text := line.decode(errors="surrogateescape").rstrip("\r\n")):
             continue
         entry = _SUM_LINE.fullmatch(text)
         if entry is None or entry[2] in listed:
-            raise ValueError(f"line {number} of {SUMS} is damaged")
+            raise ValueError(f"line {number} of {CHECKSUM_FILE} is damaged")
         listed[entry[2]] = entry[1]
     return listed

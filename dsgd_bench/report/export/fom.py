@@ -11,18 +11,23 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
 from dsgd_bench.analysis import definitions, labels
-from dsgd_bench.analysis.metrics.run_record import Row
-from dsgd_bench.analysis.verification.results import Verification
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config import former_settings, naming
 from dsgd_bench.io.escape import token
 from dsgd_bench.io.trial_folder import Outcome
-from dsgd_bench.report.export.metrics import ALL_REDUCE, FIGURES, FREE_AVERAGE, GAP
+from dsgd_bench.report.export.metrics import (
+    ALL_REDUCE,
+    FOM_METRICS,
+    FREE_AVERAGE,
+    TARGET_RESOLUTION,
+)
 
 SENTINEL = "DSGD_BENCH_RESULT"
 
 Spelling = Literal["current", "former", "both"]
 
-COUNTED = {
+COUNTED_OUTCOMES = {
     "finished": (Outcome.FINISHED,),
     "failed": (Outcome.FAILED,),
     "unreadable": (Outcome.UNREADABLE,),
@@ -30,15 +35,15 @@ COUNTED = {
 }
 """The outcomes that each ``trials_<name>`` count includes."""
 
-RULE = "algorithm.rule"
+RULE_KEY = "algorithm.rule"
 
 NOT_RUN = ("crashed", "unreadable")
 """Statuses of runs that have no metrics."""
 
 
-def lines(
-    rows: Sequence[Row],
-    verified: Sequence[Verification],
+def fom_lines(
+    rows: Sequence[RunMetrics],
+    verified: Sequence[TrialVerification],
     states: Sequence[str],
     spelling: Spelling = "both",
 ) -> Iterator[str]:
@@ -46,9 +51,9 @@ def lines(
 
     Parameters
     ----------
-    rows : sequence of Row
+    rows : sequence of RunMetrics
         Metrics of each trial that has a row in the report.
-    verified : sequence of Verification
+    verified : sequence of TrialVerification
         Verification result of each finished trial.
     states : sequence of str
         Outcome of each trial; see `collect.Collected`.
@@ -57,26 +62,26 @@ def lines(
         name, or ``"both"`` on separate lines.
     """
     ran = [row for row in rows if row.status not in NOT_RUN]
-    formers = {"current": [False], "former": [True], "both": [False, True]}
+    use_former = {"current": [False], "former": [True], "both": [False, True]}
     spellings = [
-        names(rows, former=former, rules=rules)
-        for former in formers[spelling]
+        trial_names(rows, former=former, rules=rules)
+        for former in use_former[spelling]
         for rules in (True, False)
     ]
     for row in ran:
         key = row.trial.study, row.trial.id
-        for label in dict.fromkeys(named[key] for named in spellings):
+        for label in dict.fromkeys(spelled[key] for spelled in spellings):
             for metric, value, unit in _metrics(row):
                 yield line(f"{metric}[{label}]", value, unit)
-    aimed = [row for row in ran if row.trial.target]
+    with_target = [row for row in ran if row.trial.target]
     yield line("trials", len(states), "count")
-    for state, of in COUNTED.items():
-        count = sum(each in of for each in states)
+    for state, outcomes in COUNTED_OUTCOMES.items():
+        count = sum(outcome in outcomes for outcome in states)
         yield line(f"trials_{state}", count, "count")
     invalid = sum(bool(trial.failed) for trial in verified)
     yield line("trials_invalid", invalid, "count")
-    if aimed:
-        yield line("trials_at_target", sum(row.reached for row in aimed), "count")
+    if with_target:
+        yield line("trials_at_target", sum(row.reached for row in with_target), "count")
 
 
 def line(name: str, value: float, unit: str) -> str:
@@ -90,8 +95,12 @@ def sentinel(valid: bool, ids: Iterable[str]) -> str:
     return f"{SENTINEL} {'OK' if valid else 'FAIL'} id={digest}"
 
 
-def names(
-    rows: Sequence[Row], *, seeds: bool = True, former: bool = False, rules: bool = True
+def trial_names(
+    rows: Sequence[RunMetrics],
+    *,
+    seeds: bool = True,
+    former: bool = False,
+    rules: bool = True,
 ) -> dict[tuple[str, str], str]:
     """Return a unique name without spaces for each trial, keyed by study and trial id.
 
@@ -103,68 +112,78 @@ def names(
     an outdated rule version is omitted, as it was while that version was current,
     unless the trials include several versions of the same algorithm.
     """
-    different = _different(rows)
-    several = len({row.trial.study for row in rows}) > 1
-    present = {(row.trial.algorithm, row.trial.factors.get(RULE)) for row in rows}
+    varying = _varying_settings(rows)
+    several_studies = len({row.trial.study for row in rows}) > 1
+    present = {(row.trial.algorithm, row.trial.factors.get(RULE_KEY)) for row in rows}
     rule_counts = Counter(kind for kind, _ in present)
-    found = {}
+    names_by_trial = {}
     for row in rows:
-        words = [f"study={row.trial.study}"] if several else []
+        parts = [f"study={row.trial.study}"] if several_studies else []
         with_rule = rules or rule_counts[row.trial.algorithm] > 1
         label = _label(row, former=former, with_rule=with_rule)
-        words += [word.replace(" ", "=", 1) for word in label.split(", ")]
-        words += [f"ranks={row.trial.ranks}", f"slowdown={row.trial.slowdown}"]
-        words += [f"{name}={_value(row, name)}" for name in different]
-        words += [f"seed={row.trial.seed}"] * seeds
-        found[row.trial.study, row.trial.id] = ",".join(map(token, words))
-    twice = Counter(found.values())
+        parts += [part.replace(" ", "=", 1) for part in label.split(", ")]
+        parts += [f"ranks={row.trial.ranks}", f"slowdown={row.trial.slowdown}"]
+        parts += [f"{name}={_format_setting(row, name)}" for name in varying]
+        parts += [f"seed={row.trial.seed}"] * seeds
+        names_by_trial[row.trial.study, row.trial.id] = ",".join(map(token, parts))
+    counts = Counter(names_by_trial.values())
     return {
-        key: f"{name},id={token(key[1])}" if twice[name] > 1 else name
-        for key, name in found.items()
+        key: f"{name},id={token(key[1])}" if counts[name] > 1 else name
+        for key, name in names_by_trial.items()
     }
 
 
-def _label(row: Row, *, former: bool, with_rule: bool) -> str:
+def _label(row: RunMetrics, *, former: bool, with_rule: bool) -> str:
     algorithm = former_settings.respelled(row.trial.algorithm, row.trial.settings)
     label = naming.label(algorithm) if former and algorithm else row.trial.label
-    rule = f"rule {row.trial.factors.get(RULE)}"
-    kind, *words = (word for word in label.split(", ") if word != rule)
-    named = with_rule and rule in row.trial.label.split(", ")
-    return ", ".join([kind, *[rule] * named, *words])
+    rule = f"rule {row.trial.factors.get(RULE_KEY)}"
+    kind, *parts = (part for part in label.split(", ") if part != rule)
+    show_rule = with_rule and rule in row.trial.label.split(", ")
+    return ", ".join([kind, *[rule] * show_rule, *parts])
 
 
-def _value(row: Row, name: str) -> str:
-    return labels.brief(row.trial.factors[name]) if name in row.trial.factors else ""
+def _format_setting(row: RunMetrics, name: str) -> str:
+    return (
+        labels.format_short(row.trial.factors[name])
+        if name in row.trial.factors
+        else ""
+    )
 
 
-def _metrics(row: Row) -> Iterator[tuple[str, float, str]]:
+def _metrics(row: RunMetrics) -> Iterator[tuple[str, float, str]]:
     if row.trial.target:
         never = float("inf")
         reached = row.target.seconds
         yield "time_to_target", never if reached is None else reached, "s"
-    for figure in FIGURES:
-        value = figure.of(row)
+    for metric in FOM_METRICS:
+        value = metric.of(row)
         if value is not None:
-            yield figure.name, value, figure.unit
+            yield metric.name, value, metric.unit
     if "waiting" in row.times.shares:
         yield "waiting", row.times.shares["waiting"], "1"
     if row.trial.target:
         yield from _target_metrics(row)
 
 
-def _target_metrics(row: Row) -> Iterator[tuple[str, float, str]]:
+def _target_metrics(row: RunMetrics) -> Iterator[tuple[str, float, str]]:
     """Yield the details of a time to target; the rule is encoded in a metric's name."""
-    free = row.target.free_average
-    yield FREE_AVERAGE.name, float("inf") if free is None else free, FREE_AVERAGE.unit
-    for figure in (GAP, ALL_REDUCE):
-        if (value := figure.of(row)) is not None:
-            yield figure.name, value, figure.unit
+    free_average = row.target.free_average
+    yield (
+        FREE_AVERAGE.name,
+        float("inf") if free_average is None else free_average,
+        FREE_AVERAGE.unit,
+    )
+    for metric in (TARGET_RESOLUTION, ALL_REDUCE):
+        if (value := metric.of(row)) is not None:
+            yield metric.name, value, metric.unit
     if row.target.rule:
         yield f"target_rule_{token(row.target.rule).replace('-', '_')}", 1, "1"
     yield "target_legacy", int(row.target.legacy), "1"
 
 
-def _different(rows: Sequence[Row]) -> list[str]:
+def _varying_settings(rows: Sequence[RunMetrics]) -> list[str]:
     """Return the settings that differ between rows, except ranks and the definition."""
-    differing = labels.differing([row.trial.factors for row in rows])
-    return [name for name in differing if name not in ("ranks", definitions.FACTOR)]
+    differing = labels.varying_keys([row.trial.factors for row in rows])
+    return [
+        name for name in differing if name not in ("ranks", definitions.DEFINITION_KEY)
+    ]

@@ -11,12 +11,12 @@ from typing import Any
 
 import msgspec
 
-from dsgd_bench.analysis.definitions import definition
-from dsgd_bench.analysis.metrics.run_record import SPANS, Row
+from dsgd_bench.analysis.definitions import target_definition
+from dsgd_bench.analysis.metrics.run_record import SPANS, RunMetrics
 
 
 @dataclass(frozen=True)
-class Exported:
+class ExportedMetric:
     """One exported metric.
 
     Attributes
@@ -24,32 +24,34 @@ class Exported:
     name, unit : str
         Public name and unit. The unit is empty for text and for identifiers.
     of : callable
-        Returns the metric's value for a `Row`, or None if it is unavailable.
+        Returns the metric's value for a `RunMetrics`, or None if it is unavailable.
     """
 
     name: str
     unit: str
-    of: Callable[[Row], Any]
+    of: Callable[[RunMetrics], Any]
 
 
-def _share(span: str, row: Row) -> float | None:
+def _span_fraction(span: str, row: RunMetrics) -> float | None:
     """Return the fraction of the workers' time spent in one time category."""
     return row.times.shares.get(span)
 
 
-LOSS = Exported("loss", "1", lambda row: row.quality.loss)
-LOSS_ERROR = Exported("loss_error", "1", lambda row: row.quality.loss_error)
-ACCURACY = Exported("accuracy", "1", lambda row: row.quality.accuracy)
-STALENESS = Exported("staleness_mean", "count", lambda row: row.staleness.mean)
-BYTES = Exported("bytes_per_gradient", "byte", lambda row: row.traffic.bytes_out)
-GAP = Exported("target_gap", "s", lambda row: row.target.gap)
-FREE_AVERAGE = Exported("free_average_time", "s", lambda row: row.target.free_average)
-ALL_REDUCE = Exported("final_all_reduce", "s", lambda row: row.target.all_reduce)
-RULE = Exported("target_rule", "", lambda row: row.target.rule)
-DEFINITION = Exported("target_definition", "", definition)
+LOSS = ExportedMetric("loss", "1", lambda row: row.quality.loss)
+LOSS_ERROR = ExportedMetric("loss_error", "1", lambda row: row.quality.loss_error)
+ACCURACY = ExportedMetric("accuracy", "1", lambda row: row.quality.accuracy)
+STALENESS = ExportedMetric("staleness_mean", "count", lambda row: row.staleness.mean)
+BYTES = ExportedMetric("bytes_per_gradient", "byte", lambda row: row.traffic.bytes_out)
+TARGET_RESOLUTION = ExportedMetric("target_gap", "s", lambda row: row.target.resolution)
+FREE_AVERAGE = ExportedMetric(
+    "free_average_time", "s", lambda row: row.target.free_average
+)
+ALL_REDUCE = ExportedMetric("final_all_reduce", "s", lambda row: row.target.all_reduce)
+RULE = ExportedMetric("target_rule", "", lambda row: row.target.rule)
+DEFINITION = ExportedMetric("target_definition", "", target_definition)
 
-FIGURES = (
-    Exported("time_per_epoch", "s", lambda row: row.times.per_epoch),
+FOM_METRICS = (
+    ExportedMetric("time_per_epoch", "s", lambda row: row.times.per_epoch),
     LOSS,
     LOSS_ERROR,
     ACCURACY,
@@ -58,91 +60,97 @@ FIGURES = (
 )
 """Metrics that are printed unchanged as FOM lines, if the run has them."""
 
-MEDIANS = (
-    Exported("epochs_to_target", "1", lambda row: row.target.epochs),
-    Exported("gradients", "count", lambda row: row.times.gradients),
+MEDIAN_METRICS = (
+    ExportedMetric("epochs_to_target", "1", lambda row: row.target.epochs),
+    ExportedMetric("gradients", "count", lambda row: row.times.gradients),
     LOSS,
     LOSS_ERROR,
-    Exported("excess", "1", lambda row: row.quality.excess),
-    Exported("own_excess", "1", lambda row: row.quality.own_excess),
+    ExportedMetric("excess", "1", lambda row: row.quality.excess),
+    ExportedMetric("own_excess", "1", lambda row: row.quality.local_excess),
     ACCURACY,
-    Exported("consensus_distance", "1", lambda row: row.quality.distance),
+    ExportedMetric("consensus_distance", "1", lambda row: row.quality.distance),
     STALENESS,
-    Exported("loose_mean", "count", lambda row: row.staleness.loose_mean),
-    Exported("age_mean", "count", lambda row: row.staleness.age_mean),
-    Exported("blocked", "s", lambda row: row.times.blocked),
-    Exported("overlapped", "s", lambda row: row.times.overlapped),
-    Exported("energy", "J", lambda row: row.energy),
+    ExportedMetric("loose_mean", "count", lambda row: row.staleness.loose_mean),
+    ExportedMetric("age_mean", "count", lambda row: row.staleness.age_mean),
+    ExportedMetric("blocked", "s", lambda row: row.times.blocked),
+    ExportedMetric("overlapped", "s", lambda row: row.times.overlapped),
+    ExportedMetric("energy", "J", lambda row: row.energy),
     BYTES,
-    Exported("messages_per_step", "count", lambda row: row.traffic.messages),
-    Exported("exchanges_per_gradient", "count", lambda row: row.traffic.exchanges),
-    Exported("server_bytes_out", "byte", lambda row: row.traffic.server_out),
-    Exported("server_bytes_in", "byte", lambda row: row.traffic.server_in),
-    Exported("time_per_step", "s", lambda row: row.times.per_step),
-    Exported("over_bound", "1", lambda row: row.over_bound),
-    Exported("over_bare", "1", lambda row: row.over_bare),
-    Exported("counted_bytes", "1", lambda row: row.traffic.counted),
+    ExportedMetric("messages_per_step", "count", lambda row: row.traffic.messages),
+    ExportedMetric(
+        "exchanges_per_gradient", "count", lambda row: row.traffic.exchanges
+    ),
+    ExportedMetric("server_bytes_out", "byte", lambda row: row.traffic.server_out),
+    ExportedMetric("server_bytes_in", "byte", lambda row: row.traffic.server_in),
+    ExportedMetric("time_per_step", "s", lambda row: row.times.per_step),
+    ExportedMetric("over_bound", "1", lambda row: row.ratio_to_bound),
+    ExportedMetric("over_bare", "1", lambda row: row.ratio_to_raw_mpi),
+    ExportedMetric("counted_bytes", "1", lambda row: row.traffic.nic_ratio),
 )
 """Metrics exported as the median over a configuration's runs."""
 
-TO_TARGET = tuple(e for e in MEDIANS if e.name in ("epochs_to_target", "energy"))
+TO_TARGET_METRICS = tuple(
+    e for e in MEDIAN_METRICS if e.name in ("epochs_to_target", "energy")
+)
 """The medians in which a run that missed its target counts as infinite."""
 
-MAXIMA = (
-    Exported("staleness_max", "count", lambda row: row.staleness.largest),
-    Exported("loose_max", "count", lambda row: row.staleness.loose_largest),
-    Exported("age_max", "count", lambda row: row.staleness.age_largest),
-    Exported("distance_max", "1", lambda row: row.quality.widest),
-    Exported("weight_max", "1", lambda row: row.weights.most),
+MAX_METRICS = (
+    ExportedMetric("staleness_max", "count", lambda row: row.staleness.maximum),
+    ExportedMetric("loose_max", "count", lambda row: row.staleness.loose_max),
+    ExportedMetric("age_max", "count", lambda row: row.staleness.age_max),
+    ExportedMetric("distance_max", "1", lambda row: row.quality.max_distance),
+    ExportedMetric("weight_max", "1", lambda row: row.weights.maximum),
 )
 """Metrics exported as the maximum over a configuration's runs."""
 
-RUN = (
-    Exported("trial_id", "", lambda row: row.trial.id),
-    Exported("slow_factor", "1", lambda row: row.trial.slow_factor),
-    Exported("ranks", "", lambda row: row.trial.ranks),
-    Exported("servers", "", lambda row: row.trial.servers),
-    Exported("repeat", "", lambda row: row.trial.repeat),
-    Exported("seed", "", lambda row: row.trial.seed),
-    Exported("status", "", lambda row: row.status),
-    Exported("reason", "", lambda row: row.reason),
-    Exported("fabric", "", lambda row: row.fabric),
-    Exported("model_bytes", "byte", lambda row: row.traffic.model_bytes),
-    Exported("time_to_target", "s", lambda row: row.target.seconds),
-    Exported("epochs_to_target", "1", lambda row: row.target.epochs),
-    GAP,
-    Exported("time_per_epoch", "s", lambda row: row.times.per_epoch),
-    *(Exported(span, "1", partial(_share, span)) for span in SPANS),
-    Exported("overlapped", "s", lambda row: row.times.overlapped),
-    Exported("blocked", "s", lambda row: row.times.blocked),
-    Exported("energy", "J", lambda row: row.energy),
-    Exported("worst_rank", "1", lambda row: row.times.worst_rank),
-    Exported("waited_for", "1", lambda row: row.times.waited_for),
-    Exported("staleness_mean", "count", lambda row: row.staleness.mean),
-    Exported("staleness_max", "count", lambda row: row.staleness.largest),
-    Exported("loose_mean", "count", lambda row: row.staleness.loose_mean),
-    Exported("loose_max", "count", lambda row: row.staleness.loose_largest),
-    Exported("age_mean", "count", lambda row: row.staleness.age_mean),
-    Exported("age_max", "count", lambda row: row.staleness.age_largest),
-    Exported("weight_min", "1", lambda row: row.weights.least),
-    Exported("weight_max", "1", lambda row: row.weights.most),
-    Exported("weight_total", "1", lambda row: row.weights.departure),
-    Exported("loss", "1", lambda row: row.quality.loss),
-    Exported("loss_error", "1", lambda row: row.quality.loss_error),
-    Exported("accuracy", "1", lambda row: row.quality.accuracy),
-    Exported("consensus_distance", "1", lambda row: row.quality.distance),
-    Exported("distance_max", "1", lambda row: row.quality.widest),
-    Exported("excess", "1", lambda row: row.quality.excess),
-    Exported("own_excess", "1", lambda row: row.quality.own_excess),
-    Exported("bytes_per_gradient", "byte", lambda row: row.traffic.bytes_out),
-    Exported("messages_per_step", "count", lambda row: row.traffic.messages),
-    Exported("server_bytes_out", "byte", lambda row: row.traffic.server_out),
-    Exported("server_bytes_in", "byte", lambda row: row.traffic.server_in),
-    Exported("exchanges_per_gradient", "count", lambda row: row.traffic.exchanges),
-    Exported("time_per_step", "s", lambda row: row.times.per_step),
-    Exported("links", "", lambda row: row.limits.links),
-    Exported("counted_bytes", "1", lambda row: row.traffic.counted),
-    Exported("interruptions", "count", lambda row: row.interruptions),
+RUN_METRICS = (
+    ExportedMetric("trial_id", "", lambda row: row.trial.id),
+    ExportedMetric("slow_factor", "1", lambda row: row.trial.slow_factor),
+    ExportedMetric("ranks", "", lambda row: row.trial.ranks),
+    ExportedMetric("servers", "", lambda row: row.trial.servers),
+    ExportedMetric("repeat", "", lambda row: row.trial.repeat),
+    ExportedMetric("seed", "", lambda row: row.trial.seed),
+    ExportedMetric("status", "", lambda row: row.status),
+    ExportedMetric("reason", "", lambda row: row.reason),
+    ExportedMetric("fabric", "", lambda row: row.fabric),
+    ExportedMetric("model_bytes", "byte", lambda row: row.traffic.model_bytes),
+    ExportedMetric("time_to_target", "s", lambda row: row.target.seconds),
+    ExportedMetric("epochs_to_target", "1", lambda row: row.target.epochs),
+    TARGET_RESOLUTION,
+    ExportedMetric("time_per_epoch", "s", lambda row: row.times.per_epoch),
+    *(ExportedMetric(span, "1", partial(_span_fraction, span)) for span in SPANS),
+    ExportedMetric("overlapped", "s", lambda row: row.times.overlapped),
+    ExportedMetric("blocked", "s", lambda row: row.times.blocked),
+    ExportedMetric("energy", "J", lambda row: row.energy),
+    ExportedMetric("worst_rank", "1", lambda row: row.times.worst_rank),
+    ExportedMetric("waited_for", "1", lambda row: row.times.waited_for),
+    ExportedMetric("staleness_mean", "count", lambda row: row.staleness.mean),
+    ExportedMetric("staleness_max", "count", lambda row: row.staleness.maximum),
+    ExportedMetric("loose_mean", "count", lambda row: row.staleness.loose_mean),
+    ExportedMetric("loose_max", "count", lambda row: row.staleness.loose_max),
+    ExportedMetric("age_mean", "count", lambda row: row.staleness.age_mean),
+    ExportedMetric("age_max", "count", lambda row: row.staleness.age_max),
+    ExportedMetric("weight_min", "1", lambda row: row.weights.minimum),
+    ExportedMetric("weight_max", "1", lambda row: row.weights.maximum),
+    ExportedMetric("weight_total", "1", lambda row: row.weights.departure),
+    ExportedMetric("loss", "1", lambda row: row.quality.loss),
+    ExportedMetric("loss_error", "1", lambda row: row.quality.loss_error),
+    ExportedMetric("accuracy", "1", lambda row: row.quality.accuracy),
+    ExportedMetric("consensus_distance", "1", lambda row: row.quality.distance),
+    ExportedMetric("distance_max", "1", lambda row: row.quality.max_distance),
+    ExportedMetric("excess", "1", lambda row: row.quality.excess),
+    ExportedMetric("own_excess", "1", lambda row: row.quality.local_excess),
+    ExportedMetric("bytes_per_gradient", "byte", lambda row: row.traffic.bytes_out),
+    ExportedMetric("messages_per_step", "count", lambda row: row.traffic.messages),
+    ExportedMetric("server_bytes_out", "byte", lambda row: row.traffic.server_out),
+    ExportedMetric("server_bytes_in", "byte", lambda row: row.traffic.server_in),
+    ExportedMetric(
+        "exchanges_per_gradient", "count", lambda row: row.traffic.exchanges
+    ),
+    ExportedMetric("time_per_step", "s", lambda row: row.times.per_step),
+    ExportedMetric("links", "", lambda row: row.limits.links),
+    ExportedMetric("counted_bytes", "1", lambda row: row.traffic.nic_ratio),
+    ExportedMetric("interruptions", "count", lambda row: row.interruptions),
     FREE_AVERAGE,
     ALL_REDUCE,
     RULE,
@@ -150,7 +158,7 @@ RUN = (
 )
 """Scalar values exported for each individual run, in addition to its settings."""
 
-PARTS: Mapping[str, Callable[[Row], Any]] = {
+JSON_ONLY_FIELDS: Mapping[str, Callable[[RunMetrics], Any]] = {
     "slow": lambda row: row.trial.slow,
     "seconds": lambda row: row.times.seconds,
     "steps_per_rank": lambda row: row.times.steps_per_rank,

@@ -27,7 +27,7 @@ MACHINE_NAME_KEYS = frozenset({
     "slurm.account", "slurm.partition", "slurm.qos", "slurm.constraint",
     "slurm.modules", "slurm.template",
 })  # fmt: skip
-"""Keys of a machine file that are published with `Policy.names` only."""
+"""Keys of a machine file that are published with `PublishingPolicy.names` only."""
 
 PROVENANCE_KEYS = frozenset({
     "time_utc", "mpi_library", "mpi_version", "thread_level", "hosts", "clocks",
@@ -43,7 +43,7 @@ PROVENANCE_KEYS = frozenset({
 PROVENANCE_NAME_KEYS = frozenset(
     {"software.executable", "software.libmpi", "libmpi_path"}
 )
-"""Keys of the provenance that are published with `Policy.names` only."""
+"""Keys of the provenance that are published with `PublishingPolicy.names` only."""
 
 TRACE_ATTRIBUTES = frozenset({
     "Conventions", "title", "source", "dsgd_schema_version", "dsgd_trial",
@@ -73,7 +73,7 @@ TUNING_VARIABLES = frozenset({
 })  # fmt: skip
 """Environment variables that are published if they hold a short list of words."""
 
-LAUNCHER_WORDS = frozenset({
+LAUNCHER_ARGUMENTS = frozenset({
     "mpiexec", "mpiexec.hydra", "mpirun", "srun", "aprun", "jsrun", "ibrun", "{ranks}",
     "-n", "-np", "--ntasks", "-N", "--nodes", "-c", "--cpus-per-task", "-ppn", "-K1",
     "--ntasks-per-node", "--mpi", "pmi2", "pmix", "--oversubscribe", "--bind-to",
@@ -93,7 +93,7 @@ _COUNT = re.compile(r"\d{1,6}")
 
 
 @dataclass(frozen=True)
-class Policy:
+class PublishingPolicy:
     """The private data that the user opts in to publishing; secrets are never included.
 
     Attributes
@@ -161,7 +161,7 @@ class Policy:
         if "slurm" in published:
             published["slurm"].setdefault("template", WITHHELD)
         if "launcher" in machine:
-            published["launcher"] = _launcher(machine["launcher"])
+            published["launcher"] = _redact_launcher(machine["launcher"])
         published["env"] = {
             name: value if _is_tuning_variable(name, value) else WITHHELD
             for name, value in machine.get("env", {}).items()
@@ -177,7 +177,7 @@ class Policy:
         except ValueError:
             return WITHHELD
         if key == "launcher" and isinstance(value, list):
-            return json.dumps(_launcher(value))
+            return json.dumps(_redact_launcher(value))
         section, _, name = key.partition(".")
         is_public = section == "env" and _is_tuning_variable(name, value)
         return text if is_public or value == [] else WITHHELD
@@ -213,7 +213,7 @@ class Policy:
         return MACHINE_KEYS | MACHINE_NAME_KEYS if self.names else MACHINE_KEYS
 
 
-DEFAULT_POLICY = Policy()
+DEFAULT_POLICY = PublishingPolicy()
 
 
 def _is_listed(key: str, allowed: Collection[str]) -> bool:
@@ -259,18 +259,18 @@ def _is_tuning_variable(name: str, value: object) -> bool:
     return name.startswith(TUNING_PREFIXES) and _SCALAR.fullmatch(value) is not None
 
 
-def _launcher(words: Sequence[object]) -> list[str]:
+def _redact_launcher(arguments: Sequence[object]) -> list[str]:
     """Return a launcher command in which unknown words are withheld."""
     published: list[str] = []
-    for position, word in enumerate(map(str, words)):
-        text = word if position else word.rpartition("/")[2]
+    for position, argument in enumerate(map(str, arguments)):
+        text = argument if position else argument.rpartition("/")[2]
         first, *rest = re.split(r"[=,:]", text)
         follows_option = bool(published) and published[-1].startswith("-")
-        is_known = first in LAUNCHER_WORDS or (
+        is_known = first in LAUNCHER_ARGUMENTS or (
             follows_option and _COUNT.fullmatch(first)
         )
         is_public = is_known and all(
-            part in LAUNCHER_WORDS or _COUNT.fullmatch(part) for part in rest
+            part in LAUNCHER_ARGUMENTS or _COUNT.fullmatch(part) for part in rest
         )
         published.append(text if is_public else WITHHELD)
     return published

@@ -7,16 +7,20 @@ from math import isfinite
 from typing import Any
 
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.expectations.findings import FEW, OPEN, Answer
-from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.expectations.findings import (
+    INCONCLUSIVE,
+    NOT_CHECKED,
+    ExpectationResult,
+)
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.config import former_settings
 from dsgd_bench.io.escape import markdown as safe
 from dsgd_bench.io.escape import plain
 from dsgd_bench.report import verdict
 from dsgd_bench.report.export import records
-from dsgd_bench.report.export.metrics import MAXIMA, PARTS, RUN
+from dsgd_bench.report.export.metrics import JSON_ONLY_FIELDS, MAX_METRICS, RUN_METRICS
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables import (
     expectations,
@@ -26,12 +30,15 @@ from dsgd_bench.report.tables import (
 )
 from dsgd_bench.trace.variables import FORMER
 
-SCHEMA = 1
-JSON_VERDICTS = {FEW: "cannot be told with so few runs", OPEN: "cannot be decided here"}
+JSON_SCHEMA_VERSION = 1
+JSON_VERDICTS = {
+    INCONCLUSIVE: "cannot be told with so few runs",
+    NOT_CHECKED: "cannot be decided here",
+}
 """Verdicts whose stable JSON values, which scripts parse, differ from their labels."""
 
 
-def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> str:
+def to_markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> str:
     """Return the report as Markdown.
 
     Parameters
@@ -48,10 +55,10 @@ def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> 
         parts += [safe(each.text) for each in study.verdicts]
         parts += [safe(study.verdict_note), renderers.markdown(study.results)]
         parts += ["\n".join(f"- {safe(note)}" for note in study.notes)]
-        cautions = [c for c in study.cautions if c.kind != verdict.NO_COMMUNICATION]
-        if cautions:
+        warnings = [c for c in study.cautions if c.kind != verdict.NO_COMMUNICATION]
+        if warnings:
             parts += ["### Warnings"]
-            parts += ["\n".join(f"- {safe(caution.text)}" for caution in cautions)]
+            parts += ["\n".join(f"- {safe(warning.text)}" for warning in warnings)]
         parts += [verification.markdown(study.verified)]
         parts += [expectations.markdown(study.answers)]
         parts += ["### Quality, work and traffic", renderers.markdown(study.work)]
@@ -60,8 +67,8 @@ def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> 
                 f"- {safe(f'{name}: {text}')}"
                 for name, text in study.provenance.items()
             )
-            how = "Simulated" if study.simulated else "Measured"
-            parts += [f"### {how} on", "\n".join(facts)]
+            method = "Simulated" if study.simulated else "Measured"
+            parts += [f"### {method} on", "\n".join(facts)]
     for title, table, notes in supplementary.sections(studies):
         parts += [f"## {safe(title)}", renderers.markdown(table)]
         parts += ["\n".join(f"- {safe(note)}" for note in notes)]
@@ -71,65 +78,68 @@ def markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> 
     )
 
 
-def comma_separated(studies: Sequence[Study]) -> str:
+def to_csv(studies: Sequence[Study]) -> str:
     """Return CSV text with one row per configuration and units in the headers."""
-    lines = [line for study in studies for line in study.lines]
+    summaries = [summary for study in studies for summary in study.lines]
     points = []
-    for point, line in zip(records.points(studies), lines, strict=True):
+    for point, summary in zip(records.config_records(studies), summaries, strict=True):
         # New columns go last, so that released columns keep their positions.
-        details = records.added_columns(line)
+        details = records.added_columns(summary)
         released = {name: point[name] for name in point if name not in details}
         points.append(records.with_former_columns(released) | details)
-    return records.comma_separated(points) if points else "study\n"
+    return records.records_to_csv(points) if points else "study\n"
 
 
-def _with_former(values: Mapping[str, Any]) -> dict[str, Any]:
+def _with_former_keys(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return `values` with every renamed key also under its former name."""
     former = {old: values[name] for old, name in FORMER.items() if name in values}
     return {**values, **former}
 
 
-def as_json(studies: Sequence[Study], command: str) -> str:
+def to_json(studies: Sequence[Study], command: str) -> str:
     """Return the whole report as JSON, including configurations, runs and warnings."""
     content = {
-        "schema": SCHEMA,
+        "schema": JSON_SCHEMA_VERSION,
         "command": command,
         "studies": [
             {
                 "name": study.name,
                 "heading": study.heading,
                 "winners": [each.record() for each in study.verdicts],
-                "points": [_point(line) for line in study.lines],
-                "warnings": [asdict(caution) for caution in study.cautions],
-                "expectations": [_answer(answer) for answer in study.answers],
+                "points": [_config_json(summary) for summary in study.lines],
+                "warnings": [asdict(warning) for warning in study.cautions],
+                "expectations": [_expectation_json(result) for result in study.answers],
                 "verification": [asdict(trial) for trial in study.verified],
             }
             for study in studies
         ],
     }
-    return json.dumps(_finite(content), indent=1, default=str, allow_nan=False) + "\n"
+    return (
+        json.dumps(_replace_non_finite(content), indent=1, default=str, allow_nan=False)
+        + "\n"
+    )
 
 
-def _finite(value: Any) -> Any:
+def _replace_non_finite(value: Any) -> Any:
     """Return `value` with None for every infinity and NaN, which JSON cannot hold."""
     if isinstance(value, Mapping):
-        return {key: _finite(item) for key, item in value.items()}
+        return {key: _replace_non_finite(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_finite(item) for item in value]
+        return [_replace_non_finite(item) for item in value]
     return None if isinstance(value, float) and not isfinite(value) else value
 
 
-def _answer(answer: Answer) -> dict[str, Any]:
-    told = answer.expectation
+def _expectation_json(result: ExpectationResult) -> dict[str, Any]:
+    expectation = result.expectation
     return {
-        "name": told.name,
-        "sentence": told.sentence,
-        "source": told.source,
-        "unit": told.unit,
-        "verdict": _json_verdict(answer.verdict),
+        "name": expectation.name,
+        "sentence": expectation.sentence,
+        "source": expectation.source,
+        "unit": expectation.unit,
+        "verdict": _json_verdict(result.verdict),
         "findings": [
             asdict(finding) | {"verdict": _json_verdict(finding.verdict)}
-            for finding in answer.findings
+            for finding in result.findings
         ],
     }
 
@@ -138,41 +148,47 @@ def _json_verdict(label: str) -> str:
     return JSON_VERDICTS.get(label, label)
 
 
-def _point(line: Line) -> dict[str, Any]:
-    group, row = line.group, line.group.first
+def _config_json(summary: ConfigSummary) -> dict[str, Any]:
+    group, row = summary.group, summary.group.first
     former = former_settings.flat(row.trial.algorithm, row.trial.settings)
     settings = {**row.trial.factors, **former}
     return {
-        "case": line.case,
-        "algorithm": line.algorithm,
+        "case": summary.case,
+        "algorithm": summary.algorithm,
         "slowdown": row.trial.slowdown,
-        "settings": {name: labels.text(value) for name, value in settings.items()},
+        "settings": {
+            name: labels.format_value(value) for name, value in settings.items()
+        },
         "runs": len(group.rows),
         "reached": group.reached,
         "statuses": dict(group.statuses),
-        "time_to_target_s": _estimate(group.time_to_target),
+        "time_to_target_s": _estimate_json(group.time_to_target),
         **{name: value for (name, _), value in records.target_details(group).items()},
-        "time_per_epoch_s": _estimate(group.time_per_epoch),
-        "against_reference": _estimate(line.against_reference),
-        "told": line.told.value if line.told else None,
-        "more_repeats": line.more,
-        "own_slowdown": _estimate(line.against_baseline),
-        "model_slowdown": line.predicted,
-        "paper_slowdown": line.paper,
-        "shares": _with_former(group.shares),
-        "medians": _with_former(
-            {each.name: x for each, x in records.medians(group).items()}
+        "time_per_epoch_s": _estimate_json(group.time_per_epoch),
+        "against_reference": _estimate_json(summary.relative_to_reference),
+        "told": summary.significance.value if summary.significance else None,
+        "more_repeats": summary.more_repeats,
+        "own_slowdown": _estimate_json(summary.relative_to_baseline),
+        "model_slowdown": summary.predicted_slowdown,
+        "paper_slowdown": summary.paper,
+        "shares": _with_former_keys(group.shares),
+        "medians": _with_former_keys(
+            {metric.name: median for metric, median in records.medians(group).items()}
         ),
-        "maxima": {each.name: group.maximum(each.of) for each in MAXIMA},
-        "each": [_run(row) for row in group.rows],
+        "maxima": {metric.name: group.maximum(metric.of) for metric in MAX_METRICS},
+        "each": [_run_json(row) for row in group.rows],
     }
 
 
-def _run(row: Row) -> dict[str, Any]:
-    numbers = {each.name: each.of(row) for each in RUN}
-    parts = {name: of(row) for name, of in PARTS.items()}
-    return _with_former(numbers) | parts | {"seconds": _with_former(parts["seconds"])}
+def _run_json(row: RunMetrics) -> dict[str, Any]:
+    numbers = {metric.name: metric.of(row) for metric in RUN_METRICS}
+    parts = {name: getter(row) for name, getter in JSON_ONLY_FIELDS.items()}
+    return (
+        _with_former_keys(numbers)
+        | parts
+        | {"seconds": _with_former_keys(parts["seconds"])}
+    )
 
 
-def _estimate(found: Estimate | None) -> dict[str, Any] | None:
-    return None if found is None else asdict(found)
+def _estimate_json(estimate: Estimate | None) -> dict[str, Any] | None:
+    return None if estimate is None else asdict(estimate)

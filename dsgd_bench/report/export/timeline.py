@@ -18,34 +18,38 @@ if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
 
 MICROSECONDS, NANOSECONDS = 1e6, 1e9
-NOTES = ("loss", "staleness", "bytes_out", "age", "weight")
+STEP_DETAILS = ("loss", "staleness", "bytes_out", "age", "weight")
 """Trace variables shown when a step is selected in the viewer."""
 
-Event = dict[str, Any]
+TimelineEvent = dict[str, Any]
 
 
-def text(trace: "Trace", steps: int) -> str:
+def timeline_json(trace: "Trace", steps: int) -> str:
     """Return the first `steps` steps of every rank as JSON."""
-    events = [*_tracks(trace), *_slices(trace, steps), *_arrows(trace, steps)]
-    events += _curves(trace, _end(trace, steps))
-    about = {"trial": naming.description(trace.trial), "status": trace.status}
-    content = {"traceEvents": events, "displayTimeUnit": "ms", "otherData": about}
+    events = [
+        *_metadata_events(trace),
+        *_slices(trace, steps),
+        *_flow_events(trace, steps),
+    ]
+    events += _counter_events(trace, _end_time(trace, steps))
+    metadata = {"trial": naming.description(trace.trial), "status": trace.status}
+    content = {"traceEvents": events, "displayTimeUnit": "ms", "otherData": metadata}
     return json.dumps(content, allow_nan=False, separators=(",", ":"))
 
 
-def _end(trace: "Trace", steps: int) -> float:
+def _end_time(trace: "Trace", steps: int) -> float:
     """Return the latest end time of the exported steps, in seconds."""
     ends = (trace["start"] + trace["duration"])[:, :steps]
     return float(np.nanmax(ends, initial=0.0))
 
 
-def _tracks(trace: "Trace") -> Iterator[Event]:
+def _metadata_events(trace: "Trace") -> Iterator[TimelineEvent]:
     """Yield the metadata events that name nodes (processes) and ranks (threads)."""
     for rank, node in enumerate(_nodes(trace)):
-        what = "server" if trace["serves"][rank] == 1 else "rank"
+        role = "server" if trace["serves"][rank] == 1 else "rank"
         for kind, name in (
             ("process_name", f"node {node}"),
-            ("thread_name", f"{what} {rank}"),
+            ("thread_name", f"{role} {rank}"),
         ):
             yield {
                 "ph": "M",
@@ -60,7 +64,7 @@ def _nodes(trace: "Trace") -> list[int]:
     return [int(node) for node in np.nan_to_num(trace["node"])]
 
 
-def _slices(trace: "Trace", steps: int) -> Iterator[Event]:
+def _slices(trace: "Trace", steps: int) -> Iterator[TimelineEvent]:
     """Yield a slice for each step, with a nested slice for each time category.
 
     The trace records only each category's total per step, not how they alternated, so
@@ -68,12 +72,16 @@ def _slices(trace: "Trace", steps: int) -> Iterator[Event]:
     """
     starts, durations = trace["start"], trace["duration"]
     parts = [trace[name] for name in SPANS]
-    notes = [trace[name] for name in NOTES]
+    details = [trace[name] for name in STEP_DETAILS]
     for rank, node in enumerate(_nodes(trace)):
         track = {"ph": "X", "pid": node, "tid": rank}
         for step, begin, end in _intervals(starts[rank], durations[rank], steps):
-            told = zip(NOTES, (float(each[rank, step]) for each in notes), strict=True)
-            args = {name: value for name, value in told if np.isfinite(value)}
+            values = zip(
+                STEP_DETAILS,
+                (float(array[rank, step]) for array in details),
+                strict=True,
+            )
+            args = {name: value for name, value in values if np.isfinite(value)}
             yield track | _slice(f"step {step}", begin, end) | {"args": args}
             seconds, part_begin = starts[rank, step], begin
             for name, part in zip(SPANS, parts, strict=True):
@@ -102,12 +110,12 @@ def _intervals(
         yield step, begin, end
 
 
-def _slice(name: str, begin: int, end: int) -> Event:
+def _slice(name: str, begin: int, end: int) -> TimelineEvent:
     """Return a slice in microseconds, given its ends in nanoseconds."""
     return {"name": name, "ts": begin / 1000, "dur": (end - begin) / 1000}
 
 
-def _arrows(trace: "Trace", steps: int) -> Iterator[Event]:
+def _flow_events(trace: "Trace", steps: int) -> Iterator[TimelineEvent]:
     """Yield a flow event from each awaited rank to the end of the wait for it."""
     waits, nodes = trace["waited_for"][:, :steps], _nodes(trace)
     before = sum(trace[name] for name in SPANS[: SPANS.index("waiting") + 1])
@@ -116,13 +124,13 @@ def _arrows(trace: "Trace", steps: int) -> Iterator[Event]:
         other = int(waits[rank, step])
         if other == rank or other >= len(nodes) or not np.isfinite(ends[rank, step]):
             continue
-        arrow = {"name": "waited for", "cat": "waiting", "id": number}
-        arrow["ts"] = round(float(ends[rank, step]) * MICROSECONDS, 3)
-        yield arrow | {"ph": "s", "pid": nodes[other], "tid": other}
-        yield arrow | {"ph": "f", "bp": "e", "pid": nodes[rank], "tid": rank}
+        flow = {"name": "waited for", "cat": "waiting", "id": number}
+        flow["ts"] = round(float(ends[rank, step]) * MICROSECONDS, 3)
+        yield flow | {"ph": "s", "pid": nodes[other], "tid": other}
+        yield flow | {"ph": "f", "bp": "e", "pid": nodes[rank], "tid": rank}
 
 
-def _curves(trace: "Trace", end: float) -> Iterator[Event]:
+def _counter_events(trace: "Trace", end: float) -> Iterator[TimelineEvent]:
     """Yield counter events for loss and consensus distance at each evaluation point."""
     for name in ("loss_of_mean", "consensus_distance"):
         for time, value in zip(trace["moment_time"], trace[name], strict=True):

@@ -8,10 +8,10 @@ from matplotlib.cm import ScalarMappable
 from matplotlib.colors import LinearSegmentedColormap, Normalize
 from matplotlib.figure import Figure
 
-from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.blocked_time import BlockedMap
-from dsgd_bench.analysis.metrics.run_record import Row
-from dsgd_bench.report.export.records import Heading, Record, named
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.report.export.records import FieldHeading, Record, identity_fields
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import Kind, Lines, lines_of
 
@@ -35,7 +35,7 @@ def has_data(lines: Lines) -> bool:
 def blocked_over_time(lines: Lines) -> Figure:
     """Draw one panel per slowdown, with one heat map stripe per algorithm."""
     shown = [line for line in lines if _map(line).shares.size]
-    panels: dict[str, list[Line]] = {}
+    panels: dict[str, list[ConfigSummary]] = {}
     for line in shown:
         panels.setdefault(line.group.first.trial.slowdown, []).append(line)
     columns = min(len(panels), PANELS_PER_ROW)
@@ -63,17 +63,17 @@ def blocked_over_time(lines: Lines) -> Figure:
     return figure
 
 
-def _first(line: Line) -> Row:
+def _first(line: ConfigSummary) -> RunMetrics:
     """Return a configuration's first run that took steps, or else its first run."""
     ran = [row for row in line.group.rows if row.times.blocked_map.shares.size]
     return ran[0] if ran else line.group.first
 
 
-def _map(line: Line) -> BlockedMap:
+def _map(line: ConfigSummary) -> BlockedMap:
     return _first(line).times.blocked_map
 
 
-def _stripes(axes: Axes, lines: Sequence[Line]) -> None:
+def _stripes(axes: Axes, lines: Sequence[ConfigSummary]) -> None:
     """Draw one stripe per configuration, with a row per worker, spanning its run."""
     for place, each in enumerate(map(_map, lines)):
         axes.imshow(
@@ -95,11 +95,11 @@ def records(lines: Lines) -> Iterator[Record]:
     """Yield the blocked fraction of each worker in each time slice."""
     return (
         {
-            **named(line),
-            Heading("repeat"): _first(line).trial.repeat,
-            Heading("rank"): rank,
-            Heading("time", "s"): _map(line).until * place / len(shares),
-            Heading("blocked", "1"): round(share, 4),
+            **identity_fields(line),
+            FieldHeading("repeat"): _first(line).trial.repeat,
+            FieldHeading("rank"): rank,
+            FieldHeading("time", "s"): _map(line).until * place / len(shares),
+            FieldHeading("blocked", "1"): round(share, 4),
         }
         for line in lines
         for rank, shares in enumerate(_map(line).shares.tolist())

@@ -11,10 +11,10 @@ from matplotlib.axis import Axis
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
-from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.io import files
 from dsgd_bench.io.escape import plain
-from dsgd_bench.report.export.records import Record, comma_separated
+from dsgd_bench.report.export.records import Record, records_to_csv
 from dsgd_bench.report.figures import output_file, style
 
 
@@ -34,7 +34,7 @@ class Plan(NamedTuple):
     opens: str | None = None
 
 
-Lines: TypeAlias = Sequence[Line]
+Lines: TypeAlias = Sequence[ConfigSummary]
 """The configurations of a study that a figure shows."""
 
 
@@ -155,7 +155,7 @@ def draw(plan: Plan, formats: Sequence[str] = ()) -> Drawing:
         if plan.opens is not None and plan.draw_for_phone:
             phone_svg = _page_svg(plan.draw_for_phone())
     data = plan.path.with_suffix(".csv")
-    files.write_text(data, comma_separated(plan.records()))
+    files.write_text(data, records_to_csv(plan.records()))
     return Drawing(plan.path, (data, *others), plan.caption, svg, phone_svg, plan.opens)
 
 

@@ -12,10 +12,10 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.labels import text as words
-from dsgd_bench.analysis.metrics.run_record import Row
-from dsgd_bench.report.export.records import Heading, Record, named
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.labels import format_value as words
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.report.export.records import FieldHeading, Record, identity_fields
 from dsgd_bench.report.figures import loss_axis, time_axis
 from dsgd_bench.report.figures import style as looks
 from dsgd_bench.report.figures.drawing import Kind, Lines, legend, lines_of, plain_log
@@ -119,7 +119,7 @@ def loss_against_time(lines: Lines, *, phone: bool = False) -> Figure:
     return figure
 
 
-def _title(line: Line, inches: float) -> str:
+def _title(line: ConfigSummary, inches: float) -> str:
     """Return the case and slowdown of a panel, wrapped to its width."""
     slowdown = line.group.first.trial.slowdown
     parts = (line.case, "no slowdown" if slowdown == "none" else slowdown)
@@ -153,7 +153,7 @@ def _legend(figure: Figure, style: looks.Series, controls: set[str]) -> None:
 
 def _curves(
     axes: Axes,
-    line: Line,
+    line: ConfigSummary,
     look: looks.Look,
     scale: loss_axis.LossAxis,
     window: time_axis.TimeAxis,
@@ -185,7 +185,7 @@ def _curves(
         )
 
 
-def _crossing(row: Row) -> Crossing | None:
+def _crossing(row: RunMetrics) -> Crossing | None:
     """Return the position of a run's time to target; None if it missed the target."""
     seconds, average = row.target.seconds, row.target.free_average
     if seconds is None or not row.quality.curve:
@@ -204,7 +204,7 @@ def _crossings(lines: Lines) -> list[Crossing]:
     return [crossing for row in rows if (crossing := _crossing(row))]
 
 
-def _median_crossing(line: Line) -> Crossing | None:
+def _median_crossing(line: ConfigSummary) -> Crossing | None:
     """Return the median over all runs, in which a miss counts as an infinite time."""
     crossings, rows = _crossings([line]), line.group.rows
     misses = [inf] * (len(rows) - len(crossings))
@@ -222,7 +222,7 @@ def _median_crossing(line: Line) -> Crossing | None:
     )
 
 
-def _markers(axes: Axes, line: Line, look: looks.Look) -> None:
+def _markers(axes: Axes, line: ConfigSummary, look: looks.Look) -> None:
     """Mark each time to target, and the average model's crossing where it differs."""
     crossings = _crossings([line])
     plot = partial(axes.plot, color=look.color, linestyle="")
@@ -309,10 +309,10 @@ def records(lines: Lines) -> list[Record]:
     """Return the loss of every run at every evaluation point."""
     return [
         {
-            **named(line),
-            Heading("repeat"): row.trial.repeat,
-            Heading("time", "s"): time,
-            Heading("loss", "1"): loss,
+            **identity_fields(line),
+            FieldHeading("repeat"): row.trial.repeat,
+            FieldHeading("time", "s"): time,
+            FieldHeading("loss", "1"): loss,
         }
         for line in lines
         for row in line.group.rows

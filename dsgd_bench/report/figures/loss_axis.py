@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from dsgd_bench.analysis.metrics.run_record import Row
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 
 LOG_RANGE = 5.0
 """Losses that span more than this factor are shown on a log scale."""
@@ -37,7 +37,7 @@ def ceiling(initial: float) -> float:
     return initial + (abs(initial) or 1.0)
 
 
-def is_diverging(row: Row) -> bool:
+def is_diverging(row: RunMetrics) -> bool:
     """Return whether a run ended with a non-finite loss, or far above its first one."""
     curve = row.quality.curve
     grown = bool(curve) and curve[-1][1] > ceiling(curve[0][1])
@@ -45,13 +45,15 @@ def is_diverging(row: Row) -> bool:
 
 
 def fitted(
-    rows: Sequence[Row], targets: Sequence[float], crossings: Sequence[float] = ()
+    rows: Sequence[RunMetrics],
+    targets: Sequence[float],
+    crossings: Sequence[float] = (),
 ) -> LossAxis:
     """Return an axis that shows the targets, and the runs that do not diverge.
 
     Parameters
     ----------
-    rows : sequence of Row
+    rows : sequence of RunMetrics
         The runs; at least one must have a loss curve.
     targets : sequence of float
         Target losses that are drawn.

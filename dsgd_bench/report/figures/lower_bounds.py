@@ -8,9 +8,9 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
-from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import per_step
-from dsgd_bench.report.export.records import Heading, Record, named
+from dsgd_bench.report.export.records import FieldHeading, Record, identity_fields
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import Kind, legend
 from dsgd_bench.report.tables.lower_bounds import bound, condition, lines
@@ -24,15 +24,15 @@ MEASURED = style.SPAN_COLORS["update"]
 PANELS_PER_ROW = 2
 
 
-def has_data(lines: Sequence[Line]) -> bool:
+def has_data(lines: Sequence[ConfigSummary]) -> bool:
     """Return whether any configuration has both a lower bound and a time per step."""
     return any(_drawn(line) for line in lines)
 
 
-def steps_beside_bounds(lines: Sequence[Line]) -> Figure:
+def steps_beside_bounds(lines: Sequence[ConfigSummary]) -> Figure:
     """Draw one panel per link setup and compute time, with one bar per algorithm."""
     shown = [line for line in lines if _drawn(line)]
-    panels: dict[str, list[Line]] = {}
+    panels: dict[str, list[ConfigSummary]] = {}
     for line in shown:
         panels.setdefault(condition(line), []).append(line)
     columns = min(len(panels), PANELS_PER_ROW)
@@ -56,11 +56,11 @@ def steps_beside_bounds(lines: Sequence[Line]) -> Figure:
     return figure
 
 
-def _drawn(line: Line) -> bool:
+def _drawn(line: ConfigSummary) -> bool:
     return bool(bound(line) and line.group.values(per_step))
 
 
-def _panel(axes: Axes, lines: Sequence[Line]) -> None:
+def _panel(axes: Axes, lines: Sequence[ConfigSummary]) -> None:
     """Draw one condition's bars from top to bottom, labeled with time / bound."""
     ink = mpl.rcParams["text.color"]
     widest = 0.0
@@ -84,15 +84,15 @@ def _panel(axes: Axes, lines: Sequence[Line]) -> None:
     axes.grid(visible=False, axis="y")
 
 
-def records(lines: Sequence[Line]) -> list[Record]:
+def records(lines: Sequence[ConfigSummary]) -> list[Record]:
     """Return the time per step of every run, with its lower bound."""
     return [
         {
-            Heading("links and compute"): condition(line),
-            **named(line),
-            Heading("repeat"): row.trial.repeat,
-            Heading("time_per_step", "s"): per_step(row),
-            Heading("bound", "s"): bound(line),
+            FieldHeading("links and compute"): condition(line),
+            **identity_fields(line),
+            FieldHeading("repeat"): row.trial.repeat,
+            FieldHeading("time_per_step", "s"): per_step(row),
+            FieldHeading("bound", "s"): bound(line),
         }
         for line in lines
         if _drawn(line)

@@ -12,9 +12,9 @@ import numpy as np
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.winners import seconds
-from dsgd_bench.report.export.records import Heading, Record
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.winners import median_seconds
+from dsgd_bench.report.export.records import FieldHeading, Record
 from dsgd_bench.report.figures import style as looks
 from dsgd_bench.report.figures.drawing import Kind, legend, plain_log
 from dsgd_bench.report.study import Study
@@ -41,17 +41,19 @@ def profile(study: Study) -> Profile:
     The result is empty if the study has too few conditions or only one algorithm, or if
     the algorithms did not run under the same conditions.
     """
-    conditions: dict[tuple[str, str], list[Line]] = {}
+    conditions: dict[tuple[str, str], list[ConfigSummary]] = {}
     for line in study.lines:
         key = line.case, line.group.first.trial.slowdown
         conditions.setdefault(key, []).append(line)
     ratios: dict[str, list[float]] = {}
     covered: dict[str, set[tuple[str, str]]] = {}
     for key, lines in conditions.items():
-        first = min(map(seconds, lines))
+        first = min(map(median_seconds, lines))
         if 0.0 < first < inf:  # no ranking if the target is met at once or never
             for line in lines:
-                ratios.setdefault(line.algorithm, []).append(seconds(line) / first)
+                ratios.setdefault(line.algorithm, []).append(
+                    median_seconds(line) / first
+                )
                 covered.setdefault(line.algorithm, set()).add(key)
     distinct = {frozenset(keys) for keys in covered.values()}
     if len(ratios) < 2 or len(distinct) != 1 or len(distinct.pop()) < FEWEST:
@@ -89,9 +91,9 @@ def records(ratios: Profile) -> list[Record]:
     """Return the time ratio and cumulative fraction at each step of each profile."""
     return [
         {
-            Heading("algorithm"): name,
-            Heading("over_fastest", "1"): ratio,
-            Heading("share", "1"): place / len(values),
+            FieldHeading("algorithm"): name,
+            FieldHeading("over_fastest", "1"): ratio,
+            FieldHeading("share", "1"): place / len(values),
         }
         for name, values in ratios.items()
         for place, ratio in enumerate(values, start=1)

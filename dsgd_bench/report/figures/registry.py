@@ -4,7 +4,7 @@ import warnings
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.report.figures import (
     blocked_time,
     drawing,
@@ -113,7 +113,7 @@ def planned(studies: Sequence[Study], folder: Path) -> Iterator[Plan]:
                     yield plan._replace(opens=study.name) if opens else plan
 
 
-def _cases(study: Study) -> Iterator[tuple[str, list[Line]]]:
+def _cases(study: Study) -> Iterator[tuple[str, list[ConfigSummary]]]:
     for case in dict.fromkeys(line.case for line in study.lines):
         yield case, [line for line in study.lines if line.case == case]
 

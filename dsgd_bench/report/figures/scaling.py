@@ -12,16 +12,16 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter, NullFormatter
 
-from dsgd_bench.analysis.metrics.run_record import Measure
+from dsgd_bench.analysis.metrics.run_record import Metric
 from dsgd_bench.analysis.metrics.scaling import (
-    Curve,
-    curves,
-    of_average,
-    of_own,
-    reference,
+    ScalingCurve,
+    average_model_excess,
+    local_model_excess,
+    reference_curve,
+    scaling_curves,
     speedup,
 )
-from dsgd_bench.report.export.records import Heading, Record
+from dsgd_bench.report.export.records import FieldHeading, Record
 from dsgd_bench.report.figures import style as looks
 from dsgd_bench.report.figures.drawing import Kind, legend
 from dsgd_bench.report.figures.loss_axis import is_diverging
@@ -35,11 +35,11 @@ CAPTION = (
 Style = dict[int, dict[str, Any]]
 """Line properties for each worker count."""
 
-KINDS = {"average model": of_average, "local models": of_own}
+KINDS = {"average model": average_model_excess, "local models": local_model_excess}
 """The excess loss metric of each row of panels, keyed by its label."""
 
 
-def excess_against_gradients(curves: Sequence[Curve]) -> Figure:
+def excess_against_gradients(curves: Sequence[ScalingCurve]) -> Figure:
     """Draw one column of panels per algorithm, with one line per worker count."""
     columns = [list(same) for _, same in groupby(curves, lambda each: each.algorithm)]
     style = _style(curves)
@@ -62,7 +62,7 @@ def excess_against_gradients(curves: Sequence[Curve]) -> Figure:
     return figure
 
 
-def _style(curves: Sequence[Curve]) -> Style:
+def _style(curves: Sequence[ScalingCurve]) -> Style:
     """Return a style per worker count, darker and with smaller markers as it grows.
 
     The different sizes keep markers visible where they coincide, as theory predicts.
@@ -76,7 +76,7 @@ def _style(curves: Sequence[Curve]) -> Style:
     }
 
 
-def _panel(axes: Axes, same: Sequence[Curve], of: Measure, style: Style) -> None:
+def _panel(axes: Axes, same: Sequence[ScalingCurve], of: Metric, style: Style) -> None:
     for curve in same:
         axes.plot(curve.gradients, curve.excess(of), **style[curve.workers])
     _logarithmic(axes)
@@ -90,16 +90,18 @@ def _logarithmic(axes: Axes) -> None:
         axis.set_minor_formatter(NullFormatter())
 
 
-def _guide(axes: Axes, curves: Sequence[Curve]) -> None:
+def _guide(axes: Axes, curves: Sequence[ScalingCurve]) -> None:
     """Draw a 1 / sqrt(n K) guide line through the reference curve's last run."""
-    last = reference(curves).rows[-1]
+    last = reference_curve(curves).rows[-1]
     taken = [count for curve in curves for count in curve.gradients]
     ends = np.array([min(taken), max(taken)])
     heights = (last.quality.excess or 0.0) * np.sqrt(last.times.gradients / ends)
     axes.plot(ends, heights, "--", color=mpl.rcParams["text.color"], linewidth=1)
 
 
-def _speedups(panels: Sequence[Axes], columns: Sequence[Sequence[Curve]]) -> None:
+def _speedups(
+    panels: Sequence[Axes], columns: Sequence[Sequence[ScalingCurve]]
+) -> None:
     """Draw each algorithm's speedup in steps (top panel) and in time (bottom panel)."""
     every = [curve for same in columns for curve in same]
     style = looks.series([same[0].algorithm for same in columns])
@@ -137,22 +139,22 @@ def _legend(style: Style) -> list[Line2D]:
     return [*handles, Line2D([], [], color=ink, linestyle="--", label=guide)]
 
 
-def _curves(study: Study) -> list[Curve]:
+def _curves(study: Study) -> list[ScalingCurve]:
     """Return the curves without diverging runs, which would flatten all others."""
-    return curves([row for row in study.rows if not is_diverging(row)])
+    return scaling_curves([row for row in study.rows if not is_diverging(row)])
 
 
-def records(curves: Sequence[Curve]) -> list[Record]:
+def records(curves: Sequence[ScalingCurve]) -> list[Record]:
     """Return the excess loss of every run, and the speedup of its curve."""
     return [
         {
-            Heading("algorithm"): curve.algorithm,
-            Heading("workers"): curve.workers,
-            Heading("gradients", "count"): row.times.gradients,
-            Heading("excess", "1"): of_average(row),
-            Heading("own_excess", "1"): of_own(row),
-            Heading("speedup_steps", "1"): speedup(curve, curves, "steps"),
-            Heading("speedup_seconds", "1"): speedup(curve, curves, "seconds"),
+            FieldHeading("algorithm"): curve.algorithm,
+            FieldHeading("workers"): curve.workers,
+            FieldHeading("gradients", "count"): row.times.gradients,
+            FieldHeading("excess", "1"): average_model_excess(row),
+            FieldHeading("own_excess", "1"): local_model_excess(row),
+            FieldHeading("speedup_steps", "1"): speedup(curve, curves, "steps"),
+            FieldHeading("speedup_seconds", "1"): speedup(curve, curves, "seconds"),
         }
         for curve in curves
         for row in curve.rows

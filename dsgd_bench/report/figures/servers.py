@@ -9,7 +9,11 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 
-from dsgd_bench.analysis.metrics.servers import Load, knee, points
+from dsgd_bench.analysis.metrics.servers import (
+    ServerLoad,
+    median_loads,
+    saturation_point,
+)
 from dsgd_bench.report.figures import style as looks
 from dsgd_bench.report.figures.drawing import Kind, legend
 from dsgd_bench.report.study import Study
@@ -20,16 +24,16 @@ CAPTION = (
     " ring marks the knee, where the servers saturate."
 )
 
-Lines = dict[str, list[Load]]
+Lines = dict[str, list[ServerLoad]]
 """Server loads keyed by legend label, which names the algorithm and server count."""
 
 
-def has_data(loads: Sequence[Load]) -> bool:
+def has_data(loads: Sequence[ServerLoad]) -> bool:
     """Return whether the loads cover more than one worker count."""
     return len({load.workers for load in loads}) > 1
 
 
-def servers_against_workers(loads: Sequence[Load]) -> Figure:
+def servers_against_workers(loads: Sequence[ServerLoad]) -> Figure:
     """Draw throughput, server idle time and traffic per algorithm and server count."""
     lines = _lines(loads)
     style = looks.series(list(lines))
@@ -59,12 +63,12 @@ def servers_against_workers(loads: Sequence[Load]) -> Figure:
     return figure
 
 
-def _lines(loads: Sequence[Load]) -> Lines:
+def _lines(loads: Sequence[ServerLoad]) -> Lines:
     """Group the loads into curves by legend label, fewest servers first."""
     return {
         f"{algorithm}, {servers} server{'s' * (servers > 1)}": list(line)
         for (algorithm, servers), line in groupby(
-            points(loads), lambda point: (point.algorithm, point.servers)
+            median_loads(loads), lambda point: (point.algorithm, point.servers)
         )
     }
 
@@ -79,9 +83,9 @@ def _ideal(axes: Axes, lines: Lines) -> None:
     axes.set_ylim(top=min(pace * most, 1.3 * max(point.rate for point in every)))
 
 
-def _mark_knee(axes: Axes, line: Sequence[Load], color: str) -> None:
+def _mark_knee(axes: Axes, line: Sequence[ServerLoad], color: str) -> None:
     """Mark and label the knee, where ideal throughput equals the measured maximum."""
-    found = knee(line)
+    found = saturation_point(line)
     if found is None:
         return
     height = max(point.rate for point in line)
@@ -111,7 +115,7 @@ def _legend(style: looks.Series) -> list[Line2D]:
     ]
 
 
-def _loads(study: Study) -> Sequence[Load]:
+def _loads(study: Study) -> Sequence[ServerLoad]:
     return study.loads
 
 

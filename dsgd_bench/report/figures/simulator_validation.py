@@ -9,8 +9,8 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter, NullLocator
 
-from dsgd_bench.analysis.simulator_validation import Pair, shares
-from dsgd_bench.report.export.records import Heading, Record, named
+from dsgd_bench.analysis.simulator_validation import ValidationPair, staleness_cdfs
+from dsgd_bench.report.export.records import FieldHeading, Record, identity_fields
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import Kind, legend
 from dsgd_bench.report.tables.simulator_validation import pairs
@@ -25,12 +25,12 @@ BROAD: dict[str, Any] = {"linewidth": 5.0, "alpha": 0.35}
 """Wide, translucent line style of measured CDFs; simulated ones are drawn on top."""
 
 
-def has_data(pairs: Sequence[Pair]) -> bool:
+def has_data(pairs: Sequence[ValidationPair]) -> bool:
     """Return whether the simulation error is known for any pair."""
     return any(pair.error is not None for pair in pairs)
 
 
-def simulated_beside_measured(pairs: Sequence[Pair]) -> Figure:
+def simulated_beside_measured(pairs: Sequence[ValidationPair]) -> Figure:
     """Draw error versus rank count, and a panel for each algorithm with staleness."""
     stale = _stale(pairs)
     figure = Figure(figsize=(5.6 + 3.4 * len(stale), 4.2), layout="constrained")
@@ -53,7 +53,7 @@ def simulated_beside_measured(pairs: Sequence[Pair]) -> Figure:
     return figure
 
 
-def _errors(axes: Axes, pairs: Sequence[Pair], look: style.Series) -> None:
+def _errors(axes: Axes, pairs: Sequence[ValidationPair], look: style.Series) -> None:
     """Draw each pair's error, offsetting algorithms that have the same rank count."""
     ink = mpl.rcParams["text.color"]
     sizes = sorted({pair.measured.group.first.trial.ranks for pair in pairs})
@@ -90,12 +90,12 @@ def _errors(axes: Axes, pairs: Sequence[Pair], look: style.Series) -> None:
     )
 
 
-def _stale(pairs: Sequence[Pair]) -> dict[str, list[Pair]]:
+def _stale(pairs: Sequence[ValidationPair]) -> dict[str, list[ValidationPair]]:
     """Return each algorithm's pairs with varying staleness, at its median rank count.
 
     With few ranks there is little staleness, and with many a straggler matters little.
     """
-    found: dict[str, list[Pair]] = {}
+    found: dict[str, list[ValidationPair]] = {}
     for pair in pairs:
         if pair.distance is not None and _varies(pair):
             found.setdefault(pair.measured.algorithm, []).append(pair)
@@ -106,14 +106,18 @@ def _stale(pairs: Sequence[Pair]) -> dict[str, list[Pair]]:
     return found
 
 
-def _varies(pair: Pair) -> bool:
-    return shares(pair.measured.group, pair.simulated.group)[0].size > 1
+def _varies(pair: ValidationPair) -> bool:
+    return staleness_cdfs(pair.measured.group, pair.simulated.group)[0].size > 1
 
 
-def _staleness(axes: Axes, pairs: Sequence[Pair], colors: dict[str, str]) -> None:
+def _staleness(
+    axes: Axes, pairs: Sequence[ValidationPair], colors: dict[str, str]
+) -> None:
     """Draw the measured and simulated staleness CDFs per slowdown, on a log axis."""
     for pair in pairs:
-        values, measured, simulated = shares(pair.measured.group, pair.simulated.group)
+        values, measured, simulated = staleness_cdfs(
+            pair.measured.group, pair.simulated.group
+        )
         color = colors[_slowdown(pair)]
         axes.step(values + 1, measured, where="post", color=color, **BROAD)
         axes.step(values + 1, simulated, where="post", color=color)
@@ -122,7 +126,7 @@ def _staleness(axes: Axes, pairs: Sequence[Pair], colors: dict[str, str]) -> Non
     axes.xaxis.set_minor_locator(NullLocator())
 
 
-def _slowdown(pair: Pair) -> str:
+def _slowdown(pair: ValidationPair) -> str:
     return pair.measured.group.first.trial.slowdown
 
 
@@ -145,25 +149,25 @@ def _names(look: style.Series) -> list[Line2D]:
     ]
 
 
-def records(pairs: Sequence[Pair]) -> list[Record]:
+def records(pairs: Sequence[ValidationPair]) -> list[Record]:
     """Return each pair's error and its measured and simulated staleness CDFs."""
     return [
         {
-            **named(pair.measured),
-            Heading("ranks"): pair.measured.group.first.trial.ranks,
-            Heading("error", "1"): pair.error,
-            Heading("staleness", "count"): value,
-            Heading("measured", "1"): measured,
-            Heading("simulated", "1"): simulated,
+            **identity_fields(pair.measured),
+            FieldHeading("ranks"): pair.measured.group.first.trial.ranks,
+            FieldHeading("error", "1"): pair.error,
+            FieldHeading("staleness", "count"): value,
+            FieldHeading("measured", "1"): measured,
+            FieldHeading("simulated", "1"): simulated,
         }
         for pair in pairs
         for value, measured, simulated in _stairs(pair)
     ]
 
 
-def _stairs(pair: Pair) -> list[tuple[float | None, ...]]:
+def _stairs(pair: ValidationPair) -> list[tuple[float | None, ...]]:
     """Return (staleness, measured CDF, simulated CDF) rows, or one row of None."""
-    found = shares(pair.measured.group, pair.simulated.group)
+    found = staleness_cdfs(pair.measured.group, pair.simulated.group)
     return [*zip(*(each.tolist() for each in found), strict=True)] or [(None,) * 3]
 
 

@@ -15,48 +15,48 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 
-class Picture:
+class LazyFigure:
     """A lazily drawn figure that notebooks display inline.
 
     Parameters
     ----------
-    drawn : callable
+    draw : callable
         Function that draws and returns the matplotlib figure.
     caption : str
         One-sentence description of the figure.
     """
 
-    def __init__(self, drawn: Callable[[], "Figure"], caption: str) -> None:
-        self._drawn = drawn
+    def __init__(self, draw: Callable[[], "Figure"], caption: str) -> None:
+        self._draw = draw
         self.caption = caption
 
     @cached_property
     def figure(self) -> "Figure":
         """The matplotlib figure, which can be modified before it is shown or saved."""
         with style.paper():
-            return self._drawn()
+            return self._draw()
 
-    def save(self, path: str | Path, **how: object) -> None:
-        """Save the figure as .png, .svg or .pdf; `how` is passed to ``savefig``."""
+    def save(self, path: str | Path, **options: object) -> None:
+        """Save the figure as .png, .svg or .pdf; `options` is passed to ``savefig``."""
         with style.paper():
-            self.figure.savefig(path, **how)  # type: ignore[arg-type]
+            self.figure.savefig(path, **options)  # type: ignore[arg-type]
 
     def _repr_png_(self) -> bytes:
         content = io.BytesIO()
         with style.paper():
-            self.figure.savefig(content, format="png", dpi=SCREEN)
+            self.figure.savefig(content, format="png", dpi=NOTEBOOK_DPI)
         return content.getvalue()
 
     def __repr__(self) -> str:
         return f"<Picture: {self.caption}>"
 
 
-SCREEN = 90
+NOTEBOOK_DPI = 90
 """Resolution of figures displayed in a notebook, in dots per inch."""
 
 
-def of(studies: Sequence[Study]) -> dict[str, Callable[[], Picture]]:
-    """Return a `Picture` factory for each figure that the studies have data for.
+def figure_factories(studies: Sequence[Study]) -> dict[str, Callable[[], LazyFigure]]:
+    """Return a `LazyFigure` factory for each figure that the studies have data for.
 
     The key is the figure's kind, such as ``"loss"``, or its file name without the
     extension if there are several figures of that kind.
@@ -76,7 +76,7 @@ def of(studies: Sequence[Study]) -> dict[str, Callable[[], Picture]]:
     kinds = Counter(plan.kind for plan in plans)
     return {
         plan.kind if kinds[plan.kind] == 1 else plan.path.stem: partial(
-            Picture, plan.draw, plan.caption
+            LazyFigure, plan.draw, plan.caption
         )
         for plan in plans
     }

@@ -9,7 +9,12 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 from dsgd_bench.analysis.metrics import straggler
-from dsgd_bench.report.export.records import Heading, Record, bounds, named
+from dsgd_bench.report.export.records import (
+    FieldHeading,
+    Record,
+    estimate_fields,
+    identity_fields,
+)
 from dsgd_bench.report.figures import style as looks
 from dsgd_bench.report.figures.drawing import Kind, Lines, legend, lines_of, plain_log
 from dsgd_bench.report.tables.numbers import TIMES
@@ -29,7 +34,7 @@ SPREAD = 1.35
 def has_data(lines: Lines) -> bool:
     """Return whether any configuration with a straggler has a baseline without one."""
     return any(
-        line.against_baseline and (line.group.first.trial.slow_factor or 1.0) > 1.0
+        line.relative_to_baseline and (line.group.first.trial.slow_factor or 1.0) > 1.0
         for line in lines
     )
 
@@ -65,7 +70,7 @@ def _shown(lines: Lines) -> Lines:
     return [
         line
         for line in lines
-        if line.group.first.trial.slow_factor and line.against_baseline
+        if line.group.first.trial.slow_factor and line.relative_to_baseline
     ]
 
 
@@ -96,7 +101,7 @@ def _models(
             continue
         modeled = np.array(
             [
-                straggler.predicted(
+                straggler.predicted_slowdown(
                     row.trial.workers, row.trial.slow_ranks, s, synchronous=kind
                 )
                 for s in factors
@@ -115,7 +120,7 @@ def _points(axes: Axes, lines: Lines, style: looks.Series) -> None:
     """Draw the measured ratios, offset to avoid overlap, and the published ratios."""
     labels = list(dict.fromkeys(line.algorithm for line in lines))
     for line in lines:
-        found, factor = line.against_baseline, line.group.first.trial.slow_factor
+        found, factor = line.relative_to_baseline, line.group.first.trial.slow_factor
         if found is None or factor is None:
             continue
         color, marker, _ = style[line.algorithm]
@@ -160,11 +165,11 @@ def records(lines: Lines) -> list[Record]:
     """Return each configuration's measured, predicted and published slowdown."""
     return [
         {
-            **named(line),
-            Heading("slow_factor", "1"): line.group.first.trial.slow_factor,
-            **bounds("own_slowdown", "1", line.against_baseline),
-            Heading("model_slowdown", "1"): line.predicted,
-            Heading("paper_slowdown", "1"): line.paper,
+            **identity_fields(line),
+            FieldHeading("slow_factor", "1"): line.group.first.trial.slow_factor,
+            **estimate_fields("own_slowdown", "1", line.relative_to_baseline),
+            FieldHeading("model_slowdown", "1"): line.predicted_slowdown,
+            FieldHeading("paper_slowdown", "1"): line.paper,
         }
         for line in _shown(lines)
     ]

@@ -7,7 +7,7 @@ import numpy as np
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
-from dsgd_bench.report.export.records import Heading, Record, named
+from dsgd_bench.report.export.records import FieldHeading, Record, identity_fields
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import Kind, Lines, legend, lines_of
 from dsgd_bench.report.tables.results import TIME_COLUMNS, shown_shares
@@ -95,11 +95,11 @@ def records(lines: Lines) -> Iterator[Record]:
     """Yield each rank's step count per run, with its configuration's time breakdown."""
     return (
         {
-            **named(line),
-            Heading("repeat"): row.trial.repeat,
-            Heading("rank"): rank,
-            Heading("steps", "count"): steps,
-            **{Heading(span, "1"): part for span, part in shares.items()},
+            **identity_fields(line),
+            FieldHeading("repeat"): row.trial.repeat,
+            FieldHeading("rank"): rank,
+            FieldHeading("steps", "count"): steps,
+            **{FieldHeading(span, "1"): part for span, part in shares.items()},
         }
         for line in lines
         if (shares := shown_shares(line.group))

@@ -13,8 +13,8 @@ from matplotlib.figure import Figure
 from matplotlib.patches import Rectangle
 
 from dsgd_bench.analysis.comparison import REFERENCE
-from dsgd_bench.analysis.winners import Cell, WinnerMap
-from dsgd_bench.report.export.records import Heading, Record
+from dsgd_bench.analysis.winners import WinnerCell, WinnerMap
+from dsgd_bench.report.export.records import FieldHeading, Record
 from dsgd_bench.report.figures import style as looks
 from dsgd_bench.report.figures.drawing import Kind
 from dsgd_bench.report.tables import winners as winners_table
@@ -60,15 +60,15 @@ def winners(found: WinnerMap) -> Figure:
     return figure
 
 
-def _tint(color: str, cell: Cell) -> str:
+def _tint(color: str, cell: WinnerCell) -> str:
     """Return the winner's color, paler for a smaller speedup."""
-    gained = FULL if cell.gain is None else max(cell.gain, 1.0)
+    gained = FULL if cell.speedup is None else max(cell.speedup, 1.0)
     share = PALE + (1 - PALE) * min(1.0, log(gained) / log(FULL))
     full, paper = np.array(to_rgb(color)), np.array(to_rgb(PAPER))
     return to_hex(share * full + (1 - share) * paper)
 
 
-def _words(cell: Cell) -> str:
+def _words(cell: WinnerCell) -> str:
     """Return a cell's label: the winner's name, wrapped to fit, and its speedup."""
     lines = textwrap.wrap(cell.winner or "not reached", LETTERS)
     return "\n".join(filter(None, (*lines, winners_table.gain(cell))))
@@ -100,10 +100,10 @@ def records(found: WinnerMap) -> list[Record]:
     across, down = found.keys
     return [
         {
-            Heading(across): x,
-            Heading(down): y,
-            Heading("winner"): cell.winner,
-            Heading("gain", "1"): cell.gain,
+            FieldHeading(across): x,
+            FieldHeading(down): y,
+            FieldHeading("winner"): cell.winner,
+            FieldHeading("gain", "1"): cell.speedup,
         }
         for (x, y), cell in found.cells.items()
     ]

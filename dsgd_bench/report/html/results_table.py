@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from dsgd_bench.analysis.comparison import Line
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.results import Column, Table
@@ -86,7 +86,7 @@ def _ranking(study: Study) -> Iterator[RankedRow]:
             yield RankedRow(points[id(line)], verdict.condition, badge, place == 0)
 
 
-def _badge(line: Line, verdict: Verdict) -> str:
+def _badge(line: ConfigSummary, verdict: Verdict) -> str:
     if line.is_control:
         return "control"
     leads = any(line is leader for leader in (verdict.winner, *verdict.tied))

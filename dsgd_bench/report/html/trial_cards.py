@@ -8,9 +8,9 @@ from pathlib import Path
 import numpy as np
 
 from dsgd_bench.analysis import definitions
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.metrics.run_record import Row, Staleness
-from dsgd_bench.analysis.verification.results import Verification
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, StalenessMetrics
+from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config import to_toml
 from dsgd_bench.report.figures import heat_map
 from dsgd_bench.report.study import Study
@@ -107,20 +107,20 @@ def of(study: Study) -> Iterator[Card]:
             )
 
 
-def _name(line: Line, row: Row) -> str:
+def _name(line: ConfigSummary, row: RunMetrics) -> str:
     slowdown = "" if row.trial.slowdown == "none" else row.trial.slowdown
     words = (line.algorithm, line.case, slowdown, f"repeat {row.trial.repeat}")
     return ", ".join(filter(None, words))
 
 
-def _outcome(row: Row) -> str:
+def _outcome(row: RunMetrics) -> str:
     outcome = ": ".join(filter(None, (row.status, row.reason)))
     if row.reached:
         outcome = f"reached the target after {number(row.target.seconds)} s"
-    return definitions.marked(outcome, [row])
+    return definitions.mark_if_legacy(outcome, [row])
 
 
-def _timing(row: Row) -> tuple[tuple[str, str], ...]:
+def _timing(row: RunMetrics) -> tuple[tuple[str, str], ...]:
     """Return the time to target and its parts, as labels and values."""
     target = row.target
     if not row.trial.target or not (row.reached or row.quality.curve):
@@ -132,9 +132,9 @@ def _timing(row: Row) -> tuple[tuple[str, str], ...]:
         entries["Rule"] = "the initial model already met the target"
     elif target.rule:
         entries["Rule"] = RULES.get(target.rule, target.rule)
-    if target.seconds is not None and target.gap is not None:
-        exact = " (the exact step is known)" if target.gap == 0.0 else ""
-        entries["Resolution"] = f"{number(target.gap)} s{exact}"
+    if target.seconds is not None and target.resolution is not None:
+        exact = " (the exact step is known)" if target.resolution == 0.0 else ""
+        entries["Resolution"] = f"{number(target.resolution)} s{exact}"
     if not target.legacy:
         free = _seconds(target.free_average, "not reached")
         entries["Free average"] = f"{free} (the papers' convention)"
@@ -150,7 +150,7 @@ def _seconds(value: float | None, otherwise: str) -> str:
     return otherwise if value is None else f"{number(value)} s"
 
 
-def _commands(row: Row, trace: Path) -> str:
+def _commands(row: RunMetrics, trace: Path) -> str:
     verb = "simulate" if row.fabric == "virtual" else "run"
     return "\n".join(
         shlex.join(["dsgd-bench", *words])
@@ -161,19 +161,19 @@ def _commands(row: Row, trace: Path) -> str:
     )
 
 
-def _checks(verified: Verification) -> str:
+def _checks(verified: TrialVerification) -> str:
     count, failed = len(verified.checks), len(verified.failed)
     return f"{failed} of {count} checks fail" if failed else f"{count} checks pass"
 
 
-def _extent(staleness: Staleness) -> str:
+def _extent(staleness: StalenessMetrics) -> str:
     if not staleness.counts:
         return ""
     least, most = staleness.counts[0][0], staleness.counts[-1][0]
     return f"{least} to {most}, mean {number(staleness.mean)}"
 
 
-def _bars(staleness: Staleness) -> str:
+def _bars(staleness: StalenessMetrics) -> str:
     """Return the staleness histogram as an SVG path, from 0 and scaled to height 1."""
     if not staleness.counts:
         return ""

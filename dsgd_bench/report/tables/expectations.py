@@ -5,11 +5,11 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from dsgd_bench.analysis.expectations.findings import (
     FAILS,
-    FEW,
     HOLDS,
-    OPEN,
-    Answer,
-    Finding,
+    INCONCLUSIVE,
+    NOT_CHECKED,
+    ExpectationFinding,
+    ExpectationResult,
 )
 from dsgd_bench.io.escape import markdown as safe
 from dsgd_bench.io.escape import plain
@@ -17,32 +17,35 @@ from dsgd_bench.report.tables.numbers import DASH, NONE, number
 from dsgd_bench.report.tables.results import Column, Table
 
 TITLE = "Expected behavior from the papers"
-MARKS = {HOLDS: "+", FAILS: "!", FEW: "?", OPEN: "?"}
+MARKS = {HOLDS: "+", FAILS: "!", INCONCLUSIVE: "?", NOT_CHECKED: "?"}
 """Prefix of a terminal line, by verdict."""
 WIDEST = 100
 """Maximum line width in characters, for readability."""
 
 
-def terminal(answers: Sequence[Answer], columns: int) -> list[str]:
+def terminal(answers: Sequence[ExpectationResult], columns: int) -> list[str]:
     """Return terminal text for each expectation and each failed or open finding."""
     if not answers:
         return []
     lines = [f"{TITLE}: {total(answers)}"]
     for answer in answers:
-        if answer.verdict != OPEN:
+        if answer.verdict != NOT_CHECKED:
             text = f"{count(answer)}: {answer.expectation.sentence}"
             lines.append(_wrapped(text, columns, MARKS[answer.verdict]))
-            for finding in (*answer.having(FAILS), *answer.having(FEW)):
+            for finding in (
+                *answer.with_verdict(FAILS),
+                *answer.with_verdict(INCONCLUSIVE),
+            ):
                 told = f"{DASH} {finding.subject}: {measured(finding, answer)}"
                 lines.append(_wrapped(told, columns, " ", deeper=2))
     lines += [
-        _wrapped(f"{OPEN}: {name} ({why})", columns, MARKS[OPEN])
+        _wrapped(f"{NOT_CHECKED}: {name} ({why})", columns, MARKS[NOT_CHECKED])
         for name, why in _reasons(answers)
     ]
     return lines
 
 
-def markdown(answers: Sequence[Answer]) -> str:
+def markdown(answers: Sequence[ExpectationResult]) -> str:
     """Return the expectations and their sources as a Markdown list, or ``""``."""
     if not answers:
         return ""
@@ -56,13 +59,13 @@ def markdown(answers: Sequence[Answer]) -> str:
         lines += [
             f"  - **{finding.verdict}**: "
             + safe(f"{_about(finding)}{measured(finding, answer)}")
-            for verdict in (FAILS, FEW, OPEN)
-            for finding in answer.having(verdict)
+            for verdict in (FAILS, INCONCLUSIVE, NOT_CHECKED)
+            for finding in answer.with_verdict(verdict)
         ]
     return "\n".join(lines)
 
 
-def table(answer: Answer) -> Table:
+def table(answer: ExpectationResult) -> Table:
     """Return the HTML page's table of findings: measured, expected, verdict, reason."""
     unit = answer.expectation.unit
     columns = (
@@ -85,14 +88,14 @@ def table(answer: Answer) -> Table:
     return Table(columns, cells)
 
 
-def count(answer: Answer) -> str:
+def count(answer: ExpectationResult) -> str:
     """Return the verdict in a few words: "holds 8 of 10"."""
-    holds = len(answer.having(HOLDS))
-    judged = holds + len(answer.having(FAILS))
+    holds = len(answer.with_verdict(HOLDS))
+    judged = holds + len(answer.with_verdict(FAILS))
     return f"{HOLDS} {holds} of {judged}" if judged else answer.verdict
 
 
-def measured(finding: Finding, answer: Answer) -> str:
+def measured(finding: ExpectationFinding, answer: ExpectationResult) -> str:
     """Return "1.32 x, expected 0.85 to 1.41: reason", or only the reason."""
     if finding.measured is None:
         return finding.why
@@ -101,7 +104,7 @@ def measured(finding: Finding, answer: Answer) -> str:
     return f"{text}: {finding.why}" if finding.why else text
 
 
-def expected(finding: Finding) -> str:
+def expected(finding: ExpectationFinding) -> str:
     """Format the expected range: "0.85 to 1.41", "at most 5" or "at least 1"."""
     if finding.low is None and finding.high is None:
         return NONE
@@ -114,26 +117,31 @@ def expected(finding: Finding) -> str:
     return f"{number(finding.low)} to {number(finding.high)}"
 
 
-def total(answers: Sequence[Answer]) -> str:
+def total(answers: Sequence[ExpectationResult]) -> str:
     """Return a summary of the number of findings with each verdict."""
-    words = {HOLDS: "hold", FAILS: "fail", FEW: FEW, OPEN: OPEN}
+    words = {
+        HOLDS: "hold",
+        FAILS: "fail",
+        INCONCLUSIVE: INCONCLUSIVE,
+        NOT_CHECKED: NOT_CHECKED,
+    }
     counts = {
-        verdict: sum(len(answer.having(verdict)) for answer in answers)
+        verdict: sum(len(answer.with_verdict(verdict)) for answer in answers)
         for verdict in words
     }
     told = (
         f"{counts[verdict]} {word}"
         for verdict, word in words.items()
-        if counts[verdict] or verdict != FEW
+        if counts[verdict] or verdict != INCONCLUSIVE
     )
     return f"{sum(counts.values())} checks: {', '.join(told)}"
 
 
-def _reasons(answers: Iterable[Answer]) -> Iterator[tuple[str, str]]:
+def _reasons(answers: Iterable[ExpectationResult]) -> Iterator[tuple[str, str]]:
     """Yield each distinct reason why an expectation could not be checked."""
     for answer in answers:
         reasons: dict[str, list[str]] = {}
-        for finding in answer.having(OPEN):
+        for finding in answer.with_verdict(NOT_CHECKED):
             reasons.setdefault(finding.why, []).append(finding.subject)
         for why, subjects in reasons.items():
             named = [subject for subject in subjects if subject]
@@ -141,7 +149,7 @@ def _reasons(answers: Iterable[Answer]) -> Iterator[tuple[str, str]]:
             yield f"{answer.expectation.name}{about}", why
 
 
-def _range(answer: Answer) -> str:
+def _range(answer: ExpectationResult) -> str:
     """Return a sentence giving the range of the measured values, or ``""``."""
     values = [f.measured for f in answer.findings if f.measured is not None]
     if not values:
@@ -151,7 +159,7 @@ def _range(answer: Answer) -> str:
     return f"Measured: {shown} {answer.expectation.unit}."
 
 
-def _about(finding: Finding) -> str:
+def _about(finding: ExpectationFinding) -> str:
     return f"{finding.subject}: " if finding.subject else ""
 
 

@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from dsgd_bench.algorithms.bounds import SYMBOLS
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.metrics.run_record import Measure, Row, per_step
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.metrics.run_record import Metric, RunMetrics, per_step
 from dsgd_bench.analysis.stats.medians import ratio_of_medians
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables.numbers import NONE, TIMES, number, percent
@@ -26,13 +26,13 @@ NOTES = (
 """Explanatory notes printed below the table."""
 
 
-def lines(studies: Sequence[Study]) -> list[Line]:
+def lines(studies: Sequence[Study]) -> list[ConfigSummary]:
     """Return configurations with a lower bound, sorted by links and compute time."""
     found = [line for study in studies for line in study.lines if bound(line)]
     return sorted(found, key=_condition)
 
 
-def condition(line: Line) -> str:
+def condition(line: ConfigSummary) -> str:
     """Return a label for a configuration's links, compute time and any slowdown."""
     row = line.group.first
     words = [row.limits.links, f"t = {number(1e3 * _compute(line))} ms"]
@@ -41,13 +41,13 @@ def condition(line: Line) -> str:
     )
 
 
-def bound(line: Line) -> float | None:
+def bound(line: ConfigSummary) -> float | None:
     """Return the lower bound on the time per step in seconds, or None if unknown."""
     found = line.group.first.limits.bound
     return found.seconds if found else None
 
 
-def kept(line: Line, among: Sequence[Line]) -> float | None:
+def kept(line: ConfigSummary, among: Sequence[ConfigSummary]) -> float | None:
     """Return the throughput relative to the same configuration on uniform links.
 
     Return None if `line` itself has uniform links, or has no counterpart in `among`.
@@ -75,8 +75,14 @@ def table(studies: Sequence[Study]) -> Table | None:
         Column("lower bound", "formula", _formula, left=True),
         Column("lower bound", "ms", lambda line: _milliseconds(bound(line))),
         Column("step", "ms", _median(per_step, _milliseconds)),
-        Column("step", f"{TIMES} bound", _median(lambda row: row.over_bound, number)),
-        Column("step", f"{TIMES} raw MPI", _median(lambda row: row.over_bare, number)),
+        Column(
+            "step", f"{TIMES} bound", _median(lambda row: row.ratio_to_bound, number)
+        ),
+        Column(
+            "step",
+            f"{TIMES} raw MPI",
+            _median(lambda row: row.ratio_to_raw_mpi, number),
+        ),
         Column("throughput", "%", lambda line: percent(kept(line, rows))),
         Column(
             "NIC bytes",
@@ -95,27 +101,27 @@ def table(studies: Sequence[Study]) -> Table | None:
     return Table(tuple(columns), cells, rules)
 
 
-def _condition(line: Line) -> tuple[object, ...]:
+def _condition(line: ConfigSummary) -> tuple[object, ...]:
     row = line.group.first
     return _uneven(row), row.limits.links, -_compute(line), row.trial.slow_factor or 0.0
 
 
-def _uneven(row: Row) -> bool:
+def _uneven(row: RunMetrics) -> bool:
     """Return whether links are heterogeneous, in which case their label lists hosts."""
     return "," in row.limits.links
 
 
-def _compute(line: Line) -> float:
+def _compute(line: ConfigSummary) -> float:
     return float(line.group.first.trial.factors.get("compute.seconds", 0.0))
 
 
-def _point(line: Line) -> dict[str, Any]:
+def _point(line: ConfigSummary) -> dict[str, Any]:
     factors = dict(line.group.first.trial.factors)
     factors.pop("links", None)
     return factors
 
 
-def _formula(line: Line) -> str:
+def _formula(line: ConfigSummary) -> str:
     found = line.group.first.limits.bound
     return found.formula if found else NONE
 
@@ -124,5 +130,7 @@ def _milliseconds(seconds: float | None) -> str:
     return NONE if seconds is None else number(1e3 * seconds)
 
 
-def _median(of: Measure, say: Callable[[float | None], str]) -> Callable[[Line], str]:
+def _median(
+    of: Metric, say: Callable[[float | None], str]
+) -> Callable[[ConfigSummary], str]:
     return lambda line: say(line.group.median(of))

@@ -7,10 +7,10 @@ from typing import Any
 
 from dsgd_bench.algorithms.facts import STALENESS
 from dsgd_bench.analysis import definitions
-from dsgd_bench.analysis.comparison import REFERENCE, Line
-from dsgd_bench.analysis.metrics.run_record import Measure
-from dsgd_bench.analysis.stats.paired import Told
-from dsgd_bench.analysis.summary import Group
+from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
+from dsgd_bench.analysis.metrics.run_record import Metric
+from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.analysis.summary import RunGroup
 from dsgd_bench.report.tables.numbers import (
     DASH,
     NONE,
@@ -39,7 +39,8 @@ class Column:
     name, unit : str
         The header. `unit` is a unit such as "s" or "%", or names the counted quantity.
     cell : callable
-        Takes the object behind a row, usually a `Line`, and returns the cell's text.
+        Takes the object behind a row, usually a `ConfigSummary`, and returns the cell's
+        text.
     left : bool
         Whether the cells are text and therefore left-aligned.
     wide : bool
@@ -82,7 +83,7 @@ class Table:
         return any(column.unit for column in self.columns)
 
 
-def results(lines: Sequence[Line]) -> Table:
+def results(lines: Sequence[ConfigSummary]) -> Table:
     """Return the main results table: times, speedups, staleness and time breakdown."""
     columns = [*_labels(lines), Column("reached", "runs", reached)]
     if _any_target(lines):
@@ -103,7 +104,7 @@ def results(lines: Sequence[Line]) -> Table:
     return _table(columns, lines)
 
 
-def work(lines: Sequence[Line]) -> Table:
+def work(lines: Sequence[ConfigSummary]) -> Table:
     """Return the second table: quality, work per rank and traffic."""
     columns = [
         *_labels(lines),
@@ -122,7 +123,7 @@ def work(lines: Sequence[Line]) -> Table:
     return _table(columns, lines)
 
 
-def notes(table: Table, lines: Sequence[Line]) -> list[str]:
+def notes(table: Table, lines: Sequence[ConfigSummary]) -> list[str]:
     """Return notes explaining a table's intervals, question marks and columns."""
     found = _bounds(table)
     if any(column.name == AGAINST for column in table.columns):
@@ -137,7 +138,7 @@ def notes(table: Table, lines: Sequence[Line]) -> list[str]:
     return found
 
 
-def brief_notes(table: Table, lines: Sequence[Line]) -> list[str]:
+def brief_notes(table: Table, lines: Sequence[ConfigSummary]) -> list[str]:
     """Return the notes on intervals and question marks for the short report's table."""
     if not any("?" in cell for row in table.cells for cell in row[1:]):
         return _bounds(table)
@@ -160,15 +161,15 @@ def _bounds(table: Table) -> list[str]:
     return found
 
 
-def _more_repeats(lines: Sequence[Line]) -> str:
+def _more_repeats(lines: Sequence[ConfigSummary]) -> str:
     """Return "6" or "6 to 9": extra repeats needed for the inconclusive comparisons."""
-    more = [line.more for line in lines if line.more]
+    more = [line.more_repeats for line in lines if line.more_repeats]
     if not more:
         return ""
     return str(min(more)) if min(more) == max(more) else f"{min(more)} to {max(more)}"
 
 
-def _untold(lines: Sequence[Line]) -> list[str]:
+def _untold(lines: Sequence[ConfigSummary]) -> list[str]:
     """Return the notes on comparisons that are not statistically significant."""
     found = []
     if repeats := _more_repeats(lines):
@@ -192,7 +193,7 @@ def without(table: Table, names: Sequence[str]) -> Table:
     return Table(columns, cells, table.rules, table.keys)
 
 
-def reached(line: Line) -> str:
+def reached(line: ConfigSummary) -> str:
     """Return the count of runs at the target, plus any failures: "1/3, 1 crashed"."""
     group = line.group
     count = len(group.rows)
@@ -205,51 +206,54 @@ def reached(line: Line) -> str:
     return ", ".join(words)
 
 
-def time_to_target(line: Line) -> str:
+def time_to_target(line: ConfigSummary) -> str:
     """Return the median time to target, with misses as infinite."""
     if not line.group.first.trial.target:
         return "no target"
     text = estimated(line.group.time_to_target) if line.group.reached else "not reached"
-    return definitions.marked(text, line.group.rows)
+    return definitions.mark_if_legacy(text, line.group.rows)
 
 
-def _free_average(line: Line) -> str:
+def _free_average(line: ConfigSummary) -> str:
     """Return the median time to target by the papers' convention."""
     if definitions.has_legacy(line.group.rows):
         return NONE
     return _cost(lambda row: row.target.free_average)(line)
 
 
-def time_per_epoch(line: Line) -> str:
+def time_per_epoch(line: ConfigSummary) -> str:
     """Return the median time per epoch with its interval."""
     return estimated(line.group.time_per_epoch)
 
 
-def against(line: Line) -> str:
+def against(line: ConfigSummary) -> str:
     """Return the speedup or slowdown relative to the reference algorithm, as text."""
     if line.is_reference:
         return "reference"
-    if line.reference_failed and line.group.reached:
+    if line.reference_missed_target and line.group.reached:
         return "reference failed"
-    return faster(line.against_reference, sure=line.told is not Told.OPEN)
+    return faster(
+        line.relative_to_reference,
+        sure=line.significance is not Significance.INCONCLUSIVE,
+    )
 
 
-def _times_reference(line: Line) -> float | None:
+def _times_reference(line: ConfigSummary) -> float | None:
     """Return the ratio of a configuration's time to the reference algorithm's time."""
-    found = line.against_reference
+    found = line.relative_to_reference
     return 1.0 if line.is_reference else found.value if found else None
 
 
-def staleness(line: Line) -> str:
+def staleness(line: ConfigSummary) -> str:
     """Return the mean and maximum staleness as "1.24/7", or a dash if unavailable."""
-    return _extent(lambda row: row.staleness.mean, lambda row: row.staleness.largest)(
+    return _extent(lambda row: row.staleness.mean, lambda row: row.staleness.maximum)(
         line
     )
 
 
-def _points(line: Line) -> str:
+def _points(line: ConfigSummary) -> str:
     """Return the accuracy gain over the reference algorithm in percentage points."""
-    if (found := line.more_accurate) is None:
+    if (found := line.accuracy_difference) is None:
         return NONE
     value, low, high = (  # adding 0.0 turns -0.0 into 0.0
         round(100.0 * each, 1) + 0.0 for each in (found.value, found.low, found.high)
@@ -258,7 +262,7 @@ def _points(line: Line) -> str:
     return f"{value:+.1f}{bounds}"
 
 
-def steps(line: Line) -> str:
+def steps(line: ConfigSummary) -> str:
     """Return the range of step counts over all ranks and runs."""
     done = [count for row in line.group.rows for count in row.times.steps_per_rank]
     if not done:
@@ -267,7 +271,7 @@ def steps(line: Line) -> str:
     return str(low) if low == high else f"{low}{DASH}{high}"
 
 
-def shown_shares(group: Group) -> dict[str, float]:
+def shown_shares(group: RunGroup) -> dict[str, float]:
     """Return the time fraction of each of `TIME_COLUMNS`; empty if no step ran."""
     shares = dict(group.shares)
     if shares:
@@ -275,7 +279,7 @@ def shown_shares(group: Group) -> dict[str, float]:
     return {span: shares[span] for span in TIME_COLUMNS} if shares else {}
 
 
-def _labels(lines: Sequence[Line]) -> list[Column]:
+def _labels(lines: Sequence[ConfigSummary]) -> list[Column]:
     columns = [
         Column("algorithm", "", lambda line: line.algorithm, left=True),
         Column("slowdown", "", lambda line: line.group.first.trial.slowdown, left=True),
@@ -285,57 +289,61 @@ def _labels(lines: Sequence[Line]) -> list[Column]:
     return columns
 
 
-def _straggler(lines: Sequence[Line]) -> list[Column]:
+def _straggler(lines: Sequence[ConfigSummary]) -> list[Column]:
     """Return the columns on slowdowns; none where the study has no slowdown."""
     if all(line.group.first.trial.slow_factor == 1.0 for line in lines):
         return []
-    columns = [Column("slowdown", "measured", lambda x: estimated(x.against_baseline))]
-    if any(line.predicted for line in lines):
+    columns = [
+        Column("slowdown", "measured", lambda x: estimated(x.relative_to_baseline))
+    ]
+    if any(line.predicted_slowdown for line in lines):
         columns.append(
-            Column("slowdown", "predicted", lambda line: number(line.predicted))
+            Column(
+                "slowdown", "predicted", lambda line: number(line.predicted_slowdown)
+            )
         )
     if any(line.paper for line in lines):
         columns.append(Column("slowdown", "paper", lambda line: number(line.paper)))
     return columns
 
 
-def _any_target(lines: Sequence[Line]) -> bool:
+def _any_target(lines: Sequence[ConfigSummary]) -> bool:
     return any(line.group.first.trial.target for line in lines)
 
 
-def _against_unit(lines: Sequence[Line]) -> str:
+def _against_unit(lines: Sequence[ConfigSummary]) -> str:
     return "time to target" if _any_target(lines) else "time per epoch"
 
 
-def _share(span: str) -> Callable[[Line], str]:
+def _share(span: str) -> Callable[[ConfigSummary], str]:
     return lambda line: percent(shown_shares(line.group).get(span))
 
 
-def _median(of: Measure) -> Callable[[Line], str]:
+def _median(of: Metric) -> Callable[[ConfigSummary], str]:
     return lambda line: number(line.group.median(of))
 
 
-def _cost(of: Measure) -> Callable[[Line], str]:
+def _cost(of: Metric) -> Callable[[ConfigSummary], str]:
     """Return a formatter for a median cost to target; a dash if it is infinite."""
 
-    def cell(line: Line) -> str:
+    def cell(line: ConfigSummary) -> str:
         cost = line.group.median_to_target(of)
         return NONE if cost == inf else number(cost)
 
     return cell
 
 
-def final_loss(line: Line) -> str:
+def final_loss(line: ConfigSummary) -> str:
     """Return the final loss, with its standard error if sampled: "0.528 ± 0.007"."""
     loss = number(line.group.median(lambda row: row.quality.loss))
     error = line.group.maximum(lambda row: row.quality.loss_error)
     return f"{loss} ± {error:.1g}" if error else loss
 
 
-def _extent(mean: Measure, most: Measure) -> Callable[[Line], str]:
+def _extent(mean: Metric, most: Metric) -> Callable[[ConfigSummary], str]:
     """Return a formatter for the median of run means and the maximum: "1.24/7"."""
 
-    def cell(line: Line) -> str:
+    def cell(line: ConfigSummary) -> str:
         average, largest = line.group.median(mean), line.group.maximum(most)
         if average is None or largest is None:
             return NONE
@@ -344,18 +352,18 @@ def _extent(mean: Measure, most: Measure) -> Callable[[Line], str]:
     return cell
 
 
-def _kilobytes(of: Measure) -> Callable[[Line], str]:
-    def cell(line: Line) -> str:
+def _kilobytes(of: Metric) -> Callable[[ConfigSummary], str]:
+    def cell(line: ConfigSummary) -> str:
         found = line.group.median(of)
         return NONE if found is None else number(found / 1000.0)
 
     return cell
 
 
-def _weights(line: Line) -> str:
+def _weights(line: ConfigSummary) -> str:
     """Return the range of push-sum weights over all runs."""
-    least = min(line.group.values(lambda row: row.weights.least), default=None)
-    most = line.group.maximum(lambda row: row.weights.most)
+    least = min(line.group.values(lambda row: row.weights.minimum), default=None)
+    most = line.group.maximum(lambda row: row.weights.maximum)
     if least is None:
         return NONE
     return number(least) if least == most else f"{number(least)}{DASH}{number(most)}"
@@ -372,29 +380,27 @@ _EXTRA = (
         "mean/max",
         _extent(
             lambda row: row.staleness.loose_mean,
-            lambda row: row.staleness.loose_largest,
+            lambda row: row.staleness.loose_max,
         ),
     ),
     Column(
         "age",
         "steps",
-        _extent(
-            lambda row: row.staleness.age_mean, lambda row: row.staleness.age_largest
-        ),
+        _extent(lambda row: row.staleness.age_mean, lambda row: row.staleness.age_max),
     ),
     Column("push-sum weight", f"min{DASH}max", _weights),
 )
 """Optional columns, for metrics that only some runs have."""
 
 
-def _present(lines: Sequence[Line], columns: Sequence[Column]) -> list[Column]:
+def _present(lines: Sequence[ConfigSummary], columns: Sequence[Column]) -> list[Column]:
     """Return the columns that have a value for at least one configuration."""
     return [
         column for column in columns if any(column.cell(line) != NONE for line in lines)
     ]
 
 
-def _families(lines: Sequence[Line]) -> list[str]:
+def _families(lines: Sequence[ConfigSummary]) -> list[str]:
     """Return one note per staleness definition, naming the algorithms that use it."""
     found: dict[str, list[str]] = {}
     for line in lines:
@@ -407,17 +413,17 @@ def _families(lines: Sequence[Line]) -> list[str]:
     ]
 
 
-def _common(of: Measure) -> Callable[[Line], str]:
+def _common(of: Metric) -> Callable[[ConfigSummary], str]:
     """Return a formatter for the most common value among a configuration's runs."""
 
-    def cell(line: Line) -> str:
+    def cell(line: ConfigSummary) -> str:
         values = [int(value) for value in line.group.values(of)]
         return str(max(values, key=values.count)) if values else NONE
 
     return cell
 
 
-def _table(columns: Sequence[Column], lines: Sequence[Line]) -> Table:
+def _table(columns: Sequence[Column], lines: Sequence[ConfigSummary]) -> Table:
     cells = tuple(tuple(column.cell(line) for column in columns) for line in lines)
     blocks = [(line.case, line.group.first.trial.slowdown) for line in lines]
     rules = tuple(i for i in range(1, len(blocks)) if blocks[i] != blocks[i - 1])

@@ -4,14 +4,14 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 
 from dsgd_bench.analysis.metrics.scaling import (
-    Curve,
-    curves,
-    of_average,
-    of_own,
-    reference,
-    slopes,
+    ScalingCurve,
+    average_model_excess,
+    local_model_excess,
+    median_slope,
+    reference_curve,
+    scaling_curves,
     speedup,
-    target,
+    target_excess,
 )
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables.numbers import DASH, estimated, number
@@ -36,7 +36,7 @@ HEADS = (
 
 def table(study: Study) -> Table | None:
     """Return the table of one study; None if it does not vary workers and gradients."""
-    every = curves(study.rows)
+    every = scaling_curves(study.rows)
     cells: list[tuple[str, ...]] = []
     rules = []
     for _, same in groupby(every, lambda curve: curve.algorithm):
@@ -47,8 +47,8 @@ def table(study: Study) -> Table | None:
 
 def notes(study: Study) -> list[str]:
     """Return the explanatory notes printed below the table."""
-    every = curves(study.rows)
-    at, base = number(target(every)), reference(every)
+    every = scaling_curves(study.rows)
+    at, base = number(target_excess(every)), reference_curve(every)
     return [
         "excess loss: the loss minus the minimum loss, averaged over the run; shown for"
         " the run with the most gradients. local models: the mean over the workers.",
@@ -59,7 +59,9 @@ def notes(study: Study) -> list[str]:
     ]
 
 
-def _block(same: Sequence[Curve], every: Sequence[Curve]) -> Iterator[tuple[str, ...]]:
+def _block(
+    same: Sequence[ScalingCurve], every: Sequence[ScalingCurve]
+) -> Iterator[tuple[str, ...]]:
     """Yield one algorithm's rows: one per worker count, then the median slopes.
 
     The median row is omitted if there is only one worker count.
@@ -70,13 +72,16 @@ def _block(same: Sequence[Curve], every: Sequence[Curve]) -> Iterator[tuple[str,
             curve.algorithm,
             str(curve.workers),
             f"{curve.gradients[0]}{DASH}{curve.gradients[-1]}",
-            number(curve.slope(of_average)),
-            number(curve.slope(of_own)),
+            number(curve.slope(average_model_excess)),
+            number(curve.slope(local_model_excess)),
             number(last.quality.excess),
-            number(last.quality.own_excess),
+            number(last.quality.local_excess),
             number(speedup(curve, every, "steps")),
             number(speedup(curve, every, "seconds")),
         )
     if len(same) > 1:
-        both = [estimated(slopes(same, of)) for of in (of_average, of_own)]
+        both = [
+            estimated(median_slope(same, of))
+            for of in (average_model_excess, local_model_excess)
+        ]
         yield (same[0].algorithm, ALL, "", *both, "", "", "", "")

@@ -2,9 +2,9 @@
 
 from collections.abc import Mapping, Sequence
 
-from dsgd_bench.analysis.metrics.servers import NUMBERS, Load, points
-from dsgd_bench.report.export.records import Heading, Record, with_former_columns
-from dsgd_bench.report.export.records import comma_separated as csv
+from dsgd_bench.analysis.metrics.servers import LOAD_METRICS, ServerLoad, median_loads
+from dsgd_bench.report.export.records import FieldHeading, Record, with_former_columns
+from dsgd_bench.report.export.records import records_to_csv as csv
 
 UNITS = {
     "rate": "1/s",
@@ -12,30 +12,30 @@ UNITS = {
     "bytes_in": "byte/s",
     "bytes_out": "byte/s",
 }
-"""Units of `analysis.metrics.servers.NUMBERS`; other metrics are fractions."""
+"""Units of `analysis.metrics.servers.LOAD_METRICS`; other metrics are fractions."""
 
 
-def records(loads: Sequence[Load]) -> list[Record]:
+def records(loads: Sequence[ServerLoad]) -> list[Record]:
     """Return one record per configuration of a study."""
     return [
         {
-            Heading("algorithm"): point.algorithm,
-            Heading("servers"): point.servers,
-            Heading("workers"): point.workers,
+            FieldHeading("algorithm"): point.algorithm,
+            FieldHeading("servers"): point.servers,
+            FieldHeading("workers"): point.workers,
             **{
-                Heading(name, UNITS.get(name, "1")): getattr(point, name)
-                for name in NUMBERS
+                FieldHeading(name, UNITS.get(name, "1")): getattr(point, name)
+                for name in LOAD_METRICS
             },
         }
-        for point in points(loads)
+        for point in median_loads(loads)
     ]
 
 
-def comma_separated(studies: Mapping[str, Sequence[Load]]) -> str:
+def comma_separated(studies: Mapping[str, Sequence[ServerLoad]]) -> str:
     """Return CSV text with one row per configuration; `studies` is keyed by name."""
     return csv(
         [
-            with_former_columns({Heading("study"): study, **record})
+            with_former_columns({FieldHeading("study"): study, **record})
             for study, loads in studies.items()
             for record in records(loads)
         ]

@@ -5,8 +5,8 @@ import io
 from collections.abc import Sequence
 
 from dsgd_bench.analysis import simulator_validation
-from dsgd_bench.analysis.comparison import Line
-from dsgd_bench.analysis.simulator_validation import Pair
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.simulator_validation import ValidationPair
 from dsgd_bench.io.escape import cell
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables.numbers import NONE, estimated, number
@@ -26,9 +26,9 @@ STEADY = (
 """Additional note for staleness that was simulated with constant gradient times."""
 
 
-def pairs(studies: Sequence[Study]) -> list[Pair]:
+def pairs(studies: Sequence[Study]) -> list[ValidationPair]:
     """Return the configurations that were both measured and simulated."""
-    return simulator_validation.pairs(
+    return simulator_validation.match_pairs(
         (study.folder.resolve(), line) for study in studies for line in study.lines
     )
 
@@ -61,7 +61,7 @@ def table(studies: Sequence[Study]) -> Table | None:
 def notes(studies: Sequence[Study]) -> list[str]:
     """Return a summary of the median and worst error, and the explanatory notes."""
     found = pairs(studies)
-    off = simulator_validation.errors(found)
+    off = simulator_validation.summarize_errors(found)
     how = [*NOTES, *([STEADY] if any(map(_steady, found)) else [])]
     if off is None:
         return how
@@ -100,17 +100,17 @@ def comma_separated(studies: Sequence[Study]) -> str:
     return text.getvalue()
 
 
-def _steady(pair: Pair) -> bool:
+def _steady(pair: ValidationPair) -> bool:
     factors = pair.simulated.group.first.trial.factors
     kind = factors.get("compute.mode"), factors.get("compute.distribution")
     return pair.distance is not None and kind == ("emulated", "constant")
 
 
-def _slowdown(pair: Pair) -> str:
+def _slowdown(pair: ValidationPair) -> str:
     return pair.measured.group.first.trial.slowdown
 
 
-def _epoch(line: Line) -> str:
+def _epoch(line: ConfigSummary) -> str:
     return estimated(line.group.time_per_epoch)
 
 

@@ -3,7 +3,7 @@
 import textwrap
 from collections.abc import Iterator, Sequence
 
-from dsgd_bench.analysis.verification.results import Check, Verification
+from dsgd_bench.analysis.verification.results import CheckResult, TrialVerification
 from dsgd_bench.io.escape import plain
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.results import Column, Table
@@ -17,7 +17,7 @@ HEADS = tuple(
 )
 
 
-def terminal(verified: Sequence[Verification], columns: int) -> list[str]:
+def terminal(verified: Sequence[TrialVerification], columns: int) -> list[str]:
     """Return a summary line, followed by one entry per failed check."""
     if not verified:
         return []
@@ -34,7 +34,7 @@ def terminal(verified: Sequence[Verification], columns: int) -> list[str]:
     return [*lines, ""]
 
 
-def markdown(verified: Sequence[Verification]) -> str:
+def markdown(verified: Sequence[TrialVerification]) -> str:
     """Return a Markdown summary and table of failures; empty if no trial finished."""
     if not verified:
         return ""
@@ -45,7 +45,7 @@ def markdown(verified: Sequence[Verification]) -> str:
     return "\n\n".join(parts)
 
 
-def table(verified: Sequence[Verification]) -> Table | None:
+def table(verified: Sequence[TrialVerification]) -> Table | None:
     """Return a table with one row per failed check; None if all checks pass."""
     cells = tuple(
         (f"{trial.label} ({trial.trial_id})", *_cells(check))
@@ -54,7 +54,7 @@ def table(verified: Sequence[Verification]) -> Table | None:
     return Table(HEADS, cells) if cells else None
 
 
-def summary(verified: Sequence[Verification]) -> str:
+def summary(verified: Sequence[TrialVerification]) -> str:
     """Return "412 checks of 20 finished trials, all pass", or the failure counts."""
     checks = sum(len(trial.checks) for trial in verified)
     trials = f"{len(verified)} finished trial{'s' * (len(verified) != 1)}"
@@ -65,18 +65,18 @@ def summary(verified: Sequence[Verification]) -> str:
     return f"{wrong} of {checks} checks fail: {len(broken)} of {trials} invalid"
 
 
-def told(check: Check) -> str:
+def told(check: CheckResult) -> str:
     """Format the result of a check: "steps: found 3, expected 4 (the budget)"."""
     return f"{check.name}: found {check.found}, expected {check.expected} ({check.why})"
 
 
 def _failures(
-    verified: Sequence[Verification],
-) -> Iterator[tuple[Verification, Check]]:
+    verified: Sequence[TrialVerification],
+) -> Iterator[tuple[TrialVerification, CheckResult]]:
     for trial in verified:
         for check in trial.failed:
             yield trial, check
 
 
-def _cells(check: Check) -> tuple[str, str, str, str]:
+def _cells(check: CheckResult) -> tuple[str, str, str, str]:
     return check.name, check.found, check.expected, check.why

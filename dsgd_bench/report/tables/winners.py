@@ -3,7 +3,7 @@
 from functools import partial
 
 from dsgd_bench.analysis.comparison import REFERENCE
-from dsgd_bench.analysis.winners import Cell, Place, WinnerMap, winner_map
+from dsgd_bench.analysis.winners import Coordinates, WinnerCell, WinnerMap, winner_map
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables.numbers import NONE, TIMES, number, scaled
 from dsgd_bench.report.tables.results import Column, Table
@@ -32,9 +32,9 @@ def value(key: str, found: float) -> str:
     return scaled(found, unit) if unit else f"{found:.6g}"
 
 
-def gain(cell: Cell) -> str:
+def gain(cell: WinnerCell) -> str:
     """Return the speedup as "2.1 x"; empty if the reference wins or has no time."""
-    found = None if cell.lines[0].is_reference else cell.gain
+    found = None if cell.lines[0].is_reference else cell.speedup
     return "" if found is None else f"{number(found)} {TIMES}"
 
 
@@ -73,7 +73,7 @@ def _setting(key: str, found: float) -> str:
     return f"{amount} ranks" if key == "ranks" else f"a {name(key)} of {amount}"
 
 
-def border(found: WinnerMap, place: Place) -> list[str]:
+def border(found: WinnerMap, place: Coordinates) -> list[str]:
     """Describe the winner at `place` and the nearest setting with a different winner.
 
     Return an empty list if `place` is not on the map.
@@ -83,7 +83,7 @@ def border(found: WinnerMap, place: Place) -> list[str]:
     here = zip(found.keys, place, strict=True)
     at = " and ".join(_setting(key, each) for key, each in here)
     said = f"With {at}, the winner is {found.cells[place].winner or NONE}"
-    near = found.border(place)
+    near = found.nearest_change(place)
     if near is None:
         return [f"{said}; changing either setting on this map gives the same winner."]
     changed = _setting(near.key, near.value)

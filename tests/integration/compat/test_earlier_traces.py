@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.analysis.summary import summarize
-from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.cli import main
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
@@ -146,8 +146,8 @@ def test_a_stored_trace_of_schema_9_keeps_its_time_to_target(tmp_path):
     assert target.seconds == pytest.approx(0.10013, rel=1e-5)
     assert target.all_reduce == pytest.approx(9.624e-05)
     assert target.free_average + target.all_reduce == pytest.approx(target.seconds)
-    assert target.gap == pytest.approx(3.416e-05)
-    assert not verify(trace).failed
+    assert target.resolution == pytest.approx(3.416e-05)
+    assert not verify_trace(trace).failed
 
 
 @pytest.mark.slow

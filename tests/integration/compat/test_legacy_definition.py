@@ -15,11 +15,11 @@ import dsgd_bench as db
 from dsgd_bench import cli, report
 from dsgd_bench.analysis import definitions
 from dsgd_bench.analysis.metrics import trace_metrics
-from dsgd_bench.analysis.summary import labeled
+from dsgd_bench.analysis.summary import row_without_trace
 from dsgd_bench.config import networks
 from dsgd_bench.errors import TraceError
 from dsgd_bench.history import archive, run_set, trends
-from dsgd_bench.history.regression_report import Compared
+from dsgd_bench.history.regression_report import RunComparison
 from dsgd_bench.report.export import bundle, summary_files
 from dsgd_bench.study import legacy_trials, lock
 from dsgd_bench.trace.trials import SUPERSEDED
@@ -116,7 +116,9 @@ def test_legacy_runs_keep_their_times_and_are_marked(old):
     assert {row.trial.id: row.target.seconds for row in study.rows} == times
     assert set(results.trials["target_definition"]) == {"legacy"}
     assert set(results.points["target_definition"]) == {"legacy"}
-    assert all(definitions.MARK in " ".join(row) for row in study.results.cells)
+    assert all(
+        definitions.LEGACY_SUFFIX in " ".join(row) for row in study.results.cells
+    )
     assert any("6 of 6 runs" in text and OPTION in text for text in results.warnings)
 
 
@@ -125,11 +127,11 @@ def test_current_runs_are_not_marked_and_export_their_details(new):
     results = db.load(new)
     assert "legacy" not in repr(results)
     studies = results.report.studies
-    point = next(csv.DictReader(io.StringIO(summary_files.comma_separated(studies))))
+    point = next(csv.DictReader(io.StringIO(summary_files.to_csv(studies))))
     assert (point["algorithm"], point["target_definition"]) == ("allreduce", "causal")
     assert point["target_rule"] == "all-workers"
     assert point["free_average_time [s]"] == point["time_to_target [s]"]
-    text = summary_files.as_json(studies, "")
+    text = summary_files.to_json(studies, "")
     stored = json.loads(text, parse_constant=pytest.fail)["studies"][0]["points"][0]
     assert stored["free_average_time"] == float(point["free_average_time [s]"])
     assert results.points["final_all_reduce"][1] > 0  # SWIFT's average must be formed
@@ -138,7 +140,7 @@ def test_current_runs_are_not_marked_and_export_their_details(new):
 
 def test_the_columns_of_the_release_keep_their_positions(old):
     released = read_members(BUNDLE)["report/summary.csv"].decode().partition("\n")[0]
-    text = summary_files.comma_separated(report.read_report(old).studies)
+    text = summary_files.to_csv(report.read_report(old).studies)
     assert text.startswith(f"{released},")
 
 
@@ -167,27 +169,31 @@ def test_fom_lines_of_legacy_runs_are_the_same_in_a_mixed_folder(mixed, tmp_path
 
 def test_a_crashed_run_stays_with_the_legacy_runs_of_its_configuration(old, new):
     legacy = [
-        row for row in run_set.read(old).rows if row.trial.algorithm == "allreduce"
+        row for row in run_set.read_runs(old).rows if row.trial.algorithm == "allreduce"
     ]
-    causal = [row for row in run_set.read(new).rows if row.trial.algorithm == "swift"]
+    causal = [
+        row for row in run_set.read_runs(new).rows if row.trial.algorithm == "swift"
+    ]
     trial = db.load(old).traces[legacy[0].trial.id].trial
-    crashed = labeled(trial, study="aimed", status="crashed", reason="")
-    rows = definitions.separated([crashed, *legacy, *causal])
+    crashed = row_without_trace(trial, study="aimed", status="crashed", reason="")
+    rows = definitions.separate_legacy_runs([crashed, *legacy, *causal])
     assert rows[0].trial.factors == rows[1].trial.factors
 
 
 def test_compare_uses_time_per_epoch_across_definitions(old, new):
-    compared = Compared.of(run_set.read(old), run_set.read(new))
+    compared = RunComparison.of(run_set.read_runs(old), run_set.read_runs(new))
     (change,) = compared.changes
     assert not change.to_target
-    assert change.found.ratio.value == pytest.approx(1.0)
+    assert change.comparison.ratio.value == pytest.approx(1.0)
     assert "only the time per epoch" in compared.terminal()
     assert OPTION in compared.terminal()
 
 
 def test_compare_uses_time_to_target_within_a_definition(old, new):
     for folder, warns in ((old, True), (new, False)):
-        compared = Compared.of(run_set.read(folder), run_set.read(folder))
+        compared = RunComparison.of(
+            run_set.read_runs(folder), run_set.read_runs(folder)
+        )
         kinds = {c.after.first.trial.algorithm for c in compared.changes if c.to_target}
         assert "allreduce" in kinds
         assert (OPTION in compared.terminal()) == warns
@@ -196,19 +202,21 @@ def test_compare_uses_time_to_target_within_a_definition(old, new):
 def test_history_does_not_judge_a_change_of_definition(old, new, tmp_path, capsys):
     path = tmp_path / "archive.db"
     for folder in (old, new):
-        archive.add(path, run_set.read(folder))
-    (allreduce,) = trends.histories(archive.read(path), ["allreduce"])
+        archive.add_runs(path, run_set.read_runs(folder))
+    (allreduce,) = trends.select_histories(archive.read_archive(path), ["allreduce"])
     assert [entry.change for entry in allreduce.entries] == [None, None]
     assert cli.main(["history", "allreduce", "--of", str(path)]) == 0
     table, _, warning = capsys.readouterr().out.partition("Warning")
-    assert table.count(definitions.MARK) == 1
+    assert table.count(definitions.LEGACY_SUFFIX) == 1
     assert OPTION in warning
 
 
 def test_an_archive_keeps_definition_and_resolution(mixed, tmp_path):
-    source = run_set.read(mixed)
-    archive.add(tmp_path / "archive.db", source)
-    stored = {r.trial.id: r.target for r in archive.read(tmp_path / "archive.db").rows}
+    source = run_set.read_runs(mixed)
+    archive.add_runs(tmp_path / "archive.db", source)
+    stored = {
+        r.trial.id: r.target for r in archive.read_archive(tmp_path / "archive.db").rows
+    }
     assert stored == {r.trial.id: replace(r.target, epochs=None) for r in source.rows}
 
 
@@ -217,19 +225,19 @@ def test_runs_of_a_schema_1_archive_are_legacy_before_and_after_adding(
 ):
     path = tmp_path / "released.db"
     path.write_bytes(lzma.decompress((RELEASED / "fbbef06-archive.db.xz").read_bytes()))
-    archive.add(tmp_path / "old.db", run_set.read(old))
+    archive.add_runs(tmp_path / "old.db", run_set.read_runs(old))
     columns = ", ".join(c for c in archive.COLUMNS if c not in archive.ADDED_IN_2)
     with closing(sqlite3.connect(path)) as base, base:
         base.execute("ATTACH ? AS other", [str(tmp_path / "old.db")])
         base.execute(f"INSERT INTO run SELECT {columns} FROM other.run")
-    content, before = path.read_bytes(), archive.read(path).rows
+    content, before = path.read_bytes(), archive.read_archive(path).rows
     assert path.read_bytes() == content
     assert all(row.target.legacy == bool(row.trial.target) for row in before)
-    assert archive.add(path, run_set.read(new)) == 8
-    after = archive.read(path).rows
+    assert archive.add_runs(path, run_set.read_runs(new)) == 8
+    after = archive.read_archive(path).rows
     kept = {(row.trial.id, row.target) for row in after}
     assert all((row.trial.id, row.target) in kept for row in before)
-    assert [definitions.definition(row) for row in after].count("causal") == 8
+    assert [definitions.target_definition(row) for row in after].count("causal") == 8
 
 
 @pytest.mark.slow
@@ -293,12 +301,14 @@ def test_a_file_in_the_way_is_reported_and_nothing_moves(old, tmp_path):
 
 @pytest.mark.slow
 def test_a_released_bundle_with_misses_and_an_earlier_rule_passes(tmp_path):
-    assert bundle.check(BUNDLE).differences == ()
+    assert bundle.check_bundle(BUNDLE).differences == ()
     members = read_members(BUNDLE)
     summary = json.loads(members["report/summary.json"])
     summary["studies"][0]["points"][0]["each"][0]["time_to_target"] /= 2
     members["report/summary.json"] = json.dumps(summary).encode()
-    (difference,) = bundle.check(repack(members, tmp_path / "edit.tar.gz")).differences
+    (difference,) = bundle.check_bundle(
+        repack(members, tmp_path / "edit.tar.gz")
+    ).differences
     assert "time_to_target" in difference
 
 

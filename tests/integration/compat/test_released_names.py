@@ -10,7 +10,7 @@ from dsgd_bench import cli
 from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError
-from dsgd_bench.report.export.records import comma_separated
+from dsgd_bench.report.export.records import records_to_csv
 from dsgd_bench.report.figures.drawing import Drawing
 from tests.integration.compat import released_names
 from tests.integration.compat.released_data import NAMES, RAISED_RULES, RELEASES, unpack
@@ -33,7 +33,7 @@ def missing(released, current):
 def write_data(plan, formats):
     """Stand in for `drawing.draw`: write the CSV file of a figure, but no picture."""
     path = plan.path.with_suffix(".csv")
-    path.write_text(comma_separated(plan.records()))
+    path.write_text(records_to_csv(plan.records()))
     return Drawing(plan.path, (path,), plan.caption, "<svg></svg>")
 
 

@@ -13,7 +13,7 @@ import pytest
 
 import dsgd_bench
 from dsgd_bench import cli, report, trace
-from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.config import read_study
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.host import environment
@@ -73,7 +73,7 @@ def test_every_variable_of_a_trace_is_read_under_its_stored_name(version):
     schema = TRACE_FORMATS[version]
     for path in traces("results/measured"):
         opened = dsgd_bench.open_trace(path)
-        assert not verify(opened).failed
+        assert not verify_trace(opened).failed
         with h5py.File(path) as file:
             assert file.attrs["dsgd_schema_version"] == schema
             stored = {name: file[name][()] for name in file if not file[name].is_scale}
@@ -136,7 +136,7 @@ def check_resumed(study, folder):
     resumed = dsgd_bench.open_trace(folder / "trace.h5")
     (path,) = traces(Path("resumed", study))
     expected = dsgd_bench.open_trace(path)
-    assert not verify(resumed).failed
+    assert not verify_trace(resumed).failed
     assert resumed.interruptions == expected.interruptions != []
     before_stop = expected["start"] < expected.interruptions[0]["seconds"] - 0.05
     assert before_stop.any()

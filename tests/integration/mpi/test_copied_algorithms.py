@@ -17,11 +17,11 @@ from mpi4py import MPI
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.bounds import bound
-from dsgd_bench.analysis.comparison import compare
-from dsgd_bench.analysis.expectations.checks import judge
+from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.expectations.checks import check_expectations
 from dsgd_bench.analysis.links import Links
-from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.analysis.summary import group_runs, summarize
+from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.report.tables import results
@@ -87,14 +87,16 @@ def recorded(kind: str, warm_up: int | None, folder: Path) -> Trace | None:
 
 def described(trace: Trace) -> dict[str, str]:
     """Return the analysis of a run, without the values that vary between runs."""
-    lines = compare(combine([summarize(trace)]))
+    lines = compare_configs(group_runs([summarize(trace)]))
     hosts = tuple(map(str, range(trace.trial.ranks)))
     tabled = [results.results(lines), results.work(lines)]
     said = {
-        "verification": [(check.name, check.passed) for check in verify(trace).checks],
+        "verification": [
+            (check.name, check.passed) for check in verify_trace(trace).checks
+        ],
         "expectations": [
             (answer.expectation.name, [f.subject for f in answer.findings])
-            for answer in judge(lines)
+            for answer in check_expectations(lines)
         ],
         "bound": bound(trace.trial, 1000, Links(hosts, 1e6, {})),
         "workers": int((trace["serves"] == 0).sum()),

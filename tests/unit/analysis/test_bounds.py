@@ -233,10 +233,10 @@ def test_time_per_step_of_free_workers_is_over_the_sum_of_their_rates():
 
 def test_bare_traffic_says_how_much_of_the_distance_is_the_network_s():
     made = toy("sgp")
-    assert step_time.limits(made).reached is None
+    assert step_time.step_time_bounds(made).reached is None
     line = made.model_bytes * 8 / FAST
     made.provenance |= {"bare_traffic": {"form": "ring", "seconds": [1.25 * line] * 3}}
-    found = step_time.limits(made)
+    found = step_time.step_time_bounds(made)
     transfer = found.bound.seconds - synthetic.COMPUTE
     assert found.reached.seconds == pytest.approx(synthetic.COMPUTE + 1.25 * transfer)
     for other in (
@@ -244,7 +244,7 @@ def test_bare_traffic_says_how_much_of_the_distance_is_the_network_s():
         {"form": "ring", "seconds": []},
     ):
         made.provenance |= {"bare_traffic": other}
-        assert step_time.limits(made).reached is None
+        assert step_time.step_time_bounds(made).reached is None
 
 
 def test_a_run_of_too_few_steps_has_no_time_per_step():

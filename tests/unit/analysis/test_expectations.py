@@ -11,11 +11,16 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.comparison import compare, keeps_step
-from dsgd_bench.analysis.expectations.checks import EXPECTATIONS, judge
-from dsgd_bench.analysis.expectations.findings import FAILS, FEW, HOLDS, OPEN
+from dsgd_bench.analysis.comparison import compare_configs, keeps_step
+from dsgd_bench.analysis.expectations.checks import EXPECTATIONS, check_expectations
+from dsgd_bench.analysis.expectations.findings import (
+    FAILS,
+    HOLDS,
+    INCONCLUSIVE,
+    NOT_CHECKED,
+)
 from dsgd_bench.analysis.stats.medians import MIN_RUNS
-from dsgd_bench.analysis.summary import combine, summarize
+from dsgd_bench.analysis.summary import group_runs, summarize
 from dsgd_bench.report.tables import expectations
 from dsgd_bench.spec.trial import SlowdownSpec
 from tests.support import synthetic
@@ -57,7 +62,10 @@ def answers(traces, repeats=MIN_RUNS):
         for row in once
         for repeat in range(repeats)
     ]
-    return {answer.expectation.name: answer for answer in judge(compare(combine(rows)))}
+    return {
+        answer.expectation.name: answer
+        for answer in check_expectations(compare_configs(group_runs(rows)))
+    }
 
 
 def verdict(name, traces, *, subject=""):
@@ -77,7 +85,7 @@ def lawful():
 @pytest.mark.parametrize("name", UNASKED)
 @pytest.mark.slow
 def test_what_a_study_does_not_vary_is_left_open_and_why_is_said(lawful, name):
-    assert lawful[name].verdict == OPEN
+    assert lawful[name].verdict == NOT_CHECKED
     assert all(finding.why for finding in lawful[name].findings)
 
 
@@ -85,7 +93,7 @@ def test_what_a_study_does_not_vary_is_left_open_and_why_is_said(lawful, name):
     "name", [each.name for each in EXPECTATIONS if each.name not in UNASKED]
 )
 def test_on_a_study_that_keeps_to_the_rules_every_expectation_holds(lawful, name):
-    failing = [f"{f.subject}: {f.measured}" for f in lawful[name].having(FAILS)]
+    failing = [f"{f.subject}: {f.measured}" for f in lawful[name].with_verdict(FAILS)]
     assert failing == []
     assert lawful[name].verdict == HOLDS
 
@@ -205,7 +213,7 @@ def test_a_breach_of_the_rule_does_not_hold(name, kind, breach):
     breach(traces[kind, FACTOR])
     assert verdict(name, traces, subject=kind) == FAILS
     (answer,) = [a for key, a in answers(traces).items() if key == name]
-    assert all(finding.why for finding in answer.having(FAILS))
+    assert all(finding.why for finding in answer.with_verdict(FAILS))
 
 
 @pytest.mark.parametrize("name", [FREE, "first-to-target"])
@@ -215,8 +223,8 @@ def test_from_one_run_no_time_is_said_to_be_too_long(name):
     stretch(traces["adpsgd", FACTOR], 1.5)
     scale(traces["adpsgd", FACTOR], "moment_time", 20.0)
     found = answers(traces, repeats=1)[name]
-    assert found.verdict == FEW
-    assert FEW in "\n".join(expectations.terminal([found], 100))
+    assert found.verdict == INCONCLUSIVE
+    assert INCONCLUSIVE in "\n".join(expectations.terminal([found], 100))
     assert answers(traces)[name].verdict == FAILS
 
 
@@ -288,14 +296,14 @@ def test_simulated_workers_that_keep_step_by_chance_show_no_staleness():
     scale(toy, "staleness", 0.1)
     assert verdict("typical-staleness", traces) == FAILS
     toy.fabric = "virtual"
-    assert verdict("typical-staleness", traces) == OPEN
+    assert verdict("typical-staleness", traces) == NOT_CHECKED
 
 
 def test_without_a_slowdown_nothing_is_said_of_slow_workers():
     found = answers(toys(LAWFUL, factors=[1.0]))
     assert {"traffic", "nobody-waits", "weights", "same-model"} <= set(found)
     assert not {"all-wait", FREE, "slow-is-stale"} & set(found)
-    assert all(answer.verdict in (HOLDS, OPEN) for answer in found.values())
+    assert all(answer.verdict in (HOLDS, NOT_CHECKED) for answer in found.values())
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
@@ -319,9 +327,9 @@ def test_runs_that_crashed_or_said_nothing_are_not_judged():
         for name, values in toy.arrays.items():
             toy.arrays[name] = values if name == "serves" else values * float("nan")
     for answer in answers(traces).values():
-        assert answer.verdict == OPEN, answer.expectation.name
+        assert answer.verdict == NOT_CHECKED, answer.expectation.name
         assert all(finding.why for finding in answer.findings)
-    assert judge([]) == []
+    assert check_expectations([]) == []
 
 
 def test_without_the_size_of_a_model_traffic_cannot_be_judged():
@@ -329,7 +337,7 @@ def test_without_the_size_of_a_model_traffic_cannot_be_judged():
     for toy in traces.values():
         toy.model_bytes = 0
     (answer,) = [a for a in answers(traces).values() if a.expectation.name == "traffic"]
-    assert answer.verdict == OPEN
+    assert answer.verdict == NOT_CHECKED
     assert "run the trial again" in answer.findings[0].why
 
 
@@ -337,7 +345,7 @@ def test_where_nobody_reached_the_target_nobody_was_first():
     traces = toys(["allreduce", "adpsgd"])
     for toy in traces.values():
         toy.arrays["loss_of_mean"] += 9.0
-    assert verdict("first-to-target", traces) == OPEN
+    assert verdict("first-to-target", traces) == NOT_CHECKED
 
 
 # --- presentation

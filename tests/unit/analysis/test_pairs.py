@@ -8,13 +8,13 @@ import pytest
 
 from dsgd_bench.analysis.stats.medians import CONFIDENCE, Estimate, ratio_of_medians
 from dsgd_bench.analysis.stats.paired import (
-    Paired,
-    Time,
-    Told,
-    difference,
-    paired,
-    tell,
-    wanted,
+    CensoredTime,
+    PairedComparison,
+    Significance,
+    compare_pairs,
+    estimate_difference,
+    holm_significance,
+    pairs_needed,
 )
 
 STUDIES = 2000
@@ -32,7 +32,7 @@ def times(stream, runs, *, ratio=1.0):
 def pairs(own, theirs, end=inf):
     """Return the runs as pairs, with times above `end` censored."""
     return [
-        (Time(min(a, end), a <= end), Time(min(b, end), b <= end))
+        (CensoredTime(min(a, end), a <= end), CensoredTime(min(b, end), b <= end))
         for a, b in zip(own.tolist(), theirs.tolist(), strict=True)
     ]
 
@@ -42,7 +42,7 @@ def pairs(own, theirs, end=inf):
 def test_intervals_contain_the_ratio_as_often_as_they_say(runs):
     stream, inside = np.random.default_rng(runs), 0
     for _ in range(STUDIES):
-        found = paired(pairs(*times(stream, runs, ratio=0.8)))
+        found = compare_pairs(pairs(*times(stream, runs, ratio=0.8)))
         inside += found.ratio.low <= 0.8 <= found.ratio.high
     # with 6 runs, the only available interval has 96.9 % coverage
     assert 0.935 < inside / STUDIES < (0.98 if runs == 6 else 0.97)
@@ -53,7 +53,7 @@ def test_intervals_hold_where_runs_were_stopped_before_they_were_done():
     stream, inside, stopped = np.random.default_rng(3), 0, 0
     for _ in range(STUDIES):
         own, theirs = times(stream, 10, ratio=0.9)
-        found = paired(pairs(own, theirs, end=1.1))
+        found = compare_pairs(pairs(own, theirs, end=1.1))
         inside += found.ratio.low <= 0.9 <= found.ratio.high
         stopped += found.ratio.low == 0.0
     assert inside / STUDIES > CONFIDENCE - 0.015
@@ -66,8 +66,8 @@ def test_of_twenty_equal_algorithms_hardly_ever_one_is_called_faster():
     for _ in range(STUDIES):
         seeds = stream.normal(0.0, SHARED, 12)
         theirs, *others = np.exp(seeds + stream.normal(0.0, NOISE, (21, 12)))
-        told = tell([paired(pairs(own, theirs)) for own in others])
-        wrong += set(told) != {Told.OPEN}
+        told = holm_significance([compare_pairs(pairs(own, theirs)) for own in others])
+        wrong += set(told) != {Significance.INCONCLUSIVE}
     assert wrong / STUDIES < 1.0 - CONFIDENCE + 0.01
 
 
@@ -76,7 +76,7 @@ def test_pairs_tell_more_than_two_heaps_of_runs():
     stream, widths = np.random.default_rng(7), []
     for _ in range(100):
         own, theirs = times(stream, 20)
-        one = paired(pairs(own, theirs)).ratio
+        one = compare_pairs(pairs(own, theirs)).ratio
         other = ratio_of_medians(own, theirs, resamples=500)
         widths.append((one.high - one.low) / (other.high - other.low))
     assert np.median(widths) < 0.65
@@ -88,7 +88,9 @@ def test_the_chance_is_that_of_all_signs(runs):
     logs = np.random.default_rng(runs).normal(0.3, 0.5, runs)
 
     def chance(signed):
-        return paired([(Time(exp(value)), Time(1.0)) for value in signed]).chance
+        return compare_pairs(
+            [(CensoredTime(exp(value)), CensoredTime(1.0)) for value in signed]
+        ).single_test_p
 
     all_signs = [np.array(signs) for signs in product((-1, 1), repeat=runs)]
     ranks = np.abs(logs).argsort().argsort() + 1
@@ -99,63 +101,80 @@ def test_the_chance_is_that_of_all_signs(runs):
 
 
 def test_one_run_tells_nothing_and_says_how_many_would():
-    found = paired([(Time(1.0), Time(2.0))])
+    found = compare_pairs([(CensoredTime(1.0), CensoredTime(2.0))])
     assert found.ratio.value == pytest.approx(0.5)
     assert found.ratio.confidence is None
-    assert tell([found]) == [Told.OPEN]
-    assert wanted(found) == 6
-    assert wanted(found, comparisons=20) == 11
+    assert holm_significance([found]) == [Significance.INCONCLUSIVE]
+    assert pairs_needed(found) == 6
+    assert pairs_needed(found, comparisons=20) == 11
 
 
 def test_as_many_runs_as_were_wanted_tell():
     stream, told = np.random.default_rng(11), 0
-    number = wanted(Paired(Estimate(0.9, 0.8, 1.0, 6, 0.95), 0.1, 0.145))
+    number = pairs_needed(
+        PairedComparison(Estimate(0.9, 0.8, 1.0, 6, 0.95), 0.1, 0.145)
+    )
     for _ in range(200):
         logs = stream.normal(np.log(0.9), 0.145, number)
-        found = paired([(Time(exp(value)), Time(1.0)) for value in logs])
-        told += tell([found]) == [Told.FASTER]
+        found = compare_pairs(
+            [(CensoredTime(exp(value)), CensoredTime(1.0)) for value in logs]
+        )
+        told += holm_significance([found]) == [Significance.FASTER]
     assert number == 30  # 29 are needed, rounded up to the next interim analysis
     assert 0.7 < told / 200 < 0.9
 
 
 def test_equal_algorithms_are_never_told_apart():
-    same = paired([(Time(2.0), Time(2.0 + 1e-12))] * 12)
+    same = compare_pairs([(CensoredTime(2.0), CensoredTime(2.0 + 1e-12))] * 12)
     assert same.ratio.value == 1.0
-    assert same.chance == 1.0
-    assert tell([same]) == [Told.OPEN]
-    assert wanted(same) is None
+    assert same.single_test_p == 1.0
+    assert holm_significance([same]) == [Significance.INCONCLUSIVE]
+    assert pairs_needed(same) is None
 
 
 def test_a_run_that_was_not_done_is_later_not_as_fast_as_its_end():
-    late = [(Time(1.0, done=False), Time(3.0))] * 8
-    found = paired([*late, (Time(4.0), Time(3.0))])
+    late = [(CensoredTime(1.0, done=False), CensoredTime(3.0))] * 8
+    found = compare_pairs([*late, (CensoredTime(4.0), CensoredTime(3.0))])
     assert found.ratio.value >= 1.0
     assert found.ratio.high == inf
-    assert tell([found]) == [Told.OPEN]  # the censored runs might have finished at 2
-    found = paired([(Time(5.0, done=False), Time(3.0))] * 8)
-    assert tell([found]) == [Told.SLOWER]
+    assert holm_significance([found]) == [
+        Significance.INCONCLUSIVE
+    ]  # the censored runs might have finished at 2
+    found = compare_pairs([(CensoredTime(5.0, done=False), CensoredTime(3.0))] * 8)
+    assert holm_significance([found]) == [Significance.SLOWER]
 
 
 def test_pairs_that_tell_nothing_are_left_out():
-    stopped = (Time(9.0, done=False), Time(9.0, done=False))
-    timeless = (Time(0.0), Time(1.0))
-    assert paired([stopped, timeless]) is None
-    assert paired([stopped, timeless, (Time(1.0), Time(2.0))]).ratio.count == 1
+    stopped = (CensoredTime(9.0, done=False), CensoredTime(9.0, done=False))
+    timeless = (CensoredTime(0.0), CensoredTime(1.0))
+    assert compare_pairs([stopped, timeless]) is None
+    assert (
+        compare_pairs(
+            [stopped, timeless, (CensoredTime(1.0), CensoredTime(2.0))]
+        ).ratio.count
+        == 1
+    )
 
 
 def test_a_difference_has_the_interval_of_its_pairs():
     stream = np.random.default_rng(13)
     seeds, apart = stream.normal(0.9, 0.2, 12), stream.normal(0.01, 0.002, 12)
-    found = difference([*zip(seeds + apart, seeds, strict=True)])
+    found = estimate_difference([*zip(seeds + apart, seeds, strict=True)])
     assert found.low < found.value < found.high
     assert found.value == pytest.approx(0.01, abs=0.002)
     assert found.high - found.low < 0.01  # excludes the variation between seeds
-    assert difference([(0.9, 0.8)]).confidence is None
-    assert difference([]) is None
+    assert estimate_difference([(0.9, 0.8)]).confidence is None
+    assert estimate_difference([]) is None
 
 
 def test_times_of_a_damaged_trace_have_a_ratio():
-    found = paired([(Time(1e-300), Time(1e300)), (Time(1e300), Time(1e-300))] * 4)
+    found = compare_pairs(
+        [
+            (CensoredTime(1e-300), CensoredTime(1e300)),
+            (CensoredTime(1e300), CensoredTime(1e-300)),
+        ]
+        * 4
+    )
     assert found.ratio.low < 1e-300
     assert found.ratio.high > 1e300
-    assert wanted(found) is None
+    assert pairs_needed(found) is None

@@ -11,7 +11,7 @@ from matplotlib.text import Text
 
 from dsgd_bench import config
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.summary import combine, labeled
+from dsgd_bench.analysis.summary import group_runs, row_without_trace
 from dsgd_bench.cli.commands import plan_table
 from dsgd_bench.report import write_report
 from dsgd_bench.report.export import fom
@@ -29,7 +29,7 @@ def trial(lr=0.1, **more):
 
 
 def row(of):
-    return labeled(of, study="toy", status="exhausted", reason="")
+    return row_without_trace(of, study="toy", status="exhausted", reason="")
 
 
 @pytest.mark.slow
@@ -42,7 +42,7 @@ def test_six_digits_are_not_enough_to_make_two_settings_one_point(tmp_path, caps
     shown = found.terminal(columns=200)
     with (tmp_path / "toy" / "summary.csv").open() as file:
         algorithms = [record["algorithm"] for record in csv.DictReader(file)]
-    names = fom.names(found.studies[0].rows)
+    names = fom.trial_names(found.studies[0].rows)
     plan_table.print_plan(Study("toy", tmp_path / "toy.toml", tuple(trials)))
     plan = capsys.readouterr().out
     svg = " ".join(path.name for path in found.files)
@@ -132,19 +132,19 @@ def texts_drawn(monkeypatch):
 )
 def test_slowdowns_that_differ_are_two_points_with_two_names(one, other):
     rows = [row(msgspec.structs.replace(trial(), slowdown=s)) for s in (one, other)]
-    assert len(combine(rows)) == 2
+    assert len(group_runs(rows)) == 2
     assert rows[0].trial.slowdown != rows[1].trial.slowdown
 
 
 def test_targets_that_differ_have_two_names():
     rows = [row(trial(target=target)) for target in RATES]
-    assert len({each.trial.target for each in rows}) == len(combine(rows)) == 2
+    assert len({each.trial.target for each in rows}) == len(group_runs(rows)) == 2
 
 
 def test_points_are_told_apart_by_values_even_if_the_text_were_the_same(monkeypatch):
     monkeypatch.setattr(labels, "exact", lambda value: f"{value:.1g}")
-    assert len(combine([row(trial(lr)) for lr in RATES])) == 2
-    assert len(combine([row(trial(repeat=repeat)) for repeat in range(3)])) == 1
+    assert len(group_runs([row(trial(lr)) for lr in RATES])) == 2
+    assert len(group_runs([row(trial(repeat=repeat)) for repeat in range(3)])) == 1
 
 
 def test_links_whose_rates_differ_are_two_points():
@@ -155,7 +155,7 @@ def test_links_whose_rates_differ_are_two_points():
         replace(each, trial=replace(each.trial, factors={"links": label}))
         for each, label in zip((row(trial()), row(trial())), links, strict=True)
     ]
-    assert len(combine(rows)) == 2
+    assert len(group_runs(rows)) == 2
 
 
 @pytest.mark.parametrize(

@@ -67,7 +67,7 @@ def batch_of_64(row):
 def test_the_excess_is_that_of_the_whole_run_and_of_the_workers_that_were_judged():
     row = summarize(run(4, 256))
     assert row.quality.excess == pytest.approx(CONSTANT / 32)
-    assert row.quality.own_excess == pytest.approx(3 * CONSTANT / 32)
+    assert row.quality.local_excess == pytest.approx(3 * CONSTANT / 32)
     assert row.times.gradients == 1024
 
 
@@ -91,23 +91,23 @@ def test_without_a_finite_loss_or_an_optimum_there_is_no_excess(change):
             toy.arrays[name] = np.empty(0)
         toy.arrays["local_loss"] = np.empty((4, 0))
     row = summarize(toy)
-    assert (row.quality.excess, row.quality.own_excess) == (None, None)
+    assert (row.quality.excess, row.quality.local_excess) == (None, None)
 
 
 def test_a_power_law_is_found_again_for_every_number_of_workers():
-    found = scaling.curves(rows() + rows("adpsgd", power=-0.25))
+    found = scaling.scaling_curves(rows() + rows("adpsgd", power=-0.25))
     assert [(each.algorithm, each.workers) for each in found] == [
         (kind, n) for kind in ("allreduce", "adpsgd") for n in WORKERS
     ]
     for curve in found:
         power = -0.25 if curve.algorithm == "adpsgd" else -0.5
-        assert curve.slope(scaling.of_average) == pytest.approx(power)
-        assert curve.slope(scaling.of_own) == pytest.approx(power)
+        assert curve.slope(scaling.average_model_excess) == pytest.approx(power)
+        assert curve.slope(scaling.local_model_excess) == pytest.approx(power)
 
 
 @pytest.mark.parametrize("what", ["steps", "seconds"])
 def test_speedup_is_the_number_of_workers_where_nobody_loses_anything(what):
-    found = scaling.curves(rows(workers=(4, 8, 16)))
+    found = scaling.scaling_curves(rows(workers=(4, 8, 16)))
     times = [scaling.speedup(each, found, what) for each in found]
     assert times == pytest.approx([1, 2, 4])
 
@@ -119,7 +119,7 @@ def test_who_needs_twice_as_many_gradients_has_half_the_speedup():
         else row
         for row in rows()
     ]
-    found = scaling.curves(worse)
+    found = scaling.scaling_curves(worse)
     times = [scaling.speedup(each, found, "steps") for each in found]
     assert times == pytest.approx([1, 4, 8])
 
@@ -129,20 +129,20 @@ def test_who_never_gets_there_has_no_speedup():
         with_excess(row, row.quality.excess * 100) if row.trial.workers == 16 else row
         for row in rows()
     ]
-    found = scaling.curves(worse)
+    found = scaling.scaling_curves(worse)
     assert scaling.speedup(found[-1], found, "steps") is None
 
 
 def test_repeats_lie_on_the_curve_of_their_workers():
     both = rows() + rows(repeat=1)
-    assert [len(each.rows) for each in scaling.curves(both)] == [6, 6, 6]
+    assert [len(each.rows) for each in scaling.scaling_curves(both)] == [6, 6, 6]
 
 
 @pytest.mark.parametrize("workers", [(4,), (1, 4, 16)])
 def test_it_takes_several_numbers_of_workers_and_of_gradients(workers):
     few = [row for row in rows(workers=workers) if row.times.gradients == GRADIENTS[0]]
-    assert scaling.curves(few) == []
-    assert bool(scaling.curves(rows(workers=workers))) == (len(workers) > 1)
+    assert scaling.scaling_curves(few) == []
+    assert bool(scaling.scaling_curves(rows(workers=workers))) == (len(workers) > 1)
 
 
 def test_what_else_a_study_varies_makes_curves_of_their_own():
@@ -150,7 +150,7 @@ def test_what_else_a_study_varies_makes_curves_of_their_own():
         replace(row, trial=replace(row.trial, factors=batch_of_64(row)))
         for row in rows()
     ]
-    names = {each.algorithm for each in scaling.curves(rows() + other)}
+    names = {each.algorithm for each in scaling.scaling_curves(rows() + other)}
     assert names == {"allreduce, batch 32", "allreduce, batch 64"}
 
 
@@ -188,7 +188,7 @@ def test_the_report_has_table_and_figure(written):
 
 
 def test_the_figure_has_a_line_per_number_of_workers_and_one_guide():
-    every = scaling.curves(rows() + rows("adpsgd", power=-0.25))
+    every = scaling.scaling_curves(rows() + rows("adpsgd", power=-0.25))
     figure: Any = scaling_figure.excess_against_gradients(every)
     assert len(figure.axes) == 2 * 3
     for axes in (figure.axes[0], figure.axes[1]):
@@ -210,4 +210,4 @@ def test_a_study_that_varies_no_workers_has_neither(tmp_path):
 
 
 def test_a_study_of_unknown_optimum_has_neither():
-    assert scaling.curves(rows(optimum=None)) == []
+    assert scaling.scaling_curves(rows(optimum=None)) == []

@@ -61,7 +61,7 @@ def served(kind="asgd", *, workers, servers=1, repeat=0):
 
 
 def load(*, workers, count=1, **settings):
-    return servers.load(served(workers=workers, servers=count, **settings))
+    return servers.server_load(served(workers=workers, servers=count, **settings))
 
 
 def line(count, workers=WORKERS):
@@ -69,13 +69,13 @@ def line(count, workers=WORKERS):
 
 
 def test_a_trial_without_servers_says_nothing_of_servers():
-    assert servers.load(synthetic.run(synthetic.trial("adpsgd"))) is None
+    assert servers.server_load(synthetic.run(synthetic.trial("adpsgd"))) is None
 
 
 def test_a_trial_whose_servers_took_no_step_says_nothing():
     toy = served(workers=2)
     toy.arrays["steps_done"][-1] = 0
-    assert servers.load(toy) is None
+    assert servers.server_load(toy) is None
 
 
 @pytest.mark.parametrize("count", [1, 2])
@@ -98,19 +98,21 @@ def test_shares_and_bytes_of_a_server_follow_from_its_work(workers, count):
 
 def test_two_servers_move_the_knee_to_twice_as_many_workers():
     # peak throughput is k / SERVE; an unhindered worker delivers 1 / COMPUTE
-    assert servers.knee(line(1)) == pytest.approx(COMPUTE / SERVE, rel=0.01)
+    assert servers.saturation_point(line(1)) == pytest.approx(COMPUTE / SERVE, rel=0.01)
     more = (*WORKERS, 16)
-    assert servers.knee(line(2, more)) == pytest.approx(2 * COMPUTE / SERVE, rel=0.01)
+    assert servers.saturation_point(line(2, more)) == pytest.approx(
+        2 * COMPUTE / SERVE, rel=0.01
+    )
 
 
 def test_there_is_no_knee_while_servers_have_time_to_spare():
-    assert servers.knee(line(1, (1, 2, 3))) is None
+    assert servers.saturation_point(line(1, (1, 2, 3))) is None
 
 
 def test_repeats_become_their_median_and_points_are_in_order():
     loads = [load(workers=8), load(workers=2), load(workers=8, repeat=1)]
     loads += [load(workers=2, count=2), load(workers=2, kind="dcasgd")]
-    found = servers.points(loads)
+    found = servers.median_loads(loads)
     keys = [(point.algorithm, point.servers, point.workers) for point in found]
     expected = [("asgd", 1, 2), ("asgd", 1, 8), ("asgd", 2, 2), ("dcasgd", 1, 2)]
     assert keys == expected

@@ -12,13 +12,23 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.analysis import winners
-from dsgd_bench.analysis.comparison import compare
+from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.leader import find_leader
-from dsgd_bench.analysis.metrics.run_record import Quality, Row, Target
-from dsgd_bench.analysis.regressions import between
+from dsgd_bench.analysis.metrics.run_record import (
+    QualityMetrics,
+    RunMetrics,
+    TargetMetrics,
+)
+from dsgd_bench.analysis.regressions import compare_runs
 from dsgd_bench.analysis.stats import alpha_spending
-from dsgd_bench.analysis.stats.paired import Time, Told, fewest, paired, tell
-from dsgd_bench.analysis.summary import asked, combine
+from dsgd_bench.analysis.stats.paired import (
+    CensoredTime,
+    Significance,
+    compare_pairs,
+    holm_significance,
+    min_pairs,
+)
+from dsgd_bench.analysis.summary import group_runs, trial_info
 from dsgd_bench.api import sequential_testing
 from dsgd_bench.history import trend_chart, trends
 from dsgd_bench.report.export import summary_files
@@ -36,15 +46,17 @@ trial = cache(synthetic.trial)
 
 @cache
 def labels(kind, repeat):
-    return asked(trial(kind, repeat=repeat), "toy")
+    return trial_info(trial(kind, repeat=repeat), "toy")
 
 
 def run(kind, repeat, seconds, gap=0.0, end=inf, status="exhausted"):
     """Return a run that needs `seconds`, and misses the target if it ends earlier."""
     if seconds <= end:
-        target = Target(seconds, epochs=seconds, gap=gap)
-        return Row(labels(kind, repeat), "reached", "", target=target)
-    return Row(labels(kind, repeat), status, "", quality=Quality(curve=((end, 1.0),)))
+        target = TargetMetrics(seconds, epochs=seconds, resolution=gap)
+        return RunMetrics(labels(kind, repeat), "reached", "", target=target)
+    return RunMetrics(
+        labels(kind, repeat), status, "", quality=QualityMetrics(curve=((end, 1.0),))
+    )
 
 
 def runs(kind, times, **how):
@@ -52,7 +64,7 @@ def runs(kind, times, **how):
 
 
 def table(*groups):
-    return compare(combine(row for group in groups for row in group))
+    return compare_configs(group_runs(row for group in groups for row in group))
 
 
 def on_grid(seconds, gap):
@@ -82,7 +94,9 @@ def until_told(monkeypatch):
 
         rows.clear()
         trials = tuple(trial(kind, repeat=k) for kind in kinds for k in range(repeats))
-        sequential_testing.repeated(Study("toy", FOLDER, trials), execute, most)
+        sequential_testing.run_until_significant(
+            Study("toy", FOLDER, trials), execute, most
+        )
         return table(rows)
 
     return loop
@@ -91,7 +105,10 @@ def until_told(monkeypatch):
 def names_a_winner(lines):
     """Return whether the table or the verdict claims any difference."""
     leader = find_leader(lines)
-    told = any(line.told in (Told.FASTER, Told.SLOWER) for line in lines)
+    told = any(
+        line.significance in (Significance.FASTER, Significance.SLOWER)
+        for line in lines
+    )
     return told or (leader is not None and leader.runner_up.significant)
 
 
@@ -125,7 +142,10 @@ def test_a_real_difference_is_found_by_adding_repeats(until_told, record_propert
         return run(kind, repeat, float(np.exp(stream.normal(mean, 0.1))))
 
     kinds = ("allreduce", "adpsgd")
-    found = sum(until_told(kinds, measure)[1].told is Told.FASTER for _ in range(200))
+    found = sum(
+        until_told(kinds, measure)[1].significance is Significance.FASTER
+        for _ in range(200)
+    )
     record_property("power", found / 200)
     assert found / 200 > 0.9
 
@@ -136,8 +156,14 @@ def test_repeated_reports_keep_the_error_rate(record_property):
     looks = (6, 8, 10, 15, 20, 30)
     stream, wrong = np.random.default_rng(2), 0
     for _ in range(STUDIES):
-        pairs = [(Time(x), Time(1.0)) for x in np.exp(stream.normal(0, 0.1, 30))]
-        wrong += any(tell([paired(pairs[:n])]) != [Told.OPEN] for n in looks)
+        pairs = [
+            (CensoredTime(x), CensoredTime(1.0))
+            for x in np.exp(stream.normal(0, 0.1, 30))
+        ]
+        wrong += any(
+            holm_significance([compare_pairs(pairs[:n])]) != [Significance.INCONCLUSIVE]
+            for n in looks
+        )
     record_property("false_winners", wrong / STUDIES)
     assert wrong / STUDIES <= 0.055
 
@@ -151,17 +177,27 @@ def test_the_looks_spend_exactly_the_significance_level():
     ("comparisons", "repeats"), [(1, 6), (2, 7), (3, 8), (8, 9), (16, 10), (17, 11)]
 )
 def test_the_fewest_repeats_suffice_and_fewer_do_not(comparisons, repeats):
-    clear = [(Time(1.0), Time(2.0))] * repeats
-    assert fewest(comparisons) == repeats
-    assert set(tell([paired(clear)] * comparisons)) == {Told.FASTER}
-    assert set(tell([paired(clear[1:])] * comparisons)) == {Told.OPEN}
+    clear = [(CensoredTime(1.0), CensoredTime(2.0))] * repeats
+    assert min_pairs(comparisons) == repeats
+    assert set(holm_significance([compare_pairs(clear)] * comparisons)) == {
+        Significance.FASTER
+    }
+    assert set(holm_significance([compare_pairs(clear[1:])] * comparisons)) == {
+        Significance.INCONCLUSIVE
+    }
 
 
 def test_a_single_look_p_value_is_not_enough_for_a_later_report():
     lines = table(runs("allreduce", [1.0] * 8), runs("adpsgd", [1.01] + [0.8] * 7))
-    pairs = [(Time(row.target.seconds), Time(1.0)) for row in lines[1].group.rows]
-    assert paired(pairs).chance < 0.05
-    assert (lines[1].told, lines[1].more) == (Told.OPEN, 2)
+    pairs = [
+        (CensoredTime(row.target.seconds), CensoredTime(1.0))
+        for row in lines[1].group.rows
+    ]
+    assert compare_pairs(pairs).single_test_p < 0.05
+    assert (lines[1].significance, lines[1].more_repeats) == (
+        Significance.INCONCLUSIVE,
+        2,
+    )
 
 
 @pytest.mark.parametrize("gaps", [(0.2, 0.0), (0.0, 0.2), (0.1, 0.1)])
@@ -169,30 +205,41 @@ def test_a_single_look_p_value_is_not_enough_for_a_later_report():
 def test_a_difference_within_the_resolution_is_never_significant(seconds, gaps):
     reference = runs("allreduce", [1.0] * 30, gap=gaps[0])
     lines = table(reference, runs("adpsgd", [seconds] * 30, gap=gaps[1]))
-    assert (lines[1].told, lines[1].more) == (Told.OPEN, None)
+    assert (lines[1].significance, lines[1].more_repeats) == (
+        Significance.INCONCLUSIVE,
+        None,
+    )
     assert lines[1].below_resolution
     lead = find_leader(lines).runner_up
     assert (lead.significant, lead.below_resolution) == (False, True)
-    assert not winners.surely(*winners.ranked(lines))
-    (change,) = between(reference, runs("allreduce", [seconds] * 30, gap=gaps[1]))
-    assert (change.told, change.beyond) == (Told.OPEN, False)
+    assert not winners.leads_every_repeat(*winners.sort_by_time(lines))
+    (change,) = compare_runs(reference, runs("allreduce", [seconds] * 30, gap=gaps[1]))
+    assert (change.significance, change.is_regression) == (
+        Significance.INCONCLUSIVE,
+        False,
+    )
 
 
 def test_a_difference_beyond_the_resolution_is_significant():
     reference = runs("allreduce", [1.0] * 6, gap=0.1)
     lines = table(reference, runs("adpsgd", [0.85] * 6, gap=0.1))
-    assert (lines[1].told, lines[1].below_resolution) == (Told.FASTER, False)
-    assert winners.surely(lines[1], lines[0])
-    assert between(reference, runs("allreduce", [1.15] * 6, gap=0.1))[0].beyond
+    assert (lines[1].significance, lines[1].below_resolution) == (
+        Significance.FASTER,
+        False,
+    )
+    assert winners.leads_every_repeat(lines[1], lines[0])
+    assert compare_runs(reference, runs("allreduce", [1.15] * 6, gap=0.1))[
+        0
+    ].is_regression
 
 
 def test_misses_do_not_flatter_a_median_or_a_ratio():
     times = [1.6, 1.8, 1.9, 2.0, 2.0, 2.1, 2.2, 9.0, 9.0]
     _, line = table(runs("allreduce", [1.0] * 9), runs("adpsgd", times, end=3.0))
     _, whole = table(runs("allreduce", [1.0] * 9), runs("adpsgd", times))
-    assert line.group.time_to_target.value == winners.seconds(line) == 2.0
+    assert line.group.time_to_target.value == winners.median_seconds(line) == 2.0
     assert line.group.median_to_target(lambda row: row.target.epochs) == 2.0
-    assert line.against_reference.value == whole.against_reference.value
+    assert line.relative_to_reference.value == whole.relative_to_reference.value
 
 
 @pytest.mark.parametrize(
@@ -201,17 +248,17 @@ def test_misses_do_not_flatter_a_median_or_a_ratio():
 def test_a_ratio_is_finite_while_fewer_than_half_miss(times):
     reference = runs("allreduce", [1.0] * len(times))
     _, line = table(reference, runs("adpsgd", times, end=3.0))
-    assert line.against_reference.value == pytest.approx(2.0)
-    assert line.against_reference.high == inf
+    assert line.relative_to_reference.value == pytest.approx(2.0)
+    assert line.relative_to_reference.high == inf
 
 
 def test_a_median_and_a_ratio_of_mostly_misses_are_bounds():
     slow = runs("adpsgd", [1.5, 1.6, 4.0, 4.0, 4.0, 4.0, 4.0], end=3.0)
     reference, line = table(runs("allreduce", [1.0] * 7), slow)
-    assert line.group.time_to_target.value == winners.seconds(line) == inf
+    assert line.group.time_to_target.value == winners.median_seconds(line) == inf
     assert estimated(line.group.time_to_target) == "> 3.00"
-    assert faster(line.against_reference) == f"> 3.00 {TIMES} slower"
-    assert line.told is Told.SLOWER
+    assert faster(line.relative_to_reference) == f"> 3.00 {TIMES} slower"
+    assert line.significance is Significance.SLOWER
     lead = find_leader([reference, line]).runner_up
     assert faster(lead.ratio, sure=lead.significant) == f"> 3.00 {TIMES} faster"
 
@@ -219,12 +266,18 @@ def test_a_median_and_a_ratio_of_mostly_misses_are_bounds():
 def test_a_run_that_diverged_early_is_slower_and_a_crash_is_missing_data():
     reference, times = runs("allreduce", [1.0] * 7), [0.05] + [9.0] * 6
     _, line = table(reference, runs("adpsgd", times[::-1], end=0.1, status="diverged"))
-    assert (line.told, line.against_reference.value) == (Told.SLOWER, inf)
-    assert faster(line.against_reference) == "slower"
+    assert (line.significance, line.relative_to_reference.value) == (
+        Significance.SLOWER,
+        inf,
+    )
+    assert faster(line.relative_to_reference) == "slower"
     assert estimated(line.group.time_to_target) == "inf [0.0500, inf]"
     _, line = table(reference, runs("adpsgd", times, end=0.1, status="crashed"))
-    assert (line.group.time_to_target.value, line.against_reference.count) == (0.05, 1)
-    assert winners.seconds(line) == inf
+    assert (line.group.time_to_target.value, line.relative_to_reference.count) == (
+        0.05,
+        1,
+    )
+    assert winners.median_seconds(line) == inf
 
 
 def test_history_draws_medians_with_misses():
@@ -233,10 +286,10 @@ def test_history_draws_medians_with_misses():
         for day, misses in enumerate((0, 1, 5), 1)
         for row in runs("allreduce", [1.0] * (6 - misses) + [9.0] * misses, end=3.0)
     ]
-    (found,) = trends.histories(SimpleNamespace(rows=rows))
+    (found,) = trends.select_histories(SimpleNamespace(rows=rows))
     shown = [estimated(entry.time) for entry in found.entries]
     assert shown == ["1.00 [1.00, 1.00]", "1.00 [1.00, inf]", "> 3.00"]
-    assert trend_chart.draw([found]).axes[0].get_ylim() == (0.0, 1.2)
+    assert trend_chart.draw_history([found]).axes[0].get_ylim() == (0.0, 1.2)
 
 
 @pytest.mark.slow
@@ -246,7 +299,7 @@ def test_a_report_of_mostly_misses_has_valid_json(tmp_path):
         toy = synthetic.run(trial("adpsgd", repeat=repeat))
         toy.arrays["loss_of_mean"] += repeat  # all but the first miss the target
         synthetic.save(toy, tmp_path)
-    text = summary_files.as_json(report.read_report(tmp_path).studies, "")
+    text = summary_files.to_json(report.read_report(tmp_path).studies, "")
     (study,) = json.loads(text, parse_constant=pytest.fail)["studies"]
     median = study["points"][1]["time_to_target_s"]
     assert median["value"] is None
@@ -259,7 +312,7 @@ def test_repeats_in_which_both_missed_do_not_end_the_loop(until_told):
         return run(kind, repeat, seconds, end=3.0)
 
     _, line = until_told(("allreduce", "adpsgd"), measure)
-    assert (line.told, len(line.group.rows)) == (Told.FASTER, 10)
+    assert (line.significance, len(line.group.rows)) == (Significance.FASTER, 10)
 
 
 def test_the_loop_does_not_wait_for_the_control(until_told):
@@ -274,8 +327,8 @@ def test_the_loop_does_not_wait_for_the_control(until_told):
 
 def test_a_control_that_misses_is_not_a_regression():
     before = runs("independent", [1.0] * 6)
-    (change,) = between(before, runs("independent", [9.0] * 6, end=3.0))
-    assert (change.told, change.beyond) == (Told.SLOWER, False)
+    (change,) = compare_runs(before, runs("independent", [9.0] * 6, end=3.0))
+    assert (change.significance, change.is_regression) == (Significance.SLOWER, False)
 
 
 @pytest.mark.parametrize(("repeats", "significant"), [(6, False), (7, True)])

@@ -4,11 +4,11 @@ import msgspec
 import numpy as np
 import pytest
 
-from dsgd_bench.analysis.comparison import compare
+from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.metrics import straggler
-from dsgd_bench.analysis.metrics.staleness import loose
-from dsgd_bench.analysis.stats.paired import Told
-from dsgd_bench.analysis.summary import combine, summarize
+from dsgd_bench.analysis.metrics.staleness import loose_set_staleness
+from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.analysis.summary import group_runs, summarize
 from dsgd_bench.report.tables import results
 from dsgd_bench.spec.trial import MeasureSpec, OptimizerSpec
 from tests.support import synthetic
@@ -45,7 +45,7 @@ def test_the_target_is_reached_at_the_first_judged_moment_below_it():
     assert row.reached
     assert exact <= row.target.seconds < exact + between
     assert row.trial.target == "loss ≤ 0.5"
-    assert row.target.gap == pytest.approx(between)
+    assert row.target.resolution == pytest.approx(between)
 
 
 def test_a_target_of_accuracy_is_reached_from_below():
@@ -99,7 +99,7 @@ def test_traffic_exchanges_and_staleness_are_per_step():
     # rank 0's gradients miss ten of each other worker's; theirs hardly miss rank 0's
     assert row.staleness.per_rank == pytest.approx((30.0, 2.5, 2.5, 2.5))
     mean = (30.0 * slow + 2.5 * sum(others)) / (slow + sum(others))
-    assert (row.staleness.mean, row.staleness.largest) == (pytest.approx(mean), 30.0)
+    assert (row.staleness.mean, row.staleness.maximum) == (pytest.approx(mean), 30.0)
 
 
 def test_only_workers_are_counted_and_servers_told_apart():
@@ -148,11 +148,11 @@ def test_the_widest_distance_and_the_extreme_weights_are_kept():
     toy.arrays["consensus_distance"][3] = 0.7
     toy.arrays["weight"][1, 5] = 0.25
     row = summarize(toy)
-    assert (row.quality.widest, row.quality.distance) == (0.7, 0.0)
-    assert (row.weights.least, row.weights.most) == (0.25, 1.0)
+    assert (row.quality.max_distance, row.quality.distance) == (0.7, 0.0)
+    assert (row.weights.minimum, row.weights.maximum) == (0.25, 1.0)
     assert row.weights.departure == pytest.approx(0.75 / 4)
     assert summary("osgp").weights.departure is None  # its workers are not in lockstep
-    assert summary().weights.least is None
+    assert summary().weights.minimum is None
 
 
 # --- loose set-staleness: gradients that any worker is missing
@@ -160,7 +160,7 @@ def test_the_widest_distance_and_the_extreme_weights_are_kept():
 
 def test_alone_there_is_nothing_that_another_one_lacks():
     created = np.arange(5.0)[None]
-    assert (loose(created, created + 0.5, np.zeros((1, 5))) == 0).all()
+    assert (loose_set_staleness(created, created + 0.5, np.zeros((1, 5))) == 0).all()
 
 
 @pytest.mark.parametrize("size", [2, 3, 8])
@@ -169,14 +169,14 @@ def test_in_lock_step_any_worker_lacks_none_to_n_minus_one(size):
     rounds = np.arange(6.0)
     created = rounds + np.arange(size)[:, None] / 100
     delivered = np.tile(rounds + 1, (size, 1))
-    found = loose(created, np.tile(rounds + 0.5, (size, 1)), delivered)
+    found = loose_set_staleness(created, np.tile(rounds + 0.5, (size, 1)), delivered)
     np.testing.assert_array_equal(found, [*range(size)] * 6)
 
 
 def test_gradients_that_are_never_delivered_pile_up():
     created = np.array([[1.0, 2.0, np.nan], [1.5, 2.5, 3.5]])
     delivered = np.where(np.isfinite(created), 0.0, np.nan)
-    found = loose(created, created + 0.1, delivered)
+    found = loose_set_staleness(created, created + 0.1, delivered)
     np.testing.assert_array_equal(found, [0, 1, 2, 3, 4])
 
 
@@ -184,15 +184,15 @@ def test_a_worker_with_rare_sums_keeps_all_others_behind():
     """The second worker sends after three gradients; all delivery is immediate."""
     created = np.array([[1.0, 2.0, 3.0, 4.0], [1.5, 2.5, 3.5, 4.5]])
     delivered = np.array([[1.0, 2.0, 3.0, 4.0], [0.0, 0.0, 3.0, 3.0]])
-    found = loose(created, created + 0.1, delivered)
+    found = loose_set_staleness(created, created + 0.1, delivered)
     np.testing.assert_array_equal(found, [0, 0, 1, 1, 2, 2, 0, 0])
 
 
 def test_without_counts_of_what_arrived_nothing_is_told():
     created = np.ones((2, 3))
-    assert loose(created, created, np.full((2, 3), np.nan)).size == 0
-    assert summary("adpsgd").staleness.loose_largest is None
-    assert summary("dasgd").staleness.loose_largest is not None
+    assert loose_set_staleness(created, created, np.full((2, 3), np.nan)).size == 0
+    assert summary("adpsgd").staleness.loose_max is None
+    assert summary("dasgd").staleness.loose_max is not None
 
 
 def test_the_slow_rank_is_the_worst_and_the_one_waited_for():
@@ -214,7 +214,7 @@ def test_repeats_form_a_group_and_failures_are_counted_in_it():
     rows = [summary("adpsgd", repeat=r, target=0.5) for r in range(3)]
     toy = synthetic.run(synthetic.trial("adpsgd", repeat=3))
     toy.status = "crashed"
-    (group,) = combine([*rows, summarize(toy)])
+    (group,) = group_runs([*rows, summarize(toy)])
     assert (group.reached, len(group.rows)) == (3, 4)
     assert group.statuses["crashed"] == 1
     assert len(group.times) == 3
@@ -224,7 +224,7 @@ def test_points_that_differ_in_a_setting_are_different_groups():
     of = synthetic.trial()
     faster = msgspec.structs.replace(of, optimizer=OptimizerSpec(lr=0.2))
     rows = [summarize(synthetic.run(each)) for each in (of, faster)]
-    lines = compare(combine(rows))
+    lines = compare_configs(group_runs(rows))
     assert [line.algorithm for line in lines] == [
         "allreduce, lr 0.1",
         "allreduce, lr 0.2",
@@ -234,9 +234,9 @@ def test_points_that_differ_in_a_setting_are_different_groups():
 @pytest.mark.parametrize("factor", [1.0, 2.0, 10.0, 100.0])
 def test_the_model_of_a_slow_rank_counts_rates_or_waits(factor):
     rates = 15 + 1 / factor
-    free = straggler.predicted(16, 1, factor, synchronous=False)
+    free = straggler.predicted_slowdown(16, 1, factor, synchronous=False)
     assert free == pytest.approx(16 / rates)
-    assert straggler.predicted(16, 1, factor, synchronous=True) == factor
+    assert straggler.predicted_slowdown(16, 1, factor, synchronous=True) == factor
 
 
 def test_lines_are_compared_with_allreduce_and_with_the_own_unslowed_time():
@@ -248,18 +248,21 @@ def test_lines_are_compared_with_allreduce_and_with_the_own_unslowed_time():
     ]
     lines = {
         (line.group.first.trial.algorithm, line.group.first.trial.slow_factor): line
-        for line in compare(combine(rows))
+        for line in compare_configs(group_runs(rows))
     }
     waits, free = lines["allreduce", 10.0], lines["adpsgd", 10.0]
     slow, fast = COMPUTE * 10 + EXTRA, COMPUTE + EXTRA
-    assert waits.against_baseline.value == pytest.approx(slow / fast)
-    assert free.against_baseline.value == pytest.approx(16 / (15 + fast / slow))
-    assert (waits.predicted, free.predicted) == (10.0, pytest.approx(16 / 15.1))
+    assert waits.relative_to_baseline.value == pytest.approx(slow / fast)
+    assert free.relative_to_baseline.value == pytest.approx(16 / (15 + fast / slow))
+    assert (waits.predicted_slowdown, free.predicted_slowdown) == (
+        10.0,
+        pytest.approx(16 / 15.1),
+    )
     assert waits.is_reference
-    assert waits.against_reference is None
+    assert waits.relative_to_reference is None
     ratio = free.group.time_to_target.value / waits.group.time_to_target.value
-    assert free.against_reference.value == pytest.approx(ratio)
-    assert free.against_reference.value < 0.2
+    assert free.relative_to_reference.value == pytest.approx(ratio)
+    assert free.relative_to_reference.value < 0.2
 
 
 @pytest.mark.parametrize("repeats", [1, 6])
@@ -271,7 +274,7 @@ def test_the_table_says_what_the_repeats_tell_and_how_many_more_would(repeats):
         for row in once
         for repeat in range(repeats)
     ]
-    lines = compare(combine(rows))
+    lines = compare_configs(group_runs(rows))
     table = results.results(lines)
     place = [column.name for column in table.columns].index(results.AGAINST)
     against = table.cells[1][place]
@@ -282,18 +285,18 @@ def test_the_table_says_what_the_repeats_tell_and_how_many_more_would(repeats):
     shown = f"{100 * (own - theirs):+.1f}"
     assert points == (shown if repeats == 1 else f"{shown} [{shown}, {shown}]")
     if repeats == 1:
-        assert lines[1].told is Told.OPEN
+        assert lines[1].significance is Significance.INCONCLUSIVE
         assert "faster?" in against
         assert "about 5 more repeats would" in notes
     else:
-        assert lines[1].told is Told.FASTER
+        assert lines[1].significance is Significance.FASTER
         assert "?" not in against + notes
 
 
 def test_the_papers_ratios_stand_beside_the_papers_setting_only():
     def papers(ranks, factor, kind="adpsgd-overlapped"):
-        (group,) = combine([summary(kind, factor=factor, ranks=ranks)])
-        return straggler.paper_ratio(group)
+        (group,) = group_runs([summary(kind, factor=factor, ranks=ranks)])
+        return straggler.paper_slowdown(group)
 
     assert papers(16, 10.0) == pytest.approx(1.33 / 1.22)
     assert papers(16, 100.0, "allreduce") == pytest.approx(100.4 / 1.47)
@@ -308,14 +311,14 @@ def test_an_optimizer_of_its_own_keeps_no_algorithm_from_the_only_reference():
         return summarize(synthetic.run(msgspec.structs.replace(of, optimizer=own)))
 
     rows = [row("allreduce", 0.1), row("eamsgd", 0.3)]
-    first, second = compare(combine(rows))
+    first, second = compare_configs(group_runs(rows))
     assert second.reference is first.group
-    *_, last = compare(combine([*rows, row("allreduce", 0.2)]))
+    *_, last = compare_configs(group_runs([*rows, row("allreduce", 0.2)]))
     assert last.reference is None
 
 
 def test_without_a_target_points_are_compared_by_time_per_epoch():
     rows = [summary(kind, target=None) for kind in ("allreduce", "adpsgd")]
-    first, second = compare(combine(rows))
+    first, second = compare_configs(group_runs(rows))
     assert first.is_reference
-    assert second.against_reference.value == pytest.approx(1.0)
+    assert second.relative_to_reference.value == pytest.approx(1.0)

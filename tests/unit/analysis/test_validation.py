@@ -74,7 +74,7 @@ def test_points_are_compared_with_their_own_simulation(folder):
 def test_the_distance_of_staleness_is_the_share_that_moved(folder):
     same, stale = pairs_of(folder)[:2]
     assert same.distance is None  # AllReduce-SGD has none
-    values, measured, simulated = simulator_validation.shares(
+    values, measured, simulated = simulator_validation.staleness_cdfs(
         stale.measured.group, stale.simulated.group
     )
     np.testing.assert_array_equal(values, [3, 4])  # n - 1 = 3 without slowdown
@@ -131,10 +131,10 @@ def test_every_network_is_compared_and_named(tmp_path):
 
 def test_errors_are_those_of_all_points(folder):
     found = pairs_of(folder)
-    off = simulator_validation.errors(found)
+    off = simulator_validation.summarize_errors(found)
     assert (off.median, off.worst) == pytest.approx((0.1, 0.1))
     assert off.count == len(found)
-    assert simulator_validation.errors([]) is None
+    assert simulator_validation.summarize_errors([]) is None
 
 
 @pytest.mark.slow

@@ -8,17 +8,17 @@ import pytest
 
 from dsgd_bench import report, trace
 from dsgd_bench.analysis.verification import value_ranges
-from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.analysis.verification.value_ranges import RULES
 from dsgd_bench.errors import TraceError
 from dsgd_bench.trace.variables import STEP, VARIABLES
 from tests.unit.analysis import test_verify
 
 each = pytest.mark.parametrize("name", VARIABLES)
-NEEDED = [name for name, rule in RULES.items() if rule.needed]
+NEEDED = [name for name, rule in RULES.items() if rule.required]
 BOUNDED = [name for name, rule in RULES.items() if rule.low > -np.inf]
 FINITE = [name for name, rule in RULES.items() if not rule.infinite]
-WHOLE = [name for name, rule in RULES.items() if rule.whole]
+WHOLE = [name for name, rule in RULES.items() if rule.integer]
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +45,7 @@ class Changed:
 
 def named(path, name, value):
     changed: Any = Changed(path, name, value)
-    found = verify(changed)
+    found = verify_trace(changed)
     return {check.name for check in found.failed}
 
 
@@ -96,7 +96,9 @@ def test_a_variable_that_is_missing_is_named(tmp_path, path, name):
     other.write_bytes(path.read_bytes())
     with h5py.File(other, "r+") as file:
         del file[name]
-    found = [each[0] for each in value_ranges.impossible(trace.open_trace(other))]
+    found = [
+        each[0] for each in value_ranges.find_invalid_values(trace.open_trace(other))
+    ]
     assert name in " ".join(found)
 
 
@@ -106,13 +108,13 @@ def test_a_number_after_the_last_step_of_a_rank_is_named(path, name):
     found._arrays["steps_done"][1] -= 1
     assert np.isfinite(found["duration"][1, -1])
     found._arrays[name][1, -1] = 1.0
-    assert f"variable {name}" in {check.name for check in verify(found).failed}
+    assert f"variable {name}" in {check.name for check in verify_trace(found).failed}
 
 
 def test_staleness_without_a_gradient_is_named(path):
     found = trace.open_trace(path)
     found._arrays["samples"][2, 3] = 0.0
-    assert "variable staleness" in {check.name for check in verify(found).failed}
+    assert "variable staleness" in {check.name for check in verify_trace(found).failed}
 
 
 def test_more_steps_than_were_recorded_are_named(path):
@@ -122,7 +124,9 @@ def test_more_steps_than_were_recorded_are_named(path):
 def test_moments_that_go_backwards_are_named(path):
     found = trace.open_trace(path)
     found._arrays["moment_time"][:] = found["moment_time"][::-1].copy()
-    assert "variable moment_time" in {check.name for check in verify(found).failed}
+    assert "variable moment_time" in {
+        check.name for check in verify_trace(found).failed
+    }
 
 
 def test_an_end_before_the_steps_is_named(path):

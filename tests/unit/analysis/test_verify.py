@@ -8,7 +8,7 @@ import pytest
 
 from dsgd_bench import report, trace
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import (
@@ -73,14 +73,14 @@ def recorded(tmp_path_factory):
 
 
 def failed(found):
-    return {check.name for check in verify(found).failed}
+    return {check.name for check in verify_trace(found).failed}
 
 
 @pytest.mark.parametrize("kind", EACH)
 @pytest.mark.parametrize(("ranks", "budget"), [(1, "steps"), (4, "steps")])
 @pytest.mark.slow
 def test_no_check_fails_on_a_valid_trial(tmp_path, kind, ranks, budget):
-    found = verify(make(tmp_path, kind, ranks=ranks, budget=budget))
+    found = verify_trace(make(tmp_path, kind, ranks=ranks, budget=budget))
     assert found.failed == ()
     assert len(found.checks) >= 10
     assert len({check.name for check in found.checks}) == len(found.checks)
@@ -90,24 +90,26 @@ def test_no_check_fails_on_a_valid_trial(tmp_path, kind, ranks, budget):
 @pytest.mark.parametrize("budget", [b for b in BUDGETS if b != "steps"])
 @pytest.mark.slow
 def test_no_check_fails_whatever_the_budget_is(tmp_path, kind, budget):
-    assert verify(make(tmp_path, kind, ranks=3, budget=budget)).failed == ()
+    assert verify_trace(make(tmp_path, kind, ranks=3, budget=budget)).failed == ()
 
 
 def test_a_diverged_trial_is_valid_but_its_models_are_not_compared(tmp_path):
     found = make(tmp_path, "allreduce", lr=1e30)
     assert found.status == "diverged"
     assert failed(found) == set()
-    assert "identical replicas" not in {check.name for check in verify(found).checks}
+    assert "identical replicas" not in {
+        check.name for check in verify_trace(found).checks
+    }
 
 
 def test_what_was_found_and_expected_is_said_in_words(recorded):
     found, arrays = recorded("allreduce")
     arrays["steps_done"][1] -= 1
-    checks = {check.name: check for check in verify(found).failed}
+    checks = {check.name: check for check in verify_trace(found).failed}
     check = checks["equal steps"]
     assert (check.found, check.expected) == ("1 steps apart", "<= 0")
     assert "synchronous" in check.why
-    assert verify(found).label == "allreduce on 4 ranks, 3x on rank 0, seed 0"
+    assert verify_trace(found).label == "allreduce on 4 ranks, 3x on rank 0, seed 0"
 
 
 def negative_rest(arrays):

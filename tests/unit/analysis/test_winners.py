@@ -6,7 +6,7 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.analysis import summary, winners
-from dsgd_bench.analysis.comparison import compare
+from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.recommender import ranking
 from dsgd_bench.report.figures import winners as winners_figure
 from dsgd_bench.report.tables import winners as winners_table
@@ -25,7 +25,7 @@ def lines(*kinds, ranks=RANKS, factors=FACTORS, target=0.5):
         for n in ranks
         for factor in factors
     ]
-    return compare(summary.combine(map(summary.summarize, runs)))
+    return compare_configs(summary.group_runs(map(summary.summarize, runs)))
 
 
 @pytest.mark.parametrize("target", [0.5, None])
@@ -43,34 +43,36 @@ def test_the_gain_is_that_of_the_times_per_epoch():
     own = synthetic.MOVING + synthetic.MIXING + synthetic.OTHER
     slow, fast = 10 * synthetic.COMPUTE + own, synthetic.COMPUTE + own
     expected = (slow / 4) / (1 / (3 / fast + 1 / slow))
-    assert found.cells[4, 10.0].gain == pytest.approx(expected, rel=0.02)
+    assert found.cells[4, 10.0].speedup == pytest.approx(expected, rel=0.02)
 
 
 def test_the_nearest_border_is_the_smallest_change():
     found = winners.winner_map(lines("allreduce", "adpsgd"))
-    assert found.border((4, 10.0)) == ("slowdown.factor", 1.0, "allreduce")
+    assert found.nearest_change((4, 10.0)) == ("slowdown.factor", 1.0, "allreduce")
     assert winners_table.border(found, (4, 10.0))[0].startswith(
         "With 4 ranks and a slow"
     )
-    assert found.border((8, 1.0)) == ("slowdown.factor", 4.0, "adpsgd")
+    assert found.nearest_change((8, 1.0)) == ("slowdown.factor", 4.0, "adpsgd")
     alone = winners.winner_map(lines("allreduce", "adpsgd", factors=(4.0, 10.0)))
-    assert alone.border((8, 4.0)) is None
+    assert alone.nearest_change((8, 4.0)) is None
 
 
 def test_what_would_change_the_verdict_is_another_algorithm_clearly_ahead():
     alone = lines("allreduce", ranks=(4,), factors=(1.0,))
     uneven = lines("allreduce", "adpsgd", ranks=(4,), factors=(10.0,))
     assert ranking.leaders(uneven) == ["adpsgd"]
-    said = ranking.changes(alone, {"a slow worker": uneven, "none": alone})
+    said = ranking.describe_sensitivity(alone, {"a slow worker": uneven, "none": alone})
     assert said == "The winner would be adpsgd with a slow worker."
-    said = ranking.changes(uneven, {"more of it": uneven})
+    said = ranking.describe_sensitivity(uneven, {"more of it": uneven})
     assert said == "The winner is unchanged with more of it."
 
 
 def test_where_none_reaches_the_target_the_verdict_is_not_said_to_hold():
     here = lines("allreduce", ranks=(4,), factors=(1.0,))
     never = lines("allreduce", ranks=(4,), factors=(1.0,), target=1e-9)
-    said = ranking.changes(here, {"this": here, "that": never, "failures": ()})
+    said = ranking.describe_sensitivity(
+        here, {"this": here, "that": never, "failures": ()}
+    )
     assert said == (
         "The winner is unchanged with this. "
         "No algorithm reaches the target with that, or with failures."
@@ -79,7 +81,7 @@ def test_where_none_reaches_the_target_the_verdict_is_not_said_to_hold():
 
 def test_there_is_no_gain_where_the_start_has_reached_the_target():
     found = winners.winner_map(lines("allreduce", "adpsgd", target=1e3))
-    assert {cell.gain for cell in found.cells.values()} == {None}
+    assert {cell.speedup for cell in found.cells.values()} == {None}
 
 
 @pytest.mark.parametrize(

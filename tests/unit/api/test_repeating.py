@@ -5,9 +5,13 @@ import shutil
 import pytest
 from msgspec import structs
 
-from dsgd_bench.analysis.comparison import compare
-from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.api.sequential_testing import FEW, more_repeats, repeated
+from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.summary import group_runs, summarize
+from dsgd_bench.api.sequential_testing import (
+    UNCAPPED_REPEATS,
+    additional_trials,
+    run_until_significant,
+)
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
@@ -34,12 +38,14 @@ def ran(trial, spread):
 
 
 def lines(asked, spread):
-    return compare(combine([summarize(ran(trial, spread)) for trial in asked]))
+    return compare_configs(
+        group_runs([summarize(ran(trial, spread)) for trial in asked])
+    )
 
 
 def test_repeats_are_added_to_what_is_open_and_to_its_reference():
     asked = trials("allreduce", "adpsgd")
-    added = list(more_repeats(asked, lines(asked, 0.1), most=30))
+    added = list(additional_trials(asked, lines(asked, 0.1), max_repeats=30))
     for kind in ("allreduce", "adpsgd"):
         repeats = [each.repeat for each in added if each.algorithm.kind == kind]
         assert repeats == [1, 2, 3, 4, 5]  # significance needs at least six runs
@@ -50,16 +56,16 @@ def test_few_repeats_are_doubled_at_most_whatever_they_seem_to_need():
     asked = trials("allreduce", "adpsgd", repeats=12)
     table = lines(asked, 0.5)
     assert max(line.more or 0 for line in table) > 12
-    assert len(list(more_repeats(asked, table, most=100))) == 2 * 12
-    assert len(list(more_repeats(asked, table, most=15))) == 2 * 3
-    assert list(more_repeats(asked, table, most=FEW)) == []
+    assert len(list(additional_trials(asked, table, max_repeats=100))) == 2 * 12
+    assert len(list(additional_trials(asked, table, max_repeats=15))) == 2 * 3
+    assert list(additional_trials(asked, table, max_repeats=UNCAPPED_REPEATS)) == []
 
 
 def test_points_that_are_told_or_of_another_study_get_no_more():
     asked = trials("allreduce", "adpsgd", repeats=6)
-    assert list(more_repeats(asked, lines(asked, 0.0), most=30)) == []
+    assert list(additional_trials(asked, lines(asked, 0.0), max_repeats=30)) == []
     asked = trials("allreduce", "adpsgd")
-    assert list(more_repeats(asked[:0], lines(asked, 0.1), most=30)) == []
+    assert list(additional_trials(asked[:0], lines(asked, 0.1), max_repeats=30)) == []
 
 
 @pytest.mark.parametrize("spread", [0.0, 0.9])
@@ -74,7 +80,7 @@ def test_a_study_is_repeated_until_it_is_told_or_has_enough(spread, tmp_path, ca
         return StudyOutcome(tmp_path, 0.0, Machine(), finished=len(study.trials))
 
     study = Study("toy", tmp_path, tuple(trials("allreduce", "adpsgd")))
-    outcome, whole = repeated(study, run, most=13)
+    outcome, whole = run_until_significant(study, run, max_repeats=13)
     kept = 6 if spread == 0.0 else 13
     assert outcome.finished == sum(rounds) == len(whole.trials) == 2 * kept
     assert "inconclusive so far: adpsgd" in capsys.readouterr().err
@@ -90,13 +96,13 @@ def test_the_same_trials_are_counted_again_and_after_a_kill(spread, tmp_path):
         return StudyOutcome(tmp_path, 0.0, Machine(), finished=len(study.trials))
 
     study = Study("toy", tmp_path, tuple(trials("allreduce", "adpsgd")))
-    first = repeated(study, run, most=8)[1].trials
+    first = run_until_significant(study, run, max_repeats=8)[1].trials
     assert len(first) > len(study.trials)
-    assert repeated(study, run, most=8)[1].trials == first
+    assert run_until_significant(study, run, max_repeats=8)[1].trials == first
     for unfinished in (first[-1:], first[3::2]):
         for trial in unfinished:
             shutil.rmtree(tmp_path / trial_id(trial))
-        assert repeated(study, run, most=8)[1].trials == first
+        assert run_until_significant(study, run, max_repeats=8)[1].trials == first
 
 
 def test_nothing_is_added_after_a_failure_or_unasked(tmp_path):
@@ -104,7 +110,7 @@ def test_nothing_is_added_after_a_failure_or_unasked(tmp_path):
 
     def left(most, **what):
         outcome = StudyOutcome(tmp_path, 0.0, Machine(), **what)
-        return repeated(study, lambda _: outcome, most) == (outcome, study)
+        return run_until_significant(study, lambda _: outcome, most) == (outcome, study)
 
     assert left(9, failed=[(study.trials[0], "why")])
     assert left(9, elsewhere=1)

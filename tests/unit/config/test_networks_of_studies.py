@@ -151,9 +151,9 @@ CABLES = [
 def test_lines_of_files_are_short_in_tables_and_differ(tmp_path):
     topology = f'kind = "cables", cables = {CABLES}'
     table = f'[network]\npreset = "ethernet-10"\ntopology = {{ {topology} }}\n'
-    factors = [labels.factors(trial) for trial in read(tmp_path, table).trials]
-    (key,) = labels.differing(factors)
-    said = {labels.chosen(each, [key]) for each in factors}
+    factors = [labels.config_settings(trial) for trial in read(tmp_path, table).trials]
+    (key,) = labels.varying_keys(factors)
+    said = {labels.format_settings(each, [key]) for each in factors}
     assert len(said) == 2
     assert all(each.startswith("cables 3 lines ") for each in said)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.analysis.regressions import between
+from dsgd_bench.analysis.regressions import compare_runs
 from dsgd_bench.errors import TraceError
 from dsgd_bench.history import archive, run_set
 from tests.support import synthetic
@@ -25,32 +25,32 @@ def saved(folder, commit, host="node1", *, noise=0.0, repeats=6):
         toy.provenance |= {"commit": {"hash": commit * 40}, "time_utc": DAYS[commit]}
         toy.provenance["host"] = toy.provenance["host"] | {"name": host}
         synthetic.save(toy, folder / commit / "toy")
-    return run_set.read(folder / commit)
+    return run_set.read_runs(folder / commit)
 
 
 @pytest.fixture
 def kept(tmp_path):
     """Return an archive of two commits, the second on another host and slower."""
     path = tmp_path / "archive.db"
-    assert archive.add(path, saved(tmp_path, "a")) == 6
-    assert archive.add(path, saved(tmp_path, "b", "node2", noise=0.2)) == 6
+    assert archive.add_runs(path, saved(tmp_path, "a")) == 6
+    assert archive.add_runs(path, saved(tmp_path, "b", "node2", noise=0.2)) == 6
     return path
 
 
 @pytest.mark.slow
 def test_what_is_kept_compares_as_its_results_do_and_is_there_once(kept, tmp_path):
-    first, last = run_set.read(tmp_path / "a"), run_set.read(tmp_path / "b")
-    assert archive.add(kept, first) == 0
-    (direct,) = between(first.rows, last.rows)
-    (change,) = between(archive.read(kept, ["a" * 7]).rows, last.rows)
-    assert change.found == direct.found
+    first, last = run_set.read_runs(tmp_path / "a"), run_set.read_runs(tmp_path / "b")
+    assert archive.add_runs(kept, first) == 0
+    (direct,) = compare_runs(first.rows, last.rows)
+    (change,) = compare_runs(archive.read_archive(kept, ["a" * 7]).rows, last.rows)
+    assert change.comparison == direct.comparison
     assert change.to_target
-    assert change.told is direct.told
+    assert change.significance is direct.significance
 
 
 def test_days_commits_and_hosts_select_runs(kept):
     def count(*words):
-        return len(archive.read(kept, words).rows)
+        return len(archive.read_archive(kept, words).rows)
 
     assert count() == 12
     assert count("2026-12") == 12
@@ -58,26 +58,29 @@ def test_days_commits_and_hosts_select_runs(kept):
     assert count("2026-12-01", "node1") == 6
     for words in (["2026-12-01", "node2"], ["a"], ["nod"], [""]):
         with pytest.raises(TraceError, match=r"such as 2026-12-02 or b{12} or node2$"):
-            archive.read(kept, words)
+            archive.read_archive(kept, words)
 
 
 def test_a_name_with_the_mark_of_a_selection_is_a_name_if_it_is_there(tmp_path):
     path = tmp_path / "a@b.db"
     path.touch()
-    assert archive.selection(str(path)) == (path, [])
-    assert archive.selection(f"{path}@2026-12@node1") == (path, ["2026-12", "node1"])
-    assert archive.selection("none@x") == (Path("none@x"), [])
+    assert archive.split_selectors(str(path)) == (path, [])
+    assert archive.split_selectors(f"{path}@2026-12@node1") == (
+        path,
+        ["2026-12", "node1"],
+    )
+    assert archive.split_selectors("none@x") == (Path("none@x"), [])
 
 
 def test_files_that_are_no_archive_of_this_version_are_refused(kept, tmp_path):
     def said(path, found):
-        for use in (archive.read, lambda path: archive.add(path, found)):
+        for use in (archive.read_archive, lambda path: archive.add_runs(path, found)):
             with pytest.raises(TraceError) as caught:
                 use(path)
             assert str(caught.value).startswith(str(path))
         return str(caught.value)
 
-    found = run_set.read(tmp_path / "a")
+    found = run_set.read_runs(tmp_path / "a")
     other = tmp_path / "other.db"
     other.write_text("no database, but a text " * 10)
     assert "is not an archive" in said(other, found)
@@ -101,12 +104,14 @@ def test_files_that_are_no_archive_of_this_version_are_refused(kept, tmp_path):
 def test_another_process_that_writes_is_waited_for_and_then_named(
     kept, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(archive, "WAIT", 0.05)
+    monkeypatch.setattr(archive, "LOCK_TIMEOUT_SECONDS", 0.05)
     other = sqlite3.connect(kept)
     other.execute("BEGIN IMMEDIATE")
     with pytest.raises(TraceError, match="is still locked by another process"):
-        archive.add(kept, run_set.read(tmp_path / "a"))
-    assert archive.read(kept).rows, "reading goes on until the other one is done"
+        archive.add_runs(kept, run_set.read_runs(tmp_path / "a"))
+    assert archive.read_archive(kept).rows, (
+        "reading goes on until the other one is done"
+    )
     other.close()
 
 
@@ -135,4 +140,4 @@ def test_the_page_describes_every_column():
     text = (ROOT / "docs" / "over-time.md").read_text()
     rows = re.findall(r"^\| `(\w+)` \| ([A-Z]+) \| (.+) \|$", text, re.M)
     assert rows == [(name, *column) for name, column in archive.COLUMNS.items()]
-    assert f"`user_version` is {archive.SCHEMA}" in text
+    assert f"`user_version` is {archive.SCHEMA_VERSION}" in text

@@ -32,7 +32,7 @@ def released(tmp_path):
 @pytest.fixture
 def new_runs(tmp_path, any_trace_is_valid):
     synthetic.save(synthetic.run(synthetic.trial()), tmp_path / "toy")
-    return run_set.read(tmp_path / "toy")
+    return run_set.read_runs(tmp_path / "toy")
 
 
 def interrupted_copy(path, statement):
@@ -49,17 +49,17 @@ def interrupted_copy(path, statement):
 
 
 def test_an_archive_of_a_release_is_read_and_extended(released, new_runs):
-    before = archive.read(released).rows
+    before = archive.read_archive(released).rows
     assert sorted(row.trial.algorithm for row in before) == ["allreduce", "asgd"]
-    assert archive.add(released, new_runs) == 1
-    assert len(archive.read(released).rows) == 3
+    assert archive.add_runs(released, new_runs) == 1
+    assert len(archive.read_archive(released).rows) == 3
 
 
 def test_reading_rolls_back_the_transaction_of_a_killed_writer(released):
     content = released.read_bytes()
     killed = interrupted_copy(released, "DELETE FROM run")
     assert killed.read_bytes() != content
-    assert len(archive.read(killed).rows) == 2
+    assert len(archive.read_archive(killed).rows) == 2
     assert killed.read_bytes() == content
 
 
@@ -67,7 +67,7 @@ def test_a_journal_that_cannot_be_rolled_back_is_named(released):
     killed = interrupted_copy(released, "DELETE FROM run")
     with (
         pytest.raises(TraceError, match=r"copy it with killed\.db-journal"),
-        archive._opened(killed, "ro") as base,  # as on a read-only file system
+        archive._open_database(killed, "ro") as base,  # as on a read-only file system
     ):
         base.execute("SELECT * FROM run")
 
@@ -75,8 +75,8 @@ def test_a_journal_that_cannot_be_rolled_back_is_named(released):
 def test_an_archive_whose_first_writer_was_killed_is_empty(tmp_path, new_runs):
     killed = interrupted_copy(tmp_path / "new.db", "CREATE TABLE run (id)")
     with pytest.raises(TraceError, match="has no runs"):
-        archive.read(killed)
-    assert archive.add(killed, new_runs) == 1
+        archive.read_archive(killed)
+    assert archive.add_runs(killed, new_runs) == 1
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def test_damaged_rows_are_reported(released, script):
     with closing(sqlite3.connect(released)) as base:
         base.executescript(script)
     with pytest.raises(TraceError, match="is damaged"):
-        archive.read(released)
+        archive.read_archive(released)
 
 
 def test_secrets_that_an_earlier_version_stored_are_reported(released):
@@ -113,8 +113,8 @@ def test_no_statement_needs_more_than_sqlite_3_26(tmp_path, new_runs, monkeypatc
         return base
 
     monkeypatch.setattr(sqlite3, "connect", traced)
-    archive.add(tmp_path / "new.db", new_runs)
-    archive.read(tmp_path / "new.db", ["node1"])
+    archive.add_runs(tmp_path / "new.db", new_runs)
+    archive.read_archive(tmp_path / "new.db", ["node1"])
     archive.count_unfiltered(tmp_path / "new.db")
     assert any(each.startswith("CREATE TABLE") for each in statements)
     assert [each for each in statements if AFTER_3_26.search(each)] == []

@@ -9,13 +9,13 @@ import numpy as np
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.analysis.metrics.run_record import Target
-from dsgd_bench.analysis.regressions import between
-from dsgd_bench.analysis.stats.paired import Told
+from dsgd_bench.analysis.metrics.run_record import TargetMetrics
+from dsgd_bench.analysis.regressions import compare_runs
+from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.history.regression_report import Compared
-from dsgd_bench.history.run_set import Runs, read
+from dsgd_bench.history.regression_report import RunComparison
+from dsgd_bench.history.run_set import RunSet, read_runs
 from tests.support import synthetic
 
 POINTS, REPEATS = 16, 10
@@ -40,7 +40,7 @@ def point(kind="allreduce", **settings):
 def timed(rows, seconds, **changes):
     """Return the runs with new times to target; None means never reached."""
     return [
-        replace(row, target=Target(at), **changes)
+        replace(row, target=TargetMetrics(at), **changes)
         for row, at in zip(rows, seconds, strict=True)
     ]
 
@@ -61,9 +61,11 @@ def studies(stream, slower=()):
 def test_runs_of_the_same_commit_hardly_ever_differ():
     stream, wrong = np.random.default_rng(1), 0
     for _ in range(100):
-        found = between(*studies(stream))
+        found = compare_runs(*studies(stream))
         assert len(found) == POINTS
-        wrong += any(change.told is not Told.OPEN for change in found)
+        wrong += any(
+            change.significance is not Significance.INCONCLUSIVE for change in found
+        )
     assert wrong <= 9  # at an error rate of 5 %, more has a probability of 3 %
 
 
@@ -71,70 +73,70 @@ def test_a_point_that_takes_a_tenth_longer_is_named_and_no_other():
     stream, found = np.random.default_rng(2), []
     for _ in range(20):
         before, after = studies(stream, {7: 1.1})
-        changes = between(before, after, allowed=0.02)
-        found.append([i for i, change in enumerate(changes) if change.beyond])
-        assert changes[7].told is Told.SLOWER
-        assert changes[7].found.ratio.value == pytest.approx(1.1, abs=0.04)
+        changes = compare_runs(before, after, tolerance=0.02)
+        found.append([i for i, change in enumerate(changes) if change.is_regression])
+        assert changes[7].significance is Significance.SLOWER
+        assert changes[7].comparison.ratio.value == pytest.approx(1.1, abs=0.04)
     assert found.count([7]) >= 18
 
 
 def test_what_is_surely_slower_by_less_than_is_allowed_is_not_beyond():
     before, after = studies(np.random.default_rng(3), {7: 1.1})
-    change = between(before, after, allowed=0.15)[7]
-    assert (change.told, change.beyond) == (Told.SLOWER, False)
+    change = compare_runs(before, after, tolerance=0.15)[7]
+    assert (change.significance, change.is_regression) == (Significance.SLOWER, False)
 
 
 def test_only_the_same_point_is_compared_whatever_its_study_is_called():
     rows = point()
     other = [replace(row, trial=replace(row.trial, study="new")) for row in rows]
-    (change,) = between([*rows, *point(ranks=8)], [*other, *point("adpsgd")])
+    (change,) = compare_runs([*rows, *point(ranks=8)], [*other, *point("adpsgd")])
     assert change.after.first.trial.study == "new"
     simulated = [replace(row, fabric="virtual") for row in rows]
-    assert between(rows, simulated) == []
+    assert compare_runs(rows, simulated) == []
     batch = msgspec.structs.replace(synthetic.trial().problem, batch=64)
     trial = msgspec.structs.replace(synthetic.trial(), problem=batch)
-    assert between(rows, [summarize(synthetic.run(trial))]) == []
+    assert compare_runs(rows, [summarize(synthetic.run(trial))]) == []
 
 
 def test_repeats_are_paired_by_number_and_seed_and_the_last_run_counts():
     rows = timed(point(), np.arange(1.0, REPEATS + 1))
-    again = [replace(rows[3], target=Target(99.0))]
-    (change,) = between(rows, [*again, *reversed(rows)][:-1])
-    assert change.found.ratio.count == REPEATS - 1
-    assert change.found.ratio.low == change.found.ratio.high == 1.0
+    again = [replace(rows[3], target=TargetMetrics(99.0))]
+    (change,) = compare_runs(rows, [*again, *reversed(rows)][:-1])
+    assert change.comparison.ratio.count == REPEATS - 1
+    assert change.comparison.ratio.low == change.comparison.ratio.high == 1.0
     later = {**rows[3].provenance, "time_utc": "2025-06-01T00:00:00Z"}
-    (change,) = between(
+    (change,) = compare_runs(
         rows, [*(replace(row, provenance=later) for row in again), *rows]
     )
-    assert change.found.ratio.high > 1.0
+    assert change.comparison.ratio.high > 1.0
 
 
 def test_runs_that_no_longer_reach_the_target_are_slower():
     rows = timed(point(), [1.0] * REPEATS)
     never = timed(rows, [None] * REPEATS)
-    (change,) = between(rows, never, allowed=0.5)
-    assert change.beyond
-    assert change.found.ratio.high == np.inf
+    (change,) = compare_runs(rows, never, tolerance=0.5)
+    assert change.is_regression
+    assert change.comparison.ratio.high == np.inf
     # a diverged run ends immediately, which must not count as faster
     soon = replace(rows[0].quality, curve=((0.1, 2.3),))
     lost = [replace(row, quality=soon, status="diverged") for row in never[:-1]]
-    (change,) = between(rows, [*lost, never[-1]])
-    assert change.told is Told.SLOWER
+    (change,) = compare_runs(rows, [*lost, never[-1]])
+    assert change.significance is Significance.SLOWER
 
 
 def test_without_a_target_that_any_run_reached_epochs_are_compared():
-    (change,) = between(point(target=1e-9), point(target=1e-9))
+    (change,) = compare_runs(point(target=1e-9), point(target=1e-9))
     assert not change.to_target
-    assert change.found.ratio.value == 1.0
+    assert change.comparison.ratio.value == 1.0
 
 
 def test_sets_without_a_common_point_are_refused_by_what_differs():
-    before, after = Runs("a", tuple(point())), Runs("b", tuple(point(factor=3.0)))
+    before, after = RunSet("a", tuple(point())), RunSet("b", tuple(point(factor=3.0)))
     with pytest.raises(ConfigError, match=r"slowdown\.factor is 1 vs\. 3$") as caught:
-        Compared.of(before, after)
+        RunComparison.of(before, after)
     assert str(caught.value).startswith("a and b have no configuration in common")
     with pytest.raises(ConfigError, match="b has no valid finished run"):
-        Compared.of(before, Runs("b", ()))
+        RunComparison.of(before, RunSet("b", ()))
 
 
 @pytest.mark.usefixtures("any_trace_is_valid")
@@ -146,10 +148,10 @@ def test_every_trial_is_a_run_or_counted_as_left_out(tmp_path):
         folders.append(synthetic.save(toy, tmp_path / "toy"))
     (folders[1] / "trace.h5").write_text("no trace")
     (folders[2] / "READY").unlink()
-    found = read(tmp_path)
+    found = read_runs(tmp_path)
     assert [row.trial.repeat for row in found.rows] == [3]
     assert (found.failed, found.invalid, found.unfinished) == (1, 1, 1)
-    assert len(list(found.left_out())) == 3
+    assert len(list(found.exclusion_messages())) == 3
 
 
 # ---------------------------------------------------------------- the command

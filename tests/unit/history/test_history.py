@@ -7,11 +7,11 @@ import numpy as np
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.analysis.metrics.run_record import Target
+from dsgd_bench.analysis.metrics.run_record import TargetMetrics
 from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.history import archive, trends
-from dsgd_bench.history.run_set import Runs
+from dsgd_bench.history.run_set import RunSet
 from dsgd_bench.report.tables.numbers import NONE
 from tests.support import synthetic
 
@@ -29,7 +29,7 @@ def measured(day, commit, seconds, kind="allreduce", host="node1"):
             "host": {"name": host, "cpu": "a CPU"},
             "commit": {"hash": commit * 40},
         }
-        at = Target(seconds * (1.0 + noise))
+        at = TargetMetrics(seconds * (1.0 + noise))
         yield replace(row, trial=trial, provenance=origin, target=at)
 
 
@@ -37,16 +37,19 @@ def over_time():
     """Return five nights of runs: two share a commit, and the last two are slower."""
     nights = [("a", 1.0), ("a", 1.0), ("b", 1.0), ("c", 1.2), ("d", 1.2)]
     rows = [row for day, night in enumerate(nights, 1) for row in measured(day, *night)]
-    return Runs("archive.db", (*rows, *measured(3, "b", 2.0, "adpsgd")))
+    return RunSet("archive.db", (*rows, *measured(3, "b", 2.0, "adpsgd")))
 
 
 def test_a_line_per_night_and_a_mark_where_the_point_changed():
-    (found,) = trends.histories(over_time(), ["allreduce"])
-    assert [entry.began[:10] for entry in found.entries] == [
+    (found,) = trends.select_histories(over_time(), ["allreduce"])
+    assert [entry.started[:10] for entry in found.entries] == [
         f"2026-12-0{day}" for day in range(1, 6)
     ]
-    assert [entry.told for entry in found.entries] == [False] * 3 + [True, False]
-    cells = trends.table(found).cells
+    assert [entry.significance for entry in found.entries] == [False] * 3 + [
+        True,
+        False,
+    ]
+    cells = trends.history_table(found).cells
     assert [row[1] for row in cells] == [c * 12 for c in "aabcd"]
     assert [row[5] for row in cells][3] == "slower"
     assert cells[3][4].startswith("1.2")
@@ -54,18 +57,18 @@ def test_a_line_per_night_and_a_mark_where_the_point_changed():
 
 def test_a_night_on_another_host_says_so():
     rows = [*measured(1, "a", 1.0), *measured(2, "b", 1.0, host="node2")]
-    (found,) = trends.histories(Runs("archive.db", tuple(rows)))
-    assert [row[-1] for row in trends.table(found).cells] == [NONE, "host.name"]
+    (found,) = trends.select_histories(RunSet("archive.db", tuple(rows)))
+    assert [row[-1] for row in trends.history_table(found).cells] == [NONE, "host.name"]
 
 
 def test_points_are_chosen_by_parts_of_their_names():
     runs = over_time()
-    assert len(trends.histories(runs)) == 2
-    name = trends.histories(runs, ["adpsgd", "ranks=4"])[0].name
-    assert [each.name for each in trends.histories(runs, [name])] == [name]
-    assert len(trends.histories(runs, ["problem.batch=32,seed=3"])) == 2
+    assert len(trends.select_histories(runs)) == 2
+    name = trends.select_histories(runs, ["adpsgd", "ranks=4"])[0].name
+    assert [each.name for each in trends.select_histories(runs, [name])] == [name]
+    assert len(trends.select_histories(runs, ["problem.batch=32,seed=3"])) == 2
     with pytest.raises(ConfigError, match=r"that matches sgp: .* as adpsgd,"):
-        trends.histories(runs, ["sgp"])
+        trends.select_histories(runs, ["sgp"])
 
 
 @pytest.mark.usefixtures("any_trace_is_valid")
@@ -80,4 +83,4 @@ def test_the_command_prints_and_draws_it(tmp_path, monkeypatch, capsys):
     assert re.search(r"^allreduce,ranks=4,slowdown=none:$", said, re.M)
     assert re.search(r"^2025-01-01T00:00 +\S +1 +[\d.]+ +\S ", said, re.M)
     assert "<svg" in (tmp_path / "new" / "over.svg").read_text()
-    assert archive.selection("archive.db@2025-01")[1] == ["2025-01"]
+    assert archive.split_selectors("archive.db@2025-01")[1] == ["2025-01"]

@@ -19,8 +19,8 @@ from dsgd_bench.analysis import comparison
 from dsgd_bench.analysis.expectations import checks
 from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.analysis.metrics import step_time
-from dsgd_bench.analysis.summary import combine, summarize
-from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.analysis.summary import group_runs, summarize
+from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.config import networks
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
@@ -156,9 +156,11 @@ def remove_stored_facts(path):
 
 def alarms(trace):
     """Return the failed checks and failed expectations of a trace."""
-    lines = comparison.compare(combine([summarize(trace)]))
-    findings = [f for answer in checks.judge(lines) for f in answer.findings]
-    return [*verify(trace).failed, *(f for f in findings if f.verdict == FAILS)]
+    lines = comparison.compare_configs(group_runs([summarize(trace)]))
+    findings = [
+        f for answer in checks.check_expectations(lines) for f in answer.findings
+    ]
+    return [*verify_trace(trace).failed, *(f for f in findings if f.verdict == FAILS)]
 
 
 @pytest.mark.slow
@@ -205,11 +207,11 @@ def test_no_reading_command_runs_any_plugin(simulate, tmp_path, code, stored):
 def test_analysis_is_the_same_without_the_code(simulate, monkeypatch, plugin):
     path = simulate(PLUGINS[plugin])
     trace = db.open_trace(path)
-    before = repr((summarize(trace), verify(trace)))
+    before = repr((summarize(trace), verify_trace(trace)))
     monkeypatch.setattr(loader, "_known", {})
     Path("edges.txt").unlink()
     trace = db.open_trace(path)
-    assert repr((summarize(trace), verify(trace))) == before
+    assert repr((summarize(trace), verify_trace(trace))) == before
     assert not loader._known
     assert alarms(trace) == []
 
@@ -223,7 +225,7 @@ def test_stored_facts_are_checked_and_shown(simulate, monkeypatch):
     assert (asked.slowdown, asked.slow_factor) == ("3x steadily on rank 0", 3.0)
     assert asked.keeps_step
     assert asked.facts.unsaid == ()
-    names = {check.name for check in verify(trace).checks}
+    names = {check.name for check in verify_trace(trace).checks}
     assert {"equal steps", "identical replicas"} <= names
 
 
@@ -238,7 +240,7 @@ def test_the_bound_of_a_plugin_is_stored(simulate, monkeypatch):
     trace = db.open_trace(simulate(PLUGINS["algorithm"]))
     monkeypatch.setattr(loader, "_known", {})
     trace.provenance = links
-    bound = step_time.limits(trace).bound
+    bound = step_time.step_time_bounds(trace).bound
     assert (bound.seconds, bound.formula) == (trace.model_bytes / 1000, "M / B")
 
 

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from dsgd_bench.analysis.comparison import compare
-from dsgd_bench.analysis.summary import combine, summarize
+from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.summary import group_runs, summarize
 from dsgd_bench.report.figures import loss, performance_profile, scaling
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables import results
@@ -35,12 +35,12 @@ def row(kind, losses, repeat=0):
 
 
 def study_of(rows):
-    lines = tuple(compare(combine(rows)))
+    lines = tuple(compare_configs(group_runs(rows)))
     return Study("toy", lines, results.results(lines), results.work(lines), ())
 
 
 def loss_axes(rows):
-    return loss.loss_against_time(compare(combine(rows))).axes[0]
+    return loss.loss_against_time(compare_configs(group_runs(rows))).axes[0]
 
 
 @pytest.mark.parametrize("bad", DIVERGING)

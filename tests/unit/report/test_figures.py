@@ -9,7 +9,7 @@ from matplotlib.figure import Figure
 
 from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.metrics.blocked_time import SLICES, BlockedMap
+from dsgd_bench.analysis.metrics.blocked_time import TIME_SLICES, BlockedMap
 from dsgd_bench.report.figures import (
     blocked_time,
     output_file,
@@ -100,7 +100,7 @@ def test_workers_are_blocked_as_long_as_they_wait_and_transfer():
     step = float(toy["duration"][0, 0])
     waits = (FACTOR - 1.0) * synthetic.COMPUTE
     slow, fast = synthetic.MOVING / step, (waits + synthetic.MOVING) / step
-    assert found.shares.shape == (4, SLICES)
+    assert found.shares.shape == (4, TIME_SLICES)
     assert found.until == pytest.approx(step * toy["steps_done"][0])
     assert found.shares[0] == pytest.approx(slow)
     assert found.shares[1:] == pytest.approx(fast)
@@ -113,7 +113,7 @@ def test_a_worker_that_ended_early_is_not_blocked_but_gone():
     shares = BlockedMap.of(toy).shares
     gone = np.isnan(shares)
     assert not gone[[0, 2, 3]].any()
-    assert gone[1].sum() == pytest.approx(SLICES / 2, abs=1)
+    assert gone[1].sum() == pytest.approx(TIME_SLICES / 2, abs=1)
 
 
 def test_a_run_without_steps_has_no_slices():

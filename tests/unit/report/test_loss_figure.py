@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 from matplotlib.colors import to_rgb
 
-from dsgd_bench.analysis.comparison import compare
-from dsgd_bench.analysis.metrics.run_record import Target
-from dsgd_bench.analysis.summary import combine, summarize
+from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.metrics.run_record import TargetMetrics
+from dsgd_bench.analysis.summary import group_runs, summarize
 from dsgd_bench.report import verdict
 from dsgd_bench.report.figures import loss, time_axis
 from dsgd_bench.report.figures.loss import AVERAGE_LABEL, LEGACY_LABEL, TIME_LABEL
@@ -23,9 +23,11 @@ def run(kind, crossing, *, budget=4.0, repeat=0, factor=1.0, **fields):
     row = summarize(synthetic.run(trial))
     times = np.concatenate([[0.0], np.geomspace(budget / 1e5, budget, 200)])
     losses = 2.0 / (1.0 + 3.0 * times / (crossing or 2.0 * budget))
-    target = Target()
+    target = TargetMetrics()
     if crossing:
-        target = Target(crossing, gap=0.0, rule="all-workers", free_average=crossing)
+        target = TargetMetrics(
+            crossing, resolution=0.0, rule="all-workers", free_average=crossing
+        )
     return replace(
         row,
         status="reached" if crossing else "exhausted",
@@ -35,7 +37,7 @@ def run(kind, crossing, *, budget=4.0, repeat=0, factor=1.0, **fields):
 
 
 def draw(*rows, **options):
-    return loss.loss_against_time(compare(combine(rows)), **options)
+    return loss.loss_against_time(compare_configs(group_runs(rows)), **options)
 
 
 def marks(axes, label):
@@ -149,6 +151,6 @@ def test_the_open_marker_never_covers_the_filled_one(kind):
 
 
 def test_a_panel_names_its_case_and_slowdown():
-    (line,) = compare(combine([run("allreduce", 1.0, factor=10.0)]))
+    (line,) = compare_configs(group_runs([run("allreduce", 1.0, factor=10.0)]))
     figure = loss.loss_against_time([replace(line, case="8 ranks")])
     assert figure.axes[0].get_title() == "8 ranks, 10x on rank 0"

@@ -11,7 +11,7 @@ import pytest
 from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS
 from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.report.collect import Collected
-from dsgd_bench.report.export.bundle_comparison import Comparison
+from dsgd_bench.report.export.bundle_comparison import ReportComparison
 from dsgd_bench.report.figures.drawing import Drawing
 from dsgd_bench.report.html import page, table_parser, trial_cards
 from dsgd_bench.report.study import Study
@@ -112,7 +112,7 @@ def test_no_row_is_marked_as_fastest_if_all_miss_the_target():
 def test_figures_do_not_count_as_a_difference_in_a_bundle():
     toy = study(rows())
     figures = [drawing("the loss", "toy"), SimpleNamespace(caption="own", svg="<svg/>")]
-    comparison = Comparison([toy], same_code=True)
+    comparison = ReportComparison([toy], same_code=True)
     stored, recomputed = (page.render([toy], "", each) for each in (figures, []))
     comparison.add("report.html", stored, recomputed)
     assert comparison.differences == []

@@ -106,7 +106,7 @@ def test_csv_and_json_give_back_the_medians(written):
         assert record["time_to_target [s]"] == (str(target.value) if target else "")
         losses = line.group.values(lambda row: row.quality.loss)
         assert float(record["loss_low [1]"]) == min(losses)
-        more = line.more_accurate
+        more = line.accuracy_difference
         assert record["more_accurate [1]"] == (str(more.value) if more else "")
 
 

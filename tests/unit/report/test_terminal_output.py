@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.analysis.verification.results import Check
+from dsgd_bench.analysis.verification.results import CheckResult
 from dsgd_bench.api.results import Results
 from dsgd_bench.cli.output_options import Output
 from dsgd_bench.io import trial_folder
@@ -148,7 +148,7 @@ def test_every_failed_trial_is_named(tmp_path):
 
 def test_failed_verification_is_printed(tmp_path, monkeypatch):
     save(tmp_path / "toy", "allreduce")
-    failure = Check("steps", False, "3", "4", "the budget")
+    failure = CheckResult("steps", False, "3", "4", "the budget")
     monkeypatch.setattr(
         "dsgd_bench.analysis.verification.invariants.CHECKS", (lambda *_: [failure],)
     )

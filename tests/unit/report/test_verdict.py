@@ -5,10 +5,16 @@ from dataclasses import replace
 
 import pytest
 
-from dsgd_bench.analysis.comparison import compare
-from dsgd_bench.analysis.definitions import separated
-from dsgd_bench.analysis.metrics.run_record import SPANS, Quality, Row, Target, Times
-from dsgd_bench.analysis.summary import asked, combine
+from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.definitions import separate_legacy_runs
+from dsgd_bench.analysis.metrics.run_record import (
+    SPANS,
+    QualityMetrics,
+    RunMetrics,
+    TargetMetrics,
+    TimingMetrics,
+)
+from dsgd_bench.analysis.summary import group_runs, trial_info
 from dsgd_bench.report import verdict
 from dsgd_bench.report.verdict import Certainty
 from tests.support import synthetic
@@ -22,24 +28,26 @@ def runs(kind, *times, factor=1.0, target=0.5, epochs=1.0, spans=None, **fields)
     for repeat, time in enumerate(times):
         trial = synthetic.trial(kind, factor=factor, repeat=repeat, target=target)
         if time == "crashed":
-            rows.append(Row(asked(trial, "toy"), time, "", "mpi"))
+            rows.append(RunMetrics(trial_info(trial, "toy"), time, "", "mpi"))
             continue
         reached = isinstance(time, float) and target is not None
         status = "diverged" if time == "diverged" else "exhausted"
         seconds = dict.fromkeys(SPANS, 0.0) | (spans or {"compute": 1.0})
         rows.append(
-            Row(
-                asked(trial, "toy"),
+            RunMetrics(
+                trial_info(trial, "toy"),
                 "reached" if reached else status,
                 "",
                 "mpi",
-                target=Target(time, epochs, **fields) if reached else Target(),
-                times=Times(
+                target=TargetMetrics(time, epochs, **fields)
+                if reached
+                else TargetMetrics(),
+                times=TimingMetrics(
                     per_epoch=time / epochs if isinstance(time, float) else 1.0,
                     seconds=seconds,
                     waited_for=0,
                 ),
-                quality=Quality(loss=0.6, curve=((0.0, 2.0), (50.0, 0.6))),
+                quality=QualityMetrics(loss=0.6, curve=((0.0, 2.0), (50.0, 0.6))),
             )
         )
     return rows
@@ -47,7 +55,7 @@ def runs(kind, *times, factor=1.0, target=0.5, epochs=1.0, spans=None, **fields)
 
 def decide(*groups, invalid=()):
     rows = [row for group in groups for row in group]
-    return verdict.decide(compare(combine(rows)), invalid)
+    return verdict.decide(compare_configs(group_runs(rows)), invalid)
 
 
 def only(*groups, **options):
@@ -190,7 +198,7 @@ def test_without_the_reference_the_margin_is_over_the_runner_up():
 
 def test_old_and_new_traces_are_not_ranked_together():
     old = runs("adpsgd", 1.0, legacy=True)
-    mixed = decide(separated([*runs("allreduce", 2.0), *old]))
+    mixed = decide(separate_legacy_runs([*runs("allreduce", 2.0), *old]))
     assert [each.certainty for each in mixed] == [Certainty.UNOPPOSED] * 2
     assert ["legacy" in each.sentence for each in mixed] == [False, True]
     all_old = only(runs("allreduce", 2.0, legacy=True), old)

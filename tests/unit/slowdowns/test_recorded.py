@@ -46,7 +46,7 @@ def trial(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Trial:
 
 def test_who_was_slow_when_is_in_the_trial(trial: Trial) -> None:
     assert trial.slowdown.speeds == ("0,1,2", "0.5,1,4", "0.25,0,1", "1,1,1", "1,9,3")
-    assert labels.slowdown(trial) == "up to 4x over time on ranks 1, 9"
+    assert labels.slowdown_label(trial) == "up to 4x over time on ranks 1, 9"
     assert slow_ranks(trial.slowdown, 2) == (1,)
 
 

@@ -12,7 +12,7 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench import problems
-from dsgd_bench.analysis.verification.invariants import verify
+from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.cli.progress import Silent
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
@@ -98,7 +98,7 @@ def test_a_simulated_trial_is_valid_as_a_measured_one_is(
 ) -> None:
     (trace,) = simulate(tmp_path, trial(kind))
     assert trace.fabric == "virtual"
-    assert [check.name for check in verify(trace).failed] == []
+    assert [check.name for check in verify_trace(trace).failed] == []
     losses = trace["loss_of_mean"]
     assert losses[-1] < losses[0]
 
@@ -167,7 +167,7 @@ def test_a_thousand_ranks_are_simulated_in_no_time(tmp_path: Path) -> None:
     (trace,) = simulate(tmp_path, trial(ranks=1024, budget=BudgetSpec(steps=3)))
     assert trace["steps_done"].sum() >= 3 * 1024
     assert trace["exchanges"].sum() > 1024
-    assert [check.name for check in verify(trace).failed] == []
+    assert [check.name for check in verify_trace(trace).failed] == []
 
 
 def test_what_needs_more_memory_than_there_is_is_refused_with_the_figure(

@@ -28,7 +28,7 @@ def results(tmp_path_factory):
 @pytest.fixture(scope="module")
 def whole(results, tmp_path_factory):
     out = tmp_path_factory.mktemp("bundle") / "papers.tar.gz"
-    bundle.write([results], out)
+    bundle.write_bundle([results], out)
     return out
 
 
@@ -48,7 +48,7 @@ def packed(files, path):
 
 @pytest.mark.slow
 def test_a_bundle_gives_the_same_tables_elsewhere(whole):
-    found = bundle.check(whole)
+    found = bundle.check_bundle(whole)
     assert found.differences == ()
     assert found.files == len(contents(whole)) - 1
     names = [study.name for study in found.report.studies]
@@ -74,7 +74,7 @@ def test_what_was_changed_is_named(whole, tmp_path, change):
         name = "papers/results/more.txt"
         files[name] = b"more"
     with pytest.raises(TraceError, match=name.partition("/")[2]):
-        bundle.check(packed(files, tmp_path / "papers.tar.gz"))
+        bundle.check_bundle(packed(files, tmp_path / "papers.tar.gz"))
 
 
 def test_a_table_that_its_traces_do_not_give_is_named(whole, tmp_path):
@@ -84,7 +84,9 @@ def test_a_table_that_its_traces_do_not_give_is_named(whole, tmp_path):
     files[table] = files[table].replace(b"allreduce", b"allreduced", 1)
     after = hashlib.sha256(files[table]).hexdigest()
     files[sums] = files[sums].replace(before.encode(), after.encode())
-    (found,) = bundle.check(packed(files, tmp_path / "papers.tar.gz")).differences
+    (found,) = bundle.check_bundle(
+        packed(files, tmp_path / "papers.tar.gz")
+    ).differences
     assert (
         found == "configuration 1, algorithm: stored allreduced, recomputed allreduce"
     )
@@ -96,21 +98,21 @@ def test_other_files_are_refused(tmp_path, kind):
     path = tmp_path / "papers.tar.gz"
     path.write_bytes(gzip.compress(text) if kind == "packed text" else text)
     with pytest.raises(TraceError, match="not a complete bundle"):
-        bundle.check(path)
+        bundle.check_bundle(path)
 
 
 def test_half_a_bundle_is_refused(whole, tmp_path):
     path = tmp_path / "half.tar.gz"
     path.write_bytes(whole.read_bytes()[: whole.stat().st_size // 2])
     with pytest.raises(TraceError, match="not a complete bundle"):
-        bundle.check(path)
+        bundle.check_bundle(path)
 
 
 @pytest.mark.parametrize("name", ["papers/../../out", "/out", "out"])
 def test_nothing_is_written_outside_of_the_folder(tmp_path, name):
     path = packed({name: b"x"}, tmp_path / "papers.tar.gz")
     with pytest.raises(TraceError, match="not a regular file in the bundle"):
-        bundle.check(path)
+        bundle.check_bundle(path)
     assert [*tmp_path.iterdir()] == [path]
 
 

@@ -34,7 +34,7 @@ def fresh(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(report, "find_spec", lambda _: None)
         assert cli.main(["simulate", str(study), "--results", str(results)]) == 0
-        bundle.write([results], home / "fresh.tar.gz")
+        bundle.write_bundle([results], home / "fresh.tar.gz")
     return home / "fresh.tar.gz"
 
 
@@ -44,11 +44,11 @@ def members(request, fresh):
 
 
 def differences(members, tmp_path):
-    return bundle.check(repack(members, tmp_path / "edited.tar.gz")).differences
+    return bundle.check_bundle(repack(members, tmp_path / "edited.tar.gz")).differences
 
 
 def test_an_unchanged_bundle_passes(members, tmp_path):
-    checked = bundle.check(repack(members, tmp_path / "same.tar.gz"))
+    checked = bundle.check_bundle(repack(members, tmp_path / "same.tar.gz"))
     assert checked.differences == ()
     assert checked.values > 300
     assert not checked.report.standing().invalid
@@ -56,7 +56,7 @@ def test_an_unchanged_bundle_passes(members, tmp_path):
 
 def test_a_released_bundle_with_a_plugin_passes_without_running_it(tmp_path):
     path = RELEASED.with_name("fbbef06-plugin-bundle.tar.gz")
-    checked = bundle.check(path)
+    checked = bundle.check_bundle(path)
     assert checked.differences == ()
     assert any("plug-in" in part for part in checked.skipped)
     members = read_members(path)
@@ -66,7 +66,7 @@ def test_a_released_bundle_with_a_plugin_passes_without_running_it(tmp_path):
 
 
 def test_a_released_bundle_passes_after_columns_are_added_and_reworded(monkeypatch):
-    point, results = records._point, tables.results
+    point, results = records._config_record, tables.results
 
     def reworded(lines):
         table = results(lines)
@@ -84,9 +84,11 @@ def test_a_released_bundle_passes_after_columns_are_added_and_reworded(monkeypat
     monkeypatch.setattr(tables, "results", reworded)
     monkeypatch.setattr(tables, "notes", lambda *_: ["A new note with 3 numbers."])
     monkeypatch.setattr(
-        records, "_point", lambda *each: point(*each) | {records.Heading("new"): 1}
+        records,
+        "_config_record",
+        lambda *each: point(*each) | {records.FieldHeading("new"): 1},
     )
-    checked = bundle.check(RELEASED)
+    checked = bundle.check_bundle(RELEASED)
     assert checked.differences == ()
     assert "the text of the pages, which another version wrote" in checked.skipped
 
@@ -203,7 +205,7 @@ def test_a_huge_member_is_rejected_by_its_header(tmp_path):
     path = tmp_path / "huge.tar.gz"
     path.write_bytes(gzip.compress(header("top/zeros", size=10**12).tobuf()))
     with pytest.raises(TraceError, match="more than the limit of 64 MB"):
-        bundle.check(path)
+        bundle.check_bundle(path)
 
 
 def test_the_size_limit_counts_all_listed_members_and_can_be_set(fresh, command):
@@ -219,7 +221,7 @@ def test_a_damaged_list_of_checksums_is_rejected(fresh, tmp_path, line):
     members = read_members(fresh)
     path = repack(members, tmp_path / "x.tar.gz", sums=checksums(members) + line)
     with pytest.raises(TraceError, match=r"line \d+ of SHA256SUMS is damaged"):
-        bundle.check(path)
+        bundle.check_bundle(path)
 
 
 def test_a_flipped_bit_anywhere_in_the_compressed_data_is_rejected(fresh, tmp_path):
@@ -232,14 +234,14 @@ def test_a_flipped_bit_anywhere_in_the_compressed_data_is_rejected(fresh, tmp_pa
                 continue  # another encoding of the same bytes
         (tmp_path / "x.tar.gz").write_bytes(damaged)
         with pytest.raises(TraceError, match="copy it again"):
-            bundle.check(tmp_path / "x.tar.gz")
+            bundle.check_bundle(tmp_path / "x.tar.gz")
 
 
 def test_a_bundle_that_tar_has_repacked_passes(fresh, tmp_path):
     bundle_unpacking.unpack(fresh, tmp_path / "top")
     with tarfile.open(tmp_path / "x.tar", "w") as archive:
         archive.add(tmp_path / "top", "./top")
-    assert bundle.check(tmp_path / "x.tar").differences == ()
+    assert bundle.check_bundle(tmp_path / "x.tar").differences == ()
 
 
 def test_a_damaged_trace_with_a_valid_seal_is_not_given_to_hdf5(
@@ -257,7 +259,7 @@ def test_a_damaged_trace_with_a_valid_seal_is_not_given_to_hdf5(
         return open_file(path, *args, **kwargs)
 
     monkeypatch.setattr(reading.h5py, "File", recording)
-    checked = bundle.check(repack(members, tmp_path / "x.tar.gz"))
+    checked = bundle.check_bundle(repack(members, tmp_path / "x.tar.gz"))
     assert checked.report.standing().invalid
     assert opened
     assert name not in opened

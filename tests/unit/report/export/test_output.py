@@ -68,9 +68,9 @@ def test_a_trial_without_target_has_no_time_to_it(tmp_path):
 
 def test_trials_that_differ_in_nothing_named_get_their_id(tmp_path):
     rows = standing(tmp_path, synthetic.trial(), synthetic.trial(repeat=1)).rows
-    assert len(set(fom.names(rows).values())) == 2
+    assert len(set(fom.trial_names(rows).values())) == 2
     double = [rows[0], rows[0]]
-    assert not any("id=" in name for name in fom.names(double[:1]).values())
+    assert not any("id=" in name for name in fom.trial_names(double[:1]).values())
 
 
 def test_a_crashed_trial_is_counted_and_the_last_line_says_fail(tmp_path):
@@ -107,7 +107,7 @@ def test_report_prints_them_before_the_table_and_never_wraps_them(
 
 def events(tmp_path, **more):
     path = synthetic.save(synthetic.run(synthetic.trial("sgp", **more)), tmp_path / "t")
-    lines = list(mllog.lines(open_trace(path / "trace.h5")))
+    lines = list(mllog.mllog_lines(open_trace(path / "trace.h5")))
     prefix = ":::MLLOG "
     assert all(line.startswith(prefix) and "\n" not in line for line in lines)
     return [json.loads(line.removeprefix(prefix)) for line in lines]
@@ -194,7 +194,7 @@ def test_mllog_names_the_optimizer_and_counts_held_out_samples(kind, tmp_path):
     trial = structs.replace(
         synthetic.trial(ranks=2, seconds=0.1), optimizer=OptimizerSpec(kind=kind)
     )
-    lines = mllog.lines(simulated(trial, tmp_path))
+    lines = mllog.mllog_lines(simulated(trial, tmp_path))
     found = [json.loads(line.partition(" ")[2]) for line in lines]
     values = {event["key"]: event["value"] for event in found}
     assert values["opt_name"] == kind

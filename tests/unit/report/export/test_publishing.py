@@ -11,12 +11,12 @@ import numpy as np
 import pytest
 
 from dsgd_bench import cli, report
-from dsgd_bench.analysis.regressions import between
+from dsgd_bench.analysis.regressions import compare_runs
 from dsgd_bench.history import archive, provenance_diff, run_set
 from dsgd_bench.host import provenance
 from dsgd_bench.io.redaction import WITHHELD, redact_setting, redact_text
 from dsgd_bench.report.export import bundle, publishing
-from dsgd_bench.report.export.publishing import Policy
+from dsgd_bench.report.export.publishing import PublishingPolicy
 from dsgd_bench.spec.batch import SlurmSpec
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -123,7 +123,7 @@ def test_no_member_of_a_bundle_has_a_secret_or_a_name(results, tmp_path, command
     members = read_members(tmp_path / "toy.tar.gz")
     assert private(*members.values(), *map(str.encode, members)) == set()
     assert not [name for name in members if bytes(tmp_path) in members[name]]
-    checked = bundle.check(tmp_path / "toy.tar.gz")
+    checked = bundle.check_bundle(tmp_path / "toy.tar.gz")
     assert checked.differences == ()
     states = sorted(state for _, state in checked.report.standing().states)
     assert states == ["failed", *["finished"] * 3, "missing", "unreadable"]
@@ -153,18 +153,20 @@ def test_the_command_lists_the_contents(results, tmp_path, capsys):
 
 
 def test_an_archive_has_no_secret_and_still_matches_its_results(results, tmp_path):
-    path, original = tmp_path / "archive.db", run_set.read(results)
-    assert archive.add(path, original) == 3
+    path, original = tmp_path / "archive.db", run_set.read_runs(results)
+    assert archive.add_runs(path, original) == 3
     assert private(path.read_bytes()) == set()
     assert archive.count_unfiltered(path) == 0
-    assert archive.add(path, original, Policy(names=True)) == 0
-    stored = archive.read(path).rows
-    assert len(between(stored, original.rows)) == 1
-    assert provenance_diff.between(stored, original.rows) == {}
+    assert archive.add_runs(path, original, PublishingPolicy(names=True)) == 0
+    stored = archive.read_archive(path).rows
+    assert len(compare_runs(stored, original.rows)) == 1
+    assert provenance_diff.find_differences(stored, original.rows) == {}
 
 
 def test_tuning_settings_are_kept_and_the_machine_file_stays_valid():
-    published = msgspec.convert(Policy().machine(msgspec.to_builtins(MACHINE)), Machine)
+    published = msgspec.convert(
+        PublishingPolicy().machine(msgspec.to_builtins(MACHINE)), Machine
+    )
     assert [word for word in published.launcher if word != WITHHELD] == [
         *("mpirun", "-n", "{ranks}", "--bind-to", "core")
     ]
@@ -172,7 +174,9 @@ def test_tuning_settings_are_kept_and_the_machine_file_stays_valid():
     assert kept == {"UCX_TLS": "rc,sm", "OMP_NUM_THREADS": "4"}
     assert published.slurm.ranks_per_node == 4
     assert (
-        msgspec.convert(Policy().machine(msgspec.to_builtins(Machine())), Machine)
+        msgspec.convert(
+            PublishingPolicy().machine(msgspec.to_builtins(Machine())), Machine
+        )
         == Machine()
     )
 
@@ -185,10 +189,10 @@ def test_files_of_one_name_and_studies_of_one_path_stay_distinct(
         for user in ("NAMEa", "NAMEb"):
             study = tmp_path / top / "home" / "NAMEc" / "toy"
             save(study, settings={"file": f"/home/{user}/train.csv"})
-    bundle.write([tmp_path / "a", tmp_path / "b"], tmp_path / "b.tar.gz")
+    bundle.write_bundle([tmp_path / "a", tmp_path / "b"], tmp_path / "b.tar.gz")
     members = read_members(tmp_path / "b.tar.gz")
     assert private(*members.values()) == set()
-    checked = bundle.check(tmp_path / "b.tar.gz")
+    checked = bundle.check_bundle(tmp_path / "b.tar.gz")
     assert [len(study.lines) for study in checked.report.studies] == [2, 2]
 
 
@@ -196,7 +200,7 @@ def test_a_real_trace_loses_only_private_metadata(tmp_path, command):
     (tmp_path / "toy.toml").write_text(STUDY)
     assert command("simulate", "toy.toml")[0] == 0
     source, copy = sorted(tmp_path.glob("results/toy/*/trace.h5"))[0], tmp_path / "c.h5"
-    rewriting.copy_trace(source, copy, Policy().trace_attributes)
+    rewriting.copy_trace(source, copy, PublishingPolicy().trace_attributes)
     with h5py.File(source) as before, h5py.File(copy) as after:
         assert set(before.attrs) == set(after.attrs), "list it in TRACE_ATTRIBUTES"
         assert set(before) == set(after)
@@ -206,10 +210,10 @@ def test_a_real_trace_loses_only_private_metadata(tmp_path, command):
             assert tuple(dim[0].name[1:] for dim in after[name].dims) == dimensions
     assert open_trace(copy).trial == open_trace(source).trial
     collected = provenance.collect() | {"environment": {}}
-    assert Policy(names=True).provenance(collected).keys() <= collected.keys()
+    assert PublishingPolicy(names=True).provenance(collected).keys() <= collected.keys()
     for section in ("host", "software"):
         assert (
-            Policy(names=True).provenance(collected)[section].keys()
+            PublishingPolicy(names=True).provenance(collected)[section].keys()
             == collected[section].keys()
         )
 
@@ -224,7 +228,7 @@ def test_a_trace_of_an_earlier_format_is_copied_whole(packed, tmp_path):
     source, copy = tmp_path / "source.h5", tmp_path / "copy.h5"
     with lzma.open(packed) as content, source.open("wb") as file:
         shutil.copyfileobj(content, file)
-    rewriting.copy_trace(source, copy, Policy(names=True).trace_attributes)
+    rewriting.copy_trace(source, copy, PublishingPolicy(names=True).trace_attributes)
     before, after = open_trace(source), open_trace(copy)
     for name in VARIABLES:
         np.testing.assert_array_equal(before[name], after[name])

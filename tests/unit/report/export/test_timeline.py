@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.analysis.metrics.run_record import SPANS
-from dsgd_bench.report.export.timeline import text
+from dsgd_bench.report.export.timeline import timeline_json
 from tests.support import synthetic
 
 STEPS, MICRO = 10, 1e6
@@ -19,7 +19,7 @@ def toy():
 
 @pytest.fixture(scope="module")
 def events(toy):
-    return json.loads(text(toy, STEPS))["traceEvents"]
+    return json.loads(timeline_json(toy, STEPS))["traceEvents"]
 
 
 def lasting(events, rank):
@@ -48,7 +48,7 @@ def test_slices_nest_exactly_in_nanoseconds(offset, drift):
     """Perfetto drops unnested slices; clock corrections can make steps overlap."""
     toy = synthetic.run(synthetic.trial("allreduce", factor=3.0), noise=np.pi / 10)
     toy.arrays["start"] = toy["start"] * (1 - drift) + offset
-    events = json.loads(text(toy, 1000))["traceEvents"]
+    events = json.loads(timeline_json(toy, 1000))["traceEvents"]
     for rank in range(toy.trial.ranks):
         step_end = part_end = -np.inf
         for event in lasting(events, rank):
