@@ -255,7 +255,7 @@ def _add_significance(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]
                 summaries[index],
                 relative_to_reference=comparison.ratio,
                 significance=result,
-                more=pairs - comparison.ratio.count if pairs else None,
+                more_repeats=pairs - comparison.ratio.count if pairs else None,
                 below_resolution=comparison.below_resolution
                 and not pairs
                 and needs_repeats,

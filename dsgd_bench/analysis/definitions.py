@@ -40,12 +40,12 @@ def is_mixed(rows: Iterable[RunMetrics]) -> bool:
 
 
 def mark_if_legacy(text: str, rows: Iterable[RunMetrics]) -> str:
-    """Append `LEGACY_SUFFIX` to a formatted time to target if any of the runs is legacy."""
+    """Append `LEGACY_SUFFIX` to a formatted time to target if any run is legacy."""
     return f"{text} {LEGACY_SUFFIX}" if has_legacy(rows) else text
 
 
 def separate_legacy_runs(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
-    """Return a study's runs, adding `DEFINITION_KEY` to legacy runs if both kinds occur.
+    """Add `DEFINITION_KEY` to a study's legacy runs if both kinds of run occur.
 
     Runs are pooled, compared and ranked only if their settings are equal, so the
     pseudo-setting makes the legacy runs a separate case everywhere. A failed run

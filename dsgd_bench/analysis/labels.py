@@ -155,7 +155,7 @@ def format_value(value: Any) -> str:
 
 
 def format_short(value: Any) -> str:
-    """Format like `format_value`, but shorten a long list of strings to a count and a hash."""
+    """Format like `format_value`, but shorten long string lists to count and hash."""
     formatted = format_value(value)
     if len(formatted) <= MAX_VALUE_LENGTH or not isinstance(value, list | tuple):
         return formatted

@@ -86,7 +86,7 @@ def start_time(row: RunMetrics) -> str:
 def compare_runs(
     before: Iterable[RunMetrics], after: Iterable[RunMetrics], tolerance: float = 0.0
 ) -> list[TimeChange]:
-    """Compare every configuration that occurs in both sets of runs; see `compare_groups`.
+    """Compare the configurations common to two sets of runs; see `compare_groups`.
 
     Parameters
     ----------

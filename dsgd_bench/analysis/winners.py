@@ -44,7 +44,7 @@ def median_seconds(summary: ConfigSummary) -> float:
 
 
 def sort_by_time(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]:
-    """Return lines by their `median_seconds`; those that missed the target come last."""
+    """Sort configurations by `median_seconds`, with missed targets last."""
     return sorted(summaries, key=median_seconds)
 
 

@@ -428,6 +428,6 @@ def _no_match_message(
         None, (newest["began"][:10], newest["revision"][:12], newest["host"])
     )
     return (
-        f"{path} has no run that matches {' and '.join(selectors)}: give a date, a commit "
-        f"or a host, such as {' or '.join(examples)}"
+        f"{path} has no run that matches {' and '.join(selectors)}: give a date, a "
+        f"commit or a host, such as {' or '.join(examples)}"
     )

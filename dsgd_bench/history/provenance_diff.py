@@ -87,7 +87,8 @@ def describe_closest_configs(
     old, new = first.first.trial.factors, second.first.trial.factors
     names = [name for name in {*old, *new} if old.get(name) != new.get(name)]
     parts = [
-        f"{name} is {_format_setting(old.get(name))} vs. {_format_setting(new.get(name))}"
+        f"{name} is {_format_setting(old.get(name))} "
+        f"vs. {_format_setting(new.get(name))}"
         for name in sorted(names, key=lambda name: (not name.endswith("kind"), name))
     ]
     omitted = (

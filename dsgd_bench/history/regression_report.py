@@ -85,8 +85,9 @@ class RunComparison:
             return ""
         configurations = pluralize(len(self.changes), "configuration")
         return (
-            f"with {pluralize(repeats, 'repeat')} of {configurations}, no difference can be "
-            f"statistically significant: set study.repeats to at least {needed}"
+            f"with {pluralize(repeats, 'repeat')} of {configurations}, no difference "
+            "can be statistically significant: set study.repeats to at least "
+            f"{needed}"
         )
 
     def lines(self) -> Iterator[str]:

@@ -62,7 +62,7 @@ def _draw_panel(axes: "Axes", entries: Sequence[HistoryEntry]) -> None:
     blue, orange = style.SPAN_COLORS["transfer"], style.SPAN_COLORS["waiting"]
     axes.errorbar(days, medians, yerr=(below, above), fmt="o-", color=blue, capsize=3)
     for day, value, entry in zip(days, medians, entries, strict=True):
-        if entry.significance and entry.change and entry.change.comparison:
+        if entry.is_significant and entry.change and entry.change.comparison:
             change = entry.change.comparison.ratio
             label = estimated(change) if change.bound else number(change.value)
             ratio = f"{TIMES} {label}"

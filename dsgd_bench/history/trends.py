@@ -60,7 +60,7 @@ class HistoryEntry:
         return min(map(start_time, self.group.rows))
 
     @property
-    def told(self) -> bool:
+    def is_significant(self) -> bool:
         """Whether the change from the previous entry is statistically significant."""
         return (
             self.change is not None
@@ -107,7 +107,8 @@ def select_histories(runs: RunSet, filters: Sequence[str] = ()) -> list[ConfigHi
     if not selected:
         raise ConfigError(
             f"{runs.name} has no configuration that matches "
-            f"{' and '.join(sorted(required))}: give parts of a name such as {min(named)}"
+            f"{' and '.join(sorted(required))}: give parts of a name such as "
+            f"{min(named)}"
         )
     return [_build_history(name, named[name]) for name in selected]
 
@@ -183,8 +184,8 @@ def legacy_warnings(histories: Iterable[ConfigHistory]) -> list[str]:
     if not any(definitions.has_legacy(entry.group.rows) for entry in shown):
         return []
     return [
-        f"Warning: times marked {definitions.LEGACY_SUFFIX} use {legacy_warning.CAUSE}. They "
-        "are not compared with other times.",
+        f"Warning: times marked {definitions.LEGACY_SUFFIX} use "
+        f"{legacy_warning.CAUSE}. They are not compared with other times.",
         legacy_warning.REMEDY,
     ]
 

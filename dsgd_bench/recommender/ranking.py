@@ -19,7 +19,7 @@ COST_DESCRIPTIONS = {
 """Description of a worker's activity for each time category."""
 
 COMPUTE_BOUND_FRACTION = 0.9
-"""Minimum share of compute time at which `describe_main_cost` names computing, not an overhead."""
+"""Fraction of compute time from which computing is named as the main cost."""
 
 MIN_CLEAR_SPEEDUP = 1.1
 """Speedup needed to report a different winner under conditions simulated only once."""
@@ -43,7 +43,7 @@ def ranking_table(summaries: Sequence[ConfigSummary]) -> Table:
         Column("algorithm", "", _name, left=True),
         Column("main cost", "", describe_main_cost, left=True, wide=True),
         Column("time to target", "s", results.time_to_target),
-        Column(results.AGAINST, f"{TIMES} to target", results.against),
+        Column(results.AGAINST, "time to target", results.against),
         Column("epoch", "s", lambda summary: _format_median(summary, "time_per_epoch")),
         Column("staleness", "mean/max", results.staleness),
         Column("sent", "MB/grad.", _format_megabytes),
@@ -175,7 +175,7 @@ def describe_sensitivity(
 def _different_winner(
     leading: Sequence[str], summaries: Sequence[ConfigSummary]
 ) -> str:
-    """Return the fastest algorithm if it clearly beats all in `leading`, else ``""``."""
+    """Return the fastest algorithm if it clearly beats all of `leading`, or ""."""
     first = sort_by_time(candidates(summaries))[0]
     ahead = all(
         median_seconds(summary) > MIN_CLEAR_SPEEDUP * median_seconds(first)

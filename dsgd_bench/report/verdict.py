@@ -159,7 +159,8 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
     return (
         f"This workload does not need communication{where}: workers that never"
         f" communicate ({control.algorithm}) reach the target in"
-        f" {number(median_seconds(control))} s, and {others}{example}. The ranking does not"
+        f" {number(median_seconds(control))} s, and {others}{example}."
+        " The ranking does not"
         " show which algorithm communicates best; set a tighter target or use a harder"
         " problem."
     )

@@ -299,7 +299,8 @@ def coarse_copies(evidence: Evidence) -> Iterator[str]:
         yield (
             f"The time to target of {row.trial.label}, {row.trial.slowdown}"
             f" ({number(row.target.seconds)} s) has a resolution of only"
-            f" {number(row.target.resolution)} s, because snapshots were far apart at the"
+            f" {number(row.target.resolution)} s, because snapshots were far apart"
+            " at the"
             " crossing. Smaller differences are not significant. Raise measure.copies,"
             " or lower study.budget."
         )

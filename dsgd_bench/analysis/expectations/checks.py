@@ -54,7 +54,8 @@ EXPECTATIONS = (
     Expectation(
         "first-to-target",
         "An algorithm in which no worker waits for another reaches the target before"
-        f" AllReduce-SGD if a straggler is at least {MIN_DECISIVE_FACTOR:g} times slower.",
+        f" AllReduce-SGD if a straggler is at least {MIN_DECISIVE_FACTOR:g} times"
+        " slower.",
         "arXiv:1710.06952, claims",
         f"{TIMES} time to target",
         timing.check_faster_to_target,
@@ -62,7 +63,8 @@ EXPECTATIONS = (
     Expectation(
         "overlap",
         "Communicating during the gradient computation, or less often, is no slower"
-        f" than communicating after each gradient (+ {format_percent(OVERLAP_TOLERANCE)}).",
+        f" than communicating after each gradient"
+        f" (+ {format_percent(OVERLAP_TOLERANCE)}).",
         "arXiv:1705.09056, 1811.10792, 2005.06728",
         f"{TIMES} time per epoch",
         timing.check_overlap,
@@ -94,7 +96,8 @@ EXPECTATIONS = (
     Expectation(
         "only-the-server",
         "With an asynchronous server, a straggler does not make other workers wait"
-        f" longer (+ {format_percent(MAX_WAITING_FRACTION)} of the time), and they wait only for the server.",
+        f" longer (+ {format_percent(MAX_WAITING_FRACTION)} of the time), and they wait"
+        " only for the server.",
         UPDATE_RULE_SOURCE,
         "% of the time",
         timing.check_server_waiting,
@@ -118,8 +121,8 @@ EXPECTATIONS = (
     Expectation(
         "typical-staleness",
         "Gradients that are applied one at a time have a mean staleness of n - 1, with"
-        f" or without a straggler (± {format_percent(TOLERANCE)}; more if DASGD sends sums of"
-        " K > 1 gradients).",
+        f" or without a straggler (± {format_percent(TOLERANCE)}; more if DASGD"
+        " sends sums of K > 1 gradients).",
         f"equal worker speeds; {DASGD_SOURCE}",
         "staleness",
         staleness.check_mean_staleness,
@@ -166,7 +169,8 @@ EXPECTATIONS = (
     Expectation(
         "jitter",
         "Algorithms that wait only for neighbors, less often, or later tolerate random"
-        f" delays at least as well as AllReduce-SGD (+ {format_percent(OVERLAP_TOLERANCE)}).",
+        f" delays at least as well as AllReduce-SGD"
+        f" (+ {format_percent(OVERLAP_TOLERANCE)}).",
         "arXiv:1705.09056, 1811.10792",
         f"{TIMES} AllReduce-SGD's slowdown",
         timing.check_random_delays,

@@ -100,7 +100,7 @@ def check_range(
     high: float | None = None,
     why: str = "",
 ) -> ExpectationFinding:
-    """Check that `measured` is in [low, high]; the verdict is `NOT_CHECKED` if it is None.
+    """Check that `measured` is in [low, high]; None gives `NOT_CHECKED`.
 
     An `Estimate` fails only if its entire confidence interval is outside the range;
     otherwise, if its value is outside, the verdict is `INCONCLUSIVE`.

@@ -182,7 +182,7 @@ def check_push_sum_weights(
         finding = check_range(
             summary, min_weight, low=1e-12, why="a weight is not positive"
         )
-        sum_error = summary.group.maximum(lambda row: row.weights.departure) or 0.0
+        sum_error = summary.group.maximum(lambda row: row.weights.sum_error) or 0.0
         if sum_error > WEIGHT_SUM_TOLERANCE:
             finding = mark_failed(
                 finding, f"the sum of the weights is off by {sum_error:.2g} n"

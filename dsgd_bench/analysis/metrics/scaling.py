@@ -61,7 +61,7 @@ class ScalingCurve:
         return tuple(metric(row) or 0.0 for row in self.rows)
 
     def slope(self, metric: Metric) -> float:
-        """Return the exponent of a power law fitted to `average_model_excess` or `local_model_excess`.
+        """Return the exponent of a power law fitted to an excess loss metric.
 
         The fit uses least squares on log-log axes.
         """

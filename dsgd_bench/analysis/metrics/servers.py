@@ -58,7 +58,7 @@ class ServerLoad:
 
     @property
     def saturated(self) -> bool:
-        """Whether the servers are idle for less than `MIN_IDLE_FRACTION` of their time."""
+        """Whether the servers' idle fraction is below `MIN_IDLE_FRACTION`."""
         return self.waiting < MIN_IDLE_FRACTION
 
 

@@ -47,8 +47,8 @@ MAX_LOG_RATIO = 700.0
 """Largest log ratio whose exponential safely fits a float; damaged traces exceed it."""
 
 INFINITE_LOG_RATIO = 1e6
-"""Sentinel for an infinite log ratio. Its mean with any finite one exceeds `MAX_LOG_RATIO`,
-and its mean with its negative is 0 instead of NaN."""
+"""Sentinel for an infinite log ratio. Its mean with any finite one exceeds
+`MAX_LOG_RATIO`, and its mean with its negative is 0 instead of NaN."""
 
 LOG_RATIO_DIGITS = 9
 """Decimal places kept in log ratios, so that rounding errors do not break ties."""
@@ -201,7 +201,7 @@ def _is_informative(first: CensoredTime, second: CensoredTime) -> bool:
 
 
 def _log_ratio(numerator: float, denominator: float) -> float:
-    """Return the logarithm of a ratio of times, with `INFINITE_LOG_RATIO` for infinity."""
+    """Return the log ratio of two times, with `INFINITE_LOG_RATIO` for infinity."""
     if denominator == inf or not numerator > 0.0:
         return -INFINITE_LOG_RATIO
     if numerator == inf:

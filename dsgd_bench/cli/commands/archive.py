@@ -54,8 +54,9 @@ def archive(arguments: argparse.Namespace) -> int:
         printing.lines(found.exclusion_messages())
     if unfiltered := archive.count_unfiltered(arguments.to):
         printing.line(
-            f"warning: {arguments.to} has {run_set.pluralize(unfiltered, 'run')} with an "
-            "unfiltered machine file from an earlier version, which may hold secrets: "
+            f"warning: {arguments.to} has {run_set.pluralize(unfiltered, 'run')} with "
+            "an unfiltered machine file from an earlier version, which may hold "
+            "secrets: "
             "archive the results into a new file before you share it"
         )
     return 0

@@ -113,7 +113,8 @@ def verify(arguments: argparse.Namespace) -> int:
     )
     if len(checked.skipped) > bundles.MAX_LISTED_DIFFERENCES:
         printing.line(
-            f"not compared: {len(checked.skipped) - bundles.MAX_LISTED_DIFFERENCES} more parts"
+            f"not compared: {len(checked.skipped) - bundles.MAX_LISTED_DIFFERENCES} "
+            "more parts"
         )
     printing.lines(
         f"differs: {each}"

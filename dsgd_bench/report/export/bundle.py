@@ -102,7 +102,7 @@ class BundleCheck:
 
 
 def write_bundle(folders: Sequence[Path], out: Path) -> Report:
-    """Write a bundle with the default policy; return the report. See `create_bundle`."""
+    """Write a bundle with the default policy, and return its report."""
     return create_bundle(folders, out).report
 
 

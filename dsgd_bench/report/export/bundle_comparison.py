@@ -279,7 +279,8 @@ def _first_changed_line(stored: str, recomputed: str) -> str:
         if old != new:
             pairs = enumerate(zip_longest(old, new))
             start = max(0, next(i for i, (a, b) in pairs if a != b) - 20)
-            return f"stored '{_truncate(old[start:])}', recomputed '{_truncate(new[start:])}'"
+            was, now = _truncate(old[start:]), _truncate(new[start:])
+            return f"stored '{was}', recomputed '{now}'"
     return ""
 
 

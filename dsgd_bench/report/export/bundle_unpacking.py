@@ -176,7 +176,8 @@ def _check_sums(bundle: Path, limit: int) -> int:
         raise TraceError(
             f"{bundle} was modified after it was created: "
             f"{plain(', '.join(wrong[:NAMES_SHOWN]))[:500]} "
-            f"{'does' if len(wrong) == 1 else 'do'} not match {CHECKSUM_FILE}; copy it again"
+            f"{'does' if len(wrong) == 1 else 'do'} not match {CHECKSUM_FILE}; "
+            "copy it again"
         )
     return len(digests)
 

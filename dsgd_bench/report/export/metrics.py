@@ -132,7 +132,7 @@ RUN_METRICS = (
     ExportedMetric("age_max", "count", lambda row: row.staleness.age_max),
     ExportedMetric("weight_min", "1", lambda row: row.weights.minimum),
     ExportedMetric("weight_max", "1", lambda row: row.weights.maximum),
-    ExportedMetric("weight_total", "1", lambda row: row.weights.departure),
+    ExportedMetric("weight_total", "1", lambda row: row.weights.sum_error),
     ExportedMetric("loss", "1", lambda row: row.quality.loss),
     ExportedMetric("loss_error", "1", lambda row: row.quality.loss_error),
     ExportedMetric("accuracy", "1", lambda row: row.quality.accuracy),

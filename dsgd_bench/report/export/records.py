@@ -113,7 +113,7 @@ def target_details(group: RunGroup) -> Record:
 
 
 def medians(group: RunGroup) -> dict[ExportedMetric, float | None]:
-    """Return a configuration's `MEDIAN_METRICS`; in `TO_TARGET_METRICS`, a miss counts as infinite."""
+    """Return the `MEDIAN_METRICS`; in `TO_TARGET_METRICS`, a miss is infinite."""
     return {
         metric: (
             group.median_to_target if metric in TO_TARGET_METRICS else group.median

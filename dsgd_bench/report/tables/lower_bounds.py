@@ -87,7 +87,7 @@ def table(studies: Sequence[Study]) -> Table | None:
         Column(
             "NIC bytes",
             f"{TIMES} sent",
-            _median(lambda row: row.traffic.counted, number),
+            _median(lambda row: row.traffic.nic_ratio, number),
         ),
     ]
     columns = [

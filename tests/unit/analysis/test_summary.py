@@ -150,8 +150,8 @@ def test_the_widest_distance_and_the_extreme_weights_are_kept():
     row = summarize(toy)
     assert (row.quality.max_distance, row.quality.distance) == (0.7, 0.0)
     assert (row.weights.minimum, row.weights.maximum) == (0.25, 1.0)
-    assert row.weights.departure == pytest.approx(0.75 / 4)
-    assert summary("osgp").weights.departure is None  # its workers are not in lockstep
+    assert row.weights.sum_error == pytest.approx(0.75 / 4)
+    assert summary("osgp").weights.sum_error is None  # its workers are not in lockstep
     assert summary().weights.minimum is None
 
 

@@ -55,7 +55,7 @@ def test_repeats_are_added_to_what_is_open_and_to_its_reference():
 def test_few_repeats_are_doubled_at_most_whatever_they_seem_to_need():
     asked = trials("allreduce", "adpsgd", repeats=12)
     table = lines(asked, 0.5)
-    assert max(line.more or 0 for line in table) > 12
+    assert max(line.more_repeats or 0 for line in table) > 12
     assert len(list(additional_trials(asked, table, max_repeats=100))) == 2 * 12
     assert len(list(additional_trials(asked, table, max_repeats=15))) == 2 * 3
     assert list(additional_trials(asked, table, max_repeats=UNCAPPED_REPEATS)) == []

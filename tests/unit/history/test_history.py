@@ -45,7 +45,7 @@ def test_a_line_per_night_and_a_mark_where_the_point_changed():
     assert [entry.started[:10] for entry in found.entries] == [
         f"2026-12-0{day}" for day in range(1, 6)
     ]
-    assert [entry.significance for entry in found.entries] == [False] * 3 + [
+    assert [entry.is_significant for entry in found.entries] == [False] * 3 + [
         True,
         False,
     ]
