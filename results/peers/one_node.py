@@ -27,13 +27,13 @@ from typing import Any
 import numpy as np
 import torch
 import torch.distributed as dist
+from dsgd_bench.fabric.mpi.node import on_nodes
 from mpi4py import MPI
 from torch.nn.parallel import DistributedDataParallel
 
 from dsgd_bench import graphs
 from dsgd_bench.exchanges.push_sum import pushing
 from dsgd_bench.fabric.mpi.fabric import world
-from dsgd_bench.fabric.mpi.node import on_nodes
 
 SAMPLES = 15
 MIB = 2**20
