@@ -58,7 +58,7 @@ def has_gpu() -> bool:
     from dsgd_bench.errors import ConfigError
 
     try:
-        arrays.device("cuda")
+        arrays.get_device("cuda")
     except ConfigError as error:
         print(f"contracts on a GPU: skipped, since {error}", flush=True)
         return False

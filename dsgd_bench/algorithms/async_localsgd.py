@@ -31,8 +31,8 @@ import numpy as np
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, one_per_period
-from dsgd_bench.arrays import Array, Rule, axpy, copy
-from dsgd_bench.arrays.updates import Pair, update
+from dsgd_bench.arrays import Array, SgdRule, axpy, copy
+from dsgd_bench.arrays.updates import ScratchPair, update
 from dsgd_bench.exchanges.minibatch import MinibatchAccumulator
 from dsgd_bench.exchanges.parameter_server import ParameterServer
 from dsgd_bench.spec.ranges import Count, Positive, Servers, ShareBelowOne
@@ -84,8 +84,8 @@ def async_localsgd(  # noqa: PLR0913 (every setting is an argument)
     """
     g, z = np.zeros_like(x), worker.state.keep("model received", x.copy())
     n = delay or worker.workers
-    momentum = Rule(outer_lr * outer_momentum, outer_momentum)
-    scratch = Pair.like(x)
+    momentum = SgdRule(outer_lr * outer_momentum, outer_momentum)
+    scratch = ScratchPair.like(x)
 
     def answer(part: Array, way: Array, _sender: int) -> Array:
         mean = ways.add(way)

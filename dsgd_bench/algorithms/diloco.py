@@ -41,8 +41,8 @@ import numpy as np
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Bound, Case, Facts, one_per_period
-from dsgd_bench.arrays import Array, Rule, copy
-from dsgd_bench.arrays.updates import Pair, update
+from dsgd_bench.arrays import Array, SgdRule, copy
+from dsgd_bench.arrays.updates import ScratchPair, update
 from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
 from dsgd_bench.spec.ranges import Count, Few, Index, Positive, Share, ShareBelowOne
 
@@ -108,7 +108,10 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
     z = worker.state.keep("outer model", x.copy())
     u = worker.state.keep("outer velocity", np.zeros_like(x))
     worker.state.keep("outer gradient", d)
-    rule, scratch = Rule(outer_lr, outer_momentum, 0.0, nesterov), Pair.like(x)
+    rule, scratch = (
+        SgdRule(outer_lr, outer_momentum, 0.0, nesterov),
+        ScratchPair.like(x),
+    )
     due, late = in_turn(x.size, fragments, every), min(tau, every - 1)
     with DeferredAllReduce(worker.fabric, d, late=late > 0) as means:
         for k in count(worker.state.step + 1):

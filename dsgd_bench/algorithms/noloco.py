@@ -37,8 +37,8 @@ from dsgd_bench.algorithms.facts import (
     Setup,
     dissemination_time,
 )
-from dsgd_bench.arrays import Array, Rule, copy
-from dsgd_bench.arrays.updates import Pair, update
+from dsgd_bench.arrays import Array, SgdRule, copy
+from dsgd_bench.arrays.updates import ScratchPair, update
 from dsgd_bench.exchanges.mixer import create_mixer
 from dsgd_bench.spec.ranges import Count, GraphName, Positive, ShareBelowOne
 
@@ -101,7 +101,7 @@ def noloco(
     g = np.zeros_like(x)
     z = worker.state.keep("outer model", x.copy())
     u = worker.state.keep("outer velocity", np.zeros_like(x))
-    rule, scratch = Rule(outer_lr, outer_momentum, 0.0, False), Pair.like(x)
+    rule, scratch = SgdRule(outer_lr, outer_momentum, 0.0, False), ScratchPair.like(x)
     near, step = worker.graph(graph), worker.state.step
     with create_mixer(worker.fabric, x, near, step=step // every) as mixer:
         for k in count(step + 1):

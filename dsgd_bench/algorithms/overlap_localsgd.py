@@ -30,8 +30,8 @@ import numpy as np
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts, one_per_period
-from dsgd_bench.arrays import Array, Rule, axpy, copy
-from dsgd_bench.arrays.updates import Pair, update
+from dsgd_bench.arrays import Array, SgdRule, axpy, copy
+from dsgd_bench.arrays.updates import ScratchPair, update
 from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
 from dsgd_bench.spec.ranges import Count, ShareBelowOne
 
@@ -81,7 +81,11 @@ def overlap_localsgd(
     z = worker.state.keep("anchor", x.copy())
     v = worker.state.keep("anchor velocity", np.zeros_like(x))
     worker.state.keep("anchor gradient", d)
-    rule, scratch, whole = Rule(1.0, beta, 0.0, False), Pair.like(x), slice(0, x.size)
+    rule, scratch, whole = (
+        SgdRule(1.0, beta, 0.0, False),
+        ScratchPair.like(x),
+        slice(0, x.size),
+    )
     with DeferredAllReduce(worker.fabric, d, late=True) as means:
         for k in count(worker.state.step + 1):
             yield x

@@ -9,7 +9,7 @@ from dsgd_bench.config import naming
 from dsgd_bench.host.provenance_lookup import fact as fact  # noqa: PLC0414
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import kind_of
-from dsgd_bench.slowdowns.stored import slowed_workers
+from dsgd_bench.slowdowns.facts import slowed_workers
 from dsgd_bench.spec.input_file import short_hashes
 from dsgd_bench.spec.strict import exact
 

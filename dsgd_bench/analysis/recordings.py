@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dsgd_bench.fabric.virtual.varying_bandwidth import RecordedBandwidths
-from dsgd_bench.slowdowns.recorded import Recorded
+from dsgd_bench.slowdowns.recorded import RecordedSlowdown
 from dsgd_bench.spec.trial import SlowdownSpec
 
 
@@ -55,7 +55,9 @@ def starting_after(seconds: float, settings: Mapping[str, Any]) -> list[Recorded
 
 def _recorded_series(settings: Mapping[str, Any]) -> list[RecordedSeries]:
     speeds, rates = "slowdown.speeds", "network.rates"
-    ranks = Recorded(SlowdownSpec("recorded", speeds=settings.get(speeds) or ()))
+    ranks = RecordedSlowdown(
+        SlowdownSpec("recorded", speeds=settings.get(speeds) or ())
+    )
     nics = RecordedBandwidths(settings.get(rates) or ())
     return [
         RecordedSeries(

@@ -39,7 +39,7 @@ from dsgd_bench.analysis.stats.paired import (
 )
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.slowdowns.stored import slowdown_facts, slowed_workers
+from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial

@@ -20,9 +20,9 @@ from dsgd_bench.arrays.vectors import (
     HOST,
     AdamRule,
     Array,
-    Host,
-    Rule,
+    Device,
     Scratch,
+    SgdRule,
     blocks,
     on_gpu,
 )
@@ -35,27 +35,27 @@ __all__ = [
     "HOST",
     "AdamRule",
     "Array",
-    "Host",
-    "Rule",
+    "Device",
     "Scratch",
+    "SgdRule",
     "average",
     "axpy",
     "blocks",
     "copy",
-    "device",
+    "copy_from_host",
     "finish",
-    "gpu",
-    "host",
-    "load",
+    "get_device",
+    "gpu_kernels",
     "on_gpu",
+    "to_host",
 ]
 
 
-def device(
+def get_device(
     kind: str,
     local_rank: int = 0,
     precision: str = "float32",
-) -> Host:
+) -> Device:
     """Return the compute device: the host or one of its GPUs.
 
     Parameters
@@ -88,7 +88,7 @@ def finish(x: NDArray[Any]) -> None:
         cuda.finish()
 
 
-def host(x: NDArray[Any]) -> NDArray[Any]:
+def to_host(x: NDArray[Any]) -> NDArray[Any]:
     """Return `x` if it is on the host, or else make a blocking copy to the host."""
     return x.get() if on_gpu(x) else x  # type: ignore[attr-defined]
 
@@ -107,7 +107,7 @@ def copy(values: NDArray[Any], out: NDArray[Any]) -> None:
     cuda.copy(values, out)
 
 
-def load(values: NDArray[Any], out: NDArray[Any]) -> None:
+def copy_from_host(values: NDArray[Any], out: NDArray[Any]) -> None:
     """Queue a copy of host `values` to `out`, ordered with this thread's kernels.
 
     The caller may modify `values` as soon as this function returns.
@@ -117,11 +117,11 @@ def load(values: NDArray[Any], out: NDArray[Any]) -> None:
         return
     from dsgd_bench.arrays import cuda
 
-    cuda.load(values, out)
+    cuda.copy_from_host(values, out)
 
 
 @cache
-def gpu() -> "Kernels":
+def gpu_kernels() -> "Kernels":
     """Return the GPU kernels of this process, which are compiled on first use."""
     from dsgd_bench.arrays import cuda
 
@@ -131,7 +131,7 @@ def gpu() -> "Kernels":
 def axpy(a: float, x: Array, y: Array, scratch: Scratch) -> None:
     """Compute ``y <- y + a x`` in place."""
     if on_gpu(y):
-        gpu().axpy(a, x, y)
+        gpu_kernels().axpy(a, x, y)
         return
     for part in blocks(y):
         ax = scratch[part]
@@ -143,7 +143,7 @@ def axpy(a: float, x: Array, y: Array, scratch: Scratch) -> None:
 def average(x: Array, y: Array) -> None:
     """Compute ``y <- (x + y) / 2`` in place."""
     if on_gpu(y):
-        gpu().average(x, y)
+        gpu_kernels().average(x, y)
         return
     np.add(x, y, out=y)
     y *= 0.5

@@ -16,22 +16,22 @@ from dsgd_bench.arrays.vectors import Array
 Gemm = Callable[..., None]
 """``cublasGemmEx`` with the handle argument already bound."""
 
-AS_IT_IS, TRANSPOSED = 0, 1
-REAL_32, REAL_64, BFLOAT_16 = 0, 1, 14
-SUMS_32, SUMS_64, SUMS_32_OF_TF32 = 68, 70, 77
-ANY_ALGORITHM = -1
+CUBLAS_OP_N, CUBLAS_OP_T = 0, 1
+CUDA_R_32F, CUDA_R_64F, CUDA_R_16BF = 0, 1, 14
+COMPUTE_32F, COMPUTE_64F, COMPUTE_32F_FAST_TF32 = 68, 70, 77
+GEMM_DEFAULT = -1
 """Values of cuBLAS's and CUDA's enumerations."""
 
 PRECISIONS = ("float32", "tf32", "bfloat16")
 """Supported precisions of float32 matrix products; see `Blas.matmul`."""
 
 
-def layout(x: Array) -> tuple[int, int]:
+def matrix_layout(x: Array) -> tuple[int, int]:
     """Return whether cuBLAS must transpose a matrix, and its leading dimension."""
     rows, columns = x.shape
     if x.flags.c_contiguous:
-        return AS_IT_IS, max(columns, 1)
-    return TRANSPOSED, max(rows, 1)
+        return CUBLAS_OP_N, max(columns, 1)
+    return CUBLAS_OP_T, max(rows, 1)
 
 
 class Blas:
@@ -59,14 +59,14 @@ class Blas:
         (rows, columns), inner = out.shape, a.shape[1]
         char = out.dtype.char
         input_type, compute_type = (
-            (REAL_32, SUMS_32) if char == "f" else (REAL_64, SUMS_64)
+            (CUDA_R_32F, COMPUTE_32F) if char == "f" else (CUDA_R_64F, COMPUTE_64F)
         )
-        (trans_a, lda), (trans_b, ldb) = layout(a), layout(b)
+        (trans_a, lda), (trans_b, ldb) = matrix_layout(a), matrix_layout(b)
         output_type = input_type
         if char == "f" and precision == "tf32":
-            compute_type = SUMS_32_OF_TF32
+            compute_type = COMPUTE_32F_FAST_TF32
         elif char == "f" and precision == "bfloat16":
-            input_type = BFLOAT_16
+            input_type = CUDA_R_16BF
             a, b = self._to_bfloat16("a", a), self._to_bfloat16("b", b)
         alpha = self._alpha_beta[char].ctypes.data
         beta = alpha + out.itemsize
@@ -80,7 +80,7 @@ class Blas:
                 output_type,
                 max(columns, 1),
                 compute_type,
-                ANY_ALGORITHM,
+                GEMM_DEFAULT,
             ),
         )
 

@@ -19,7 +19,7 @@ from dsgd_bench.errors import ConfigError
 WORKSPACE_BYTES = 32 * 1024**2
 """cuBLAS workspace size that NVIDIA recommends for its largest GPUs."""
 
-GEMM = (
+GEMM_ARGTYPES = (
     *(ctypes.c_void_p, ctypes.c_int, ctypes.c_int),  # handle, transa, transb
     *(ctypes.c_int, ctypes.c_int, ctypes.c_int),  # m, n, k
     *(ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_int),  # alpha, A
@@ -45,9 +45,9 @@ class Cublas:
         self, current_stream: Callable[[], int], allocate: Callable[[int], NDArray[Any]]
     ) -> None:
         self._current_stream, self._allocate = current_stream, allocate
-        self._library = ctypes.CDLL(loaded("libcublas.so"))
+        self._library = ctypes.CDLL(find_loaded_library("libcublas.so"))
         self._gemm = self._library.cublasGemmEx
-        self._gemm.argtypes = GEMM
+        self._gemm.argtypes = GEMM_ARGTYPES
         self._local = threading.local()
 
     def __call__(self, *arguments: Any) -> None:
@@ -55,7 +55,7 @@ class Cublas:
         local, stream = self._local, self._current_stream()
         if getattr(local, "stream", None) != stream:
             self._bind_stream(stream)
-        _check("cublasGemmEx", self._gemm(local.handle, *arguments))
+        _check_status("cublasGemmEx", self._gemm(local.handle, *arguments))
 
     def _bind_stream(self, stream: int) -> None:
         """Bind this thread's handle to `stream`, creating the handle on first use."""
@@ -63,20 +63,20 @@ class Cublas:
         if not hasattr(local, "handle"):
             local.handle = ctypes.c_void_p()
             status = library.cublasCreate_v2(ctypes.byref(local.handle))
-            _check("cublasCreate", status)
+            _check_status("cublasCreate", status)
             local.workspace = self._allocate(WORKSPACE_BYTES)
         status = library.cublasSetStream_v2(local.handle, ctypes.c_void_p(stream))
-        _check("cublasSetStream", status)
+        _check_status("cublasSetStream", status)
         status = library.cublasSetWorkspace_v2(
             local.handle,
             ctypes.c_void_p(address(local.workspace)),
             ctypes.c_size_t(WORKSPACE_BYTES),
         )
-        _check("cublasSetWorkspace", status)
+        _check_status("cublasSetWorkspace", status)
         local.stream = stream
 
 
-def loaded(name: str, maps: Path = Path("/proc/self/maps")) -> str:
+def find_loaded_library(name: str, maps: Path = Path("/proc/self/maps")) -> str:
     """Return the path of a loaded shared library whose file name starts with `name`.
 
     Raises
@@ -94,6 +94,6 @@ def loaded(name: str, maps: Path = Path("/proc/self/maps")) -> str:
     )
 
 
-def _check(name: str, status: int) -> None:
+def _check_status(name: str, status: int) -> None:
     if status:
         raise RuntimeError(f"{name} failed with status {status}")

@@ -16,40 +16,46 @@ from typing import Any
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from dsgd_bench.arrays import maps
+from dsgd_bench.arrays import convnet
 from dsgd_bench.arrays.blas import PRECISIONS, Blas
+from dsgd_bench.arrays.convnet import ConvKernels
 from dsgd_bench.arrays.cublas import Cublas
 from dsgd_bench.arrays.cuda_environment import (
-    INSTALL,
-    check_installed,
+    INSTALL_HINT,
+    check_single_cupy,
     prepare_environment,
 )
-from dsgd_bench.arrays.kernels import FILES, OPTIONS, Kernels, address, expressions
-from dsgd_bench.arrays.maps import MapKernels
-from dsgd_bench.arrays.vectors import Host
+from dsgd_bench.arrays.kernels import (
+    COMPILER_OPTIONS,
+    SOURCE_FILES,
+    Kernels,
+    address,
+    name_expressions,
+)
+from dsgd_bench.arrays.vectors import Device
 from dsgd_bench.errors import ConfigError, GpuError
 
-MPS_PIPE = "/tmp/nvidia-mps"
+MPS_PIPE_DIRECTORY = "/tmp/nvidia-mps"
 """Default pipe directory of NVIDIA's Multi-Process Service (MPS)."""
 
-LAYERS = Path(__file__).with_name("layers.cu")
+LAYERS_SOURCE = Path(__file__).with_name("layers.cu")
 
-BFLOAT16_SINCE = 80
+MIN_BFLOAT16_CAPABILITY = 80
 """Minimum compute capability for TF32 and bfloat16 matrix products."""
 
 prepare_environment()
-check_installed()
+check_single_cupy()
 try:
     import cupy
     import cupyx
 except ImportError as error:
     raise ConfigError(
-        f"compute.device is 'cuda', but CuPy cannot be imported ({error}): {INSTALL}"
+        f"compute.device is 'cuda', but CuPy cannot be imported ({error}): {INSTALL_HINT}"
     ) from None
 
 
-class Gpu(Host):
-    """One GPU of this host; see `Host` for the methods.
+class Gpu(Device):
+    """One GPU of this host; see `Device` for the methods.
 
     Parameters
     ----------
@@ -101,10 +107,10 @@ class Gpu(Host):
                 f"{', '.join(PRECISIONS)}"
             )
         capability = int(cupy.cuda.Device(self.number).compute_capability)
-        if self.precision != "float32" and capability < BFLOAT16_SINCE:
+        if self.precision != "float32" and capability < MIN_BFLOAT16_CAPABILITY:
             raise ConfigError(
                 f"GPU {self.number} has compute capability {capability / 10}, but "
-                f"{self.precision} needs {BFLOAT16_SINCE / 10}: use float32"
+                f"{self.precision} needs {MIN_BFLOAT16_CAPABILITY / 10}: use float32"
             )
 
     def use(self) -> None:
@@ -140,7 +146,7 @@ class Gpu(Host):
         """Convert out-of-memory errors to a `GpuError` that names `rank`."""
         try:
             yield
-        except (*SHORT_OF_MEMORY, GpuError) as error:
+        except (*MEMORY_ERRORS, GpuError) as error:
             if not _is_memory_error(error):
                 raise
             free, total = cupy.cuda.runtime.memGetInfo()
@@ -153,7 +159,7 @@ class Gpu(Host):
             ) from None
 
 
-SHORT_OF_MEMORY = (
+MEMORY_ERRORS = (
     cupy.cuda.memory.OutOfMemoryError,
     cupy.cuda.runtime.CUDARuntimeError,  # IPC and pinned memory bypass the pool
 )
@@ -187,7 +193,7 @@ def _gpu_count() -> int:
 
 def _is_mps_running() -> bool:
     """Return whether NVIDIA MPS is running. Without it, ranks time-slice the GPU."""
-    folder = os.environ.get("CUDA_MPS_PIPE_DIRECTORY", MPS_PIPE)
+    folder = os.environ.get("CUDA_MPS_PIPE_DIRECTORY", MPS_PIPE_DIRECTORY)
     return (Path(folder) / "control").exists()
 
 
@@ -254,8 +260,8 @@ class _StagingBuffers(threading.local):
 _STAGING_BUFFERS = _StagingBuffers()
 
 
-def load(values: NDArray[Any], out: NDArray[Any]) -> None:
-    """Queue a copy of host `values` to `out`; see `dsgd_bench.arrays.load`."""
+def copy_from_host(values: NDArray[Any], out: NDArray[Any]) -> None:
+    """Queue a copy of host `values` to `out`; see `dsgd_bench.arrays.copy_from_host`."""
     if not values.size:
         return
     buffer = _STAGING_BUFFERS.acquire(values.nbytes)
@@ -276,22 +282,22 @@ def load(values: NDArray[Any], out: NDArray[Any]) -> None:
 def kernels() -> Kernels:
     """Return the kernels of this process's GPU; see `Kernels.compile_all`."""
     module = cupy.RawModule(
-        code="".join(path.read_text(encoding="utf-8") for path in FILES),
-        options=OPTIONS,
-        name_expressions=tuple(expressions()),
+        code="".join(path.read_text(encoding="utf-8") for path in SOURCE_FILES),
+        options=COMPILER_OPTIONS,
+        name_expressions=tuple(name_expressions()),
     )
     return Kernels(lambda name: module.get_function(name).kernel, cupy.empty)
 
 
 @cache
-def map_kernels() -> MapKernels:
+def conv_kernels() -> ConvKernels:
     """Return this process's feature map kernels, which are compiled on first use."""
     module = cupy.RawModule(
-        code=LAYERS.read_text(encoding="utf-8"),
-        options=maps.OPTIONS,
-        name_expressions=tuple(maps.expressions()),
+        code=LAYERS_SOURCE.read_text(encoding="utf-8"),
+        options=convnet.COMPILER_OPTIONS,
+        name_expressions=tuple(convnet.name_expressions()),
     )
-    return MapKernels(lambda name: module.get_function(name).kernel, kernels())
+    return ConvKernels(lambda name: module.get_function(name).kernel, kernels())
 
 
 @cache
@@ -315,16 +321,16 @@ def compile_all() -> None:
     finish()
 
 
-class RecordingError(Exception):
+class CaptureError(Exception):
     """CUDA graph capture failed."""
 
 
-def record(work: Callable[[], None]) -> Any:
+def capture_graph(work: Callable[[], None]) -> Any:
     """Capture the GPU operations of `work` in a CUDA graph, without running them.
 
     Raises
     ------
-    RecordingError
+    CaptureError
         If an operation does not support stream capture.
     """
     stream = cupy.cuda.get_current_stream()
@@ -340,16 +346,16 @@ def record(work: Callable[[], None]) -> Any:
         finally:
             graph = stream.end_capture()
     except capture_errors as error:
-        raise RecordingError(str(error)) from error
+        raise CaptureError(str(error)) from error
     return graph
 
 
-def replay(graph: Any) -> None:
+def launch_graph(graph: Any) -> None:
     """Launch a captured CUDA graph on this thread's stream."""
     graph.launch(cupy.cuda.get_current_stream())
 
 
-class Allocations(cupy.cuda.MemoryHook):  # type: ignore[misc]
+class AllocationTracker(cupy.cuda.MemoryHook):  # type: ignore[misc]
     """Context manager that tracks this thread's GPU allocations.
 
     Attributes

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from dsgd_bench.errors import ConfigError
 
-INSTALL = "pip install 'dsgd-bench[cuda12]' or [cuda13], to match the driver"
+INSTALL_HINT = "pip install 'dsgd-bench[cuda12]' or [cuda13], to match the driver"
 
 
 def _cache_folder() -> str | None:
@@ -40,7 +40,7 @@ def prepare_environment() -> None:
             os.environ["CUPY_CACHE_DIR"] = folder
 
 
-def check_installed() -> None:
+def check_single_cupy() -> None:
     """Reject multiple installed CuPy packages, which overwrite each other's files."""
     names = {dist.metadata["Name"] or "" for dist in metadata.distributions()}
     packages = sorted(
@@ -50,5 +50,5 @@ def check_installed() -> None:
         raise ConfigError(
             f"compute.device is 'cuda', but {' and '.join(packages)} are installed "
             f"side by side and conflict: pip uninstall {' '.join(packages)}, then "
-            + INSTALL
+            + INSTALL_HINT
         )

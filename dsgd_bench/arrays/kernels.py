@@ -12,20 +12,27 @@ from typing import Any, TypeAlias
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
-from dsgd_bench.arrays.vectors import AdamRule, Array, Rule
+from dsgd_bench.arrays.vectors import AdamRule, Array, SgdRule
 
 Bytes: TypeAlias = NDArray[np.uint8]
 
-Launch: TypeAlias = Callable[[tuple[int, ...], tuple[int, ...], tuple[Any, ...]], None]
+KernelLauncher: TypeAlias = Callable[
+    [tuple[int, ...], tuple[int, ...], tuple[Any, ...]], None
+]
 """A kernel, called with grid, block and arguments like `cupy.RawKernel`."""
 
-TYPES = {"f": "float", "d": "double"}
+C_TYPES = {"f": "float", "d": "double"}
 """C type name for the NumPy type character of each supported dtype."""
 
-UNITS = {16: "uint4", 8: "unsigned long long", 4: "unsigned int", 1: "unsigned char"}
+WORD_TYPES = {
+    16: "uint4",
+    8: "unsigned long long",
+    4: "unsigned int",
+    1: "unsigned char",
+}
 """C type name for each word size, in bytes, that the gather kernel can copy."""
 
-ON_VECTORS = (
+TYPED_KERNELS = (
     "axpy",
     "average",
     "average_both",
@@ -52,46 +59,48 @@ ON_VECTORS = (
     "write_largest",
     "read_largest",
 )
-"""Kernel templates that are instantiated for each of `TYPES`."""
+"""Kernel templates that are instantiated for each of `C_TYPES`."""
 
-THREADS = 256
-PACK = 16
+BLOCK_THREADS = 256
+PACK_BYTES = 16
 """Threads per block, and bytes per vectorized load or store."""
 
-WARP = 32
-MOST_THREADS = 1024
-MOST_BLOCKS = 1 << 20
-MOST_BLOCKS_Y = 65_535
-"""Launch limits. `MOST_BLOCKS` is a chosen cap; grid-stride loops cover the rest."""
+WARP_THREADS = 32
+MAX_THREADS = 1024
+MAX_BLOCKS = 1 << 20
+MAX_BLOCKS_Y = 65_535
+"""Launch limits. `MAX_BLOCKS` is a chosen cap; grid-stride loops cover the rest."""
 
-ROWS_PER_TURN = 16
+ROWS_PER_THREAD = 16
 """Rows per thread above which a column sum is split among several blocks."""
 
-PARTS = 256
+MAX_REDUCTION_BLOCKS = 256
 """Maximum number of blocks that share a reduction."""
 
-ONE_BLOCK = 256
+SINGLE_BLOCK_ROWS = 256
 """Largest number of rows, counted per 32 classes, for which a single block computes
 both the losses and their mean. Up to this size, a second launch would be slower."""
 
-DIGIT = 8
+RADIX_BITS = 8
 """Bits per pass of the radix selection that implements top-k."""
 
-COUNTING = 1024
+MAX_HISTOGRAM_BLOCKS = 1024
 """Maximum number of histogram blocks, which all add to the same 256 counters."""
 
-FILES = tuple(Path(__file__).with_name(name) for name in ("kernels.cu", "codecs.cu"))
+SOURCE_FILES = tuple(
+    Path(__file__).with_name(name) for name in ("kernels.cu", "codecs.cu")
+)
 """CUDA source files, concatenated in this order for compilation."""
 
-OPTIONS = ("-std=c++17", "--fmad=false")
+COMPILER_OPTIONS = ("-std=c++17", "--fmad=false")
 """Compiler options. FMA contraction is off so that kernels round as NumPy does."""
 
 
-def expressions() -> Iterator[str]:
+def name_expressions() -> Iterator[str]:
     """Yield the C++ name expression of each kernel instantiation."""
-    for name in ON_VECTORS:
-        yield from (f"{name}<{c_type}>" for c_type in TYPES.values())
-    yield from (f"gather<{word}>" for word in UNITS.values())
+    for name in TYPED_KERNELS:
+        yield from (f"{name}<{c_type}>" for c_type in C_TYPES.values())
+    yield from (f"gather<{word}>" for word in WORD_TYPES.values())
     yield from ("to_bfloat16", "mean_loss", "write_scale", "choose_digit")
 
 
@@ -111,38 +120,38 @@ class Kernels:
 
     def __init__(
         self,
-        lookup: Callable[[str], Launch],
+        lookup: Callable[[str], KernelLauncher],
         empty: Callable[[int, DTypeLike], NDArray[Any]],
     ) -> None:
         self._lookup, self._empty = lookup, empty
-        self._by_expression: dict[str, Launch] = {}
-        self._by_type: dict[tuple[str, str], Launch] = {}
+        self._by_expression: dict[str, KernelLauncher] = {}
+        self._by_type: dict[tuple[str, str], KernelLauncher] = {}
         self._local = threading.local()  # each thread has its own stream
 
     def compile_all(self) -> None:
         """Compile all kernels now, so that compilation is not timed."""
-        for expression in expressions():
+        for expression in name_expressions():
             self._kernel(expression)
 
-    def _kernel(self, expression: str) -> Launch:
+    def _kernel(self, expression: str) -> KernelLauncher:
         if expression not in self._by_expression:
             self._by_expression[expression] = self._lookup(expression)
         return self._by_expression[expression]
 
-    def _kernel_for(self, name: str, x: Array) -> Launch:
+    def _kernel_for(self, name: str, x: Array) -> KernelLauncher:
         """Return the kernel instantiated for the dtype of `x`."""
         key = name, x.dtype.char
         kernel = self._by_type.get(key)
         if kernel is None:
-            kernel = self._by_type[key] = self._kernel(f"{name}<{TYPES[key[1]]}>")
+            kernel = self._by_type[key] = self._kernel(f"{name}<{C_TYPES[key[1]]}>")
         return kernel
 
     def _launch_elementwise(self, name: str, x: Array, *arguments: Any) -> None:
-        """Launch an elementwise kernel with one thread per `PACK` bytes of `x`."""
+        """Launch an elementwise kernel with one thread per `PACK_BYTES` bytes of `x`."""
         n = x.size
         if n:
-            blocks = min(-(-x.nbytes // (THREADS * PACK)), MOST_BLOCKS)
-            self._kernel_for(name, x)((blocks,), (THREADS,), (n, *arguments))
+            blocks = min(-(-x.nbytes // (BLOCK_THREADS * PACK_BYTES)), MAX_BLOCKS)
+            self._kernel_for(name, x)((blocks,), (BLOCK_THREADS,), (n, *arguments))
 
     def scratch(self, name: str, size: int, dtype: DTypeLike) -> NDArray[Any]:
         """Return a thread-local scratch buffer, reallocated only if it is too small.
@@ -174,7 +183,7 @@ class Kernels:
         """Compute ``x <- x - lr (g + decay x)``; see `updates.descend`."""
         self._launch_elementwise("descend", x, float(lr), float(decay), x, g)
 
-    def update(self, x: Array, g: Array, u: Array, rule: Rule) -> None:
+    def update(self, x: Array, g: Array, u: Array, rule: SgdRule) -> None:
         """Apply a momentum SGD step to `x`; see `updates.update`."""
         self._launch_elementwise("update", x, *_rule_arguments(rule), x, g, u)
 
@@ -212,8 +221,8 @@ class Kernels:
         """Round float32 to bfloat16, stored as uint16."""
         n = x.size
         if n:
-            blocks = min(-(-n // THREADS), MOST_BLOCKS)
-            self._kernel("to_bfloat16")((blocks,), (THREADS,), (n, x, out))
+            blocks = min(-(-n // BLOCK_THREADS), MAX_BLOCKS)
+            self._kernel("to_bfloat16")((blocks,), (BLOCK_THREADS,), (n, x, out))
 
     # --- codecs; `encoded` uses the wire formats defined in `exchanges.codecs`
 
@@ -235,11 +244,11 @@ class Kernels:
 
     def write_signs(self, x: Array, encoded: Bytes) -> None:
         """Encode the mean absolute value and the sign of each element."""
-        parts = min(-(-x.size // (8 * THREADS)), PARTS)
-        abs_sums = self.scratch("sizes", PARTS, np.float64)
+        parts = min(-(-x.size // (8 * BLOCK_THREADS)), MAX_REDUCTION_BLOCKS)
+        abs_sums = self.scratch("sizes", MAX_REDUCTION_BLOCKS, np.float64)
         if parts:
             kernel = self._kernel_for("write_signs", x)
-            kernel((1, parts), (THREADS,), (x.size, x, encoded, abs_sums))
+            kernel((1, parts), (BLOCK_THREADS,), (x.size, x, encoded, abs_sums))
         self._kernel("write_scale")((1,), (1,), (x.size, parts, abs_sums, encoded))
 
     def read_signs(self, encoded: Bytes, out: Array) -> None:
@@ -250,28 +259,30 @@ class Kernels:
         """Encode the top `count` elements by magnitude: indices, then values."""
         if not count:
             return
-        search = self.scratch("search", 2 + (1 << DIGIT), np.uint64)
+        search = self.scratch("search", 2 + (1 << RADIX_BITS), np.uint64)
         search.fill(0)
-        blocks = min(-(-x.size // THREADS), COUNTING)
-        for shift in reversed(range(0, 8 * x.itemsize, DIGIT)):
+        blocks = min(-(-x.size // BLOCK_THREADS), MAX_HISTOGRAM_BLOCKS)
+        for shift in reversed(range(0, 8 * x.itemsize, RADIX_BITS)):
             arguments = (x.size, shift, x, search)
-            self._kernel_for("count_digits", x)((blocks,), (THREADS,), arguments)
-            self._kernel("choose_digit")((1,), (1 << DIGIT,), (count, shift, search))
-        grid = (1, min(-(-x.size // THREADS), PARTS))
-        tallies = self.scratch("tallies", PARTS, np.int64)
+            self._kernel_for("count_digits", x)((blocks,), (BLOCK_THREADS,), arguments)
+            self._kernel("choose_digit")(
+                (1,), (1 << RADIX_BITS,), (count, shift, search)
+            )
+        grid = (1, min(-(-x.size // BLOCK_THREADS), MAX_REDUCTION_BLOCKS))
+        tallies = self.scratch("tallies", MAX_REDUCTION_BLOCKS, np.int64)
         self._kernel_for("count_largest", x)(
-            grid, (THREADS,), (x.size, x, search, tallies)
+            grid, (BLOCK_THREADS,), (x.size, x, search, tallies)
         )
         write_arguments = (x.size, count, x, search, tallies, encoded)
-        self._kernel_for("write_largest", x)(grid, (THREADS,), write_arguments)
+        self._kernel_for("write_largest", x)(grid, (BLOCK_THREADS,), write_arguments)
 
     def read_largest(self, encoded: Bytes, out: Array, count: int) -> None:
         """Decode the output of `write_largest`, and zero all other elements."""
         out.fill(0.0)
         if count:
-            blocks = min(-(-count // THREADS), MOST_BLOCKS)
+            blocks = min(-(-count // BLOCK_THREADS), MAX_BLOCKS)
             self._kernel_for("read_largest", out)(
-                (blocks,), (THREADS,), (count, encoded, out)
+                (blocks,), (BLOCK_THREADS,), (count, encoded, out)
             )
 
     # --- layers
@@ -285,16 +296,18 @@ class Kernels:
         if not nbytes:
             return
         word_bytes = next(
-            word_bytes for word_bytes in UNITS if nbytes % word_bytes == 0
+            word_bytes for word_bytes in WORD_TYPES if nbytes % word_bytes == 0
         )
         word_bytes = min(word_bytes, _alignment(rows), _alignment(out))
         width = nbytes // word_bytes
         grid = (
-            min(-(-batch * WARP // THREADS), MOST_BLOCKS),
-            min(-(-width // (4 * WARP)), MOST_BLOCKS_Y),
+            min(-(-batch * WARP_THREADS // BLOCK_THREADS), MAX_BLOCKS),
+            min(-(-width // (4 * WARP_THREADS)), MAX_BLOCKS_Y),
         )
         arguments = (batch, width, samples, rows, indices, out)
-        self._kernel(f"gather<{UNITS[word_bytes]}>")(grid, (THREADS,), arguments)
+        self._kernel(f"gather<{WORD_TYPES[word_bytes]}>")(
+            grid, (BLOCK_THREADS,), arguments
+        )
 
     def add_bias(self, h: Array, b: Array) -> None:
         """Add `b` to every row; see `layers.add_bias`."""
@@ -320,21 +333,21 @@ class Kernels:
         if not columns:
             return
         rows = grad_out.size // columns
-        lanes = min(WARP, 1 << (columns - 1).bit_length())
+        lanes = min(WARP_THREADS, 1 << (columns - 1).bit_length())
         tiles = -(-columns // lanes)
-        rows_per_block = THREADS // lanes * ROWS_PER_TURN
-        parts = max(1, min(rows // rows_per_block, PARTS // tiles))
+        rows_per_block = BLOCK_THREADS // lanes * ROWS_PER_THREAD
+        parts = max(1, min(rows // rows_per_block, MAX_REDUCTION_BLOCKS // tiles))
         out = db
         if parts > 1:
             out = self.scratch(f"sums {db.dtype.char}", parts * columns, db.dtype)
         sizes = (rows, columns, lanes)
         self._kernel_for(name, db)(
-            (tiles, parts), (THREADS,), (*sizes, *arguments, out)
+            (tiles, parts), (BLOCK_THREADS,), (*sizes, *arguments, out)
         )
         if parts > 1:
             sizes = (parts, columns, lanes)
             final = self._kernel_for("bias_backward", db)
-            final((tiles,), (THREADS,), (*sizes, out, db))
+            final((tiles,), (BLOCK_THREADS,), (*sizes, out, db))
 
     def cross_entropy(
         self, scores: Array, labels: NDArray[np.int64], loss: NDArray[np.float64]
@@ -343,16 +356,16 @@ class Kernels:
         batch, classes = scores.shape
         kernel = self._kernel_for("cross_entropy", scores)
         arguments = (batch, classes, scores, labels, loss)
-        if batch * -(-classes // WARP) <= ONE_BLOCK:
-            threads = min(max(batch, 1) * WARP, MOST_THREADS)
+        if batch * -(-classes // WARP_THREADS) <= SINGLE_BLOCK_ROWS:
+            threads = min(max(batch, 1) * WARP_THREADS, MAX_THREADS)
             kernel((1,), (threads,), arguments)
             return
-        blocks = min(-(-batch * WARP // THREADS), MOST_BLOCKS)
-        kernel((max(blocks, 2),), (THREADS,), arguments)
-        self._kernel("mean_loss")((1,), (MOST_THREADS,), (batch, loss))
+        blocks = min(-(-batch * WARP_THREADS // BLOCK_THREADS), MAX_BLOCKS)
+        kernel((max(blocks, 2),), (BLOCK_THREADS,), arguments)
+        self._kernel("mean_loss")((1,), (MAX_THREADS,), (batch, loss))
 
 
-def _rule_arguments(rule: Rule) -> tuple[float, float, float, int, float]:
+def _rule_arguments(rule: SgdRule) -> tuple[float, float, float, int, float]:
     lr, momentum, decay, nesterov, scale = rule
     return float(lr), float(momentum), float(decay), int(nesterov), float(scale)
 
@@ -363,6 +376,6 @@ def address(x: Any) -> int:
 
 
 def _alignment(x: NDArray[Any]) -> int:
-    """Return the largest of `UNITS` that divides the address of `x`."""
+    """Return the largest of `WORD_TYPES` that divides the address of `x`."""
     pointer = address(x)
-    return next(word_bytes for word_bytes in UNITS if pointer % word_bytes == 0)
+    return next(word_bytes for word_bytes in WORD_TYPES if pointer % word_bytes == 0)

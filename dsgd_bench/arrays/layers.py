@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import Array, gpu, on_gpu
+from dsgd_bench.arrays import Array, gpu_kernels, on_gpu
 
 if TYPE_CHECKING:
-    from dsgd_bench.arrays.maps import MapKernels
+    from dsgd_bench.arrays.convnet import ConvKernels
 
 
 def matmul(a: Array, b: Array, out: Array, precision: str = "float32") -> None:
@@ -46,13 +46,13 @@ def gather(rows: NDArray[Any], indices: NDArray[np.int64], out: NDArray[Any]) ->
     rows : array of shape (samples, ...)
         Source of any dtype, so labels can be gathered too.
     indices : array of shape (batch,)
-        Int64 indices on the same device as `rows`; see `dsgd_bench.arrays.load`.
-        Out-of-range indices are clipped.
+        Int64 indices on the same device as `rows`; see
+        `dsgd_bench.arrays.copy_from_host`. Out-of-range indices are clipped.
     out : array of shape (batch, ...)
         Output with the dtype of `rows`.
     """
     if on_gpu(out):
-        gpu().gather(rows, indices, out)
+        gpu_kernels().gather(rows, indices, out)
         return
     # Any mode but "raise" lets take write to its destination without a copy.
     rows.take(indices, 0, out, "clip")
@@ -61,7 +61,7 @@ def gather(rows: NDArray[Any], indices: NDArray[np.int64], out: NDArray[Any]) ->
 def add_bias(h: Array, b: Array) -> None:
     """Compute ``h <- h + b`` in place, `b` of shape (columns,)."""
     if on_gpu(h):
-        gpu().add_bias(h, b)
+        gpu_kernels().add_bias(h, b)
         return
     h += b
 
@@ -69,7 +69,7 @@ def add_bias(h: Array, b: Array) -> None:
 def bias_relu(h: Array, b: Array) -> None:
     """Compute ``h <- max(0, h + b)`` in place, `b` of shape (columns,)."""
     if on_gpu(h):
-        gpu().bias_relu(h, b)
+        gpu_kernels().bias_relu(h, b)
         return
     h += b
     np.maximum(h, 0, out=h)
@@ -78,7 +78,7 @@ def bias_relu(h: Array, b: Array) -> None:
 def bias_backward(grad_out: Array, db: Array) -> None:
     """Compute ``db <- sum over rows of grad_out``, `db` of shape (columns,)."""
     if on_gpu(grad_out):
-        gpu().bias_backward(grad_out, db)
+        gpu_kernels().bias_backward(grad_out, db)
         return
     np.add.reduce(grad_out, axis=0, out=db)
 
@@ -96,7 +96,7 @@ def bias_relu_backward(grad_out: Array, h: Array, db: Array) -> None:
         df/db on return.
     """
     if on_gpu(grad_out):
-        gpu().bias_relu_backward(grad_out, h, db)
+        gpu_kernels().bias_relu_backward(grad_out, h, db)
         return
     # The derivative of ReLU; sign(h) takes thirty times as long.
     grad_out *= np.greater(h, 0, out=h)
@@ -119,7 +119,7 @@ def cross_entropy(
         one device. On a GPU, it is valid only after `finish` or ``float(loss[0])``.
     """
     if on_gpu(scores):
-        gpu().cross_entropy(scores, labels, loss)
+        gpu_kernels().cross_entropy(scores, labels, loss)
         return
     rows = np.arange(len(labels))
     # Softmax is shift-invariant; subtracting the maximum prevents overflow in exp.
@@ -136,9 +136,9 @@ def cross_entropy(
 
 
 @cache
-def on_maps() -> "MapKernels":
+def conv_kernels() -> "ConvKernels":
     """Return this process's feature map kernels, which are compiled on first use."""
     from dsgd_bench.arrays import cuda
 
-    kernels: Any = cuda.map_kernels()
+    kernels: Any = cuda.conv_kernels()
     return kernels  # type: ignore[no-any-return]

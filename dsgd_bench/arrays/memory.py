@@ -23,7 +23,7 @@ small enough that copying the next chunk overlaps with sending the current one."
 PORTABLE_AND_MAPPED = 1 | 2
 LAZY_PEER_ACCESS = 1
 
-Handle = bytes
+IpcHandle = bytes
 """CUDA IPC handle with which another process opens a vector."""
 
 
@@ -33,12 +33,12 @@ def chunks(x: NDArray[Any]) -> Sequence[slice]:
     return [slice(start, min(start + step, x.size)) for start in range(0, x.size, step)]
 
 
-def pinned(like: NDArray[Any]) -> NDArray[Any]:
+def empty_pinned_like(like: NDArray[Any]) -> NDArray[Any]:
     """Return a pinned (page-locked) host vector with the size and dtype of `like`."""
     return cupyx.empty_pinned(like.size, like.dtype)  # type: ignore[no-any-return]
 
 
-def arriving(values: NDArray[Any], out: NDArray[Any]) -> Iterator[slice]:
+def stream_to_host(values: NDArray[Any], out: NDArray[Any]) -> Iterator[slice]:
     """Copy `values` from the GPU to pinned `out`, and yield each chunk as it arrives.
 
     All copies are queued at once, so later chunks transfer while the caller works.
@@ -53,7 +53,7 @@ def arriving(values: NDArray[Any], out: NDArray[Any]) -> Iterator[slice]:
         yield part
 
 
-class Mapped:
+class MappedHostMemory:
     """Mapped (zero-copy) host memory, which GPU kernels access directly over the bus.
 
     Parameters
@@ -78,7 +78,7 @@ class Mapped:
         del self.view
 
 
-class Shared:
+class IpcVector:
     """A GPU vector that other processes on this host can open through CUDA IPC.
 
     Parameters
@@ -93,7 +93,7 @@ class Shared:
     vector : array
         The vector. It has its own allocation, because IPC shares whole allocations.
     handle : bytes
-        IPC handle to pass to `Opened`.
+        IPC handle to pass to `PeerIpcVector`.
     """
 
     def __init__(self, length: int, dtype: DTypeLike) -> None:
@@ -102,7 +102,7 @@ class Shared:
         self.vector = _view(self._address, length, dtype)
         self.vector[...] = 0
         cupy.cuda.get_current_stream().synchronize()
-        self.handle: Handle = runtime.ipcGetMemHandle(self._address)
+        self.handle: IpcHandle = runtime.ipcGetMemHandle(self._address)
 
     def close(self) -> None:
         """Free the memory. All other processes must have closed it first."""
@@ -110,8 +110,8 @@ class Shared:
         runtime.free(self._address)
 
 
-class Opened:
-    """Another process's `Shared` vector, opened by its handle, length and dtype.
+class PeerIpcVector:
+    """Another process's `IpcVector` vector, opened by its handle, length and dtype.
 
     Attributes
     ----------
@@ -119,7 +119,7 @@ class Opened:
         View of the other process's memory.
     """
 
-    def __init__(self, handle: Handle, length: int, dtype: DTypeLike) -> None:
+    def __init__(self, handle: IpcHandle, length: int, dtype: DTypeLike) -> None:
         self._address = runtime.ipcOpenMemHandle(handle, LAZY_PEER_ACCESS)
         self.vector = _view(self._address, length, np.dtype(dtype))
 

@@ -13,10 +13,10 @@ from collections.abc import Callable
 import numpy as np
 from numpy.typing import NDArray
 
-BLOCK = 1024
-"""Steps drawn at once by `Draws`."""
+BLOCK_STEPS = 1024
+"""Steps drawn at once by `StepDraws`."""
 
-Sample = Callable[[np.random.Generator, int], NDArray[np.float64]]
+Sampler = Callable[[np.random.Generator, int], NDArray[np.float64]]
 """Function that draws a given number of values from a generator."""
 
 
@@ -44,10 +44,11 @@ def _uniform(random: np.random.Generator, count: int) -> NDArray[np.float64]:
     return random.random(count)
 
 
-class Draws:
+class StepDraws:
     """One random number per step, as a pure function of (seed, purpose, rank, step).
 
-    Creating a generator takes several microseconds, so `BLOCK` steps are drawn at once.
+    Creating a generator takes several microseconds, so `BLOCK_STEPS` steps are drawn at
+    once.
 
     Parameters
     ----------
@@ -58,7 +59,7 @@ class Draws:
     """
 
     def __init__(
-        self, seed: int, purpose: str, rank: int, sample: Sample = _uniform
+        self, seed: int, purpose: str, rank: int, sample: Sampler = _uniform
     ) -> None:
         self._stream_key = (seed, purpose, rank)
         self._sample = sample
@@ -66,10 +67,10 @@ class Draws:
         self._numbers = array("d")  # a list of floats takes four times the memory
 
     def __getitem__(self, step: int) -> float:
-        block, offset = divmod(step, BLOCK)
+        block, offset = divmod(step, BLOCK_STEPS)
         if block != self._block:
             seed, purpose, rank = self._stream_key
             stream = generator(seed, purpose, rank, block)
-            self._numbers = array("d", self._sample(stream, BLOCK).tobytes())
+            self._numbers = array("d", self._sample(stream, BLOCK_STEPS).tobytes())
             self._block = block
         return self._numbers[offset]

@@ -11,17 +11,26 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dsgd_bench.arrays import AdamRule, Array, Rule, Scratch, axpy, blocks, gpu, on_gpu
+from dsgd_bench.arrays import (
+    AdamRule,
+    Array,
+    Scratch,
+    SgdRule,
+    axpy,
+    blocks,
+    gpu_kernels,
+    on_gpu,
+)
 
 
-class Pair(NamedTuple):
+class ScratchPair(NamedTuple):
     """The two scratch blocks that an update needs on the host."""
 
     step: Scratch
     decayed: Scratch
 
     @classmethod
-    def like(cls, x: Array) -> "Pair":
+    def like(cls, x: Array) -> "ScratchPair":
         """Return scratch for models like `x`."""
         return cls(Scratch(x), Scratch(x))
 
@@ -35,7 +44,7 @@ def norm(x: Array) -> float:
 def descend(x: Array, g: Array, lr: float, decay: float, scratch: Scratch) -> None:
     """Compute ``x <- x - lr (g + decay x)`` in place."""
     if on_gpu(x):
-        gpu().descend(x, g, lr, decay)
+        gpu_kernels().descend(x, g, lr, decay)
         return
     if not decay:
         axpy(-lr, g, x, scratch)
@@ -48,7 +57,7 @@ def descend(x: Array, g: Array, lr: float, decay: float, scratch: Scratch) -> No
         x[part] -= step
 
 
-def update(x: Array, g: Array, u: Array, rule: Rule, scratch: Pair) -> None:
+def update(x: Array, g: Array, u: Array, rule: SgdRule, scratch: ScratchPair) -> None:
     """Apply a momentum SGD step to `x` in place, without modifying `g`.
 
     First, ``d = scale g + wd x`` and ``u <- mu u + d``. Then heavy-ball momentum sets
@@ -58,13 +67,13 @@ def update(x: Array, g: Array, u: Array, rule: Rule, scratch: Pair) -> None:
     ----------
     x, g, u : arrays of shape (dim,)
         Model, gradient and velocity.
-    rule : Rule
+    rule : SgdRule
         The hyperparameters lr, mu, wd and scale, and the Nesterov flag.
-    scratch : Pair
+    scratch : ScratchPair
         Scratch blocks created for `x`.
     """
     if on_gpu(x):
-        gpu().update(x, g, u, rule)
+        gpu_kernels().update(x, g, u, rule)
         return
     lr, momentum, decay, nesterov, scale = rule
     for part in blocks(x):
@@ -85,7 +94,7 @@ def update(x: Array, g: Array, u: Array, rule: Rule, scratch: Pair) -> None:
 
 
 def _decayed_gradient(
-    x: Array, g: Array, part: slice, decay: float, scale: float, scratch: Pair
+    x: Array, g: Array, part: slice, decay: float, scale: float, scratch: ScratchPair
 ) -> Array:
     """Return a block of ``scale g + decay x``; the caller may reuse `scratch.step`."""
     gradient, out = g[part], scratch.decayed[part]
@@ -97,7 +106,9 @@ def _decayed_gradient(
     return gradient
 
 
-def adam(x: Array, g: Array, m: Array, v: Array, rule: AdamRule, scratch: Pair) -> None:
+def adam(
+    x: Array, g: Array, m: Array, v: Array, rule: AdamRule, scratch: ScratchPair
+) -> None:
     """Apply an Adam step to `x` in place, without modifying `g`.
 
     With ``d = scale g + decay x``:  ``m <- b1 m + (1 - b1) d``,
@@ -109,11 +120,11 @@ def adam(x: Array, g: Array, m: Array, v: Array, rule: AdamRule, scratch: Pair) 
         Model, gradient, and the first and second moment estimates.
     rule : AdamRule
         Coefficients of this step.
-    scratch : Pair
+    scratch : ScratchPair
         Scratch blocks created for `x`.
     """
     if on_gpu(x):
-        gpu().adam(x, g, m, v, rule)
+        gpu_kernels().adam(x, g, m, v, rule)
         return
     rate, root, beta1, beta2, epsilon, decay, keep, scale = rule
     for part in blocks(x):
@@ -142,7 +153,7 @@ def adam(x: Array, g: Array, m: Array, v: Array, rule: AdamRule, scratch: Pair) 
 def average_both(x: Array, y: Array) -> None:
     """Compute ``x, y <- (x + y) / 2`` in place; either may be a peer's GPU memory."""
     if on_gpu(x):
-        gpu().average_both(x, y)
+        gpu_kernels().average_both(x, y)
         return
     for part in blocks(x):
         mean, other = x[part], y[part]
@@ -154,7 +165,7 @@ def average_both(x: Array, y: Array) -> None:
 def debias(x: Array, w: Array, z: Array) -> None:
     """Compute the push-sum model ``z <- x / w``; `w` is one element on x's device."""
     if on_gpu(x):
-        gpu().debias(x, w, z)
+        gpu_kernels().debias(x, w, z)
         return
     np.divide(x, w, out=z)
 
@@ -166,7 +177,7 @@ def accumulate(a: float, x: Array, y: Array, scratch: Scratch) -> None:
     the host this is a plain `axpy`, since MPI provides the atomic accumulate there.
     """
     if on_gpu(y):
-        gpu().accumulate(a, x, y)
+        gpu_kernels().accumulate(a, x, y)
         return
     axpy(a, x, y, scratch)
 
@@ -176,11 +187,11 @@ EPSILON = 1e-7
 
 
 def compensate(
-    g: Array, x: Array, x_old: Array, strength: float, scratch: Pair
+    g: Array, x: Array, x_old: Array, strength: float, scratch: ScratchPair
 ) -> None:
     """Apply elementwise delay compensation, ``g <- g + strength g g (x - x_old)``."""
     if on_gpu(g):
-        gpu().compensate(g, x, x_old, strength)
+        gpu_kernels().compensate(g, x, x_old, strength)
         return
     for part in blocks(g):
         correction, drift = scratch.step[part], scratch.decayed[part]
@@ -197,7 +208,7 @@ def compensate_adaptively(
     x_old: Array,
     mean_square: Array,
     coefficients: tuple[float, float],
-    scratch: Pair,
+    scratch: ScratchPair,
 ) -> None:
     """Apply `compensate` in place with the strength ``strength / sqrt(M + EPSILON)``.
 
@@ -209,11 +220,13 @@ def compensate_adaptively(
         The moving average M, first updated as ``M <- memory M + (1 - memory) g g``.
     coefficients : (float, float)
         The coefficients ``strength`` and ``memory``.
-    scratch : Pair
+    scratch : ScratchPair
         Scratch blocks created for `g`.
     """
     if on_gpu(g):
-        gpu().compensate_adaptively(g, x, x_old, mean_square, (*coefficients, EPSILON))
+        gpu_kernels().compensate_adaptively(
+            g, x, x_old, mean_square, (*coefficients, EPSILON)
+        )
         return
     strength, memory = coefficients
     for part in blocks(g):
@@ -232,7 +245,7 @@ def compensate_adaptively(
         g[part] += correction
 
 
-def add_up(vectors: Sequence[Array]) -> None:
+def pairwise_sum(vectors: Sequence[Array]) -> None:
     """Compute ``x_0 <- sum_i x_i`` in place; the other vectors may be overwritten.
 
     Pairwise summation is reproducible bit for bit and has log2 n levels of rounding
@@ -244,7 +257,7 @@ def add_up(vectors: Sequence[Array]) -> None:
         vectors = vectors[::2]
 
 
-def spread(vectors: Sequence[Array], scale: float) -> None:
+def broadcast_scaled(vectors: Sequence[Array], scale: float) -> None:
     """Compute ``x_i <- scale x_0`` in place for every i, on the host."""
     first, *others = vectors
     for other in others:

@@ -54,7 +54,7 @@ class Scratch:
         return self._block[: part.stop - part.start]
 
 
-class Host:
+class Device:
     """The CPU device (host memory and NumPy), and the base class of GPU devices.
 
     Attributes
@@ -98,7 +98,7 @@ class Host:
         """Wait for all work that this thread has queued on the device."""
 
 
-HOST = Host()
+HOST = Device()
 
 
 class AdamRule(NamedTuple):
@@ -130,7 +130,7 @@ class AdamRule(NamedTuple):
     scale: float = 1.0
 
 
-class Rule(NamedTuple):
+class SgdRule(NamedTuple):
     """Hyperparameters of one SGD step; see `dsgd_bench.trial.optimizer` for formulas.
 
     The gradient is multiplied by `scale` first.

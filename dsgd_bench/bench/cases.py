@@ -16,9 +16,9 @@ import msgspec
 import numpy as np
 
 from dsgd_bench import problems
-from dsgd_bench.arrays import Host
-from dsgd_bench.problems import Problem, data, pictures
-from dsgd_bench.problems.data import Data, Size
+from dsgd_bench.arrays import Device
+from dsgd_bench.problems import Problem, data, images
+from dsgd_bench.problems.data import GeneratedSize, LabeledData
 from dsgd_bench.spec.trial import ProblemSpec
 
 CLASSES = 10
@@ -73,7 +73,7 @@ class Case:
         """Whether the samples are vectors rather than images."""
         return len(self.shape) == 1
 
-    def problem(self, dtype: str, device: Host) -> Problem:
+    def problem(self, dtype: str, device: Device) -> Problem:
         """Return the built-in problem, unregularized to match the PyTorch module."""
         sizes = {"samples": SAMPLES, "classes": CLASSES}
         if self.flat:
@@ -88,13 +88,13 @@ class Case:
         spec = msgspec.convert(asked, ProblemSpec)
         return problems.make(spec, 0, device=device)
 
-    def samples(self, dtype: np.dtype[Any]) -> Data:
+    def samples(self, dtype: np.dtype[Any]) -> LabeledData:
         """Return the built-in problem's samples in host memory."""
         if self.flat:
-            size = Size(SAMPLES, math.prod(self.shape), CLASSES)
+            size = GeneratedSize(SAMPLES, math.prod(self.shape), CLASSES)
             return data.load("generated", size, seed=0, dtype=dtype)
-        size = Size(SAMPLES, classes=CLASSES)
-        return pictures.load("generated", size, seed=0, dtype=dtype)[0]
+        size = GeneratedSize(SAMPLES, classes=CLASSES)
+        return images.load("generated", size, seed=0, dtype=dtype)[0]
 
     def operations(self, batch: int) -> int:
         """Return a lower bound on the floating-point operations of one gradient."""

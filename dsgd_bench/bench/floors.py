@@ -15,7 +15,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import HOST, Array, Host
+from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.arrays.blas import PRECISIONS
 from dsgd_bench.arrays.layers import matmul
 from dsgd_bench.bench.flags import MIB
@@ -65,13 +65,13 @@ class Floor:
 
 
 def copy_bandwidth(
-    device: Host = HOST, *, nbytes: int | None = None, threads: int = 1
+    device: Device = HOST, *, nbytes: int | None = None, threads: int = 1
 ) -> float:
     """Return the peak copy bandwidth, in bytes read plus written per second.
 
     Parameters
     ----------
-    device : Host
+    device : Device
         Device that holds the vector.
     nbytes : int, optional
         Size of the vector; the default is taken from `COPIED`.
@@ -100,7 +100,7 @@ def _copy_parts(pool: ThreadPoolExecutor, threads: int, x: Array, out: Array) ->
 
 
 def matmul_rate(
-    device: Host = HOST,
+    device: Device = HOST,
     dtype: str = "float32",
     precision: str = "float32",
     *,
@@ -114,7 +114,7 @@ def matmul_rate(
 
     Parameters
     ----------
-    device : Host
+    device : Device
         Device that holds the matrices.
     dtype : str
         Element type, as a name that `device.xp` accepts.
@@ -153,7 +153,7 @@ def _matrix(stream: np.random.Generator, n: int, dtype: str) -> NDArray[Any]:
     return (stream.random((n, n), np.float32) - np.float32(0.5)).astype(dtype)
 
 
-def fastest(device: Host, work: Callable[[], object]) -> float:
+def fastest(device: Device, work: Callable[[], object]) -> float:
     """Return the lowest time per call of `work` in seconds, over `TRIES` timed runs.
 
     The calls of a run are launched back to back and synchronized only at the end, so a
@@ -167,7 +167,7 @@ def fastest(device: Host, work: Callable[[], object]) -> float:
     return min(seconds, *tries) / calls
 
 
-def _stretch(device: Host, work: Callable[[], object], calls: int) -> float:
+def _stretch(device: Device, work: Callable[[], object], calls: int) -> float:
     """Return the total time of `calls` calls in seconds, including synchronization."""
     device.finish()
     started = monotonic()

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench import arrays
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
-from dsgd_bench.arrays import Array, Host, rng
+from dsgd_bench.arrays import Array, Device, rng
 from dsgd_bench.bench.cases import CASES, SAMPLES, Case
 from dsgd_bench.bench.floors import Floor, copy_bandwidth, matmul_rate
 from dsgd_bench.bench.gradient_options import ProblemOptions
@@ -100,7 +100,7 @@ def gradients(fabric: Fabric, options: ProblemOptions) -> None:
     DsgdError
         If PyTorch's gradient differs from the built-in one.
     """
-    device = arrays.device(options.device, precision=options.precision)
+    device = arrays.get_device(options.device, precision=options.precision)
     floor = measured_floor(device, options)
     missing: dict[str, str] = {}
     found = [
@@ -117,7 +117,7 @@ def gradients(fabric: Fabric, options: ProblemOptions) -> None:
         write_json(options.json, command("problems", options.words), facts, rows)
 
 
-def measured_floor(device: Host, options: ProblemOptions) -> Floor:
+def measured_floor(device: Device, options: ProblemOptions) -> Floor:
     """Measure the device's roofline for the requested element type."""
     return Floor(
         copy_bandwidth(device, threads=options.threads),
@@ -128,7 +128,7 @@ def measured_floor(device: Host, options: ProblemOptions) -> Floor:
 def _measure(
     name: str,
     batch: int,
-    device: Host,
+    device: Device,
     floor: Floor,
     options: ProblemOptions,
     missing: dict[str, str],
@@ -137,7 +137,7 @@ def _measure(
     case = CASES[name]
     problem = case.problem(options.dtype, device)
     random = rng.generator(0, "bench")
-    start = arrays.host(problem.initial())
+    start = arrays.to_host(problem.initial())
     # Perturb the initial model, whose zero biases would hide errors.
     start = start + random.normal(0.0, 0.01, start.shape).astype(start.dtype)
     x = device.put(start)
@@ -150,7 +150,7 @@ def _measure(
     found = Timed(name, batch, problem.dimension, floor.seconds(**work))
     forms: dict[str, Form] = {"ours": lambda some: problem.gradient(x, some, out)}
     forms["ours"](batches[0])
-    g = arrays.host(out).copy()
+    g = arrays.to_host(out).copy()
     theirs = torch_forms(case, device, options, missing)
     if theirs is not None:
         theirs.take(start)
@@ -167,7 +167,7 @@ def _measure(
 
 
 def torch_forms(
-    case: Case, device: Host, options: ProblemOptions, missing: dict[str, str]
+    case: Case, device: Device, options: ProblemOptions, missing: dict[str, str]
 ) -> "TorchForms | None":
     """Return the PyTorch implementation of a network, or None if it is unavailable.
 
@@ -254,7 +254,7 @@ def _stretch(form: Form, batches: Sequence[NDArray[np.intp]], calls: int) -> flo
 
 
 def _facts(
-    device: Host, floor: Floor, options: ProblemOptions, missing: dict[str, str]
+    device: Device, floor: Floor, options: ProblemOptions, missing: dict[str, str]
 ) -> dict[str, str]:
     """Return the header entries that are printed above the table."""
     kind = options.dtype

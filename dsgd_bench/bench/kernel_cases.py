@@ -8,8 +8,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import Array, Host, Rule, Scratch, layers, rng, updates
-from dsgd_bench.arrays.updates import Pair
+from dsgd_bench.arrays import Array, Device, Scratch, SgdRule, layers, rng, updates
+from dsgd_bench.arrays.updates import ScratchPair
 
 Form = Callable[[], None]
 
@@ -18,7 +18,7 @@ CLASSES = 100
 ROW = 784
 """Column counts of the activations, the logits and the gathered rows, respectively."""
 
-RULE = Rule(1e-3, 0.9, 1e-4, nesterov=True)
+RULE = SgdRule(1e-3, 0.9, 1e-4, nesterov=True)
 LR, DECAY = RULE.lr, RULE.decay
 
 BATCH = 128
@@ -49,7 +49,7 @@ class Case:
     operations: int = 0
 
 
-def vector_cases(device: Host, nbytes: int, dtype: str) -> Iterator[Case]:
+def vector_cases(device: Device, nbytes: int, dtype: str) -> Iterator[Case]:
     """Yield the model operations, then the layer operations, on arrays of `nbytes`."""
     random = rng.generator(0, "bench")
     n = max(1, nbytes // np.dtype(dtype).itemsize)
@@ -59,7 +59,7 @@ def vector_cases(device: Host, nbytes: int, dtype: str) -> Iterator[Case]:
     yield from _layers(device, x, y)
 
 
-def copy_case(device: Host, nbytes: int, dtype: str) -> Case:
+def copy_case(device: Device, nbytes: int, dtype: str) -> Case:
     """Return a vector copy, the bandwidth reference for the other operations."""
     source = device.put(np.ones(max(1, nbytes // np.dtype(dtype).itemsize), dtype))
     out = device.put(np.zeros(source.size, dtype))
@@ -102,7 +102,7 @@ def _update(x: Array, g: Array, u: Array) -> None:
 
 
 def _learned(x: Array, before: Array, g: Array, u: Array) -> Iterator[Case]:
-    one, pair, size = Scratch(x), Pair.like(x), x.nbytes
+    one, pair, size = Scratch(x), ScratchPair.like(x), x.nbytes
 
     def descend() -> None:
         x[...] -= LR * (g + DECAY * x)
@@ -145,7 +145,7 @@ def _matrix(x: Array, columns: int) -> Array:
     return matrix
 
 
-def _layers(device: Host, x: Array, y: Array) -> Iterator[Case]:
+def _layers(device: Device, x: Array, y: Array) -> Iterator[Case]:
     h, error = _matrix(x, WIDTH), _matrix(y, WIDTH)
     b, db = h[0].copy(), h[0].copy()
 
@@ -174,7 +174,7 @@ def _layers(device: Host, x: Array, y: Array) -> Iterator[Case]:
     yield Case("gather rows", fused, gather, 2 * out.nbytes + indices.nbytes)
 
 
-def _cross_entropy(device: Host, scores: Array) -> Case:
+def _cross_entropy(device: Device, scores: Array) -> Case:
     batch, classes = scores.shape
     random = rng.generator(0, "labels")
     labels: NDArray[Any] = device.put(random.integers(classes, size=batch))
@@ -195,7 +195,7 @@ def _cross_entropy(device: Host, scores: Array) -> Case:
     return Case("cross-entropy, both ways", fused, naive, moved)
 
 
-def product_cases(device: Host, dtype: str, side: int) -> Iterator[Case]:
+def product_cases(device: Device, dtype: str, side: int) -> Iterator[Case]:
     """Yield a square matrix product, then each layer's forward and backward products.
 
     The square matrices have order `side`. The naive version is ``out[...] = a @ b``.

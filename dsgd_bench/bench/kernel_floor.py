@@ -13,7 +13,7 @@ from typing import Any, Self
 
 from dsgd_bench import arrays
 from dsgd_bench.analysis.stats.medians import estimate, median, ratio_of_medians
-from dsgd_bench.arrays import Host, rng
+from dsgd_bench.arrays import Device, rng
 from dsgd_bench.bench.flags import MIB, Options, Parser, short
 from dsgd_bench.bench.kernel_cases import (
     Case,
@@ -59,7 +59,7 @@ class KernelOptions(Options):
     sizes : tuple of int
         Model sizes in bytes.
     device, precision : str
-        See `dsgd_bench.arrays.device`.
+        See `dsgd_bench.arrays.get_device`.
     dtype : str
         ``"float32"`` or ``"float64"``.
     json : Path or None
@@ -161,7 +161,7 @@ def kernels(fabric: Fabric, options: KernelOptions) -> None:
         "flops / flop rate of the square product",
         "Target": f"update at {SHARE_AIM:.0%} of the copy bandwidth on a GPU",
     }
-    device = arrays.device(options.device, precision=options.precision)
+    device = arrays.get_device(options.device, precision=options.precision)
     about = _about(device)
     lines = header(fabric, "kernels: operations on one device", about | facts)
     if fabric.rank == 0:
@@ -171,7 +171,7 @@ def kernels(fabric: Fabric, options: KernelOptions) -> None:
             _write(options.json, found, about, options)
 
 
-def _about(device: Host) -> dict[str, str]:
+def _about(device: Device) -> dict[str, str]:
     if device.kind == "cpu":
         return {"CPU": provenance.host().cpu}
     from dsgd_bench.arrays import cuda
@@ -180,7 +180,7 @@ def _about(device: Host) -> dict[str, str]:
     return {**cuda.describe(), "Products": device.precision}
 
 
-def measure(device: Host, options: KernelOptions) -> Iterable[Found]:
+def measure(device: Device, options: KernelOptions) -> Iterable[Found]:
     """Measure the operations one after another and yield their results."""
     for nbytes in options.sizes:
         floor = copy_case(device, nbytes, options.dtype)
@@ -194,7 +194,7 @@ def measure(device: Host, options: KernelOptions) -> Iterable[Found]:
 
 
 def _compare(
-    device: Host, case: Case, floor: Case, size: str, options: KernelOptions
+    device: Device, case: Case, floor: Case, size: str, options: KernelOptions
 ) -> Found:
     """Time both implementations and the reference, interleaved in random order."""
     forms = (case.fused, case.naive, floor.fused)
@@ -218,7 +218,7 @@ def _compare(
     )
 
 
-def _sample(device: Host, form: Form, calls: int) -> float:
+def _sample(device: Device, form: Form, calls: int) -> float:
     """Return the mean time in seconds of `calls` consecutive calls."""
     device.finish()
     started = monotonic()
@@ -228,19 +228,19 @@ def _sample(device: Host, form: Form, calls: int) -> float:
     return (monotonic() - started) / calls
 
 
-def _calls(device: Host, form: Form) -> int:
+def _calls(device: Device, form: Form) -> int:
     """Return the number of calls per sample, after a warm-up call for lazy setup."""
     _sample(device, form, 1)
     once = min(_sample(device, form, 1), _sample(device, form, 1))
     return max(1, round(SAMPLE_SECONDS / once))
 
 
-def temporaries(device: Host, form: Form) -> int:
+def temporaries(device: Device, form: Form) -> int:
     """Return the peak bytes that one call of `form` allocates on the device."""
     if device.kind == "cuda":
         from dsgd_bench.arrays import cuda
 
-        with cuda.Allocations() as made:
+        with cuda.AllocationTracker() as made:
             form()
         return int(made.peak)
     tracemalloc.start()

@@ -23,7 +23,7 @@ from dsgd_bench.fabric.preflight import PreflightResult
 from dsgd_bench.fabric.step_timers import TIME_CATEGORIES, StepTimers
 from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import shard_of
-from dsgd_bench.problems.message import Message
+from dsgd_bench.problems.message import MessageProblem
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -214,7 +214,7 @@ def _run(fabric: Fabric, trial: Trial, folder: Path | None, found: Found) -> Non
     """Do one run, traced to `folder` if given, and add its measurements to `found`."""
     ledger = fabric.ledger
     fabric.ledger = witness = Witness(fabric.now, recorded=folder is not None)
-    problem = Message(dimension=DIMENSION)
+    problem = MessageProblem(dimension=DIMENSION)
     worker = Worker(trial, problem, fabric)
     with TerminationCounters(fabric) as board:
         steps = adpsgd.steps(problem.initial(), worker)

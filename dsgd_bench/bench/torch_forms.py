@@ -14,10 +14,10 @@ import torch
 from numpy.typing import NDArray
 from torch.nn.functional import cross_entropy
 
-from dsgd_bench.arrays import Array, Host
+from dsgd_bench.arrays import Array, Device
 from dsgd_bench.bench.cases import CLASSES, Case
-from dsgd_bench.problems.data import Data
-from dsgd_bench.problems.torch_memory import allow_tf32
+from dsgd_bench.problems.data import LabeledData
+from dsgd_bench.problems.pytorch.memory import allow_tf32
 from dsgd_bench.problems.torch_models import MODELS
 
 Form = Callable[[NDArray[np.intp]], float]
@@ -31,15 +31,17 @@ class TorchForms:
     ----------
     case : Case
         The network.
-    data : Data
+    data : LabeledData
         The samples, in host memory.
-    device : Host
+    device : Device
         Device to compute on.
     precision : str
         Precision of float32 GPU products: ``"float32"``, ``"tf32"`` or ``"bfloat16"``.
     """
 
-    def __init__(self, case: Case, data: Data, device: Host, precision: str) -> None:
+    def __init__(
+        self, case: Case, data: LabeledData, device: Device, precision: str
+    ) -> None:
         number = getattr(device, "number", 0)
         self._place = torch.device(
             device.kind, number if device.kind == "cuda" else None

@@ -4,7 +4,7 @@ from collections.abc import Container
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.plugins import loader
-from dsgd_bench.slowdowns.stored import slowdown_facts
+from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec.trial import AlgorithmSpec, Trial
 
 

@@ -19,7 +19,7 @@ from typing import Literal, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import Array, blocks, gpu, on_gpu
+from dsgd_bench.arrays import Array, blocks, gpu_kernels, on_gpu
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.step_timers import StepTimers
 
@@ -88,7 +88,7 @@ class Float16Codec:
         """Round to fp16; values that overflow become infinite."""
         del turn
         if on_gpu(values):
-            gpu().write_half(values, out)
+            gpu_kernels().write_half(values, out)
             return
         np.copyto(out.view(np.float16), values, casting="same_kind")
 
@@ -96,7 +96,7 @@ class Float16Codec:
         """Convert from fp16 to the dtype of `out`."""
         del turn
         if on_gpu(out):
-            gpu().read_half(encoded, out)
+            gpu_kernels().read_half(encoded, out)
             return
         out[:] = encoded.view(np.float16)
 
@@ -114,7 +114,7 @@ class BFloat16Codec:
         """Round to nearest with bit operations, since NumPy has no bfloat16."""
         del turn
         if on_gpu(values):
-            gpu().write_bfloat16(values, out)
+            gpu_kernels().write_bfloat16(values, out)
             return
         upper = out.view(np.uint16)
         for part in self._parts:
@@ -128,7 +128,7 @@ class BFloat16Codec:
         """Expand to float32 by filling the lower 16 bits with zeros."""
         del turn
         if on_gpu(out):
-            gpu().read_bfloat16(encoded, out)
+            gpu_kernels().read_bfloat16(encoded, out)
             return
         upper = encoded.view(np.uint16)
         for part in self._parts:
@@ -150,7 +150,7 @@ class SignCodec:
         """Write the scale (the mean absolute value), followed by the packed signs."""
         del turn
         if on_gpu(values):
-            gpu().write_signs(values, out)
+            gpu_kernels().write_signs(values, out)
             return
         total = 0.0
         for part in self._parts:
@@ -168,7 +168,7 @@ class SignCodec:
         """
         del turn
         if on_gpu(out):
-            gpu().read_signs(encoded, out)
+            gpu_kernels().read_signs(encoded, out)
             return
         scale = float(encoded[:FLOAT32_BYTES].view(np.float32)[0])
         lookup = np.empty(BYTE_BITS.shape, out.dtype)
@@ -209,7 +209,7 @@ class TopKCodec:
         """Write all elements above the k-th largest magnitude, and the first ties."""
         del turn
         if on_gpu(values):
-            gpu().write_largest(values, out, self._count)
+            gpu_kernels().write_largest(values, out, self._count)
             return
         if not self._count:
             return
@@ -250,7 +250,7 @@ class TopKCodec:
         """Scatter the values to their indices, and zero all other elements."""
         del turn
         if on_gpu(out):
-            gpu().read_largest(encoded, out, self._count)
+            gpu_kernels().read_largest(encoded, out, self._count)
             return
         indices, selected = self._split(encoded)
         out.fill(0.0)

@@ -11,7 +11,7 @@ Chunk lengths differ by at most one element. Messages are padded to the longest 
 import numpy as np
 
 from dsgd_bench.arrays import Array, finish, on_gpu
-from dsgd_bench.arrays.updates import add_up
+from dsgd_bench.arrays.updates import pairwise_sum
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.codecs import (
     CODECS,
@@ -118,7 +118,7 @@ class CompressedAllReduce:
         codec = self._codecs[rank]
         for encoded, row in zip(self._arrived, self._rows, strict=True):
             codec.decode(encoded, row, turn)
-        add_up(self._rows)
+        pairwise_sum(self._rows)
         mean, error = self._rows[0], self._mean_error
         mean *= 1 / self._fabric.size
         if self._feedback:

@@ -17,7 +17,7 @@ from typing import Literal
 import numpy as np
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.arrays.updates import Pair, compensate, compensate_adaptively
+from dsgd_bench.arrays.updates import ScratchPair, compensate, compensate_adaptively
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 
 CompensationKind = Literal["none", "constant", "adaptive"]
@@ -56,7 +56,7 @@ class DelayCompensation:
             if kind == "adaptive"
             else None
         )
-        self._scratch = Pair.like(like)
+        self._scratch = ScratchPair.like(like)
 
     def __call__(self, g: Array, x: Array, before: Array) -> None:
         """Extrapolate the gradient `g` from `before` to `x`; all of shape (dim,)."""

@@ -12,7 +12,7 @@ from functools import cache, lru_cache
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs.base import Graph
-from dsgd_bench.graphs.own import adopted
+from dsgd_bench.graphs.plugin import adapt_plugin
 from dsgd_bench.io import input_files
 from dsgd_bench.plugins import loader
 from dsgd_bench.plugins.registry import Offers
@@ -22,23 +22,23 @@ __all__ = ["EXAMPLES", "GRAPHS", "Graph", "make", "usage"]
 GRAPHS = Offers[Callable[..., Graph]](
     __name__,
     {
-        "ring": "named.ring",
-        "torus": "named.torus",
-        "hypercube": "named.hypercube",
-        "complete": "named.complete",
-        "star": "named.star",
-        "bipartite-exponential": "named.bipartite_exponential",
-        "one-peer-bipartite": "named.one_peer_bipartite",
-        "one-peer-random": "drawn.one_peer_random",
-        "one-peer-exact": "exact.one_peer_exact",
-        "exponential": "named.exponential",
-        "one-peer-exponential": "named.one_peer_exponential",
-        "epidemic": "drawn.epidemic",
-        "random-regular": "drawn.random_regular",
-        "erdos-renyi": "drawn.erdos_renyi",
-        "file": "listed.file",
+        "ring": "deterministic.ring",
+        "torus": "deterministic.torus",
+        "hypercube": "deterministic.hypercube",
+        "complete": "deterministic.complete",
+        "star": "deterministic.star",
+        "bipartite-exponential": "deterministic.bipartite_exponential",
+        "one-peer-bipartite": "deterministic.one_peer_bipartite",
+        "one-peer-random": "randomized.one_peer_random",
+        "one-peer-exact": "finite_time.one_peer_exact",
+        "exponential": "deterministic.exponential",
+        "one-peer-exponential": "deterministic.one_peer_exponential",
+        "epidemic": "randomized.epidemic",
+        "random-regular": "randomized.random_regular",
+        "erdos-renyi": "randomized.erdos_renyi",
+        "file": "edge_list.read_edge_list",
     },
-    adopted,
+    adapt_plugin,
 )
 """Registry of graph builders, called with the rank count and string arguments."""
 

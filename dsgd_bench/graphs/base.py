@@ -19,11 +19,11 @@ Vector = NDArray[np.float64]
 Edges = tuple[Sequence[int], ...]
 """Adjacency lists: ``edges[rank]`` holds the sorted out-neighbors, excluding `rank`."""
 
-ITERATED = 256
+MIN_ARNOLDI_RANKS = 256
 """Minimum number of ranks at which Arnoldi iteration is tried for the spectral gap."""
 
 
-class Others(Sequence[int]):
+class AllOtherRanks(Sequence[int]):
     """The sorted sequence of all `size` ranks except `rank`, in constant memory.
 
     It avoids quadratic memory for the adjacency lists of a complete graph.
@@ -50,7 +50,7 @@ class Others(Sequence[int]):
         return position if position < self._rank else position + 1
 
     def __eq__(self, other: object) -> bool:
-        if isinstance(other, Others):
+        if isinstance(other, AllOtherRanks):
             return (self._rank, self._size) == (other._rank, other._size)
         return tuple(self) == other
 
@@ -121,7 +121,7 @@ class Graph:
     def _sources(self) -> tuple[Edges, ...]:
         reversed_phases: list[Edges] = []
         for phase in self.phases:
-            if isinstance(phase[0], Others):
+            if isinstance(phase[0], AllOtherRanks):
                 reversed_phases.append(phase)  # a complete graph is its own reverse
                 continue
             senders: list[list[int]] = [[] for _ in phase]
@@ -239,23 +239,25 @@ class Graph:
             return 1.0
         if self.grid:
             sent = [self.sent_by(0, step) for step in range(self.period)]
-            return 1 - spectrum.of_waves(sent, self.grid)
+            return 1 - spectrum.second_modulus_fft(sent, self.grid)
         symmetric = not (self.directed or self.changing)
         modulus = None
-        if self.size >= ITERATED:
+        if self.size >= MIN_ARNOLDI_RANKS:
             cycle = [self._coo_entries(step) for step in range(self.period)]
-            modulus = spectrum.by_iteration(cycle, self.size, symmetric=symmetric)
+            modulus = spectrum.second_modulus_arnoldi(
+                cycle, self.size, symmetric=symmetric
+            )
         if modulus is None:
             steps = self._shares if self.directed else self._weights
             product = reduce(lambda product, p: p @ product, steps)
-            if np.ptp(product, axis=1).max() < spectrum.ROUNDING:
+            if np.ptp(product, axis=1).max() < spectrum.EXACT_TOLERANCE:
                 return 1.0
-            modulus = spectrum.of_matrix(product, symmetric=symmetric)
-        if modulus < spectrum.ROUNDING:
+            modulus = spectrum.second_modulus_dense(product, symmetric=symmetric)
+        if modulus < spectrum.EXACT_TOLERANCE:
             return 1.0  # the root below would amplify rounding error
         return float(1 - modulus ** (1 / self.period))
 
-    def _coo_entries(self, step: int) -> spectrum.Entries:
+    def _coo_entries(self, step: int) -> spectrum.CooMatrix:
         """Return the mixing matrix of a step in coordinate (COO) format."""
         phase, ranks = self.phases[step], np.arange(self.size)
         degrees = np.array([len(targets) for targets in phase])

@@ -14,20 +14,22 @@ from numpy.typing import NDArray
 Matrix = NDArray[np.float64]
 Vector = NDArray[np.float64]
 
-Entries = tuple[NDArray[np.intp], NDArray[np.intp], Vector]
+CooMatrix = tuple[NDArray[np.intp], NDArray[np.intp], Vector]
 """A sparse matrix in coordinate (COO) format: rows, columns and values."""
 
-ROUNDING = 1e-12
+EXACT_TOLERANCE = 1e-12
 """Tolerance within which the product over a period counts as exact averaging."""
 
-STEPS = (30, 60, 120, 180, 240, 300)
+CHECK_ITERATIONS = (30, 60, 120, 180, 240, 300)
 """Iteration counts at which convergence is tested."""
 
-CLOSE = 1e-6
+RESIDUAL_TOLERANCE = 1e-6
 """Residual norm below which an eigenvalue counts as converged."""
 
 
-def of_waves(columns: Sequence[Mapping[int, float]], grid: tuple[int, ...]) -> float:
+def second_modulus_fft(
+    columns: Sequence[Mapping[int, float]], grid: tuple[int, ...]
+) -> float:
     """Return the per-step second largest eigenvalue modulus of a grid graph, by FFT.
 
     Parameters
@@ -42,14 +44,14 @@ def of_waves(columns: Sequence[Mapping[int, float]], grid: tuple[int, ...]) -> f
         column = np.zeros(grid)
         column.flat[list(weights)] = list(weights.values())
         eigenvalues = eigenvalues * np.fft.fftn(column)
-    if np.ptp(np.fft.ifftn(eigenvalues).real) < ROUNDING:
+    if np.ptp(np.fft.ifftn(eigenvalues).real) < EXACT_TOLERANCE:
         return 0.0  # the root below would amplify rounding error
     moduli = np.sort(np.abs(eigenvalues), axis=None)
     return float(moduli[-2] ** (1 / len(columns)))
 
 
-def by_iteration(
-    cycle: Sequence[Entries],
+def second_modulus_arnoldi(
+    cycle: Sequence[CooMatrix],
     size: int,
     *,
     symmetric: bool,
@@ -62,7 +64,7 @@ def by_iteration(
 
     Parameters
     ----------
-    cycle : sequence of Entries
+    cycle : sequence of CooMatrix
         Column-stochastic factors of the matrix, in the order in which they are applied.
     size : int
         Number of rows.
@@ -70,12 +72,12 @@ def by_iteration(
         Whether the matrix is symmetric.
     """
     eigen = np.linalg.eigh if symmetric else np.linalg.eig
-    basis = np.empty((STEPS[-1] + 1, size))
-    hessenberg = np.zeros((STEPS[-1] + 1, STEPS[-1]))
+    basis = np.empty((CHECK_ITERATIONS[-1] + 1, size))
+    hessenberg = np.zeros((CHECK_ITERATIONS[-1] + 1, CHECK_ITERATIONS[-1]))
     start = np.random.Generator(np.random.Philox(key=0)).standard_normal(size)
     start -= start.mean()
     basis[0] = start / np.linalg.norm(start)
-    for k in range(STEPS[-1]):
+    for k in range(CHECK_ITERATIONS[-1]):
         vector: Vector = basis[k]
         for rows, columns, values in cycle:
             sums = np.bincount(rows, values * vector[columns], minlength=size)
@@ -85,17 +87,17 @@ def by_iteration(
             vector -= projections @ basis[: k + 1]
             hessenberg[: k + 1, k] += projections
         hessenberg[k + 1, k] = norm = float(np.linalg.norm(vector))
-        breakdown = norm < ROUNDING
-        if breakdown or k + 1 in STEPS:
+        breakdown = norm < EXACT_TOLERANCE
+        if breakdown or k + 1 in CHECK_ITERATIONS:
             eigenvalues, vectors = eigen(hessenberg[: k + 1, : k + 1])
             largest = int(np.argmax(np.abs(eigenvalues)))
-            if breakdown or norm * abs(vectors[-1, largest]) < CLOSE:
+            if breakdown or norm * abs(vectors[-1, largest]) < RESIDUAL_TOLERANCE:
                 return float(np.abs(eigenvalues[largest]))
         basis[k + 1] = vector / norm
     return None
 
 
-def of_matrix(matrix: Matrix, *, symmetric: bool) -> float:
+def second_modulus_dense(matrix: Matrix, *, symmetric: bool) -> float:
     """Return the second largest eigenvalue modulus of a dense matrix."""
     eigenvalues = np.linalg.eigvalsh(matrix) if symmetric else np.linalg.eigvals(matrix)
     return float(np.sort(np.abs(eigenvalues))[-2])

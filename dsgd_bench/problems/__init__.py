@@ -3,12 +3,12 @@
 from collections.abc import Callable, Mapping
 from functools import cache
 
-from dsgd_bench.arrays import HOST, Host
+from dsgd_bench.arrays import HOST, Device
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import input_files
 from dsgd_bench.plugins.registry import Offers
 from dsgd_bench.problems.base import Evaluation, Problem
-from dsgd_bench.problems.own import adopted
+from dsgd_bench.problems.plugin import adapt_plugin
 from dsgd_bench.problems.shards import Batches
 from dsgd_bench.spec.arguments import settings_of
 from dsgd_bench.spec.strict import Keys
@@ -26,15 +26,15 @@ PROBLEMS = Offers[Callable[..., Problem]](
         "resnet20": "resnet20.ResNet20",
         "transformer": "transformer.Transformer",
         "quadratic": "quadratic.Quadratic",
-        "message": "message.Message",
-        "torch": "torch_kind.torch_module",
+        "message": "message.MessageProblem",
+        "torch": "pytorch.factory.make_torch_problem",
     },
-    adopted,
+    adapt_plugin,
 )
 """Registry of problems by kind, imported lazily. The settings of a problem are its
 keyword-only arguments."""
 
-NOT_SETTINGS = ("seed", "dtype", "device")
+TRIAL_ARGUMENTS = ("seed", "dtype", "device")
 """Arguments of every problem that come from other fields of the trial."""
 
 
@@ -54,10 +54,10 @@ def settings(kind: str) -> Keys:
 @cache  # called for each of thousands of trials
 def _settings_of(problem: Callable[..., Problem]) -> Keys:
     keys = settings_of(problem)
-    return {name: key for name, key in keys.items() if name not in NOT_SETTINGS}
+    return {name: key for name, key in keys.items() if name not in TRIAL_ARGUMENTS}
 
 
-def make(spec: ProblemSpec, seed: int, *, device: Host = HOST) -> Problem:
+def make(spec: ProblemSpec, seed: int, *, device: Device = HOST) -> Problem:
     """Build the problem of a trial, identically on every rank.
 
     Parameters
@@ -66,7 +66,7 @@ def make(spec: ProblemSpec, seed: int, *, device: Host = HOST) -> Problem:
         Kind, dtype and settings of the problem.
     seed : int
         Seed of the trial.
-    device : Host
+    device : Device
         Device that stores the data and models and runs the computation.
 
     Raises

@@ -13,10 +13,10 @@ from dsgd_bench.errors import ConfigError
 DTYPES = ("float32", "float64")
 """Names of the supported model dtypes."""
 
-LARGEST = 2 * 2**30
+MAX_DATA_BYTES = 2 * 2**30
 """Maximum size of generated data in bytes; every rank holds a full copy."""
 
-Ready = Callable[[slice], None]
+ReadyCallback = Callable[[slice], None]
 """Callback that receives each finished slice of a gradient, last slice first."""
 
 
@@ -90,7 +90,7 @@ class Problem(Protocol):
         x: Array,
         indices: NDArray[np.intp],
         out: Array,
-        ready: Ready | None = None,
+        ready: ReadyCallback | None = None,
     ) -> float:
         """Write the mean gradient over a mini-batch into `out`.
 
@@ -166,24 +166,24 @@ class Stackable(Problem, Protocol):
         """
 
 
-def dtype_of(name: str) -> np.dtype[Any]:
+def parse_dtype(name: str) -> np.dtype[Any]:
     """Return the dtype called `name`, or raise `ConfigError` if it is unsupported."""
     if name not in DTYPES:
         raise ConfigError(f"problem.dtype is {name!r}; use one of: {', '.join(DTYPES)}")
     return np.dtype(name)
 
 
-def fits(nbytes: int, **settings: int) -> None:
-    """Raise `ConfigError`, naming `settings`, if `nbytes` exceeds `LARGEST`."""
-    if nbytes > LARGEST:
+def check_data_size(nbytes: int, **settings: int) -> None:
+    """Raise `ConfigError`, naming `settings`, if `nbytes` exceeds `MAX_DATA_BYTES`."""
+    if nbytes > MAX_DATA_BYTES:
         listing = ", ".join(f"{name} = {value}" for name, value in settings.items())
         raise ConfigError(
             f"problem settings {listing} need {nbytes / 2**30:.3g} GiB of data on "
-            f"every rank, and the limit is {LARGEST / 2**30:.3g} GiB: lower one of them"
+            f"every rank, and the limit is {MAX_DATA_BYTES / 2**30:.3g} GiB: lower one of them"
         )
 
 
-def at_least(minimum: float, **settings: float) -> None:
+def check_at_least(minimum: float, **settings: float) -> None:
     """Raise `ConfigError` for the first setting that is below `minimum`, or NaN."""
     for name, value in settings.items():
         if not value >= minimum:

@@ -14,14 +14,14 @@ from dsgd_bench.io import files, user_text
 from dsgd_bench.problems import formats
 from dsgd_bench.problems.formats import Bytes, FormatError
 
-FOLDER = "data"
+DEFAULT_FOLDER = "data"
 """Default data folder, with one subfolder per data set."""
 
-SHARED = Path("/usr/share/datasets")
+SYSTEM_FOLDER = Path("/usr/share/datasets")
 """Folder in which Debian packages install data sets, one subfolder each. It is searched
 if the user's folder has no file of a data set."""
 
-SPARE = 2**20
+SIZE_SLACK_BYTES = 2**20
 """Bytes by which a file may exceed its published size and still be read. This allows
 for different compression, and lets the error message report the actual size."""
 
@@ -39,12 +39,12 @@ CIFAR_NAMES = (*(f"data_batch_{k}.bin" for k in range(1, 6)), "test_batch.bin")
 CIFAR_FOLDER = "cifar-10-batches-bin"
 """Folder created by extracting the CIFAR-10 archive."""
 
-Parts: TypeAlias = list[tuple[Bytes, Bytes]]
+LabeledImages: TypeAlias = list[tuple[Bytes, Bytes]]
 """One (pixels, labels) pair per file."""
 
 
 @dataclass(frozen=True)
-class File:
+class PublishedFile:
     """A published file.
 
     Attributes
@@ -72,9 +72,9 @@ class DataSet:
         Name used in study files, and name of the data set's subfolder.
     url : str
         Base URL of the compressed files, including the trailing slash.
-    packed : tuple of File
+    archives : tuple of PublishedFile
         Compressed files to download.
-    files : tuple of File
+    files : tuple of PublishedFile
         Extracted files, used if a compressed file is missing. Their checksums also
         validate an archive that was recompressed elsewhere.
     parse : callable
@@ -84,34 +84,34 @@ class DataSet:
 
     name: str
     url: str
-    packed: tuple[File, ...]
-    files: tuple[File, ...]
-    parse: Callable[[Mapping[str, bytes]], tuple[Parts, Parts]]
+    archives: tuple[PublishedFile, ...]
+    files: tuple[PublishedFile, ...]
+    parse: Callable[[Mapping[str, bytes]], tuple[LabeledImages, LabeledImages]]
 
     @property
     def nbytes(self) -> int:
         """Size of the download."""
-        return sum(file.nbytes for file in self.packed)
+        return sum(file.nbytes for file in self.archives)
 
-    def place(self, folder: Path) -> Path:
+    def subfolder(self, folder: Path) -> Path:
         """Return the data set's subfolder of the data folder `folder`."""
         return folder / self.name
 
-    def where(self, folder: Path) -> Path:
-        """Return the subfolder of `folder`, or else of `SHARED`, that has the files.
+    def locate(self, folder: Path) -> Path:
+        """Return the subfolder of `folder`, or else of `SYSTEM_FOLDER`, that has the files.
 
         If neither has any of the files, return the subfolder of `folder`.
         """
-        places = (self.place(folder), self.place(SHARED))
+        places = (self.subfolder(folder), self.subfolder(SYSTEM_FOLDER))
         return next(filter(self._has_any_file, places), places[0])
 
     def _has_any_file(self, directory: Path) -> bool:
-        return any(_locate(directory, file) for file in (*self.packed, *self.files))
+        return any(_locate(directory, file) for file in (*self.archives, *self.files))
 
-    def by_hand(self, folder: Path) -> str:
+    def manual_instructions(self, folder: Path) -> str:
         """Return instructions for downloading the data set manually."""
-        names = ", ".join(file.name for file in self.packed)
-        return f"download {names} from {self.url} into {self.place(folder)}"
+        names = ", ".join(file.name for file in self.archives)
+        return f"download {names} from {self.url} into {self.subfolder(folder)}"
 
 
 def find(name: str) -> DataSet:
@@ -130,7 +130,7 @@ def find(name: str) -> DataSet:
     return DATA_SETS[name]
 
 
-def read(data_set: DataSet, folder: Path) -> tuple[Parts, Parts]:
+def read(data_set: DataSet, folder: Path) -> tuple[LabeledImages, LabeledImages]:
     """Read and validate the training and held-out samples of a data set.
 
     Raises
@@ -139,24 +139,26 @@ def read(data_set: DataSet, folder: Path) -> tuple[Parts, Parts]:
         If a file is missing, differs from the published file, or cannot be read.
     """
     try:
-        return data_set.parse(_read_contents(data_set, data_set.where(folder)))
+        return data_set.parse(_read_contents(data_set, data_set.locate(folder)))
     except FormatError as error:
         raise ConfigError(
             f"{error}; run `dsgd-bench data fetch {data_set.name} --folder {folder}`, "
-            f"or {data_set.by_hand(folder)}"
+            f"or {data_set.manual_instructions(folder)}"
         ) from error
 
 
-def is_begun(data_set: DataSet, folder: Path) -> bool:
+def has_any_file(data_set: DataSet, folder: Path) -> bool:
     """Return whether at least one file of a data set exists."""
-    directory = data_set.where(folder)
-    return any(_locate(directory, file) for file in (*data_set.packed, *data_set.files))
+    directory = data_set.locate(folder)
+    return any(
+        _locate(directory, file) for file in (*data_set.archives, *data_set.files)
+    )
 
 
 def is_intact(data_set: DataSet, folder: Path) -> bool:
     """Return whether all files of a data set exist and have the published content."""
     try:
-        return is_begun(data_set, folder) and bool(read(data_set, folder))
+        return has_any_file(data_set, folder) and bool(read(data_set, folder))
     except ConfigError:
         return False
 
@@ -164,8 +166,8 @@ def is_intact(data_set: DataSet, folder: Path) -> bool:
 def _read_contents(data_set: DataSet, directory: Path) -> dict[str, bytes]:
     """Return the file contents by name, read from archives or from extracted files."""
     contents: dict[str, bytes] = {}
-    size_limits = {file.name: file.nbytes + SPARE for file in data_set.files}
-    for file in data_set.packed:
+    size_limits = {file.name: file.nbytes + SIZE_SLACK_BYTES for file in data_set.files}
+    for file in data_set.archives:
         if path := _locate(directory, file):
             content = _read_file(path, sum(size_limits.values()))
             try:
@@ -186,7 +188,7 @@ def _read_contents(data_set: DataSet, directory: Path) -> dict[str, bytes]:
             raise FormatError(
                 f"{directory} has no {file.name}, compressed or extracted"
             )
-        contents[file.name] = _read_file(path, file.nbytes + SPARE)
+        contents[file.name] = _read_file(path, file.nbytes + SIZE_SLACK_BYTES)
         _check_md5(contents[file.name], file, str(path))
     return contents
 
@@ -200,7 +202,7 @@ def _check_extracted(
             _check_md5(extracted[file.name], file, f"{file.name} in {path}")
 
 
-def _locate(directory: Path, file: File) -> Path | None:
+def _locate(directory: Path, file: PublishedFile) -> Path | None:
     """Return the path of a file in `directory` or its `CIFAR_FOLDER`, or None."""
     paths = (directory / file.name, directory / CIFAR_FOLDER / file.name)
     return next(filter(user_text.is_there, paths), None)
@@ -214,7 +216,7 @@ def _read_file(path: Path, limit: int) -> bytes:
         raise FormatError(f"{path} cannot be read ({error.strerror})") from error
 
 
-def _check_md5(content: bytes, file: File, name: str) -> None:
+def _check_md5(content: bytes, file: PublishedFile, name: str) -> None:
     """Raise `FormatError` if `content` does not have the published checksum."""
     if (md5 := _md5(content)) != file.md5:
         raise FormatError(
@@ -227,9 +229,12 @@ def _md5(content: bytes) -> str:
     return hashlib.md5(content, usedforsecurity=False).hexdigest()
 
 
-def _idx_parts(contents: Mapping[str, bytes]) -> tuple[Parts, Parts]:
+def _idx_parts(contents: Mapping[str, bytes]) -> tuple[LabeledImages, LabeledImages]:
     items = [(name, contents[name]) for name in IDX_NAMES]
-    training, held_out = formats.idx_images(*items[:2]), formats.idx_images(*items[2:])
+    training, held_out = (
+        formats.parse_idx_images(*items[:2]),
+        formats.parse_idx_images(*items[2:]),
+    )
     if training[0].shape[1] != held_out[0].shape[1]:
         raise FormatError(
             f"{IDX_NAMES[2]} has images of {held_out[0].shape[1]} pixels, expected "
@@ -238,8 +243,8 @@ def _idx_parts(contents: Mapping[str, bytes]) -> tuple[Parts, Parts]:
     return [training], [held_out]
 
 
-def _cifar_parts(contents: Mapping[str, bytes]) -> tuple[Parts, Parts]:
-    parts = [formats.cifar(contents[name], name) for name in CIFAR_NAMES]
+def _cifar_parts(contents: Mapping[str, bytes]) -> tuple[LabeledImages, LabeledImages]:
+    parts = [formats.parse_cifar(contents[name], name) for name in CIFAR_NAMES]
     return parts[:-1], parts[-1:]
 
 
@@ -255,8 +260,10 @@ def _idx_set(
     return DataSet(
         name=name,
         url=url,
-        packed=tuple(File(f"{stem}.gz", md5, size) for stem, (md5, size) in named),
-        files=tuple(File(*values) for values in sized),
+        archives=tuple(
+            PublishedFile(f"{stem}.gz", md5, size) for stem, (md5, size) in named
+        ),
+        files=tuple(PublishedFile(*values) for values in sized),
         parse=_idx_parts,
     )
 
@@ -310,13 +317,13 @@ _ALL = (
     DataSet(
         name="cifar-10",
         url="https://www.cs.toronto.edu/~kriz/",
-        packed=(
-            File(
+        archives=(
+            PublishedFile(
                 "cifar-10-binary.tar.gz", "c32a1d4ab5d03f1284b67883e8d87530", 170052171
             ),
         ),
         files=tuple(
-            File(name, md5, 30730000)
+            PublishedFile(name, md5, 30730000)
             for name, md5 in zip(CIFAR_NAMES, _CIFAR_MD5, strict=True)
         ),
         parse=_cifar_parts,

@@ -4,7 +4,7 @@ Formula   f(x) = mean over samples of -log softmax(scores)[label] + (c / 2) ||x|
 
 A network is built once per batch size, with all of its buffers preallocated. On a GPU,
 all work from the sample indices to the loss is captured once in a CUDA graph and then
-replayed (`dsgd_bench.arrays.recording`), because most kernels take less time to run
+replayed (`dsgd_bench.arrays.cuda_graphs`), because most kernels take less time to run
 than to launch individually.
 """
 
@@ -17,32 +17,37 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import HOST, Array, Host, Scratch, axpy, rng
-from dsgd_bench.arrays.layers import gather, on_maps
-from dsgd_bench.arrays.recording import Recorder
-from dsgd_bench.problems.base import Evaluation, Ready, at_least, dtype_of
-from dsgd_bench.problems.data import Data
-from dsgd_bench.problems.layers.network import Builder, Network, Unit
-from dsgd_bench.problems.sampling import drawn, estimated
+from dsgd_bench.arrays import HOST, Array, Device, Scratch, axpy, rng
+from dsgd_bench.arrays.cuda_graphs import CudaGraphCache
+from dsgd_bench.arrays.layers import conv_kernels, gather
+from dsgd_bench.problems.base import (
+    Evaluation,
+    ReadyCallback,
+    check_at_least,
+    parse_dtype,
+)
+from dsgd_bench.problems.data import LabeledData
+from dsgd_bench.problems.layers.network import Layer, NetworkBuilder, SequentialNetwork
+from dsgd_bench.problems.sampling import draw_subsample, summarize_losses
 
-SMALL = 512
+MAX_MEASURED_BATCH = 512
 """Largest batch size whose memory use is measured rather than extrapolated."""
 
-CHUNK = 512
+EVALUATION_SAMPLES = 512
 """Samples evaluated at a time, so that they stay in the cache for all models."""
 
 
-class Batch:
+class BatchNetwork:
     """A network for one batch size, and the buffer of its sample indices."""
 
-    def __init__(self, network: Network, builder: Builder) -> None:
+    def __init__(self, network: SequentialNetwork, builder: NetworkBuilder) -> None:
         self.network, self.builder = network, builder
         xp = builder.device.xp
         self.indices: NDArray[np.int64] = xp.zeros(builder.count, np.int64)
 
 
 @dataclass(frozen=True)
-class Setup:
+class ClassifierSettings:
     """Settings common to all classifiers, other than their layers and data.
 
     Attributes
@@ -53,7 +58,7 @@ class Setup:
         Seed of the initial model.
     dtype : str
         ``"float32"`` or ``"float64"``.
-    device : Host
+    device : Device
         Compute device.
     recorded : bool
         Whether GPU kernels are captured in a CUDA graph.
@@ -67,11 +72,11 @@ class Setup:
     regularization: float
     seed: int
     dtype: str
-    device: Host
+    device: Device
     recorded: bool
 
     def __post_init__(self) -> None:
-        at_least(0, regularization=self.regularization)
+        check_at_least(0, regularization=self.regularization)
 
 
 class Classifier:
@@ -79,9 +84,9 @@ class Classifier:
 
     Parameters
     ----------
-    data : Data
+    data : LabeledData
         Training and held-out samples, on the host.
-    setup : Setup
+    setup : ClassifierSettings
         Common classifier settings.
 
     Raises
@@ -90,10 +95,10 @@ class Classifier:
         If a setting is invalid.
     """
 
-    chunk = CHUNK
+    chunk = EVALUATION_SAMPLES
 
-    def __init__(self, data: Data, setup: Setup) -> None:
-        self.dtype = dtype_of(setup.dtype)
+    def __init__(self, data: LabeledData, setup: ClassifierSettings) -> None:
+        self.dtype = parse_dtype(setup.dtype)
         device = setup.device
         self._data, self._device, self._precision = data, device, device.precision
         self._inputs, self._labels = _to_device(data.inputs, data.labels, device)
@@ -112,20 +117,21 @@ class Classifier:
             self._template_network.shapes,
         )
         self._scratch = Scratch(device.xp.empty(self.dimension, self.dtype))
-        self._batches: dict[int, Batch] = {}
-        self._run_captured = Recorder(device, enabled=setup.recorded)
+        self._batches: dict[int, BatchNetwork] = {}
+        self._run_captured = CudaGraphCache(device, enabled=setup.recorded)
 
-    def build(self, builder: Builder) -> Network:
+    def build(self, builder: NetworkBuilder) -> SequentialNetwork:
         """Build the network for one batch size."""
         raise NotImplementedError
 
     def work_bytes(self, count: int) -> int:
         """Return the bytes of activations and workspace for one batch size.
 
-        Batches larger than `SMALL` are not allocated; their size is extrapolated.
+        Batches larger than `MAX_MEASURED_BATCH` are not allocated; their size is
+        extrapolated.
         """
-        if count > SMALL:
-            return self.work_bytes(SMALL) * count // SMALL
+        if count > MAX_MEASURED_BATCH:
+            return self.work_bytes(MAX_MEASURED_BATCH) * count // MAX_MEASURED_BATCH
         return self._build_batch(count, HOST).builder.nbytes
 
     def initial(self) -> Array:
@@ -139,7 +145,7 @@ class Classifier:
         x: Array,
         indices: NDArray[np.intp],
         out: Array,
-        ready: Ready | None = None,
+        ready: ReadyCallback | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
         count = len(indices)
@@ -153,7 +159,7 @@ class Classifier:
             self._gradient_by_layer(batch, x, out, ready)
         return float(batch.network.loss[0]) + self._penalty_on_host(x)
 
-    def _gradient(self, batch: Batch, x: Array, out: Array) -> None:
+    def _gradient(self, batch: BatchNetwork, x: Array, out: Array) -> None:
         """Compute the loss and gradient of a batch whose indices are loaded."""
         self._forward_and_loss(batch, x)
         network = batch.network
@@ -161,7 +167,7 @@ class Classifier:
         self._regularize(x, out, network, slice(0, self.dimension))
 
     def _gradient_by_layer(
-        self, batch: Batch, x: Array, out: Array, ready: Ready
+        self, batch: BatchNetwork, x: Array, out: Array, ready: ReadyCallback
     ) -> None:
         """Compute the gradient layer by layer, with one CUDA graph per layer."""
         network, count = batch.network, len(batch.indices)
@@ -175,27 +181,29 @@ class Classifier:
                 arrays.finish(out)  # the slice is final; the wait counts as compute
                 ready(layer.part)
 
-    def _forward_and_loss(self, batch: Batch, x: Array) -> None:
+    def _forward_and_loss(self, batch: BatchNetwork, x: Array) -> None:
         """Compute the loss and its gradient with respect to the logits."""
         self._gather_batch(batch)
         batch.network.forward(x)
         batch.network.compute_loss()
 
     def _backward_layer(
-        self, network: Network, layer: Unit, x: Array, out: Array
+        self, network: SequentialNetwork, layer: Layer, x: Array, out: Array
     ) -> None:
         """Compute the final gradient of one layer, including regularization."""
         layer.backward(x, out)
         if layer.part.stop > layer.part.start:
             self._regularize(x, out, network, layer.part)
 
-    def _regularize(self, x: Array, out: Array, network: Network, part: slice) -> None:
+    def _regularize(
+        self, x: Array, out: Array, network: SequentialNetwork, part: slice
+    ) -> None:
         """Add the L2 gradient to a slice and, on a GPU, the L2 term to the loss."""
         c = self._regularization
         if c > 0:
             axpy(c, x[part], out[part], self._scratch)  # out <- out + c x
             if arrays.on_gpu(x):
-                on_maps().add_l2_penalty(c, x[part], network.loss)
+                conv_kernels().add_l2_penalty(c, x[part], network.loss)
 
     def _penalty_on_host(self, x: Array) -> float:
         return 0.0 if arrays.on_gpu(x) else self._penalty(x)
@@ -204,15 +212,17 @@ class Classifier:
         c = self._regularization
         return 0.5 * c * float(np.dot(x, x)) if c > 0 else 0.0
 
-    def _build_batch(self, count: int, device: Host | None = None) -> Batch:
-        builder = Builder(count, device or self._device, self.dtype, self._precision)
-        return Batch(self.build(builder), builder)
+    def _build_batch(self, count: int, device: Device | None = None) -> BatchNetwork:
+        builder = NetworkBuilder(
+            count, device or self._device, self.dtype, self._precision
+        )
+        return BatchNetwork(self.build(builder), builder)
 
-    def _load_indices(self, batch: Batch, indices: NDArray[np.intp]) -> None:
+    def _load_indices(self, batch: BatchNetwork, indices: NDArray[np.intp]) -> None:
         """Copy the sample indices to the network's device."""
-        arrays.load(np.asarray(indices, np.int64), batch.indices)
+        arrays.copy_from_host(np.asarray(indices, np.int64), batch.indices)
 
-    def _gather_batch(self, batch: Batch) -> None:
+    def _gather_batch(self, batch: BatchNetwork) -> None:
         """Fill the network's inputs and labels."""
         inputs = cast(Array, batch.network.inputs)
         gather(self._inputs, batch.indices, inputs)
@@ -221,9 +231,9 @@ class Classifier:
     @np.errstate(over="ignore", invalid="ignore")
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
         """Compute each model's training loss and held-out accuracy; see `Problem`."""
-        data, networks = self._data, dict[int, Network]()
+        data, networks = self._data, dict[int, SequentialNetwork]()
         training = self._inputs, self._labels
-        subsample = drawn(self.samples, sample, self._seed)
+        subsample = draw_subsample(self.samples, sample, self._seed)
         if subsample is not None:
             training = _to_device(
                 data.inputs[subsample], data.labels[subsample], self._device
@@ -232,21 +242,21 @@ class Classifier:
         correct = np.zeros(len(models), np.int64)
         for k, part, network in self._forward_in_chunks(models, training, networks):
             network.compute_loss()
-            loss = arrays.host(network.loss)[1:].reshape(part.stop - part.start, -1)
+            loss = arrays.to_host(network.loss)[1:].reshape(part.stop - part.start, -1)
             losses[k, part] = loss.mean(axis=1)  # a sample may have several labels
         held_out = _to_device(data.held_inputs, data.held_labels, self._device)
         for k, _, network in self._forward_in_chunks(models, held_out, networks):
             correct[k] += int((network.scores.argmax(axis=1) == network.labels).sum())
         penalties = [self._penalty(x) for x in models]
         accuracies = (correct / data.held_labels.size).tolist()
-        return estimated(losses, self.samples, penalties, accuracies)
+        return summarize_losses(losses, self.samples, penalties, accuracies)
 
     def _forward_in_chunks(
         self,
         models: Sequence[Array],
         samples: tuple[Array, NDArray[np.int64]],
-        networks: dict[int, Network],
-    ) -> Iterator[tuple[int, slice, Network]]:
+        networks: dict[int, SequentialNetwork],
+    ) -> Iterator[tuple[int, slice, SequentialNetwork]]:
         """Yield (model index, sample slice, network) after each forward pass.
 
         `networks` caches the networks by batch size.
@@ -264,17 +274,17 @@ class Classifier:
                 network.forward(x)
                 yield k, part, network
 
-    def _evaluation_network(self, count: int) -> Network:
+    def _evaluation_network(self, count: int) -> SequentialNetwork:
         """Return a network that evaluates `count` samples at a time."""
         return self._build_batch(count).network
 
-    def _set_inputs(self, network: Network, rows: Array) -> None:
+    def _set_inputs(self, network: SequentialNetwork, rows: Array) -> None:
         """Copy samples into the network's input buffer."""
         cast(Array, network.inputs)[...] = rows
 
 
 def _to_device(
-    inputs: Array, labels: NDArray[np.int64], device: Host
+    inputs: Array, labels: NDArray[np.int64], device: Device
 ) -> tuple[Array, NDArray[np.int64]]:
     """Return the samples on `device`, without a copy if it is the host."""
     if device.kind == "cpu":

@@ -7,31 +7,33 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import Array, Host
-from dsgd_bench.arrays.layers import gather, on_maps
-from dsgd_bench.problems import pictures
-from dsgd_bench.problems.base import Evaluation, Ready, dtype_of
-from dsgd_bench.problems.classifier import Batch, Classifier, Setup
-from dsgd_bench.problems.data import Size
+from dsgd_bench.arrays import Array, Device
+from dsgd_bench.arrays.layers import conv_kernels, gather
+from dsgd_bench.problems import images
+from dsgd_bench.problems.base import Evaluation, ReadyCallback, parse_dtype
+from dsgd_bench.problems.classifier import BatchNetwork, Classifier, ClassifierSettings
+from dsgd_bench.problems.data import GeneratedSize
 from dsgd_bench.problems.layers import (
-    Builder,
-    Maps,
-    Network,
-    Normalization,
-    team,
+    BatchNorm,
+    FeatureMaps,
+    NetworkBuilder,
+    SequentialNetwork,
+    shared_pool,
 )
 
-JUDGED = 128
+EVALUATION_IMAGES = 128
 """Images evaluated at a time."""
 
-STATISTICS = 16
+STATISTICS_BATCHES = 16
 """Training batches used to estimate batch normalization statistics for evaluation."""
 
 
-class Pictures(Batch):
+class ImageBatchNetwork(BatchNetwork):
     """A network for one batch size, with buffers for flat images and augmentation."""
 
-    def __init__(self, network: Network, builder: Builder, features: int) -> None:
+    def __init__(
+        self, network: SequentialNetwork, builder: NetworkBuilder, features: int
+    ) -> None:
         super().__init__(network, builder)
         xp, shape = builder.device.xp, (3, builder.count)
         self.rows = builder.rows(features)
@@ -39,26 +41,26 @@ class Pictures(Batch):
         self.transforms: NDArray[np.int64] = xp.zeros(shape, np.int64)
 
     @property
-    def inputs(self) -> Maps:
+    def inputs(self) -> FeatureMaps:
         """Input feature maps of the first layer."""
-        return cast(Maps, self.network.inputs)
+        return cast(FeatureMaps, self.network.inputs)
 
 
-class Convolutional(Classifier):
+class ConvClassifier(Classifier):
     """A convolutional network trained on images; see `Problem` for the methods.
 
     Parameters
     ----------
     data : str
-        A key of `pictures.SHAPES`.
+        A key of `images.IMAGE_SHAPES`.
     folder : str
         Folder of the published data sets.
-    size : Size
+    size : GeneratedSize
         Number of samples and classes of generated data.
     augmentation : bool
         Whether each training image is randomly shifted and flipped. Evaluation uses
         the unmodified images.
-    setup : Setup
+    setup : ClassifierSettings
         Common classifier settings.
 
     Raises
@@ -67,13 +69,18 @@ class Convolutional(Classifier):
         If a setting is invalid, or the data are missing or corrupt.
     """
 
-    chunk = JUDGED
+    chunk = EVALUATION_IMAGES
 
     def __init__(
-        self, data: str, folder: str, size: Size, augmentation: bool, setup: Setup
+        self,
+        data: str,
+        folder: str,
+        size: GeneratedSize,
+        augmentation: bool,
+        setup: ClassifierSettings,
     ) -> None:
-        dataset, self._shape = pictures.load(
-            data, size, seed=setup.seed, dtype=dtype_of(setup.dtype), folder=folder
+        dataset, self._shape = images.load(
+            data, size, seed=setup.seed, dtype=parse_dtype(setup.dtype), folder=folder
         )
         self._classes = dataset.classes
         self._augmented = augmentation
@@ -85,10 +92,10 @@ class Convolutional(Classifier):
         x: Array,
         indices: NDArray[np.intp],
         out: Array,
-        ready: Ready | None = None,
+        ready: ReadyCallback | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
-        with team().single_threaded_blas():
+        with shared_pool().single_threaded_blas():
             return super().gradient(x, indices, out, ready)
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
@@ -98,36 +105,42 @@ class Convolutional(Classifier):
         statistics, and compute dominates, so reusing cached images would gain nothing.
         """
         evaluations: list[Evaluation] = []
-        with team().single_threaded_blas():
+        with shared_pool().single_threaded_blas():
             for x in models:
                 self._estimate_statistics(x)
                 evaluations += super().evaluate([x], sample)
         return evaluations
 
-    def _build_batch(self, count: int, device: Host | None = None) -> Pictures:
-        builder = Builder(count, device or self._device, self.dtype, self._precision)
-        return Pictures(self.build(builder), builder, self._data.inputs.shape[1])
+    def _build_batch(
+        self, count: int, device: Device | None = None
+    ) -> ImageBatchNetwork:
+        builder = NetworkBuilder(
+            count, device or self._device, self.dtype, self._precision
+        )
+        return ImageBatchNetwork(
+            self.build(builder), builder, self._data.inputs.shape[1]
+        )
 
-    def _load_indices(self, batch: Batch, indices: NDArray[np.intp]) -> None:
+    def _load_indices(self, batch: BatchNetwork, indices: NDArray[np.intp]) -> None:
         super()._load_indices(batch, indices)
         if self._augmented:
-            batch = cast(Pictures, batch)
-            pictures.draw_moves(self._seed, indices, batch.host_transforms)
-            arrays.load(batch.host_transforms, batch.transforms)
+            batch = cast(ImageBatchNetwork, batch)
+            images.draw_transforms(self._seed, indices, batch.host_transforms)
+            arrays.copy_from_host(batch.host_transforms, batch.transforms)
 
-    def _gather_batch(self, batch: Batch) -> None:
-        batch = cast(Pictures, batch)
+    def _gather_batch(self, batch: BatchNetwork) -> None:
+        batch = cast(ImageBatchNetwork, batch)
         gather(self._inputs, batch.indices, batch.rows)
         gather(self._labels, batch.indices, batch.network.labels)
         if not self._augmented:
-            pictures.place(batch.rows, batch.inputs.pixels)
+            images.copy_to_maps(batch.rows, batch.inputs.pixels)
         elif arrays.on_gpu(batch.rows):
-            on_maps().copy_augmented(batch.rows, batch.transforms, batch.inputs)
+            conv_kernels().copy_augmented(batch.rows, batch.transforms, batch.inputs)
         else:
-            pictures.place(batch.rows, batch.inputs.pixels, batch.transforms)
+            images.copy_to_maps(batch.rows, batch.inputs.pixels, batch.transforms)
 
-    def _set_inputs(self, network: Network, rows: Array) -> None:
-        pictures.place(rows, cast(Maps, network.inputs).pixels)
+    def _set_inputs(self, network: SequentialNetwork, rows: Array) -> None:
+        images.copy_to_maps(rows, cast(FeatureMaps, network.inputs).pixels)
 
     @np.errstate(over="ignore", invalid="ignore")
     def _estimate_statistics(self, x: Array) -> None:
@@ -144,7 +157,9 @@ class Convolutional(Classifier):
         self._statistics = [
             (np.zeros_like(layer.mean), np.zeros_like(layer.mean)) for layer in layers
         ]
-        starts = range(0, min(STATISTICS * count, self.samples - count + 1), count)
+        starts = range(
+            0, min(STATISTICS_BATCHES * count, self.samples - count + 1), count
+        )
         for start in starts:
             self._set_inputs(network, self._inputs[start : start + count])
             network.forward(x)
@@ -156,7 +171,7 @@ class Convolutional(Classifier):
             np.divide(square, len(starts), out=square)
             np.subtract(square, mean**2, out=square)
 
-    def _evaluation_network(self, count: int) -> Network:
+    def _evaluation_network(self, count: int) -> SequentialNetwork:
         """Return a network that uses the statistics from `_estimate_statistics`."""
         network = super()._evaluation_network(count)
         layers = _batch_norms(network)
@@ -167,5 +182,5 @@ class Convolutional(Classifier):
         return network
 
 
-def _batch_norms(network: Network) -> list[Normalization]:
-    return [layer for layer in network.layers if isinstance(layer, Normalization)]
+def _batch_norms(network: SequentialNetwork) -> list[BatchNorm]:
+    return [layer for layer in network.layers if isinstance(layer, BatchNorm)]

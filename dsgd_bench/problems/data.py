@@ -12,33 +12,33 @@ from dsgd_bench.arrays import Array, rng
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import input_files
 from dsgd_bench.problems import catalog, formats
-from dsgd_bench.problems.base import at_least, fits
+from dsgd_bench.problems.base import check_at_least, check_data_size
 
-DIGITS = Path(__file__).with_name("digits.npy")
+DIGITS_FILE = Path(__file__).with_name("digits.npy")
 """File of a uint8 array of shape (1797, 65): 64 pixels from 0 to 16, then the class."""
 
-DIGITS_TRAINING = 1536
+DIGITS_TRAINING_SAMPLES = 1536
 """Number of training digits; the other 261 of the 1797 are held out. 3 * 2**9 divides
 evenly for many rank counts, so common batch sizes leave no remainder in an epoch."""
 
-SEPARATION = 4.0
+CLASS_SEPARATION = 4.0
 """Typical distance between generated class centers, in noise standard deviations."""
 
-NORM = 4.0
+INPUT_NORM = 4.0
 """Typical Euclidean norm of a generated input; digits have about 3.9."""
 
-NAMES = ("digits", "generated", *catalog.DATA_SETS)
+DATA_NAMES = ("digits", "generated", *catalog.DATA_SETS)
 """Valid values of the ``data`` setting."""
 
-CHUNK = 65_536
+CHUNK_SAMPLES = 65_536
 """Number of generated samples to which the class centers are added in one pass."""
 
-HELD = 6
-"""One in `HELD` samples of a LIBSVM file is held out, as for generated data."""
+HELD_OUT_DIVISOR = 6
+"""One in `HELD_OUT_DIVISOR` samples of a LIBSVM file is held out, as for generated data."""
 
 
 @dataclass(frozen=True)
-class Size:
+class GeneratedSize:
     """Numbers of training samples, features and classes of generated data."""
 
     samples: int = 10_000
@@ -47,7 +47,7 @@ class Size:
 
 
 @dataclass(frozen=True)
-class Data:
+class LabeledData:
     """Training and held-out samples.
 
     Attributes
@@ -77,20 +77,20 @@ class Data:
 
 def load(
     name: str,
-    size: Size,
+    size: GeneratedSize,
     *,
     seed: int,
     dtype: np.dtype[Any],
-    folder: str = catalog.FOLDER,
+    folder: str = catalog.DEFAULT_FOLDER,
     file: str = "",
-) -> Data:
+) -> LabeledData:
     """Load the data set called `name`, or a LIBSVM file.
 
     Parameters
     ----------
     name : str
-        One of `NAMES`. Must be ``"digits"``, the default, if `file` is given.
-    size : Size
+        One of `DATA_NAMES`. Must be ``"digits"``, the default, if `file` is given.
+    size : GeneratedSize
         Size of generated data. Must be the default for other data.
     seed : int
         Seed of generated data. Other data do not depend on it.
@@ -107,31 +107,37 @@ def load(
         If the name is unknown, the size is invalid, a setting would have no effect, or
         the data are missing or corrupt.
     """
-    if name not in NAMES:
+    if name not in DATA_NAMES:
         raise ConfigError(
-            f"problem setting data is {name!r}; use one of: {', '.join(NAMES)}"
+            f"problem setting data is {name!r}; use one of: {', '.join(DATA_NAMES)}"
         )
-    check_effect(name, size, folder, file)
+    reject_unused_settings(name, size, folder, file)
     if file:
-        return libsvm(Path(file), dtype)
+        return load_libsvm(Path(file), dtype)
     if name == "generated":
-        return generated(size, seed=seed, dtype=dtype)
-    return digits(dtype) if name == "digits" else published(name, Path(folder), dtype)
+        return generate_mixture(size, seed=seed, dtype=dtype)
+    return (
+        load_digits(dtype)
+        if name == "digits"
+        else load_published(name, Path(folder), dtype)
+    )
 
 
-def check_effect(name: str, size: Size, folder: str, file: str) -> None:
+def reject_unused_settings(
+    name: str, size: GeneratedSize, folder: str, file: str
+) -> None:
     """Reject settings that do not apply to the selected data source."""
     if file and name != "digits":
         raise ConfigError(
             f"problem settings file and data = {name!r} select two data sources; "
             "remove one of them"
         )
-    if size != Size() and (file or name != "generated"):
+    if size != GeneratedSize() and (file or name != "generated"):
         raise ConfigError(
             "problem settings samples, features and classes apply only to generated "
             "data; remove them, or set data = 'generated'"
         )
-    if folder != catalog.FOLDER and (file or name not in catalog.DATA_SETS):
+    if folder != catalog.DEFAULT_FOLDER and (file or name not in catalog.DATA_SETS):
         raise ConfigError(
             "problem setting folder applies only to published data sets; remove it, "
             f"or set data to one of: {', '.join(catalog.DATA_SETS)}"
@@ -139,7 +145,7 @@ def check_effect(name: str, size: Size, folder: str, file: str) -> None:
 
 
 @lru_cache(maxsize=1)  # a study rebuilds its problem for every seed
-def published(name: str, folder: Path, dtype: np.dtype[Any]) -> Data:
+def load_published(name: str, folder: Path, dtype: np.dtype[Any]) -> LabeledData:
     """Return a published data set, scaled to [0, 1]; its test set is held out.
 
     Raises
@@ -148,7 +154,7 @@ def published(name: str, folder: Path, dtype: np.dtype[Any]) -> Data:
         If a file is missing, differs from the published file, or cannot be read.
     """
     training, held_out = catalog.read(catalog.find(name), folder)
-    return Data(
+    return LabeledData(
         *_scale_pixels(training, dtype),
         *_scale_pixels(held_out, dtype),
         formats.CLASSES,
@@ -156,7 +162,7 @@ def published(name: str, folder: Path, dtype: np.dtype[Any]) -> Data:
 
 
 def _scale_pixels(
-    parts: catalog.Parts, dtype: np.dtype[Any]
+    parts: catalog.LabeledImages, dtype: np.dtype[Any]
 ) -> tuple[Array, NDArray[np.int64]]:
     """Concatenate the parts into read-only pixels, divided by 255, and labels."""
     labels = np.concatenate([part_labels for _, part_labels in parts]).astype(np.int64)
@@ -170,10 +176,10 @@ def _scale_pixels(
     return inputs, labels
 
 
-def libsvm(path: Path, dtype: np.dtype[Any]) -> Data:
+def load_libsvm(path: Path, dtype: np.dtype[Any]) -> LabeledData:
     """Return the samples of a LIBSVM file as dense, unscaled rows.
 
-    One in `HELD` samples is held out. The split is fixed.
+    One in `HELD_OUT_DIVISOR` samples is held out. The split is fixed.
 
     Raises
     ------
@@ -184,39 +190,43 @@ def libsvm(path: Path, dtype: np.dtype[Any]) -> Data:
 
 
 @lru_cache(maxsize=1)
-def _cached_libsvm(path: Path, dtype: np.dtype[Any], _version: tuple[int, ...]) -> Data:
+def _cached_libsvm(
+    path: Path, dtype: np.dtype[Any], _version: tuple[int, ...]
+) -> LabeledData:
     try:
-        rows, labels, classes = formats.libsvm(path, dtype)
+        rows, labels, classes = formats.read_libsvm(path, dtype)
     except formats.FormatError as error:
         raise ConfigError(
             f"{error}; problem setting file must name a data set in LIBSVM format"
         ) from error
     order = rng.generator(0, "held out").permutation(len(rows))
     held_out, training = (
-        order[: len(rows) // HELD or 1],
-        order[len(rows) // HELD or 1 :],
+        order[: len(rows) // HELD_OUT_DIVISOR or 1],
+        order[len(rows) // HELD_OUT_DIVISOR or 1 :],
     )
-    return Data(
+    return LabeledData(
         rows[training], labels[training], rows[held_out], labels[held_out], classes
     )
 
 
-def digits(dtype: np.dtype[Any]) -> Data:
+def load_digits(dtype: np.dtype[Any]) -> LabeledData:
     """Return 8 x 8 handwritten digits, scaled to [0, 1].
 
     Of the 1797 samples, 1536 are for training and 261 held out; the split is always
     the same. Source: E. Alpaydin and C. Kaynak, "Optical recognition of handwritten
     digits", UCI Machine Learning Repository, 1998 (its test set), CC BY 4.0.
     """
-    table = np.load(DIGITS)
+    table = np.load(DIGITS_FILE)
     order = rng.generator(0, "digits").permutation(len(table))
     inputs = (table[order, :-1] / 16).astype(dtype)
     labels = table[order, -1].astype(np.int64)
-    n = DIGITS_TRAINING
-    return Data(inputs[:n], labels[:n], inputs[n:], labels[n:], classes=10)
+    n = DIGITS_TRAINING_SAMPLES
+    return LabeledData(inputs[:n], labels[:n], inputs[n:], labels[n:], classes=10)
 
 
-def generated(size: Size, *, seed: int, dtype: np.dtype[Any]) -> Data:
+def generate_mixture(
+    size: GeneratedSize, *, seed: int, dtype: np.dtype[Any]
+) -> LabeledData:
     """Generate a Gaussian mixture with one component of equal variance per class.
 
     The held-out set has a fifth as many samples as the training set (at least one). The
@@ -224,19 +234,23 @@ def generated(size: Size, *, seed: int, dtype: np.dtype[Any]) -> Data:
     any number of features, the inputs have about the same norm as the digits, so the
     same learning rates work.
     """
-    at_least(1, samples=size.samples, features=size.features)
-    at_least(2, classes=size.classes)
+    check_at_least(1, samples=size.samples, features=size.features)
+    check_at_least(2, classes=size.classes)
     random = rng.generator(seed, "data")
     n, features = size.samples, size.features
     count = n + max(1, n // 5)
     nbytes = (count + size.classes) * features * dtype.itemsize
-    fits(nbytes, samples=n, features=features, classes=size.classes)
+    check_data_size(nbytes, samples=n, features=features, classes=size.classes)
     centers = random.standard_normal((size.classes, features), dtype=np.float32)
-    centers *= SEPARATION / np.sqrt(2 * features)
+    centers *= CLASS_SEPARATION / np.sqrt(2 * features)
     labels = random.integers(size.classes, size=count)
     inputs = random.standard_normal((count, features), dtype=np.float32)
-    for start in range(0, count, CHUNK):  # a single pass would double the memory use
-        inputs[start : start + CHUNK] += centers[labels[start : start + CHUNK]]
-    inputs *= NORM / np.sqrt(features + SEPARATION**2 / 2)
+    for start in range(
+        0, count, CHUNK_SAMPLES
+    ):  # a single pass would double the memory use
+        inputs[start : start + CHUNK_SAMPLES] += centers[
+            labels[start : start + CHUNK_SAMPLES]
+        ]
+    inputs *= INPUT_NORM / np.sqrt(features + CLASS_SEPARATION**2 / 2)
     inputs = inputs.astype(dtype, copy=False)
-    return Data(inputs[:n], labels[:n], inputs[n:], labels[n:], size.classes)
+    return LabeledData(inputs[:n], labels[:n], inputs[n:], labels[n:], size.classes)

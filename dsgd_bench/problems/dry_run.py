@@ -6,17 +6,17 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems.fingerprint import probe_batches
-from dsgd_bench.problems.own import CHUNK, Own, user_errors
+from dsgd_bench.problems.plugin import EVALUATION_SAMPLES, PluginProblem, user_errors
 from dsgd_bench.spec.seeding import seeded
 
 SENTINEL = 1e30
 """Value that fills ``out`` before a call; it is finite in every supported dtype."""
 
-SENTINEL_TRACE = 1e20
+SENTINEL_THRESHOLD = 1e20
 """Magnitude above which an element of ``out`` still depends on `SENTINEL`."""
 
 
-def dry_run(problem: Own, batch: int) -> None:
+def dry_run(problem: PluginProblem, batch: int) -> None:
     """Call ``gradient`` and ``evaluate`` as a trial with this batch size would.
 
     Raises
@@ -34,13 +34,13 @@ def dry_run(problem: Own, batch: int) -> None:
                 problem.evaluate([x])
             _check_unmodified(problem, x, "evaluate")
             return
-        count = min(CHUNK, problem.samples)
+        count = min(EVALUATION_SAMPLES, problem.samples)
         call = f"gradient() of {count} samples, which replaces the missing evaluate(x),"
         with user_errors(f"problem {problem.name}: {call}"):
             problem.gradient(x, np.arange(count), np.empty_like(x))
 
 
-def _check_gradient(problem: Own, indices: NDArray[np.intp]) -> None:
+def _check_gradient(problem: PluginProblem, indices: NDArray[np.intp]) -> None:
     over_zeros = _gradient(problem, indices, 0.0)
     if not np.isfinite(over_zeros).all():
         raise ConfigError(
@@ -48,8 +48,8 @@ def _check_gradient(problem: Own, indices: NDArray[np.intp]) -> None:
             "check the data for NaN, or define initial()"
         )
     over_sentinel = _gradient(problem, indices, SENTINEL)
-    stale = ~(np.abs(over_sentinel) < SENTINEL_TRACE)
-    stale &= np.abs(over_zeros) < SENTINEL_TRACE
+    stale = ~(np.abs(over_sentinel) < SENTINEL_THRESHOLD)
+    stale &= np.abs(over_zeros) < SENTINEL_THRESHOLD
     if not stale.any():
         return
     if over_zeros[stale].any():
@@ -64,7 +64,7 @@ def _check_gradient(problem: Own, indices: NDArray[np.intp]) -> None:
     raise ConfigError(f"problem {problem.name}: gradient() {fault}")
 
 
-def _gradient(problem: Own, indices: NDArray[np.intp], fill: float) -> Array:
+def _gradient(problem: PluginProblem, indices: NDArray[np.intp], fill: float) -> Array:
     """Return the gradient at the initial model, written over a vector of `fill`."""
     x = problem.initial()
     out = np.full_like(x, fill)
@@ -74,7 +74,7 @@ def _gradient(problem: Own, indices: NDArray[np.intp], fill: float) -> Array:
     return out
 
 
-def _check_unmodified(problem: Own, x: Array, method: str) -> None:
+def _check_unmodified(problem: PluginProblem, x: Array, method: str) -> None:
     # the tolerance admits finite differences, which perturb x and restore it
     if not np.allclose(x, problem.initial(), rtol=1e-5, atol=1e-7):
         raise ConfigError(

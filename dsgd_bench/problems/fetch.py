@@ -10,16 +10,18 @@ from typing import Any
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import catalog
-from dsgd_bench.problems.catalog import DataSet, File
+from dsgd_bench.problems.catalog import DataSet, PublishedFile
 
-CHUNK = 2**18
+CHUNK_BYTES = 2**18
 """Bytes read from the network between progress updates."""
 
-Watch = Callable[[File], Any]
+ProgressBarFactory = Callable[[PublishedFile], Any]
 """Callback that returns a pooch-compatible progress bar for a file's download."""
 
 
-def fetch(data_set: DataSet, folder: Path, make_progress_bar: Watch) -> None:
+def fetch(
+    data_set: DataSet, folder: Path, make_progress_bar: ProgressBarFactory
+) -> None:
     """Download and verify the missing or corrupt files of a data set.
 
     A file gets its final name only after it has arrived completely with the right
@@ -32,7 +34,7 @@ def fetch(data_set: DataSet, folder: Path, make_progress_bar: Watch) -> None:
     folder : Path
         Data folder, created if necessary.
     make_progress_bar : callable
-        Called for each file that is checked or downloaded; see `Watch`.
+        Called for each file that is checked or downloaded; see `ProgressBarFactory`.
 
     Raises
     ------
@@ -43,22 +45,22 @@ def fetch(data_set: DataSet, folder: Path, make_progress_bar: Watch) -> None:
     if catalog.is_intact(data_set, folder):
         return
     pooch = _import_pooch(data_set, folder)
-    for file in data_set.packed:
+    for file in data_set.archives:
         try:
             pooch.retrieve(
                 data_set.url + file.name,
                 known_hash=f"md5:{file.md5}",
                 fname=file.name,
-                path=data_set.place(folder),
+                path=data_set.subfolder(folder),
                 downloader=pooch.HTTPDownloader(
-                    progressbar=make_progress_bar(file), chunk_size=CHUNK
+                    progressbar=make_progress_bar(file), chunk_size=CHUNK_BYTES
                 ),
             )
         except (OSError, ValueError) as error:  # requests' errors are OSError
             raise ConfigError(
                 f"{data_set.url}{file.name} could not be downloaded "
                 f"({_root_cause(error)}); fix the cause and retry, or, on a machine "
-                f"with network access, {data_set.by_hand(folder)}"
+                f"with network access, {data_set.manual_instructions(folder)}"
             ) from error
     catalog.read(data_set, folder)
 
@@ -69,7 +71,7 @@ def _import_pooch(data_set: DataSet, folder: Path) -> Any:
     except ImportError as error:
         raise ConfigError(
             "data fetch needs pooch, which is not installed: pip install "
-            f"'dsgd-bench[data]', or {data_set.by_hand(folder)}"
+            f"'dsgd-bench[data]', or {data_set.manual_instructions(folder)}"
         ) from error
     pooch.get_logger().setLevel(logging.WARNING)  # the progress bar replaces its log
     return pooch

@@ -9,9 +9,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import host
+from dsgd_bench.arrays import to_host
 from dsgd_bench.problems.base import Problem
-from dsgd_bench.problems.own import Own, user_errors
+from dsgd_bench.problems.plugin import PluginProblem, user_errors
 from dsgd_bench.spec.seeding import seeded
 
 PROBE_BATCHES = 4
@@ -37,8 +37,8 @@ def probe_batches(samples: int, batch: int) -> NDArray[np.intp]:
 def fingerprint(problem: Problem, batch: int) -> Fingerprint:
     """Summarize the initial model and, for a plug-in problem, the data."""
     sizes = [[0.0, float(problem.samples), float(problem.dimension)]]
-    parts = {"sizes": sizes, "initial models": [_summary(host(problem.initial()))]}
-    if isinstance(problem, Own):
+    parts = {"sizes": sizes, "initial models": [_summary(to_host(problem.initial()))]}
+    if isinstance(problem, PluginProblem):
         with user_errors(f"problem {problem.name}"), np.errstate(all="ignore"):
             parts["data"] = _data_summaries(problem, batch)
     return parts
@@ -68,7 +68,7 @@ def _summary(array: NDArray[Any]) -> list[float]:
     return [float(np.linalg.norm(values)), *map(float, projections)]
 
 
-def _data_summaries(problem: Own, batch: int) -> list[list[float]]:
+def _data_summaries(problem: PluginProblem, batch: int) -> list[list[float]]:
     """Summarize the data through gradients, which works wherever they are stored.
 
     A gradient with a private source of noise cannot be compared. Such a problem is
@@ -84,7 +84,7 @@ def _data_summaries(problem: Own, batch: int) -> list[list[float]]:
     return [before[name] for name in sorted(before) if before[name] == after.get(name)]
 
 
-def _gradient_summaries(problem: Own, batch: int) -> list[list[float]]:
+def _gradient_summaries(problem: PluginProblem, batch: int) -> list[list[float]]:
     x = problem.initial()
     x += 0.01 * np.cos(np.arange(x.size, dtype=x.dtype))  # zero may hide the inputs
     out, summaries = np.zeros_like(x), []
@@ -95,7 +95,7 @@ def _gradient_summaries(problem: Own, batch: int) -> list[list[float]]:
     return summaries
 
 
-def _attribute_summaries(problem: Own) -> dict[str, list[float]]:
+def _attribute_summaries(problem: PluginProblem) -> dict[str, list[float]]:
     return {
         name: _summary(value)
         for name, value in problem.attributes().items()

@@ -21,7 +21,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
 
 if TYPE_CHECKING:
-    from dsgd_bench.problems.libsvm_lines import Lines
+    from dsgd_bench.problems.libsvm_lines import LibsvmLines
 
 CLASSES = 10
 """Number of classes in the supported image data sets."""
@@ -29,14 +29,14 @@ CLASSES = 10
 CIFAR_PIXELS = 3 * 32 * 32
 """Bytes of one image of CIFAR-10: red, green and blue planes, row by row."""
 
-DIGITS = 20
+MAX_QUOTED_DIGITS = 20
 """Maximum number of digits of a feature index shown in an error message."""
 
-LARGEST_INDEX = 2**31 - 1
+MAX_FEATURE_INDEX = 2**31 - 1
 """Largest feature index in a LIBSVM file, since sparse rows use 32-bit indices. Some
 published sets of hashed features exceed it, but would not fit in dense rows anyway."""
 
-DENSE_LIMIT = 2 * 2**30
+MAX_DENSE_BYTES = 2 * 2**30
 """Maximum bytes per rank of a LIBSVM file after conversion to dense rows."""
 
 Bytes = NDArray[np.uint8]
@@ -82,7 +82,7 @@ def unpack(
         raise FormatError(f"{name} cannot be unpacked ({error})") from error
 
 
-def idx(content: bytes, name: str, *, dimensions: int) -> Bytes:
+def parse_idx(content: bytes, name: str, *, dimensions: int) -> Bytes:
     """Return the array of an IDX file of unsigned bytes, without copying it.
 
     The format (http://yann.lecun.com/exdb/mnist) is two zero bytes, the element type
@@ -113,7 +113,7 @@ def idx(content: bytes, name: str, *, dimensions: int) -> Bytes:
     return np.frombuffer(content, np.uint8, offset=start).reshape(sizes)
 
 
-def idx_images(
+def parse_idx_images(
     images: tuple[str, bytes], labels: tuple[str, bytes]
 ) -> tuple[Bytes, Bytes]:
     """Return pixels and labels of a pair of IDX files, each given as (name, content).
@@ -124,8 +124,8 @@ def idx_images(
         If a file is corrupt, the numbers of images and labels differ, or a label is
         out of range.
     """
-    pixels = idx(images[1], images[0], dimensions=3)
-    classes = idx(labels[1], labels[0], dimensions=1)
+    pixels = parse_idx(images[1], images[0], dimensions=3)
+    classes = parse_idx(labels[1], labels[0], dimensions=1)
     if len(pixels) != len(classes):
         raise FormatError(
             f"{labels[0]} has {len(classes)} labels, expected {len(pixels)}, one for "
@@ -135,7 +135,7 @@ def idx_images(
     return pixels.reshape(len(pixels), -1), classes
 
 
-def cifar(content: bytes, name: str) -> tuple[Bytes, Bytes]:
+def parse_cifar(content: bytes, name: str) -> tuple[Bytes, Bytes]:
     """Return pixels and labels of one file of CIFAR-10's binary version.
 
     Each record is a one-byte label followed by 3072 bytes of pixels
@@ -165,7 +165,9 @@ def _check_labels(labels: Bytes, name: str) -> None:
         )
 
 
-def libsvm(path: Path, dtype: np.dtype[Any]) -> tuple[Array, NDArray[np.int64], int]:
+def read_libsvm(
+    path: Path, dtype: np.dtype[Any]
+) -> tuple[Array, NDArray[np.int64], int]:
     """Return the rows of a LIBSVM file, the class of each, and the number of classes.
 
     Each line is ``LABEL INDEX:VALUE INDEX:VALUE ...``, and omitted features are zero.
@@ -178,16 +180,16 @@ def libsvm(path: Path, dtype: np.dtype[Any]) -> tuple[Array, NDArray[np.int64], 
         If scikit-learn is not installed.
     FormatError
         If the file is missing, is not in LIBSVM format, has fewer than two classes,
-        or would take more than `DENSE_LIMIT` bytes.
+        or would take more than `MAX_DENSE_BYTES` bytes.
     """
     rows, labels = _read_sparse(path, dtype)
     samples, features = rows.shape
     nbytes = samples * features * dtype.itemsize
-    if nbytes > DENSE_LIMIT:
+    if nbytes > MAX_DENSE_BYTES:
         raise FormatError(
             f"{path} has {samples} samples of {features} features, which take "
             f"{nbytes / 2**30:.3g} GiB as dense rows on every rank, and the limit is "
-            f"{DENSE_LIMIT / 2**30:.3g} GiB"
+            f"{MAX_DENSE_BYTES / 2**30:.3g} GiB"
         )
     finite = np.isfinite(rows.data).all() and np.isfinite(labels).all()
     if not (finite and (labels == np.rint(labels)).all()):
@@ -211,14 +213,14 @@ def _read_sparse(path: Path, dtype: np.dtype[Any]) -> Any:
         ) from error
     from lzma import LZMAError  # scikit-learn has imported it
 
-    from dsgd_bench.problems.libsvm_lines import Lines, NotTextError
+    from dsgd_bench.problems.libsvm_lines import LibsvmLines, NotTextError
 
     lines = None
     try:
         if not stat.S_ISREG(path.stat().st_mode):
             raise FormatError(f"{path} is not a regular file")
         with path.open("rb") as file:
-            lines = Lines(file)
+            lines = LibsvmLines(file)
             return load_svmlight_file(lines, dtype=dtype.type)
     except FileNotFoundError as error:
         raise FormatError(f"{path} does not exist") from error
@@ -238,15 +240,17 @@ def _read_sparse(path: Path, dtype: np.dtype[Any]) -> Any:
         raise FormatError(f"{path} cannot be read as LIBSVM ({cause})") from error
 
 
-def _describe_overflow(lines: "Lines | None") -> str:
+def _describe_overflow(lines: "LibsvmLines | None") -> str:
     """Describe the number that overflowed in the most recently read LIBSVM line."""
     number, line = (lines.number, lines.line) if lines else (0, b"")
     for token in line.partition(b"#")[0].split()[1:]:
         index = token.partition(b":")[0].decode("ascii", errors="replace")
-        if len(index) > DIGITS or (index.isdecimal() and int(index) > LARGEST_INDEX):
+        if len(index) > MAX_QUOTED_DIGITS or (
+            index.isdecimal() and int(index) > MAX_FEATURE_INDEX
+        ):
             return (
-                f"the index {index[:DIGITS]}{'...' * (len(index) > DIGITS)} at line "
-                f"{number}, but the maximum is {LARGEST_INDEX}, because sparse rows "
+                f"the index {index[:MAX_QUOTED_DIGITS]}{'...' * (len(index) > MAX_QUOTED_DIGITS)} at line "
+                f"{number}, but the maximum is {MAX_FEATURE_INDEX}, because sparse rows "
                 "use 32-bit indices: hash the features into a smaller range"
             )
     return "a number that is too large"

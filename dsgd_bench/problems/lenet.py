@@ -14,41 +14,41 @@ Optimum   unknown; the loss is not convex
 
 import itertools
 
-from dsgd_bench.arrays import HOST, Host
-from dsgd_bench.problems.catalog import FOLDER
-from dsgd_bench.problems.classifier import Setup
-from dsgd_bench.problems.convolutional import Convolutional
-from dsgd_bench.problems.data import Size
+from dsgd_bench.arrays import HOST, Device
+from dsgd_bench.problems.catalog import DEFAULT_FOLDER
+from dsgd_bench.problems.classifier import ClassifierSettings
+from dsgd_bench.problems.convolutional import ConvClassifier
+from dsgd_bench.problems.data import GeneratedSize
 from dsgd_bench.problems.layers import (
-    Builder,
     Dense,
-    Flattening,
-    Network,
+    Flatten,
+    Layer,
+    MapShape,
+    NetworkBuilder,
     PooledConvolution,
-    Shape,
-    Unit,
+    SequentialNetwork,
 )
-from dsgd_bench.problems.layers.pooling import Kind, check_kind
+from dsgd_bench.problems.layers.pooling import PoolingKind, check_pooling
 from dsgd_bench.spec.ranges import Classes, Count, NotNegative
 
-MAPS = (6, 16)
+CONV_CHANNELS = (6, 16)
 """Output channels of the two convolutions."""
 
-WIDTHS = (120, 84)
+HIDDEN_WIDTHS = (120, 84)
 """Widths of the hidden layers."""
 
-SIZE = 5
+KERNEL_SIZE = 5
 """Height and width of the convolution kernels."""
 
 
-class LeNet(Convolutional):
+class LeNet(ConvClassifier):
     """Image classification by a LeNet-style CNN; see `Problem` for the methods.
 
     Parameters
     ----------
     data : str
         ``"digits"``, ``"generated"``, ``"mnist"``, ``"fashion-mnist"`` or
-        ``"cifar-10"``; see `dsgd_bench.problems.pictures`.
+        ``"cifar-10"``; see `dsgd_bench.problems.images`.
     folder : str
         Folder of the published data sets; see `dsgd_bench.problems.catalog`.
     pooling : str
@@ -65,7 +65,7 @@ class LeNet(Convolutional):
         Seed of the initial model and of generated data.
     dtype : str
         ``"float32"`` or ``"float64"``.
-    device : Host
+    device : Device
         Compute device.
 
     Raises
@@ -78,43 +78,43 @@ class LeNet(Convolutional):
         self,
         *,
         data: str = "digits",
-        folder: str = FOLDER,
-        pooling: Kind = "max",
+        folder: str = DEFAULT_FOLDER,
+        pooling: PoolingKind = "max",
         regularization: NotNegative = 1e-4,
         augmentation: bool = False,
-        samples: Count = Size.samples,
-        classes: Classes = Size.classes,
+        samples: Count = GeneratedSize.samples,
+        classes: Classes = GeneratedSize.classes,
         recorded: bool = True,
         seed: int = 0,
         dtype: str = "float32",
-        device: Host = HOST,
+        device: Device = HOST,
     ) -> None:
-        check_kind(pooling)
+        check_pooling(pooling)
         self._pooling = pooling
-        setup = Setup(regularization, seed, dtype, device, recorded)
-        size = Size(samples, classes=classes)
+        setup = ClassifierSettings(regularization, seed, dtype, device, recorded)
+        size = GeneratedSize(samples, classes=classes)
         super().__init__(data, folder, size, augmentation, setup)
 
-    def build(self, builder: Builder) -> Network:
+    def build(self, builder: NetworkBuilder) -> SequentialNetwork:
         """Build the network for one batch size."""
-        inputs = builder.maps(Shape(*self._shape, pad=SIZE // 2))
+        inputs = builder.maps(MapShape(*self._shape, pad=KERNEL_SIZE // 2))
         conv1 = PooledConvolution(
-            builder, inputs, MAPS[0], size=SIZE, kind=self._pooling
+            builder, inputs, CONV_CHANNELS[0], size=KERNEL_SIZE, kind=self._pooling
         )
         conv2 = PooledConvolution(
             builder,
             conv1.out,
-            MAPS[1],
-            size=SIZE,
+            CONV_CHANNELS[1],
+            size=KERNEL_SIZE,
             grad_in=conv1.grad_out,
             kind=self._pooling,
         )
         shape = conv2.out.shape
-        widths = [shape.channels * shape.pixels, *WIDTHS, self._classes]
+        widths = [shape.channels * shape.pixels, *HIDDEN_WIDTHS, self._classes]
         rows = [builder.rows(width) for width in widths]
         grads = [*(builder.rows(width) for width in widths[:-1]), rows[-1]]
-        flat = Flattening(conv2.out, conv2.grad_out, rows[0], grads[0])
-        layers: list[Unit] = [conv1, conv2, flat]
+        flat = Flatten(conv2.out, conv2.grad_out, rows[0], grads[0])
+        layers: list[Layer] = [conv1, conv2, flat]
         for k, (n, m) in enumerate(itertools.pairwise(widths)):
             dense = Dense(
                 rows[k],
@@ -122,8 +122,8 @@ class LeNet(Convolutional):
                 builder.part((n, m), (m,)),
                 grad_out=grads[k + 1],
                 grad_in=grads[k],
-                relu=k < len(WIDTHS),
+                relu=k < len(HIDDEN_WIDTHS),
                 precision=builder.precision,
             )
             layers.append(dense)
-        return Network(builder, layers, inputs, rows[-1])
+        return SequentialNetwork(builder, layers, inputs, rows[-1])

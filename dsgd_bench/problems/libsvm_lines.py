@@ -8,7 +8,7 @@ from typing import BinaryIO
 from dsgd_bench.io import file_types, user_text
 from dsgd_bench.io.user_numbers import ERROR_VALUES
 
-SHOWN = 40
+MAX_QUOTED_CHARS = 40
 """Maximum number of characters of a line quoted in an error message."""
 
 
@@ -16,7 +16,7 @@ class NotTextError(Exception):
     """A file is binary or has a wide encoding. Callers prepend the file name."""
 
 
-class Lines(io.RawIOBase):
+class LibsvmLines(io.RawIOBase):
     """A file iterator that remembers the current line for error messages.
 
     The file may be compressed, begin with a byte order mark, and use any line endings.
@@ -61,12 +61,12 @@ class Lines(io.RawIOBase):
         if not text.expandtabs().isprintable():
             return f"line {self.number} has binary data or control characters"
         data = text.partition("#")[0]
-        cause = str(error)[: 3 * SHOWN]
+        cause = str(error)[: 3 * MAX_QUOTED_CHARS]
         if ":" not in data and ("," in data or ";" in data):
             cause = "this is CSV, but LIBSVM is LABEL INDEX:VALUE INDEX:VALUE ..."
         elif "," in data:
             cause = "use decimal points, and separate the values with spaces"
-        return f'line {self.number} is "{text[:SHOWN]}": {cause}'
+        return f'line {self.number} is "{text[:MAX_QUOTED_CHARS]}": {cause}'
 
 
 def _check_text(head: bytes) -> None:

@@ -16,18 +16,23 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import HOST, Array, Host, Scratch, axpy, host
+from dsgd_bench.arrays import HOST, Array, Device, Scratch, axpy, to_host
 from dsgd_bench.arrays.layers import gather
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.problems.base import Evaluation, Ready, at_least, dtype_of
-from dsgd_bench.problems.data import Data, Size, load
-from dsgd_bench.problems.mlp import CHUNK
-from dsgd_bench.problems.sampling import drawn, estimated
+from dsgd_bench.problems.base import (
+    Evaluation,
+    ReadyCallback,
+    check_at_least,
+    parse_dtype,
+)
+from dsgd_bench.problems.data import GeneratedSize, LabeledData, load
+from dsgd_bench.problems.mlp import EVALUATION_SAMPLES
+from dsgd_bench.problems.sampling import draw_subsample, summarize_losses
 from dsgd_bench.spec.ranges import Count, NotNegative
 
 
 @dataclass(frozen=True)
-class _Workspace:
+class _LogisticWorkspace:
     """Buffers for one batch size: the inputs and several per-sample scalars."""
 
     indices: NDArray[np.int64]
@@ -55,7 +60,7 @@ class Logistic:
         Seed of generated data. The initial model is always zero.
     dtype : str
         ``"float32"`` or ``"float64"``.
-    device : Host
+    device : Device
         Device that computes gradients. Evaluation runs on the host.
 
     Raises
@@ -70,21 +75,21 @@ class Logistic:
         file: str = "",
         data: str = "digits",
         regularization: NotNegative = 1e-4,
-        samples: Count = Size.samples,
-        features: Count = Size.features,
+        samples: Count = GeneratedSize.samples,
+        features: Count = GeneratedSize.features,
         seed: int = 0,
         dtype: str = "float32",
-        device: Host = HOST,
+        device: Device = HOST,
     ) -> None:
-        at_least(0, regularization=regularization)
+        check_at_least(0, regularization=regularization)
         if data not in ("digits", "generated"):
             raise ConfigError(
                 f"problem setting data is {data!r} for logistic; use one of: digits, "
                 "generated; or name a file with two classes; or use the problem softmax"
             )
-        self.dtype = dtype_of(dtype)
-        classes = 2 if data == "generated" else Size.classes
-        size = Size(samples, features, classes)
+        self.dtype = parse_dtype(dtype)
+        classes = 2 if data == "generated" else GeneratedSize.classes
+        size = GeneratedSize(samples, features, classes)
         dataset = load(data, size, seed=seed, dtype=self.dtype, file=file)
         self._data = _binarize_labels(dataset, file)
         self._signs: Array = (2 * self._data.labels - 1).astype(self.dtype)
@@ -101,7 +106,7 @@ class Logistic:
         if device.kind != "cpu":
             self._device_data = device.put(self._data.inputs), device.put(self._signs)
         self._scratch = Scratch(device.xp.empty(self.dimension, self.dtype))
-        self._workspaces: dict[int, _Workspace] = {}
+        self._workspaces: dict[int, _LogisticWorkspace] = {}
 
     def initial(self) -> Array:
         """Return the initial model, all zeros, as a new array."""
@@ -112,11 +117,11 @@ class Logistic:
         x: Array,
         indices: NDArray[np.intp],
         out: Array,
-        ready: Ready | None = None,
+        ready: ReadyCallback | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
         workspace = self._workspace(len(indices))
-        arrays.load(np.asarray(indices, np.int64), workspace.indices)
+        arrays.copy_from_host(np.asarray(indices, np.int64), workspace.indices)
         gather(self._device_data[0], workspace.indices, workspace.inputs)
         gather(self._device_data[1], workspace.indices, workspace.signs)
         z = workspace.margins
@@ -145,26 +150,28 @@ class Logistic:
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
         """Compute each model's training loss and held-out accuracy; see `Problem`."""
         data, inputs, signs = self._data, self._data.inputs, self._signs
-        subsample = drawn(self.samples, sample, self._seed)
+        subsample = draw_subsample(self.samples, sample, self._seed)
         if subsample is not None:
             inputs, signs = inputs[subsample], signs[subsample]
         losses = np.empty((len(models), len(inputs)))
         correct = np.empty((len(models), len(data.held_labels)), bool)
-        on_host = [host(x) for x in models]
+        on_host = [to_host(x) for x in models]
         for k, part, scores in _scores(on_host, inputs):
             np.logaddexp(0, -signs[part] * scores, out=losses[k, part])
         for k, part, scores in _scores(on_host, data.held_inputs):
             correct[k, part] = (scores > 0) == data.held_labels[part]
         penalties = [self._penalty(x) for x in on_host]
-        return estimated(losses, self.samples, penalties, correct.mean(axis=1).tolist())
+        return summarize_losses(
+            losses, self.samples, penalties, correct.mean(axis=1).tolist()
+        )
 
     def _penalty(self, x: Array) -> float:
         return 0.5 * self._regularization * float(np.dot(x, x))
 
-    def _workspace(self, batch: int) -> _Workspace:
+    def _workspace(self, batch: int) -> _LogisticWorkspace:
         if batch not in self._workspaces:
             xp = self._device.xp
-            self._workspaces[batch] = _Workspace(
+            self._workspaces[batch] = _LogisticWorkspace(
                 xp.zeros(batch, np.int64),
                 xp.empty((batch, self.dimension - 1), self.dtype),
                 *(xp.empty(batch, self.dtype) for _ in range(3)),
@@ -175,14 +182,14 @@ class Logistic:
 def _scores(
     models: Sequence[Array], inputs: Array
 ) -> Iterator[tuple[int, slice, Array]]:
-    """Yield (model index, sample slice, logits) for `CHUNK` samples at a time."""
-    for start in range(0, len(inputs), CHUNK):
-        part = slice(start, start + CHUNK)
+    """Yield (model index, sample slice, logits) for `EVALUATION_SAMPLES` samples at a time."""
+    for start in range(0, len(inputs), EVALUATION_SAMPLES):
+        part = slice(start, start + EVALUATION_SAMPLES)
         for k, x in enumerate(models):
             yield k, part, inputs[part] @ x[:-1] + x[-1]
 
 
-def _binarize_labels(data: Data, file: str) -> Data:
+def _binarize_labels(data: LabeledData, file: str) -> LabeledData:
     """Return data with labels 0 and 1, reducing built-in labels to their parity."""
     if data.classes == 2:
         return data

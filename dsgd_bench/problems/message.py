@@ -11,13 +11,18 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import HOST, Array, Host
+from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.problems.base import Evaluation, Ready, at_least, dtype_of
+from dsgd_bench.problems.base import (
+    Evaluation,
+    ReadyCallback,
+    check_at_least,
+    parse_dtype,
+)
 from dsgd_bench.spec.ranges import Count, Many
 
 
-class Message:
+class MessageProblem:
     """A dummy model for communication benchmarks; see `Problem` for the methods.
 
     Parameters
@@ -32,7 +37,7 @@ class Message:
         Unused. The initial model is always zero.
     dtype : str
         ``"float32"`` or ``"float64"``.
-    device : Host
+    device : Device
         Device that stores the model.
 
     Raises
@@ -49,9 +54,9 @@ class Message:
         layers: Count = 1,
         seed: int = 0,
         dtype: str = "float32",
-        device: Host = HOST,
+        device: Device = HOST,
     ) -> None:
-        at_least(1, dimension=dimension, samples=samples, layers=layers)
+        check_at_least(1, dimension=dimension, samples=samples, layers=layers)
         if layers > dimension:
             raise ConfigError(
                 f"layers is {layers}, but the model has {dimension} elements: use "
@@ -61,7 +66,7 @@ class Message:
         self._parts = [slice(*pair) for pair in zip(ends[1:], ends[:-1], strict=True)]
         self.dimension = dimension
         self.shapes = ((self.dimension,),)
-        self.dtype = dtype_of(dtype)
+        self.dtype = parse_dtype(dtype)
         self.samples = samples
         self.held: int | None = None
         self.data_bytes = 0
@@ -78,7 +83,7 @@ class Message:
         x: Array,
         indices: NDArray[np.intp],
         out: Array,
-        ready: Ready | None = None,
+        ready: ReadyCallback | None = None,
     ) -> float:
         """Return a loss of zero without writing `out`, which the caller has zeroed."""
         if ready is not None:

@@ -11,15 +11,19 @@ Optimum   unknown; the loss is not convex
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import HOST, Array, Host
-from dsgd_bench.problems.base import at_least, dtype_of
-from dsgd_bench.problems.catalog import FOLDER
-from dsgd_bench.problems.classifier import CHUNK, Classifier, Setup
-from dsgd_bench.problems.data import Size, load
-from dsgd_bench.problems.layers import Builder, Dense, Network, stacked
+from dsgd_bench.arrays import HOST, Array, Device
+from dsgd_bench.problems.base import check_at_least, parse_dtype
+from dsgd_bench.problems.catalog import DEFAULT_FOLDER
+from dsgd_bench.problems.classifier import (
+    EVALUATION_SAMPLES,
+    Classifier,
+    ClassifierSettings,
+)
+from dsgd_bench.problems.data import GeneratedSize, load
+from dsgd_bench.problems.layers import Dense, NetworkBuilder, SequentialNetwork, stacked
 from dsgd_bench.spec.ranges import Classes, Count, NotNegative, Widths
 
-__all__ = ["CHUNK", "MLP"]
+__all__ = ["EVALUATION_SAMPLES", "MLP"]
 
 
 class MLP(Classifier):
@@ -46,7 +50,7 @@ class MLP(Classifier):
         Seed of the initial model and of generated data.
     dtype : str
         ``"float32"`` or ``"float64"``.
-    device : Host
+    device : Device
         Compute device.
 
     Raises
@@ -59,29 +63,29 @@ class MLP(Classifier):
         self,
         *,
         data: str = "digits",
-        folder: str = FOLDER,
+        folder: str = DEFAULT_FOLDER,
         file: str = "",
         hidden: Widths = (64,),
         regularization: NotNegative = 1e-4,
-        samples: Count = Size.samples,
-        features: Count = Size.features,
-        classes: Classes = Size.classes,
+        samples: Count = GeneratedSize.samples,
+        features: Count = GeneratedSize.features,
+        classes: Classes = GeneratedSize.classes,
         recorded: bool = True,
         seed: int = 0,
         dtype: str = "float32",
-        device: Host = HOST,
+        device: Device = HOST,
     ) -> None:
         for width in hidden:
-            at_least(1, hidden=width)
-        setup = Setup(regularization, seed, dtype, device, recorded)
-        size = Size(samples, features, classes)
+            check_at_least(1, hidden=width)
+        setup = ClassifierSettings(regularization, seed, dtype, device, recorded)
+        size = GeneratedSize(samples, features, classes)
         dataset = load(
-            data, size, seed=seed, dtype=dtype_of(dtype), folder=folder, file=file
+            data, size, seed=seed, dtype=parse_dtype(dtype), folder=folder, file=file
         )
         self._widths = [dataset.inputs.shape[1], *hidden, dataset.classes]
         super().__init__(dataset, setup)
 
-    def build(self, builder: Builder) -> Network:
+    def build(self, builder: NetworkBuilder) -> SequentialNetwork:
         """Build the network for one batch size."""
         values = [builder.rows(width) for width in self._widths]
         last = len(values) - 1
@@ -101,7 +105,7 @@ class MLP(Classifier):
                 precision=builder.precision,
             )
             layers.append(dense)
-        return Network(builder, [*layers], values[0], values[-1])
+        return SequentialNetwork(builder, [*layers], values[0], values[-1])
 
     def gradients(
         self, models: Array, batches: NDArray[np.intp], out: Array

@@ -15,14 +15,20 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import HOST, Array, Host, host, load, rng
+from dsgd_bench.arrays import HOST, Array, Device, copy_from_host, rng, to_host
 from dsgd_bench.arrays.layers import gather
-from dsgd_bench.problems.base import Evaluation, Ready, at_least, dtype_of, fits
+from dsgd_bench.problems.base import (
+    Evaluation,
+    ReadyCallback,
+    check_at_least,
+    check_data_size,
+    parse_dtype,
+)
 from dsgd_bench.spec.ranges import Count, NotNegative, Ratio
 
 
 @dataclass(frozen=True)
-class _Workspace:
+class _QuadraticWorkspace:
     """Buffers for one batch of centers, and the uniform weights that average it."""
 
     indices: NDArray[np.int64]
@@ -47,7 +53,7 @@ class Quadratic:
         Seed of the centers. The initial model is always zero.
     dtype : str
         ``"float32"`` or ``"float64"``.
-    device : Host
+    device : Device
         Compute device.
 
     Raises
@@ -65,15 +71,17 @@ class Quadratic:
         spread: NotNegative = 1.0,
         seed: int = 0,
         dtype: str = "float32",
-        device: Host = HOST,
+        device: Device = HOST,
     ) -> None:
-        at_least(1, dimension=dimension, samples=samples, conditioning=conditioning)
-        at_least(0, spread=spread)
+        check_at_least(
+            1, dimension=dimension, samples=samples, conditioning=conditioning
+        )
+        check_at_least(0, spread=spread)
         self.dimension = dimension
         self.shapes = ((self.dimension,),)
-        self.dtype = dtype_of(dtype)
+        self.dtype = parse_dtype(dtype)
         nbytes = samples * dimension * self.dtype.itemsize
-        fits(nbytes, dimension=dimension, samples=samples)
+        check_data_size(nbytes, dimension=dimension, samples=samples)
         self.samples = samples
         self.held: int | None = None
         self.labels: NDArray[np.int64] | None = None
@@ -92,7 +100,7 @@ class Quadratic:
         self._device = device
         if device.kind != "cpu":
             self._centers, self._h = device.put(self._centers), device.put(self._h)
-        self._workspaces: dict[int, _Workspace] = {}
+        self._workspaces: dict[int, _QuadraticWorkspace] = {}
 
     def solution(self) -> NDArray[np.float64]:
         """Return the minimizer, shape (dimension,), in double precision."""
@@ -107,12 +115,12 @@ class Quadratic:
         x: Array,
         indices: NDArray[np.intp],
         out: Array,
-        ready: Ready | None = None,
+        ready: ReadyCallback | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
         workspace = self._workspace(len(indices))
         if self._device.kind != "cpu":
-            load(np.asarray(indices, np.int64), workspace.indices)
+            copy_from_host(np.asarray(indices, np.int64), workspace.indices)
             indices = workspace.indices
         offsets, mean = workspace.offsets, workspace.mean
         gather(self._centers, indices, offsets)
@@ -154,17 +162,17 @@ class Quadratic:
     @np.errstate(over="ignore", invalid="ignore")
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:  # noqa: ARG002
         """Compute each loss in closed form, so that it is never below the optimum."""
-        h = host(self._h)
-        excesses = (0.5 * float(h @ np.square(host(x) - self._mean)) for x in models)
+        h = to_host(self._h)
+        excesses = (0.5 * float(h @ np.square(to_host(x) - self._mean)) for x in models)
         return [
             Evaluation(loss=self._min_loss + excess, accuracy=float("nan"))
             for excess in excesses
         ]
 
-    def _workspace(self, batch: int) -> "_Workspace":
+    def _workspace(self, batch: int) -> "_QuadraticWorkspace":
         if batch not in self._workspaces:
             xp = self._device.xp
-            self._workspaces[batch] = _Workspace(
+            self._workspaces[batch] = _QuadraticWorkspace(
                 indices=xp.zeros(batch, np.int64),
                 offsets=xp.empty((batch, self.dimension), self.dtype),
                 mean=xp.full(batch, 1 / batch, self.dtype),

@@ -18,41 +18,41 @@ statistics of the rank's local batch. Evaluation estimates them from the trainin
 
 from dataclasses import replace
 
-from dsgd_bench.arrays import HOST, Host
-from dsgd_bench.problems.catalog import FOLDER
-from dsgd_bench.problems.classifier import Setup
-from dsgd_bench.problems.convolutional import Convolutional
-from dsgd_bench.problems.data import Size
+from dsgd_bench.arrays import HOST, Device
+from dsgd_bench.problems.catalog import DEFAULT_FOLDER
+from dsgd_bench.problems.classifier import ClassifierSettings
+from dsgd_bench.problems.convolutional import ConvClassifier
+from dsgd_bench.problems.data import GeneratedSize
 from dsgd_bench.problems.layers import (
-    Builder,
+    BatchNorm,
     Convolution,
     Dense,
-    GlobalAverage,
-    Maps,
-    Network,
-    Normalization,
-    Shape,
+    FeatureMaps,
+    GlobalAveragePool,
+    Layer,
+    MapShape,
+    NetworkBuilder,
+    SequentialNetwork,
     Shortcut,
     StridedConvolution,
-    Unit,
 )
 from dsgd_bench.spec.ranges import Classes, Count, NotNegative
 
-STAGES = (16, 32, 64)
+STAGE_CHANNELS = (16, 32, 64)
 """Number of channels in each of the three stages."""
 
-BLOCKS = 3
+BLOCKS_PER_STAGE = 3
 """Residual blocks per stage."""
 
 
-class ResNet20(Convolutional):
+class ResNet20(ConvClassifier):
     """Image classification by a residual network; see `Problem` for the methods.
 
     Parameters
     ----------
     data : str
         ``"generated"``, ``"cifar-10"`` or another data set of
-        `dsgd_bench.problems.pictures`.
+        `dsgd_bench.problems.images`.
     folder : str
         Folder of the published data sets; see `dsgd_bench.problems.catalog`.
     regularization : float
@@ -67,7 +67,7 @@ class ResNet20(Convolutional):
         Seed of the initial model and of generated data.
     dtype : str
         ``"float32"`` or ``"float64"``.
-    device : Host
+    device : Device
         Compute device.
 
     Raises
@@ -80,29 +80,29 @@ class ResNet20(Convolutional):
         self,
         *,
         data: str = "generated",
-        folder: str = FOLDER,
+        folder: str = DEFAULT_FOLDER,
         regularization: NotNegative = 1e-4,
         augmentation: bool = False,
-        samples: Count = Size.samples,
-        classes: Classes = Size.classes,
+        samples: Count = GeneratedSize.samples,
+        classes: Classes = GeneratedSize.classes,
         recorded: bool = True,
         seed: int = 0,
         dtype: str = "float32",
-        device: Host = HOST,
+        device: Device = HOST,
     ) -> None:
-        setup = Setup(regularization, seed, dtype, device, recorded)
-        size = Size(samples, classes=classes)
+        setup = ClassifierSettings(regularization, seed, dtype, device, recorded)
+        size = GeneratedSize(samples, classes=classes)
         super().__init__(data, folder, size, augmentation, setup)
 
-    def build(self, builder: Builder) -> Network:
+    def build(self, builder: NetworkBuilder) -> SequentialNetwork:
         """Build the network for one batch size."""
-        inputs = builder.maps(Shape(*self._shape))
-        first = Shape(STAGES[0], *self._shape[1:])
-        stage = _Stage(builder, first)
+        inputs = builder.maps(MapShape(*self._shape))
+        first = MapShape(STAGE_CHANNELS[0], *self._shape[1:])
+        stage = _StageBuilder(builder, first)
         out = stage.add_layer(inputs, grad_in=None, grad_out=stage.grad_output)
-        for channels in STAGES:
-            for index in range(BLOCKS):
-                if index == 0 and channels != STAGES[0]:
+        for channels in STAGE_CHANNELS:
+            for index in range(BLOCKS_PER_STAGE):
+                if index == 0 and channels != STAGE_CHANNELS[0]:
                     stage = stage.next(channels)
                     out = stage.add_block(out, 2)
                 else:
@@ -110,7 +110,7 @@ class ResNet20(Convolutional):
         rows, grad_rows = builder.rows(channels), builder.rows(channels)
         scores = builder.rows(self._classes)
         layers = stage.layers
-        layers.append(GlobalAverage(out, stage.grad_output, rows, grad_rows))
+        layers.append(GlobalAveragePool(out, stage.grad_output, rows, grad_rows))
         dense = Dense(
             rows,
             scores,
@@ -120,34 +120,37 @@ class ResNet20(Convolutional):
             precision=builder.precision,
         )
         layers.append(dense)
-        return Network(builder, layers, inputs, scores)
+        return SequentialNetwork(builder, layers, inputs, scores)
 
 
-class _Stage:
+class _StageBuilder:
     """Builder for the layers of one stage, whose feature maps all have one shape.
 
     Attributes
     ----------
-    grad_output, grad_hidden : Maps
+    grad_output, grad_hidden : FeatureMaps
         Gradient buffers for a block's output and for its intermediate activation.
         All blocks of the stage reuse them.
     """
 
     def __init__(
-        self, builder: Builder, shape: Shape, previous: "_Stage | None" = None
+        self,
+        builder: NetworkBuilder,
+        shape: MapShape,
+        previous: "_StageBuilder | None" = None,
     ) -> None:
         self._builder, self._shape, self._previous = builder, shape, previous
-        self.layers: list[Unit] = previous.layers if previous else []
+        self.layers: list[Layer] = previous.layers if previous else []
         self.grad_output, self.grad_hidden = builder.maps(shape), builder.maps(shape)
 
-    def next(self, channels: int) -> "_Stage":
+    def next(self, channels: int) -> "_StageBuilder":
         """Return the next stage, with `channels` feature maps at half resolution."""
         shape = self._shape
         height, width = -(-shape.height // 2), -(-shape.width // 2)
         halved = replace(shape, channels=channels, height=height, width=width)
-        return _Stage(self._builder, halved, self)
+        return _StageBuilder(self._builder, halved, self)
 
-    def add_block(self, source: Maps, stride: int) -> Maps:
+    def add_block(self, source: FeatureMaps, stride: int) -> FeatureMaps:
         """Add a residual block and return its output."""
         grad_in = self.grad_output
         if stride > 1 and self._previous:
@@ -166,19 +169,19 @@ class _Stage:
 
     def add_layer(
         self,
-        source: Maps,
+        source: FeatureMaps,
         *,
-        grad_in: Maps | None,
-        grad_out: Maps,
+        grad_in: FeatureMaps | None,
+        grad_out: FeatureMaps,
         stride: int = 1,
         shortcut: Shortcut | None = None,
         accumulate: bool = True,
-    ) -> Maps:
+    ) -> FeatureMaps:
         """Add convolution, batch normalization and ReLU, and return the output."""
         builder, channels = self._builder, self._shape.channels
         values, out = builder.maps(self._shape), builder.maps(self._shape)
         part = builder.part((channels, 9 * source.shape.channels))
-        convolution: Unit
+        convolution: Layer
         if stride > 1:
             convolution = StridedConvolution(
                 source,
@@ -199,6 +202,6 @@ class _Stage:
                 precision=builder.precision,
             )
         norm_part = builder.part((channels,), (channels,))
-        normalization = Normalization(values, out, grad_out, norm_part, shortcut)
+        normalization = BatchNorm(values, out, grad_out, norm_part, shortcut)
         self.layers += [convolution, normalization]
         return out

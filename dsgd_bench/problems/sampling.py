@@ -16,7 +16,9 @@ from dsgd_bench.problems.base import Evaluation
 Losses = NDArray[np.float64]
 
 
-def drawn(samples: int, subsample_size: int, seed: int) -> NDArray[np.int64] | None:
+def draw_subsample(
+    samples: int, subsample_size: int, seed: int
+) -> NDArray[np.int64] | None:
     """Return the indices of the training subsample on which losses are computed.
 
     Parameters
@@ -40,7 +42,7 @@ def drawn(samples: int, subsample_size: int, seed: int) -> NDArray[np.int64] | N
 
 
 @np.errstate(over="ignore", invalid="ignore")
-def estimated(
+def summarize_losses(
     losses: Losses,
     samples: int,
     penalties: Sequence[float],

@@ -15,7 +15,7 @@ from dsgd_bench.arrays import rng
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems.base import Problem
 
-SHARDS = ("even", "dirichlet")
+SHARDING_METHODS = ("even", "dirichlet")
 """Supported methods of partitioning the samples among the ranks."""
 
 Indices = NDArray[np.intp]
@@ -31,9 +31,10 @@ class Batches:
     size ``n * b``. Samples left after the last full round are dropped, and the next
     epoch uses a new permutation.
 
-    With ``"dirichlet"`` (non-IID), each rank keeps the shard assigned by `dirichlet`,
-    reshuffles it for every pass, and drops the samples left after the last full batch.
-    A shard smaller than one batch is shuffled for every batch and repeated to fill it.
+    With ``"dirichlet"`` (non-IID), each rank keeps the shard assigned by
+    `partition_dirichlet`, reshuffles it for every pass, and drops the samples left
+    after the last full batch. A shard smaller than one batch is shuffled for every
+    batch and repeated to fill it.
 
     Parameters
     ----------
@@ -44,7 +45,7 @@ class Batches:
     batch : int
         Batch size per rank.
     shards_by : str
-        One of `SHARDS`.
+        One of `SHARDING_METHODS`.
     alpha : float
         Dirichlet concentration. Smaller values give more heterogeneous shards.
     seed : int
@@ -126,10 +127,10 @@ def _shared_permutation(samples: int, seed: int, epoch: int) -> Indices:
 @lru_cache(maxsize=1)  # shared by all simulated ranks
 def _cached_shards(labels: bytes, ranks: int, alpha: float, seed: int) -> list[Indices]:
     random = rng.generator(seed, "shards")
-    return dirichlet(np.frombuffer(labels, np.int64), ranks, alpha, random)
+    return partition_dirichlet(np.frombuffer(labels, np.int64), ranks, alpha, random)
 
 
-def dirichlet(
+def partition_dirichlet(
     labels: NDArray[np.int64], ranks: int, alpha: float, random: np.random.Generator
 ) -> list[Indices]:
     """Partition the samples into non-IID shards, with random proportions per class.
@@ -181,9 +182,9 @@ def dirichlet(
 def _check_settings(
     problem: Problem, ranks: int, batch: int, shards_by: str, alpha: float
 ) -> None:
-    if shards_by not in SHARDS:
+    if shards_by not in SHARDING_METHODS:
         raise ConfigError(
-            f"problem.shards.by is {shards_by!r}; use one of: {', '.join(SHARDS)}"
+            f"problem.shards.by is {shards_by!r}; use one of: {', '.join(SHARDING_METHODS)}"
         )
     if batch < 1:
         raise ConfigError(f"problem.batch is {batch}; it must be at least 1")

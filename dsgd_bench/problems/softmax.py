@@ -10,9 +10,9 @@ This is the network of `dsgd_bench.problems.mlp` without hidden layers.
 
 import numpy as np
 
-from dsgd_bench.arrays import HOST, Array, Host
-from dsgd_bench.problems.catalog import FOLDER
-from dsgd_bench.problems.data import Size
+from dsgd_bench.arrays import HOST, Array, Device
+from dsgd_bench.problems.catalog import DEFAULT_FOLDER
+from dsgd_bench.problems.data import GeneratedSize
 from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.spec.ranges import Classes, Count, NotNegative
 
@@ -39,7 +39,7 @@ class Softmax(MLP):
         Seed of generated data. The initial model is always zero.
     dtype : str
         ``"float32"`` or ``"float64"``.
-    device : Host
+    device : Device
         Compute device.
 
     Raises
@@ -52,16 +52,16 @@ class Softmax(MLP):
         self,
         *,
         data: str = "digits",
-        folder: str = FOLDER,
+        folder: str = DEFAULT_FOLDER,
         file: str = "",
         regularization: NotNegative = 1e-4,
-        samples: Count = Size.samples,
-        features: Count = Size.features,
-        classes: Classes = Size.classes,
+        samples: Count = GeneratedSize.samples,
+        features: Count = GeneratedSize.features,
+        classes: Classes = GeneratedSize.classes,
         recorded: bool = True,
         seed: int = 0,
         dtype: str = "float32",
-        device: Host = HOST,
+        device: Device = HOST,
     ) -> None:
         super().__init__(
             data=data,

@@ -8,19 +8,19 @@ from numpy.typing import NDArray
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
-from dsgd_bench.problems.data import Data
+from dsgd_bench.problems.data import LabeledData
 
-LIMIT = 2**30
+MAX_TEXT_BYTES = 2**30
 """Maximum size of a text in bytes; every rank holds a full copy."""
 
-CHAPTERS = 10
+SECTIONS = 10
 """Number of equal parts of the training text, used as classes for non-IID sharding."""
 
-HELD = 20
-"""The last 1 / `HELD` of a text is held out, but at least one sequence."""
+HELD_OUT_DIVISOR = 20
+"""The last 1 / `HELD_OUT_DIVISOR` of a text is held out, but at least one sequence."""
 
 
-def load(file: str, length: int) -> Data:
+def load(file: str, length: int) -> LabeledData:
     """Split a text into byte sequences, labeled with the next byte at each position.
 
     Each byte is a token. The byte values that occur are numbered in ascending order,
@@ -36,7 +36,7 @@ def load(file: str, length: int) -> Data:
 
     Returns
     -------
-    Data
+    LabeledData
         Inputs and labels, uint8 views of one array, of shape (sequences, length).
 
     Raises
@@ -58,18 +58,18 @@ def load(file: str, length: int) -> Data:
     text: Any = tokens.astype(np.uint8)
     inputs = text[: count * length].reshape(count, length)
     labels = text[1 : count * length + 1].reshape(count, length)
-    n = count - max(1, count // HELD)
-    return Data(inputs[:n], labels[:n], inputs[n:], labels[n:], len(vocabulary))
+    n = count - max(1, count // HELD_OUT_DIVISOR)
+    return LabeledData(inputs[:n], labels[:n], inputs[n:], labels[n:], len(vocabulary))
 
 
-def chapters(samples: int) -> NDArray[np.int64]:
+def section_labels(samples: int) -> NDArray[np.int64]:
     """Return the part of the text that each sequence is in, as its sharding class."""
-    return np.arange(samples) * CHAPTERS // samples
+    return np.arange(samples) * SECTIONS // samples
 
 
 def _read(path: Path) -> str:
     try:
-        return user_text.read_data(path, limit=LIMIT)
+        return user_text.read_data(path, limit=MAX_TEXT_BYTES)
     except ConfigError as error:
         raise ConfigError(f"problem setting file is {path}, which {error}") from None
 

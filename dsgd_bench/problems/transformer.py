@@ -20,15 +20,15 @@ from typing import cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import HOST, Array, Host
+from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import text
-from dsgd_bench.problems.classifier import Batch, Classifier, Setup
-from dsgd_bench.problems.layers import Builder, Dense, Network, Unit
-from dsgd_bench.problems.layers.attention import Attention, Embedding, StreamNorm
+from dsgd_bench.problems.classifier import BatchNetwork, Classifier, ClassifierSettings
+from dsgd_bench.problems.layers import Dense, Layer, NetworkBuilder, SequentialNetwork
+from dsgd_bench.problems.layers.attention import Attention, Embedding, ResidualLayerNorm
 from dsgd_bench.spec.ranges import Few, Layers
 
-WIDENED = 4
+FEED_FORWARD_RATIO = 4
 """Ratio of the feed-forward width (between W_3 and W_4) to the model width."""
 
 
@@ -53,7 +53,7 @@ class Transformer(Classifier):
         Seed of the initial model.
     dtype : str
         ``"float32"`` or ``"float64"``.
-    device : Host
+    device : Device
         Compute device. Only the host is supported.
 
     Raises
@@ -74,7 +74,7 @@ class Transformer(Classifier):
         layers: Layers = 2,
         seed: int = 0,
         dtype: str = "float32",
-        device: Host = HOST,
+        device: Device = HOST,
     ) -> None:
         if device.kind != "cpu":
             raise ConfigError(
@@ -90,17 +90,19 @@ class Transformer(Classifier):
         self._heads, self._depth = heads, layers
         corpus = text.load(file, length)
         self._vocabulary_size = corpus.classes
-        super().__init__(corpus, Setup(0.0, seed, dtype, device, recorded=False))
-        self.labels = text.chapters(self.samples)
+        super().__init__(
+            corpus, ClassifierSettings(0.0, seed, dtype, device, recorded=False)
+        )
+        self.labels = text.section_labels(self.samples)
         self.data_bytes = corpus.nbytes // 2 + self.labels.nbytes  # labels alias inputs
 
-    def build(self, builder: Builder) -> Network:
+    def build(self, builder: NetworkBuilder) -> SequentialNetwork:
         """Build the network for one batch size."""
         return _TransformerBuilder(
             builder, self._length, self._width, self._heads
         ).network(self._depth, self._vocabulary_size)
 
-    def _gather_batch(self, batch: Batch) -> None:
+    def _gather_batch(self, batch: BatchNetwork) -> None:
         """Fill the inputs and labels, converting the stored bytes to int64."""
         inputs = cast(NDArray[np.int64], batch.network.inputs)
         labels = batch.network.labels.reshape(inputs.shape)
@@ -115,7 +117,9 @@ class _TransformerBuilder:
     Each layer keeps its own activations, but the gradient buffers are shared.
     """
 
-    def __init__(self, builder: Builder, length: int, width: int, heads: int) -> None:
+    def __init__(
+        self, builder: NetworkBuilder, length: int, width: int, heads: int
+    ) -> None:
         self._builder, self._length = builder, length
         self._width, self._heads = width, heads
         self._stream, self._grad_stream, self._block_output = (
@@ -126,12 +130,12 @@ class _TransformerBuilder:
             self._rows(width),
         )
         self._grad_qkv = self._rows(3 * width)
-        self._grad_hidden = self._rows(WIDENED * width)
+        self._grad_hidden = self._rows(FEED_FORWARD_RATIO * width)
         shape = builder.count, heads, length, length
         self._grad_weights = self._rows(heads * length).reshape(shape)
-        self.layers: list[Unit] = []
+        self.layers: list[Layer] = []
 
-    def network(self, depth: int, vocabulary_size: int) -> Network:
+    def network(self, depth: int, vocabulary_size: int) -> SequentialNetwork:
         """Return a network with `depth` layers between embedding and logits."""
         sequences = np.zeros((self._builder.count, self._length), np.int64)
         stream = self._stream, self._grad_stream
@@ -145,7 +149,7 @@ class _TransformerBuilder:
         self._add_dense(
             self._add_norm(last=True), scores, scores, self._grad_normalized
         )
-        return Network(self._builder, self.layers, sequences, scores)
+        return SequentialNetwork(self._builder, self.layers, sequences, scores)
 
     def _add_attention(self) -> None:
         qkv, attended = self._rows(3 * self._width), self._rows(self._width)
@@ -165,7 +169,7 @@ class _TransformerBuilder:
         )
 
     def _add_feed_forward(self) -> None:
-        hidden = self._rows(WIDENED * self._width)
+        hidden = self._rows(FEED_FORWARD_RATIO * self._width)
         self._add_dense(
             self._add_norm(),
             hidden,
@@ -180,7 +184,7 @@ class _TransformerBuilder:
     def _add_norm(self, *, last: bool = False) -> Array:
         """Append a residual addition and layer normalization; return the output."""
         out = self._rows(self._width)
-        norm = StreamNorm(
+        norm = ResidualLayerNorm(
             self._stream,
             out,
             grad_out=self._grad_normalized,

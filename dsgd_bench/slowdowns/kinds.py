@@ -14,14 +14,14 @@ from dsgd_bench.plugins.registry import Offers
 from dsgd_bench.spec.strict import exact
 from dsgd_bench.spec.trial import SlowdownSpec
 
-LONGEST = 1000.0
+MAX_TAIL_FACTOR = 1000.0
 """Cap on heavy-tailed factors, so that one rare draw cannot use up the time budget."""
 
 QUANTILES = 10_000
 """Number of quadrature points for expectations that have no closed form."""
 
 
-class Kind(ABC):
+class SlowdownKind(ABC):
     """Base class for models of how stragglers' gradient computations are slowed.
 
     Parameters
@@ -98,7 +98,7 @@ class Kind(ABC):
         return self.factor(u)
 
 
-class NoSlowdown(Kind):
+class NoSlowdown(SlowdownKind):
     """No gradient is slowed."""
 
     settings = ()
@@ -112,7 +112,7 @@ class NoSlowdown(Kind):
         return 1.0
 
 
-class Constant(Kind):
+class Constant(SlowdownKind):
     """Every gradient of the slow ranks takes `factor` times as long."""
 
     random = False
@@ -128,14 +128,14 @@ class Constant(Kind):
         return self.spec.factor
 
 
-class Transient(Kind):
+class Transient(SlowdownKind):
     """A gradient is slow with `probability`, independently of all others.
 
     Hop (Luo et al., ASPLOS 2019) and Prague (Luo et al., ASPLOS 2020) use a probability
     of 1/n and a factor of 6.
     """
 
-    settings = (*Kind.settings, "probability")
+    settings = (*SlowdownKind.settings, "probability")
 
     @property
     def missing(self) -> str:
@@ -157,14 +157,15 @@ class Transient(Kind):
         return self.spec.factor if u < self.spec.probability else 1.0
 
 
-class HeavyTailed(Kind):
+class HeavyTailed(SlowdownKind):
     """A gradient's factor is random, with a Pareto tail of index `alpha`.
 
-    It is ``1 + (factor - 1) (U**(-1/alpha) - 1)`` with U uniform, capped at `LONGEST`.
+    It is ``1 + (factor - 1) (U**(-1/alpha) - 1)`` with U uniform, capped at
+    `MAX_TAIL_FACTOR`.
     """
 
-    settings = (*Kind.settings, "alpha")
-    longest = LONGEST
+    settings = (*SlowdownKind.settings, "alpha")
+    longest = MAX_TAIL_FACTOR
 
     @property
     def words(self) -> str:
@@ -186,12 +187,12 @@ class HeavyTailed(Kind):
             tail = (1.0 - u) ** (-1.0 / self.spec.alpha) - 1.0
         except OverflowError:
             tail = sys.float_info.max
-        return min(1.0 + (self.spec.factor - 1.0) * float(tail), LONGEST)
+        return min(1.0 + (self.spec.factor - 1.0) * float(tail), MAX_TAIL_FACTOR)
 
 
-def _adapt_plugin(name: str, plugin: Any) -> type[Kind]:
-    """Return a plug-in slowdown as a `Kind` subclass, wrapping a plain function."""
-    if isinstance(plugin, type) and issubclass(plugin, Kind):
+def _adapt_plugin(name: str, plugin: Any) -> type[SlowdownKind]:
+    """Return a plug-in slowdown as a `SlowdownKind` subclass, wrapping a plain function."""
+    if isinstance(plugin, type) and issubclass(plugin, SlowdownKind):
         return plugin
     if isinstance(plugin, type) or not callable(plugin):
         raise ConfigError(
@@ -200,11 +201,11 @@ def _adapt_plugin(name: str, plugin: Any) -> type[Kind]:
             "subclass of Kind"
         )
 
-    class FunctionSlowdown(Kind):
+    class FunctionSlowdown(SlowdownKind):
         def factor(self, u: float) -> float:
-            return min(max(float(plugin(u, self.spec.factor)), 1.0), LONGEST)
+            return min(max(float(plugin(u, self.spec.factor)), 1.0), MAX_TAIL_FACTOR)
 
-        longest = LONGEST
+        longest = MAX_TAIL_FACTOR
         slows = True
         constant = None
 
@@ -212,22 +213,22 @@ def _adapt_plugin(name: str, plugin: Any) -> type[Kind]:
     return FunctionSlowdown
 
 
-KINDS = Offers[type[Kind]](
+KINDS = Offers[type[SlowdownKind]](
     "dsgd_bench.slowdowns",
     {
         "none": "kinds.NoSlowdown",
         "constant": "kinds.Constant",
         "transient": "kinds.Transient",
         "heavy-tailed": "kinds.HeavyTailed",
-        "recorded": "recorded.Recorded",
+        "recorded": "recorded.RecordedSlowdown",
     },
     _adapt_plugin,
 )
 """Registry of the values of ``slowdown.kind``."""
 
 
-def kind_of(spec: SlowdownSpec) -> Kind:
-    """Return the `Kind` instance for a slowdown specification.
+def kind_of(spec: SlowdownSpec) -> SlowdownKind:
+    """Return the `SlowdownKind` instance for a slowdown specification.
 
     Raises
     ------

@@ -6,19 +6,19 @@ from dataclasses import replace
 from math import inf
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.slowdowns.kinds import Kind
+from dsgd_bench.slowdowns.kinds import SlowdownKind
 from dsgd_bench.spec.strict import exact
 from dsgd_bench.spec.table_layouts import FACTOR, LARGEST_FACTOR, RANK, SECONDS
 from dsgd_bench.spec.trial import SlowdownSpec
 
-ANY_SECONDS = replace(SECONDS, most=inf)
+UNBOUNDED_SECONDS = replace(SECONDS, most=inf)
 """Stored trials may have Unix timestamps, which are rejected only in a study."""
 
 MOST = LARGEST_FACTOR
 """The largest allowed slowdown factor."""
 
 
-class Recorded(Kind):
+class RecordedSlowdown(SlowdownKind):
     """Each rank's factor follows the time series in `speeds`.
 
     `speeds` holds lines of the form "seconds,rank,factor", or names a file of such
@@ -106,7 +106,7 @@ def _parse_entry(line: str) -> tuple[float, int, float]:
     """
     with suppress(ValueError):
         seconds, rank, factor = line.split(",")
-        time = ANY_SECONDS.number(seconds)
+        time = UNBOUNDED_SECONDS.number(seconds)
         return time, int(RANK.number(rank)), FACTOR.number(factor)
     raise ConfigError(
         f'slowdown.speeds has "{line[:40]}": write seconds, a rank and a factor '

@@ -30,7 +30,7 @@ class Slowdown:
     def __init__(self, spec: SlowdownSpec, *, seed: int, rank: int) -> None:
         is_straggler = not spec.ranks or rank in spec.ranks
         self._kind = kind_of(spec) if is_straggler else NoSlowdown(spec)
-        self._draws, self._rank = rng.Draws(seed, "slowdown", rank), rank
+        self._draws, self._rank = rng.StepDraws(seed, "slowdown", rank), rank
 
     def factor(self, step: int, seconds: float | None = None) -> float:
         """Return the slowdown factor, at least 1, for the gradient of `step`.

@@ -50,7 +50,7 @@ class AlgorithmFacts(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class SlowdownFacts(Struct, frozen=True, kw_only=True):
-    """The properties of a `dsgd_bench.slowdowns.Kind` for one trial."""
+    """The properties of a `dsgd_bench.slowdowns.SlowdownKind` for one trial."""
 
     slows: bool
     random: bool

@@ -142,7 +142,7 @@ def _gpu() -> Finding:
     if find_spec("cupy") is None:
         return Finding("GPU", "CuPy is not installed: ranks compute on the CPU", GOOD)
     try:
-        place = arrays.device("cuda")
+        place = arrays.get_device("cuda")
         with place.guard(0):
             gpu = place.describe()
     except (ConfigError, GpuError) as error:

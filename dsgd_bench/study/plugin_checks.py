@@ -20,7 +20,7 @@ from dsgd_bench.host import environment
 from dsgd_bench.io import files
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.dry_run import dry_run
-from dsgd_bench.problems.own import Own, user_errors
+from dsgd_bench.problems.plugin import PluginProblem, user_errors
 from dsgd_bench.spec.seeding import seeded
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 from dsgd_bench.trial import consistency
@@ -65,7 +65,7 @@ def _fingerprints(trial: Trial) -> Fingerprints:
     fingerprints = consistency.graph_fingerprints(trial)
     if loader.is_pinned(trial.problem.kind):
         problem = problems.make(trial.problem, trial.seed)
-        if isinstance(problem, Own):
+        if isinstance(problem, PluginProblem):
             dry_run(problem, trial.problem.batch)
         fingerprints |= consistency.problem_fingerprints(trial, problem)
     return fingerprints

@@ -13,13 +13,13 @@ import numpy as np
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm, Steps
-from dsgd_bench.arrays import HOST, Array, copy, host
+from dsgd_bench.arrays import HOST, Array, copy, to_host
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.termination import TerminationCounters
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.problems import Evaluation, Problem
-from dsgd_bench.problems.base import Ready
+from dsgd_bench.problems.base import ReadyCallback
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -102,11 +102,11 @@ class Sloped:
         return self._put(self._start)
 
     def gradient(
-        self, x: Array, indices: Any, out: Array, ready: Ready | None = None
+        self, x: Array, indices: Any, out: Array, ready: ReadyCallback | None = None
     ) -> float:
         del indices
         g = np.empty_like(self._start)
-        g[:] = self._slope(self._rank, len(self.computed), host(x))
+        g[:] = self._slope(self._rank, len(self.computed), to_host(x))
         copy(g, out)
         self.computed.append(g)
         if ready is not None:  # in three parts, one of them empty
@@ -272,7 +272,7 @@ def walk(  # noqa: PLR0913 (each contract passes only the options it tests)
     return Walk(
         models,
         list(getattr(problem, "computed", [])),
-        host(x),
+        to_host(x),
         list(ledger.rows),
         dict(ledger.counts),
         dict(ledger.exchanges),
@@ -285,7 +285,9 @@ def walk(  # noqa: PLR0913 (each contract passes only the options it tests)
 def saved(step: int, state: CheckpointState) -> CheckpointState:
     """Return a copy of a state, as if it were read back from a checkpoint."""
     copied = CheckpointState(step)
-    copied.arrays = {name: host(array).copy() for name, array in state.arrays.items()}
+    copied.arrays = {
+        name: to_host(array).copy() for name, array in state.arrays.items()
+    }
     return copied
 
 
@@ -328,7 +330,7 @@ def noting(steps: Steps, models: list[Array], like: Array) -> Steps:
                 if getattr(x, "shape", None) != like.shape:
                     said = f"yields {name_of(x)}, not the model: write `yield x`"
                     raise ContractError(said)
-                models.append(host(x).copy())
+                models.append(to_host(x).copy())
             yield x
     finally:
         steps.close()

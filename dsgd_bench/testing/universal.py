@@ -17,7 +17,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.problems import Problem
-from dsgd_bench.problems.base import Ready
+from dsgd_bench.problems.base import ReadyCallback
 from dsgd_bench.spec.strict import REQUIRED
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, ScheduleSpec
 from dsgd_bench.testing.broken import ContractError, equal, equal_steps
@@ -296,7 +296,7 @@ class _Still:
         return np.zeros(self.dimension)
 
     def gradient(
-        self, x: Array, indices: Any, out: Array, ready: Ready | None = None
+        self, x: Array, indices: Any, out: Array, ready: ReadyCallback | None = None
     ) -> float:
         del x, indices
         out.fill(0.01)

@@ -13,7 +13,7 @@ from dsgd_bench.algorithms.facts import Bound, Case, Floats
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.host.links import Links
 from dsgd_bench.host.provenance_lookup import fact
-from dsgd_bench.slowdowns.stored import slowdown_facts, slowed_workers
+from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
 from dsgd_bench.spec.trial import Trial
 
 Bounds = tuple[Bound | None, Bound | None]

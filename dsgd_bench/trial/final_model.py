@@ -27,7 +27,7 @@ class FinalModel:
     def __init__(self, x: Array, algorithm: Algorithm) -> None:
         self._x = x
         self._drains = not algorithm.end_together or "center" in algorithm.traits
-        self._start = arrays.host(x).copy()
+        self._start = arrays.to_host(x).copy()
 
     def close(self, steps: Steps, yielded: Array) -> Array:
         """Close `steps`, whose last model was `yielded`; return the model to evaluate.
@@ -43,7 +43,7 @@ class FinalModel:
         x = self._x
         if yielded is x:
             steps.close()
-            return arrays.host(x)
+            return arrays.to_host(x)
         if getattr(yielded, "shape", None) != x.shape:
             raise AlgorithmError(
                 f"the algorithm yields an object of type {type(yielded).__name__} and "
@@ -51,10 +51,10 @@ class FinalModel:
                 f"{x.shape}: write `yield x`"
             )
         # copied first, because closing may free the window that holds it
-        last = arrays.host(yielded).astype(x.dtype)
-        before = arrays.host(x).copy() if self._drains else None
+        last = arrays.to_host(yielded).astype(x.dtype)
+        before = arrays.to_host(x).copy() if self._drains else None
         steps.close()
-        after = arrays.host(x)
+        after = arrays.to_host(x)
         if before is not None and not np.array_equal(before, after, equal_nan=True):
             return after
         if np.array_equal(after, self._start):

@@ -50,7 +50,7 @@ class Drawn:
 
     def __init__(self, spec: ComputeSpec, *, seed: int, rank: int) -> None:
         mean, variance = spec.seconds, spec.variation**2
-        sample: rng.Sample
+        sample: rng.Sampler
         if spec.distribution == "lognormal":
             sigma = math.sqrt(math.log1p(variance))
             mu = math.log(mean) - sigma**2 / 2
@@ -58,7 +58,7 @@ class Drawn:
         else:
             shape, scale = 1 / variance, mean * variance
             sample = lambda random, count: random.gamma(shape, scale, count)  # noqa: E731
-        self._draws = rng.Draws(seed, "gradient-time", rank, sample)
+        self._draws = rng.StepDraws(seed, "gradient-time", rank, sample)
 
     def seconds(self, step: int) -> float:
         """Return the gradient time of `step` in seconds."""
@@ -70,7 +70,7 @@ class Resampled:
 
     def __init__(self, times: Times, *, seed: int, rank: int) -> None:
         self._times = times
-        self._draws = rng.Draws(seed, "gradient-time", rank)
+        self._draws = rng.StepDraws(seed, "gradient-time", rank)
 
     def seconds(self, step: int) -> float:
         """Return the gradient time of `step` in seconds."""

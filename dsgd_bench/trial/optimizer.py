@@ -28,7 +28,7 @@ import math
 
 import numpy as np
 
-from dsgd_bench.arrays import AdamRule, Array, Rule, Scratch, updates
+from dsgd_bench.arrays import AdamRule, Array, Scratch, SgdRule, updates
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.spec.trial import OptimizerSpec, ScheduleSpec
 
@@ -86,7 +86,7 @@ class Optimizer:
             self._mean = state.keep("mean gradient", np.zeros_like(like))
             self._square = state.keep("mean square", np.zeros_like(like))
             self._updates = state.keep("updates", np.zeros(1, np.int64))
-        self._scratch = updates.Pair.like(like)
+        self._scratch = updates.ScratchPair.like(like)
         self._descent = Scratch(like)  # separate: `descend` may run during `update`
         self.lr = settings.lr * share
         self.schedule(0.0)
@@ -109,7 +109,7 @@ class Optimizer:
         if u is None:  # c g + wd x = c (g + wd / c x)
             updates.descend(x, g, c * lr, s.weight_decay / c, self._scratch.step)
             return
-        heavy = Rule(lr, s.momentum, s.weight_decay, s.nesterov, c)
+        heavy = SgdRule(lr, s.momentum, s.weight_decay, s.nesterov, c)
         updates.update(x, g, u, heavy, self._scratch)
 
     def _clipped(self, g: Array) -> float:

@@ -15,7 +15,7 @@ from msgspec import Struct
 from dsgd_bench import arrays, problems, trace
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
-from dsgd_bench.arrays import Array, Host
+from dsgd_bench.arrays import Array, Device
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
@@ -136,7 +136,7 @@ class Run(Struct, frozen=True):
         with place.guard(fabric.rank):
             return self._run(fabric, place)
 
-    def _run(self, fabric: Fabric, place: Host) -> bool:
+    def _run(self, fabric: Fabric, place: Device) -> bool:
         algorithm = ALGORITHMS[self.trial.algorithm.kind]
         problem = self._problem(place)
         self._check_plugins(problem, fabric)
@@ -208,7 +208,7 @@ class Run(Struct, frozen=True):
             optimum=problem.optimum,
         )
 
-    def _problem(self, place: Host) -> Problem:
+    def _problem(self, place: Device) -> Problem:
         if self.together is not None:
             return self.together.problem
         return problems.make(self.trial.problem, self.trial.seed, device=place)
@@ -351,7 +351,7 @@ class Run(Struct, frozen=True):
             steps.close()
             shard.drained = fabric.ledger.drained()
             drained = fabric.now() - fabric.ledger.origin
-        final = Model(arrays.host(x), fabric.ledger.steps, drained)
+        final = Model(arrays.to_host(x), fabric.ledger.steps, drained)
         return Ended(snapshots, final, elapsed, state, budget.stopped)
 
     def _stop(self, fabric: Fabric) -> Callable[[], bool] | None:
@@ -382,7 +382,10 @@ class Run(Struct, frozen=True):
             self.folder,
             fabric.rank,
             shard.checkpoint(
-                {name: arrays.host(kept) for name, kept in ended.state.arrays.items()},
+                {
+                    name: arrays.to_host(kept)
+                    for name, kept in ended.state.arrays.items()
+                },
                 ended.snapshots.pack() if ended.snapshots else {},
                 elapsed=elapsed,
                 origin=origin,

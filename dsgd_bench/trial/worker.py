@@ -15,7 +15,7 @@ from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.problems import Batches, Problem
-from dsgd_bench.problems.base import Ready
+from dsgd_bench.problems.base import ReadyCallback
 from dsgd_bench.slowdowns import Slowdown, slow_ranks
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial import gradient_time
@@ -128,7 +128,9 @@ class Worker:
             self._padded or self._replays or slow_ranks(trial.slowdown, self.workers)
         )
 
-    def gradient(self, x: Array, out: Array, ready: Ready | None = None) -> float:
+    def gradient(
+        self, x: Array, out: Array, ready: ReadyCallback | None = None
+    ) -> float:
         """Compute the mean gradient of the next mini-batch, and apply any delays.
 
         With emulated compute, the call returns no earlier than `GradientTimes.seconds`
@@ -300,7 +302,7 @@ class Worker:
     def neighbors(self, graph: str) -> "RandomNeighbors":
         """Return a sampler of this rank's neighbors in `graph`."""
         near = graphs.make(graph, self.workers).neighbors[self.rank]
-        draws = rng.Draws(self._seed, "neighbor", self.rank)
+        draws = rng.StepDraws(self._seed, "neighbor", self.rank)
         count = self.state.keep("neighbors", np.zeros(1, np.int64))
         return RandomNeighbors(near, draws, count)
 
@@ -328,7 +330,7 @@ class Parts:
         Seconds spent in the callbacks, which do not count as compute time.
     """
 
-    def __init__(self, fabric: Fabric, ready: Ready, *, later: bool) -> None:
+    def __init__(self, fabric: Fabric, ready: ReadyCallback, *, later: bool) -> None:
         self._fabric, self._ready, self._later = fabric, ready, later
         self._noted: list[tuple[slice, float]] = []
         self._span = (0.0, 0.0)
@@ -370,7 +372,7 @@ class RandomNeighbors:
     """Uniformly random neighbors, a pure function of (seed, rank, draw)."""
 
     def __init__(
-        self, near: Sequence[int], draws: rng.Draws, count: NDArray[np.int64]
+        self, near: Sequence[int], draws: rng.StepDraws, count: NDArray[np.int64]
     ) -> None:
         self._near, self._degree = near, len(near)
         self._draws = draws

@@ -34,7 +34,7 @@ def test_a_mean_is_right_in_every_chunk(world: Ranks, size: int) -> None:
         fabric.average(one)
         with fabric.averaging(other):
             pass
-        return arrays.host(one), arrays.host(other)
+        return arrays.to_host(one), arrays.to_host(other)
 
     for one, other in world.together(size, work):
         # sums of integers below 2^53, then one division
@@ -54,12 +54,12 @@ def test_parts_go_from_all_to_all(world: Ranks, size: int) -> None:
         before = traffic.bytes_out, traffic.messages_in
         fabric.all_to_all(out, into)
         booked = traffic.bytes_out - before[0], traffic.messages_in - before[1]
-        found = arrays.host(into).copy()
+        found = arrays.to_host(into).copy()
         together = put(fabric, np.zeros(size * LENGTH))
         mine = slice(fabric.rank * LENGTH, (fabric.rank + 1) * LENGTH)
         together[mine] = into[mine]
         fabric.all_gather(together)
-        return found, arrays.host(together).copy(), booked
+        return found, arrays.to_host(together).copy(), booked
 
     ranks = np.arange(size)
     for rank, (found, together, booked) in enumerate(world.together(size, work)):
@@ -85,7 +85,7 @@ def test_one_vector_goes_to_several_ranks_while_others_come(
             for rank in others:
                 messages.send(out, rank)
             messages.wait()
-            seen.append({rank: arrays.host(into[rank]).copy() for rank in others})
+            seen.append({rank: arrays.to_host(into[rank]).copy() for rank in others})
             out *= 2.0
         messages.close()
         return seen
@@ -117,7 +117,7 @@ def test_a_window_takes_and_gives_vectors_from_where_they_lie(
         window.flush(right)
         fabric.barrier()
         window.sync()
-        got, own = arrays.host(into).copy(), arrays.host(window.local).copy()
+        got, own = arrays.to_host(into).copy(), arrays.to_host(window.local).copy()
         where = on_gpu(window.local)
         window.free()
         return got, own, where == on_gpu(out)

@@ -49,13 +49,13 @@ DOORS = {
     "sklearn": {"problems/formats.py"},
     "torch": {
         "bench/torch_forms.py",
-        "problems/torch_buffers.py",
-        "problems/torch_hooks.py",
-        "problems/torch_memory.py",
+        "problems/pytorch/buffers.py",
+        "problems/pytorch/hooks.py",
+        "problems/pytorch/memory.py",
         "problems/torch_models.py",
-        "problems/torch_parameters.py",
-        "problems/torch_problem.py",
-        "problems/torch_source.py",
+        "problems/pytorch/parameters.py",
+        "problems/pytorch/adapter.py",
+        "problems/pytorch/loader.py",
     },
 }
 """Third-party library -> the only files or folders that may import it."""

@@ -237,8 +237,8 @@ class Kernels:
                 bare[-1] = bare[-1][:2]
             scratch = inspect.signature(host_form).parameters.get("scratch")
             if scratch is not None:
-                pair = scratch.annotation is updates.Pair
-                make = updates.Pair.like if pair else arrays.Scratch
+                pair = scratch.annotation is updates.ScratchPair
+                make = updates.ScratchPair.like if pair else arrays.Scratch
                 bare.append(
                     make(bare[1] if name in ("axpy", "accumulate") else bare[0])
                 )
@@ -382,7 +382,7 @@ def installed() -> Iterator[None]:
     from dsgd_bench import arrays
 
     def unload() -> dict[str, types.ModuleType]:
-        arrays.gpu.cache_clear()
+        arrays.gpu_kernels.cache_clear()
         prefixes = tuple(
             f"dsgd_bench.{name}"
             for name in ("arrays.cuda.", "arrays.memory.", "fabric.gpu.")

@@ -106,7 +106,7 @@ def on_device(fabric: Fabric) -> Any:
     else:
         from dsgd_bench import arrays
 
-        gpu = arrays.device(device, fabric.rank)
+        gpu = arrays.get_device(device, fabric.rank)
     from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
     return create_gpu_fabric(fabric, gpu, cast(Any, transport))

@@ -24,7 +24,7 @@ from dsgd_bench.problems import catalog
 class Download:
     """Download progress of one file, implementing pooch's progress bar interface."""
 
-    def __init__(self, bar: Progress, file: catalog.File) -> None:
+    def __init__(self, bar: Progress, file: catalog.PublishedFile) -> None:
         self._bar = bar
         self._file = file
         self._plain = not bar.console.is_terminal
@@ -53,7 +53,7 @@ class Download:
 
 
 @contextmanager
-def download_display() -> Iterator[Callable[[catalog.File], Download]]:
+def download_display() -> Iterator[Callable[[catalog.PublishedFile], Download]]:
     """Show a progress bar per download on a terminal, or a plain line otherwise."""
     terminal = Plain(stderr=True)
     columns = (
@@ -74,12 +74,12 @@ def print_data_sets(folder: Path) -> None:
         table.add_column(heading, overflow="fold")
     for name, data_set in catalog.DATA_SETS.items():
         state = "not downloaded"
-        if catalog.is_begun(data_set, folder):
+        if catalog.has_any_file(data_set, folder):
             try:
                 catalog.read(data_set, folder)
                 state = "intact"
             except ConfigError as error:
                 state = str(error).partition(";")[0]
-        place = str(data_set.where(folder))
+        place = str(data_set.locate(folder))
         table.add_row(name, size(data_set.nbytes), place, state)
     console().print(table)

@@ -126,7 +126,7 @@ def _test_ipc(fabric: Fabric) -> str:
         return "the ranks are on several hosts"
     local, failure = None, ""
     try:
-        local = memory.Shared(TEST_ELEMENTS, np.float32)
+        local = memory.IpcVector(TEST_ELEMENTS, np.float32)
     except RuntimeError as error:
         failure = f"the CUDA driver cannot export memory for IPC ({error})"
     handles = fabric.gather(local and local.handle)
@@ -135,7 +135,7 @@ def _test_ipc(fabric: Fabric) -> str:
     failures = fabric.gather(failure)  # every rank has added to every rank
     if local and not any(failures):
         total = IPC_TEST_ROUNDS * ADDITIONS_PER_ROUND * fabric.size
-        correct = bool((arrays.host(local.vector) == total).all())
+        correct = bool((arrays.to_host(local.vector) == total).all())
         failure = "" if correct else "additions to a peer's GPU memory are not atomic"
     failures += fabric.gather(failure)
     if local:
@@ -144,7 +144,7 @@ def _test_ipc(fabric: Fabric) -> str:
 
 
 def _add_concurrently(
-    fabric: Fabric, local: memory.Shared, handles: list[bytes]
+    fabric: Fabric, local: memory.IpcVector, handles: list[bytes]
 ) -> str:
     """Add 1 repeatedly to every rank's vector; return the error, if any. Collective.
 
@@ -155,13 +155,13 @@ def _add_concurrently(
     with ExitStack() as mappings:
         try:
             ones = mappings.enter_context(
-                closing(memory.Shared(TEST_ELEMENTS, np.float32))
+                closing(memory.IpcVector(TEST_ELEMENTS, np.float32))
             )
             peers = [
                 local
                 if rank == fabric.rank
                 else mappings.enter_context(
-                    closing(memory.Opened(handle, TEST_ELEMENTS, np.float32))
+                    closing(memory.PeerIpcVector(handle, TEST_ELEMENTS, np.float32))
                 )
                 for rank, handle in enumerate(handles)
             ]
@@ -180,7 +180,7 @@ def _add_concurrently(
 
 def _add_repeatedly(
     factor: float,
-    source: memory.Shared,
+    source: memory.IpcVector,
     targets: "Sequence[memory.Shared | memory.Opened]",
     times: int,
 ) -> str:
@@ -208,11 +208,11 @@ def _test_gpu_aware_mpi(fabric: "MpiFabric", gpu: Gpu) -> str:
     gpu.finish()
     fabric.average(x)
     mean = (fabric.size + 1) / 2
-    correct = bool(np.allclose(arrays.host(x), mean, rtol=1e-6))
+    correct = bool(np.allclose(arrays.to_host(x), mean, rtol=1e-6))
     ranks = gpu.put(np.full(fabric.size, fabric.rank, np.float32))
     gpu.finish()
     fabric.all_gather(ranks)
-    correct = correct and arrays.host(ranks).tolist() == [*range(fabric.size)]
+    correct = correct and arrays.to_host(ranks).tolist() == [*range(fabric.size)]
     failure = "an all-reduce or all-gather of GPU buffers returned a wrong result"
     return "" if all(fabric.gather(correct)) else failure
 
@@ -257,7 +257,7 @@ class GpuFabric(WrappedFabric):
 
     def _sum_chunks(self, x: Array) -> None:
         host = self._staging[x]
-        for part in memory.arriving(x, host):
+        for part in memory.stream_to_host(x, host):
             self._mpi.sum(host[part])
             cuda.start_copy(host[part], x[part])
         self.gpu.finish()

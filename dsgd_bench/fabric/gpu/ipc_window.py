@@ -32,10 +32,10 @@ class IpcWindow:
 
     def __init__(self, fabric: Fabric, length: int, dtype: DTypeLike) -> None:
         self._fabric = fabric
-        self._allocation = memory.Shared(length, dtype)
+        self._allocation = memory.IpcVector(length, dtype)
         handles = fabric.gather((self._allocation.handle, length))
         self._peer_mappings = {
-            rank: memory.Opened(handle, peer_length, dtype)
+            rank: memory.PeerIpcVector(handle, peer_length, dtype)
             for rank, (handle, peer_length) in enumerate(handles)
             if rank != fabric.rank
         }

@@ -39,7 +39,7 @@ class StagingBuffers:
         """Return the pinned buffer for `x`, with the same size and dtype."""
         key = address(x), x.nbytes, x.dtype.char
         if key not in self._buffers:
-            self._buffers[key] = memory.pinned(x)
+            self._buffers[key] = memory.empty_pinned_like(x)
         return self._buffers[key]
 
 
@@ -67,7 +67,7 @@ class StagedMessages:
                 self._messages.send(host[part], rank)
             return
         self._buffers_in_flight.add(host.ctypes.data)
-        for part in memory.arriving(values, host):
+        for part in memory.stream_to_host(values, host):
             self._messages.send(host[part], rank)
 
     send_words = send
@@ -116,7 +116,7 @@ class MappedWindow:
     def __init__(self, window: VectorWindow) -> None:
         self._window = window
         self.memory = window.memory
-        self._mapped = memory.Mapped(window.memory)
+        self._mapped = memory.MappedHostMemory(window.memory)
         self.local: NDArray[Any] = self._mapped.view
         self._staging = StagingBuffers()
         self._pending_copies: dict[tuple[int, int], list[StagedPair]] = {}
@@ -168,7 +168,9 @@ class MappedWindow:
             return
         host = self._staging[values]
         readers = self._readers.setdefault(address(host), set())
-        chunks = memory.chunks(values) if readers else memory.arriving(values, host)
+        chunks = (
+            memory.chunks(values) if readers else memory.stream_to_host(values, host)
+        )
         readers.add(rank)
         for chunk in chunks:
             target = slice(part.start + chunk.start, part.start + chunk.stop)

@@ -25,7 +25,7 @@ import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.arrays.updates import add_up
+from dsgd_bench.arrays.updates import pairwise_sum
 from dsgd_bench.errors import FabricError
 from dsgd_bench.fabric.base import R, T, VectorWindow, WordWindow
 from dsgd_bench.fabric.step_timers import StepTimers, UpdateTimer
@@ -348,7 +348,7 @@ class _VirtualAllReduce:
         values, state = self._collective.end(), self._collective.state
         if state.result is None:
             vectors = [values[rank] for rank in range(fabric.size)]
-            add_up(vectors)
+            pairwise_sum(vectors)
             state.result = vectors[0]
             state.result *= 1 / fabric.size
         if fabric.size > 1:

@@ -23,7 +23,7 @@ class BackgroundTraffic:
 
     def __init__(self, spec: BackgroundSpec, seed: int) -> None:
         self._spec, self._seed = spec, seed
-        self._draws: dict[int, rng.Draws] = {}
+        self._draws: dict[int, rng.StepDraws] = {}
 
     def available_fraction(self, port: int, time: float) -> tuple[float, float]:
         """Return the available bandwidth fraction at `time`, and when it expires."""
@@ -35,7 +35,7 @@ class BackgroundTraffic:
 
     def _fraction_in_period(self, port: int, period: int) -> float:
         if port not in self._draws:
-            self._draws[port] = rng.Draws(self._seed, "background", port)
+            self._draws[port] = rng.StepDraws(self._seed, "background", port)
         congested = self._draws[port][period] < self._spec.probability
         return 1.0 - self._spec.share if congested else 1.0
 

@@ -2,32 +2,32 @@
 
 from dsgd_bench.problems.layers.convolution import Convolution
 from dsgd_bench.problems.layers.dense import Dense
-from dsgd_bench.problems.layers.maps import Maps, Room, Shape
-from dsgd_bench.problems.layers.network import Builder, Network, Unit
-from dsgd_bench.problems.layers.normalization import Normalization, Shortcut
+from dsgd_bench.problems.layers.feature_maps import FeatureMaps, MapShape, ScratchArena
+from dsgd_bench.problems.layers.network import Layer, NetworkBuilder, SequentialNetwork
+from dsgd_bench.problems.layers.normalization import BatchNorm, Shortcut
 from dsgd_bench.problems.layers.pooling import (
-    Flattening,
-    GlobalAverage,
+    Flatten,
+    GlobalAveragePool,
     PooledConvolution,
 )
 from dsgd_bench.problems.layers.strided import StridedConvolution
-from dsgd_bench.problems.layers.thread_pool import Team, team
+from dsgd_bench.problems.layers.thread_pool import ThreadPool, shared_pool
 
 __all__ = [
-    "Builder",
+    "BatchNorm",
     "Convolution",
     "Dense",
-    "Flattening",
-    "GlobalAverage",
-    "Maps",
-    "Network",
-    "Normalization",
+    "FeatureMaps",
+    "Flatten",
+    "GlobalAveragePool",
+    "Layer",
+    "MapShape",
+    "NetworkBuilder",
     "PooledConvolution",
-    "Room",
-    "Shape",
+    "ScratchArena",
+    "SequentialNetwork",
     "Shortcut",
     "StridedConvolution",
-    "Team",
-    "Unit",
-    "team",
+    "ThreadPool",
+    "shared_pool",
 ]

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.layers import gather, matmul
-from dsgd_bench.problems.layers.network import Builder
+from dsgd_bench.problems.layers.network import NetworkBuilder
 
 EPSILON = 1e-5
 """Added to the variance of a row to avoid division by zero."""
@@ -20,7 +20,7 @@ NO_WEIGHTS = slice(0, 0)
 
 
 class Embedding:
-    """Token and position embeddings; see `Unit` for the methods.
+    """Token and position embeddings; see `Layer` for the methods.
 
     Formula   h = E[token] + P[position]
     Model     (E, P), of shape (vocabulary size, width) and (positions, width)
@@ -28,7 +28,7 @@ class Embedding:
 
     Parameters
     ----------
-    builder : Builder
+    builder : NetworkBuilder
         Allocates the layer's buffers and its slice of the model.
     sequences : NDArray[numpy.int64]
         Input tokens, shape (sequences, positions).
@@ -40,7 +40,7 @@ class Embedding:
 
     def __init__(
         self,
-        builder: Builder,
+        builder: NetworkBuilder,
         sequences: NDArray[np.int64],
         vocabulary_size: int,
         out: Array,
@@ -77,14 +77,14 @@ class Embedding:
         np.add.reduce(self._grad_out.reshape(self._shape), axis=0, out=positions)
 
 
-class StreamNorm:
+class ResidualLayerNorm:
     """Residual addition followed by layer normalization.
 
     Formula   h <- h + block_output;  out = (h - row mean) / sqrt(variance + epsilon)
 
     There is no learned scale or shift (D. Groeneveld et al., "OLMo: Accelerating the
     science of language models", 2024), because the next layer's weights can absorb
-    them. See `Unit` for the methods.
+    them. See `Layer` for the methods.
 
     Parameters
     ----------
@@ -159,7 +159,7 @@ class StreamNorm:
 
 
 class Attention:
-    """Causal multi-head self-attention; see `Unit` for the methods.
+    """Causal multi-head self-attention; see `Layer` for the methods.
 
     Formula   out = softmax(Q K^T / sqrt(head size)) V for each head and sequence, where
               a position attends to itself and to earlier positions
@@ -167,7 +167,7 @@ class Attention:
 
     Parameters
     ----------
-    builder : Builder
+    builder : NetworkBuilder
         Allocates the layer's buffers.
     rows : array of shape (sequences * positions, 3 * width)
         Q, K and V concatenated along the columns, each ordered by head.
@@ -185,7 +185,7 @@ class Attention:
 
     def __init__(  # noqa: PLR0913 (every buffer is an argument)
         self,
-        builder: Builder,
+        builder: NetworkBuilder,
         rows: Array,
         out: Array,
         heads: int,

@@ -26,10 +26,10 @@ from functools import partial
 import numpy as np
 
 from dsgd_bench.arrays import Array, on_gpu
-from dsgd_bench.arrays.layers import matmul, on_maps
-from dsgd_bench.arrays.maps import Taps
-from dsgd_bench.problems.layers.maps import Maps, Room
-from dsgd_bench.problems.layers.thread_pool import team
+from dsgd_bench.arrays.convnet import ConvWindow
+from dsgd_bench.arrays.layers import conv_kernels, matmul
+from dsgd_bench.problems.layers.feature_maps import FeatureMaps, ScratchArena
+from dsgd_bench.problems.layers.thread_pool import shared_pool
 
 PIECE_BYTES = 640 * 1024
 """Bytes of im2col columns built at a time on the host, about the L2 cache size."""
@@ -39,22 +39,22 @@ Piece = tuple[int, slice]
 
 
 class Convolution:
-    """A 2-D convolution without bias; see `Unit` for the methods.
+    """A 2-D convolution without bias; see `Layer` for the methods.
 
     The padding of `source` must be zero and at least ``size // 2`` wide. `forward`
     leaves the padding of `target` undefined, but `backward` requires it to be zero.
 
     Parameters
     ----------
-    source, target : Maps
+    source, target : FeatureMaps
         Input and output, with the same spatial layout.
     part : slice
         Slice of the model that holds the weights.
-    scratch : Room
+    scratch : ScratchArena
         Scratch memory for the im2col columns.
     size : int
         Kernel height and width. Must be odd.
-    grad_in : Maps, optional
+    grad_in : FeatureMaps, optional
         Output for the gradient of `source`, with the same shape, or None if it is not
         needed. Its padding is left undefined.
     accumulate : bool
@@ -65,13 +65,13 @@ class Convolution:
 
     def __init__(  # noqa: PLR0913 (every buffer is an argument)
         self,
-        source: Maps,
-        target: Maps,
+        source: FeatureMaps,
+        target: FeatureMaps,
         part: slice,
-        scratch: Room,
+        scratch: ScratchArena,
         *,
         size: int = 3,
-        grad_in: Maps | None = None,
+        grad_in: FeatureMaps | None = None,
         accumulate: bool = False,
         precision: str = "float32",
     ) -> None:
@@ -86,7 +86,7 @@ class Convolution:
         self._c_in, self._c_out = source.shape.channels, target.shape.channels
         taps, like = size * size, source.flat
         self._shape = (self._c_out, taps, self._c_in)
-        self._window, self._on_gpu = Taps(size), on_gpu(like)
+        self._window, self._on_gpu = ConvWindow(size), on_gpu(like)
         self._flipped: Array = np.empty_like(like, shape=self._shape[::-1])
         rows = taps * (self._c_out if grad_in else self._c_in)
         columns = self._c_in if grad_in else self._c_out
@@ -113,7 +113,7 @@ class Convolution:
             for y in range(height)
             for start in range(0, length, piece_length)
         ]
-        self._thread_work = team().split(pieces)
+        self._thread_work = shared_pool().split(pieces)
         self._elements = (rows + self._c_in) * piece_length  # for one thread
         self._scratch.reserve((len(self._thread_work), self._elements))
 
@@ -133,7 +133,7 @@ class Convolution:
         if self._on_gpu:
             self._forward_on_gpu(W)
             return
-        team().run_parallel(partial(self._forward, W), self._thread_work)
+        shared_pool().run_parallel(partial(self._forward, W), self._thread_work)
 
     def _forward(self, W: Array, thread: int, pieces: Sequence[Piece]) -> None:
         for y, part in pieces:
@@ -143,7 +143,7 @@ class Convolution:
     def _forward_on_gpu(self, W: Array) -> None:
         if self._precision == "float32":
             W = W.reshape(self._shape)
-            on_maps().convolve(W, self._source, self._target, self._window, False)
+            conv_kernels().convolve(W, self._source, self._target, self._window, False)
             return
         columns = self._columns_on_gpu(self._source)
         matmul(W, columns, self._target.flat, self._precision)
@@ -155,11 +155,13 @@ class Convolution:
             self._backward_on_gpu(W, dW)
             return
         if self._grad_in is None:
-            team().run_parallel(self._backward_weights, self._thread_work)
+            shared_pool().run_parallel(self._backward_weights, self._thread_work)
             total = self._sum_over_threads().reshape(-1, self._c_in, self._c_out)
             dW[...] = total.transpose(2, 0, 1)
             return
-        team().run_parallel(partial(self._backward, self._flip(W)), self._thread_work)
+        shared_pool().run_parallel(
+            partial(self._backward, self._flip(W)), self._thread_work
+        )
         total = self._sum_over_threads().reshape(-1, self._c_out, self._c_in)
         dW[...] = total[::-1].transpose(1, 0, 2)
 
@@ -182,11 +184,11 @@ class Convolution:
 
     def _backward_on_gpu(self, W: Array, dW: Array) -> None:
         """Run `backward` on a GPU. The weight gradient never uses reduced precision."""
-        on_maps().weight_gradient(self._source, self._target, self._window, dW)
+        conv_kernels().weight_gradient(self._source, self._target, self._window, dW)
         if self._grad_in is None:
             return
         if self._precision == "float32":
-            on_maps().convolve_backward(
+            conv_kernels().convolve_backward(
                 W, self._target, self._grad_in, self._window, self._accumulate
             )
             return
@@ -228,16 +230,16 @@ class Convolution:
         matmul(flipped, columns, product, self._precision)
         grad_in += product
 
-    def _columns(self, maps: Maps, y: int, part: slice, thread: int) -> Array:
+    def _columns(self, maps: FeatureMaps, y: int, part: slice, thread: int) -> Array:
         """Build the im2col columns of one piece in the thread's scratch memory."""
         windows = maps.windows(self._size)[y, ..., part]
         (columns,) = self._scratch.take(windows.shape, start=thread * self._elements)
         np.copyto(columns, windows)
         return columns.reshape(-1, windows.shape[-1])
 
-    def _columns_on_gpu(self, maps: Maps) -> Array:
+    def _columns_on_gpu(self, maps: FeatureMaps) -> Array:
         """Build the im2col columns of all elements, including the padding."""
         rows = self._size**2 * maps.shape.channels
         (columns,) = self._scratch.take((rows, maps.length))
-        on_maps().im2col(maps, self._size, columns)
+        conv_kernels().im2col(maps, self._size, columns)
         return columns

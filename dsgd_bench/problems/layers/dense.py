@@ -19,7 +19,7 @@ from dsgd_bench.arrays.layers import (
 
 
 class Dense:
-    """A fully connected layer; see `Unit` for the methods.
+    """A fully connected layer; see `Layer` for the methods.
 
     Parameters
     ----------

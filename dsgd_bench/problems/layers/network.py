@@ -6,12 +6,12 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import Array, Host
+from dsgd_bench.arrays import Array, Device
 from dsgd_bench.arrays.layers import cross_entropy
-from dsgd_bench.problems.layers.maps import Maps, Room, Shape
+from dsgd_bench.problems.layers.feature_maps import FeatureMaps, MapShape, ScratchArena
 
 
-class Unit(Protocol):
+class Layer(Protocol):
     """A layer that is bound to its input and output buffers.
 
     `forward` and `backward` do not allocate buffers.
@@ -34,14 +34,14 @@ class Unit(Protocol):
         """Write the parameter gradient into `g`, and the input gradient if needed."""
 
 
-class Builder:
+class NetworkBuilder:
     """Allocator of buffers and model slices during the construction of a network.
 
     Parameters
     ----------
     count : int
         Batch size.
-    device : Host
+    device : Device
         Device on which to allocate.
     dtype : numpy.dtype
         Element type.
@@ -54,14 +54,14 @@ class Builder:
         Number of model parameters assigned so far.
     shapes : list of tuple of int
         Shapes of the parameter tensors assigned so far.
-    scratch : Room
+    scratch : ScratchArena
         Scratch memory shared by the layers.
     """
 
     def __init__(
         self,
         count: int,
-        device: Host,
+        device: Device,
         dtype: np.dtype[Any],
         precision: str = "float32",
     ) -> None:
@@ -70,7 +70,7 @@ class Builder:
         self.dimension = 0
         self.shapes: list[tuple[int, ...]] = []
         self._allocated_bytes = 0
-        self.scratch = Room(device, dtype)
+        self.scratch = ScratchArena(device, dtype)
 
     @property
     def nbytes(self) -> int:
@@ -84,9 +84,9 @@ class Builder:
         self.shapes += shapes
         return slice(start, self.dimension)
 
-    def maps(self, shape: Shape) -> Maps:
+    def maps(self, shape: MapShape) -> FeatureMaps:
         """Allocate feature maps for the batch."""
-        maps = Maps(shape, self.count, self.device, self.dtype)
+        maps = FeatureMaps(shape, self.count, self.device, self.dtype)
         self._allocated_bytes += maps.nbytes
         return maps
 
@@ -97,16 +97,16 @@ class Builder:
         return rows
 
 
-class Network:
+class SequentialNetwork:
     """A classifier for batches of one size.
 
     Parameters
     ----------
-    builder : Builder
+    builder : NetworkBuilder
         The builder that allocated the buffers.
-    layers : list of Unit
+    layers : list of Layer
         The layers, first to last.
-    inputs : array of shape (images, features), or Maps
+    inputs : array of shape (images, features), or FeatureMaps
         Input of the first layer. An embedding layer takes integers.
     scores : array of shape (images, classes)
         Logits from the last layer, later overwritten by their gradient. A sample may
@@ -122,9 +122,9 @@ class Network:
 
     def __init__(
         self,
-        builder: Builder,
-        layers: list[Unit],
-        inputs: Array | NDArray[np.int64] | Maps,
+        builder: NetworkBuilder,
+        layers: list[Layer],
+        inputs: Array | NDArray[np.int64] | FeatureMaps,
         scores: Array,
     ) -> None:
         self.layers, self.inputs, self.scores = layers, inputs, scores

@@ -21,9 +21,9 @@ from functools import partial
 import numpy as np
 
 from dsgd_bench.arrays import Array, on_gpu
-from dsgd_bench.arrays.layers import on_maps
-from dsgd_bench.problems.layers.maps import Maps
-from dsgd_bench.problems.layers.thread_pool import team
+from dsgd_bench.arrays.layers import conv_kernels
+from dsgd_bench.problems.layers.feature_maps import FeatureMaps
+from dsgd_bench.problems.layers.thread_pool import shared_pool
 
 EPS = 1e-5
 """Added to the variance, as in He et al. and in PyTorch."""
@@ -42,15 +42,17 @@ class Shortcut:
 
     Parameters
     ----------
-    source : Maps
+    source : FeatureMaps
         Input of the residual block.
-    grad_in : Maps
+    grad_in : FeatureMaps
         Output for the gradient of `source`, with the same shape.
     stride : int
         Subsampling factor.
     """
 
-    def __init__(self, source: Maps, grad_in: Maps, stride: int = 1) -> None:
+    def __init__(
+        self, source: FeatureMaps, grad_in: FeatureMaps, stride: int = 1
+    ) -> None:
         self.source, self.grad_in, self.stride = source, grad_in, stride
 
     @property
@@ -58,7 +60,7 @@ class Shortcut:
         """Whether the shortcut passes its input on without subsampling."""
         return self.stride == 1
 
-    def add(self, channels: slice, out: Maps) -> None:
+    def add(self, channels: slice, out: FeatureMaps) -> None:
         """Add some channels of the input to `out`."""
         if self.is_identity:
             out.flat[channels] += self.source.flat[channels]
@@ -66,7 +68,7 @@ class Shortcut:
         subsampled = self.source.neighbors(0, 0, self.stride)[channels]
         out.pixels[channels.start : channels.start + len(subsampled)] += subsampled
 
-    def backward(self, grad_out: Maps) -> None:
+    def backward(self, grad_out: FeatureMaps) -> None:
         """Write the input gradient. For an identity, `grad_in` aliases `grad_out`."""
         if self.is_identity:
             return
@@ -75,17 +77,17 @@ class Shortcut:
         subsampled[...] = grad_out.pixels[: len(subsampled)]
 
 
-class Normalization:
-    """Batch normalization, shortcut and ReLU; see `Unit` for the methods.
+class BatchNorm:
+    """Batch normalization, shortcut and ReLU; see `Layer` for the methods.
 
     Parameters
     ----------
-    values : Maps
+    values : FeatureMaps
         Input, with arbitrary padding. `forward` overwrites it with intermediate values
         for the backward pass, and `backward` with the zero-padded input gradient.
-    out : Maps
+    out : FeatureMaps
         Zero-padded output. `backward` may overwrite it.
-    grad_out : Maps
+    grad_out : FeatureMaps
         Gradient of `out`, with arbitrary padding. After `backward`, it holds the
         gradient of the shortcut.
     part : slice
@@ -103,9 +105,9 @@ class Normalization:
 
     def __init__(
         self,
-        values: Maps,
-        out: Maps,
-        grad_out: Maps,
+        values: FeatureMaps,
+        out: FeatureMaps,
+        grad_out: FeatureMaps,
         part: slice,
         shortcut: Shortcut | None = None,
     ) -> None:
@@ -125,7 +127,7 @@ class Normalization:
                 slice(start, min(start + rows, assigned[-1] + 1))
                 for start in assigned[::rows]
             ]
-            for assigned in team().split(range(channels))
+            for assigned in shared_pool().split(range(channels))
         ]
 
     def initialize(self, x: Array, random: np.random.Generator) -> None:  # noqa: ARG002
@@ -140,7 +142,9 @@ class Normalization:
         if on_gpu(gamma):
             self._forward_on_gpu(gamma, beta)
             return
-        team().run_parallel(partial(self._forward, gamma, beta), self._thread_work)
+        shared_pool().run_parallel(
+            partial(self._forward, gamma, beta), self._thread_work
+        )
 
     def _forward(
         self,
@@ -166,7 +170,7 @@ class Normalization:
 
     def _forward_on_gpu(self, gamma: Array, beta: Array) -> None:
         shortcut = self._shortcut
-        on_maps().batch_norm(
+        conv_kernels().batch_norm(
             self._values,
             self._out,
             (gamma, beta),
@@ -199,7 +203,7 @@ class Normalization:
         gamma, _ = self._split(x)
         dgamma, dbeta = self._split(g)
         if on_gpu(gamma):
-            on_maps().batch_norm_backward(
+            conv_kernels().batch_norm_backward(
                 self._values,
                 self._out,
                 self._grad_out,
@@ -210,7 +214,7 @@ class Normalization:
             )
             self._shortcut_backward()
             return
-        team().run_parallel(
+        shared_pool().run_parallel(
             partial(self._backward, gamma, dgamma, dbeta), self._thread_work
         )
         self._shortcut_backward()

@@ -7,29 +7,29 @@ from typing import Literal, get_args
 import numpy as np
 
 from dsgd_bench.arrays import Array, on_gpu
-from dsgd_bench.arrays.layers import on_maps
+from dsgd_bench.arrays.layers import conv_kernels
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems.layers.convolution import Convolution
-from dsgd_bench.problems.layers.maps import Maps
-from dsgd_bench.problems.layers.network import Builder
-from dsgd_bench.problems.layers.quartered import QuarteredConvolution
-from dsgd_bench.problems.layers.thread_pool import team
+from dsgd_bench.problems.layers.feature_maps import FeatureMaps
+from dsgd_bench.problems.layers.network import NetworkBuilder
+from dsgd_bench.problems.layers.space_to_depth import SpaceToDepthConvolution
+from dsgd_bench.problems.layers.thread_pool import shared_pool
 
-Kind = Literal["max", "average"]
+PoolingKind = Literal["max", "average"]
 """Reduction applied to each 2 x 2 window."""
 
 
-def check_kind(kind: str) -> None:
+def check_pooling(kind: str) -> None:
     """Raise `ConfigError` for an unknown kind of pooling."""
-    if kind not in get_args(Kind):
+    if kind not in get_args(PoolingKind):
         raise ConfigError(
             f"problem setting pooling is {kind!r}; use one of: "
-            f"{', '.join(get_args(Kind))}"
+            f"{', '.join(get_args(PoolingKind))}"
         )
 
 
 class PooledConvolution:
-    """Fused convolution, 2 x 2 pooling, bias and ReLU; see `Unit` for the methods.
+    """Fused convolution, 2 x 2 pooling, bias and ReLU; see `Layer` for the methods.
 
     Formula: ``out = max(0, P(W * source) + b)``, where P is the maximum or mean over
     non-overlapping 2 x 2 windows. Max pooling gives the same result before the ReLU as
@@ -38,16 +38,16 @@ class PooledConvolution:
 
     Parameters
     ----------
-    builder : Builder
+    builder : NetworkBuilder
         Allocates the layer's buffers.
-    source : Maps
+    source : FeatureMaps
         Input, of even height and width. On a GPU it needs zero padding of at least
         ``size // 2``.
     channels : int
         Number of output channels.
     size : int
         Kernel height and width. Must be odd and at most 5.
-    grad_in : Maps, optional
+    grad_in : FeatureMaps, optional
         Output for the gradient of `source`, with the same shape, or None if it is not
         needed.
     kind : str
@@ -55,22 +55,22 @@ class PooledConvolution:
 
     Attributes
     ----------
-    out : Maps
+    out : FeatureMaps
         Output, of half the height and width. Its padding is undefined on the host.
         `backward` may overwrite it.
-    grad_out : Maps
+    grad_out : FeatureMaps
         Gradient of `out`, with zero padding.
     """
 
     def __init__(
         self,
-        builder: Builder,
-        source: Maps,
+        builder: NetworkBuilder,
+        source: FeatureMaps,
         channels: int,
         *,
         size: int,
-        grad_in: Maps | None = None,
-        kind: Kind = "max",
+        grad_in: FeatureMaps | None = None,
+        kind: PoolingKind = "max",
     ) -> None:
         self._average, self._scratch = kind == "average", builder.scratch
         self._on_gpu = on_gpu(source.flat)
@@ -78,7 +78,7 @@ class PooledConvolution:
         self._weights = builder.part((channels, size**2 * source.shape.channels))
         self._bias = builder.part((channels,))
         self.part = slice(self._weights.start, self._bias.stop)
-        self._convolution: Convolution | QuarteredConvolution
+        self._convolution: Convolution | SpaceToDepthConvolution
         if self._on_gpu:
             self._values = builder.maps(shape)
             self._convolution = Convolution(
@@ -91,7 +91,7 @@ class PooledConvolution:
                 precision=builder.precision,
             )
         else:
-            self._convolution = QuarteredConvolution(
+            self._convolution = SpaceToDepthConvolution(
                 builder, source, channels, self._weights, size=size, grad_in=grad_in
             )
             self._values = self._convolution.target
@@ -100,7 +100,7 @@ class PooledConvolution:
         self.out, self.grad_out = builder.maps(half), builder.maps(half)
         if not self._on_gpu:
             self._quarters = self._values.flat.reshape(4, *self.out.flat.shape)
-            self._thread_work = team().split(range(channels))
+            self._thread_work = shared_pool().split(range(channels))
             self._scratch.reserve(*self._scratch_shapes())
 
     def _scratch_shapes(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
@@ -117,9 +117,9 @@ class PooledConvolution:
         self._convolution.forward(x)
         b = x[self._bias]
         if self._on_gpu:
-            on_maps().pool(self._values, self.out, b, average=self._average)
+            conv_kernels().pool(self._values, self.out, b, average=self._average)
             return
-        team().run_parallel(partial(self._pool, b), self._thread_work)
+        shared_pool().run_parallel(partial(self._pool, b), self._thread_work)
 
     def _pool(self, b: Array, thread: int, channels: range) -> None:  # noqa: ARG002
         block = slice(channels.start, channels.stop)
@@ -141,12 +141,14 @@ class PooledConvolution:
         """Compute the gradients of W, b and the input from the output gradient."""
         db = g[self._bias]
         if self._on_gpu:
-            on_maps().pool_backward(
+            conv_kernels().pool_backward(
                 self._values, self.out, self.grad_out, db, average=self._average
             )
             self._values.zero_padding(slice(None))
         else:
-            team().run_parallel(partial(self._pool_backward, db), self._thread_work)
+            shared_pool().run_parallel(
+                partial(self._pool_backward, db), self._thread_work
+            )
         self._convolution.backward(x, g)
 
     def _pool_backward(
@@ -175,12 +177,12 @@ class PooledConvolution:
             remaining -= quarter
 
 
-class Flattening:
-    """Flattens feature maps to one CHW row per image; see `Unit` for the methods.
+class Flatten:
+    """Flattens feature maps to one CHW row per image; see `Layer` for the methods.
 
     Parameters
     ----------
-    values, grad_in : Maps
+    values, grad_in : FeatureMaps
         Input and its gradient.
     rows, grad_out : array of shape (images, channels * height * width)
         Output and its gradient.
@@ -189,7 +191,7 @@ class Flattening:
     part = slice(0, 0)
 
     def __init__(
-        self, values: Maps, grad_in: Maps, rows: Array, grad_out: Array
+        self, values: FeatureMaps, grad_in: FeatureMaps, rows: Array, grad_out: Array
     ) -> None:
         shape = values.shape
         images = (values.count, shape.channels, shape.height, shape.width)
@@ -209,14 +211,14 @@ class Flattening:
         self._grad_in[...] = self._grad_out
 
 
-class GlobalAverage:
-    """Global average pooling, to one row per image; see `Unit` for the methods.
+class GlobalAveragePool:
+    """Global average pooling, to one row per image; see `Layer` for the methods.
 
     Parameters
     ----------
-    values : Maps
+    values : FeatureMaps
         Input, with zero padding.
-    grad_in : Maps
+    grad_in : FeatureMaps
         Output for the input gradient, which is constant within each feature map. Its
         padding is not written.
     rows, grad_out : array of shape (images, channels)
@@ -226,7 +228,7 @@ class GlobalAverage:
     part = slice(0, 0)
 
     def __init__(
-        self, values: Maps, grad_in: Maps, rows: Array, grad_out: Array
+        self, values: FeatureMaps, grad_in: FeatureMaps, rows: Array, grad_out: Array
     ) -> None:
         shape = values.shape
         self._maps = values
@@ -241,7 +243,7 @@ class GlobalAverage:
     def forward(self, x: Array) -> None:  # noqa: ARG002
         """Compute the mean of each feature map."""
         if on_gpu(self._rows):
-            on_maps().global_average(self._maps, self._rows)
+            conv_kernels().global_average(self._maps, self._rows)
             return
         np.add.reduce(self._values, axis=1, out=self._rows.T)
         self._rows *= 1 / self._pixels

@@ -10,14 +10,14 @@ from math import prod
 import numpy as np
 
 from dsgd_bench.arrays import Array, on_gpu
-from dsgd_bench.arrays.layers import matmul, on_maps
-from dsgd_bench.arrays.maps import Taps
-from dsgd_bench.problems.layers.maps import Maps, Room
-from dsgd_bench.problems.layers.thread_pool import team
+from dsgd_bench.arrays.convnet import ConvWindow
+from dsgd_bench.arrays.layers import conv_kernels, matmul
+from dsgd_bench.problems.layers.feature_maps import FeatureMaps, ScratchArena
+from dsgd_bench.problems.layers.thread_pool import shared_pool
 
 
 class StridedConvolution:
-    """A convolution at every `stride`-th pixel; see `Unit` for the methods.
+    """A convolution at every `stride`-th pixel; see `Layer` for the methods.
 
     The arguments are as for `Convolution`, except that the height and width of `target`
     are divided by `stride` (rounded up) and the gradient is always accumulated into
@@ -26,14 +26,14 @@ class StridedConvolution:
 
     def __init__(  # noqa: PLR0913 (every buffer is an argument)
         self,
-        source: Maps,
-        target: Maps,
+        source: FeatureMaps,
+        target: FeatureMaps,
         part: slice,
-        scratch: Room,
+        scratch: ScratchArena,
         *,
         stride: int,
         size: int = 3,
-        grad_in: Maps | None = None,
+        grad_in: FeatureMaps | None = None,
     ) -> None:
         self.part = part
         self._source, self._target, self._scratch = source, target, scratch
@@ -42,9 +42,9 @@ class StridedConvolution:
         offsets = range(-(size // 2), size // 2 + 1)
         self._taps = [(dy, dx) for dy in offsets for dx in offsets]
         self._c_in, self._c_out = source.shape.channels, target.shape.channels
-        self._window, self._on_gpu = Taps(size, stride), on_gpu(source.flat)
+        self._window, self._on_gpu = ConvWindow(size, stride), on_gpu(source.flat)
         if not self._on_gpu:
-            self._thread_work = team().split(range(target.count))
+            self._thread_work = shared_pool().split(range(target.count))
             scratch.reserve(*self._shapes(range(target.count)))
             weights = self._c_out, len(self._taps) * self._c_in
             self._sums = np.empty((len(self._thread_work), *weights), target.flat.dtype)
@@ -64,10 +64,12 @@ class StridedConvolution:
         """Compute the output."""
         if self._on_gpu:
             weights = x[self.part].reshape(self._c_out, -1, self._c_in)
-            on_maps().convolve(weights, self._source, self._target, self._window, False)
+            conv_kernels().convolve(
+                weights, self._source, self._target, self._window, False
+            )
             return
         W = x[self.part].reshape(self._c_out, -1)
-        team().run_parallel(partial(self._forward, W), self._thread_work)
+        shared_pool().run_parallel(partial(self._forward, W), self._thread_work)
 
     def _forward(self, W: Array, thread: int, images: range) -> None:  # noqa: ARG002
         columns, values = self._columns(images)
@@ -80,7 +82,7 @@ class StridedConvolution:
             self._backward_on_gpu(x, g)
             return
         W = x[self.part].reshape(self._c_out, -1)
-        team().run_parallel(partial(self._backward, W), self._thread_work)
+        shared_pool().run_parallel(partial(self._backward, W), self._thread_work)
         np.add.reduce(self._sums, axis=0, out=g[self.part].reshape(W.shape))
 
     def _backward(self, W: Array, thread: int, images: range) -> None:
@@ -100,9 +102,9 @@ class StridedConvolution:
     def _backward_on_gpu(self, x: Array, g: Array) -> None:
         shape = self._c_out, -1, self._c_in
         W, dW = x[self.part].reshape(shape), g[self.part].reshape(shape)
-        on_maps().weight_gradient(self._source, self._target, self._window, dW)
+        conv_kernels().weight_gradient(self._source, self._target, self._window, dW)
         if self._grad_in is not None:
-            on_maps().convolve_backward(
+            conv_kernels().convolve_backward(
                 W, self._target, self._grad_in, self._window, True
             )
 

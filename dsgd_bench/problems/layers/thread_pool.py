@@ -22,7 +22,7 @@ from dsgd_bench.host import environment
 T = TypeVar("T")
 
 
-class Team:
+class ThreadPool:
     """A thread pool that processes the parts of a layer in parallel.
 
     Parameters
@@ -79,6 +79,6 @@ class Team:
 
 
 @cache
-def team() -> Team:
+def shared_pool() -> ThreadPool:
     """Return the process-wide pool, sized to the configured BLAS thread count."""
-    return Team(environment.threads())
+    return ThreadPool(environment.threads())

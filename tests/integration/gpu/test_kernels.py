@@ -42,7 +42,7 @@ def test_steps_on_a_gpu_are_those_on_the_host_bit_for_bit(device, spec):
         g = random.standard_normal(here.size).astype(np.float32)
         optimizers[0].update(here, g)
         optimizers[1].update(there, device.put(g))
-    np.testing.assert_array_equal(arrays.host(there), here)
+    np.testing.assert_array_equal(arrays.to_host(there), here)
 
 
 def test_a_norm_on_a_gpu_is_that_on_the_host(device):
@@ -105,7 +105,7 @@ def test_layers_allocate_nothing_once_a_batch_size_was_met(device, cuda, precisi
     loss = device.put(np.zeros(batch + 1))
 
     def step():
-        arrays.load(where, indices)
+        arrays.copy_from_host(where, indices)
         layers.gather(rows, indices, h0)
         layers.matmul(h0, W, h1, precision)
         layers.bias_relu(h1, b)
@@ -127,10 +127,10 @@ def test_what_is_loaded_may_change_at_once(device):
     sums = device.put(np.zeros(20))
     for k in range(20):
         values[:] = k
-        arrays.load(values, out)
+        arrays.copy_from_host(values, out)
         values[:] = -1  # this copy and earlier ones may still be in flight
         sums[k] = out.sum()
-    np.testing.assert_array_equal(arrays.host(sums), 200_000.0 * np.arange(20))
+    np.testing.assert_array_equal(arrays.to_host(sums), 200_000.0 * np.arange(20))
 
 
 def test_a_copy_is_complete_in_either_direction(device):
@@ -156,7 +156,7 @@ def test_threads_that_accumulate_lose_nothing(device):
         thread.start()
     for thread in threads:
         thread.join()
-    assert (arrays.host(y) == 3 * rounds).all()
+    assert (arrays.to_host(y) == 3 * rounds).all()
 
 
 def test_a_launch_takes_little_of_pythons_time(device):

@@ -45,7 +45,7 @@ def batch(problem, size, seed=0):
 
 
 def disturbed(problem):
-    x = arrays.host(problem.initial())
+    x = arrays.to_host(problem.initial())
     random = np.random.default_rng(2)
     return x + 0.02 * random.standard_normal(x.size).astype(x.dtype)
 
@@ -62,7 +62,7 @@ def test_the_gradient_is_that_of_the_host(device, kind, dtype):
     here, there = make(kind, dtype, HOST), make(kind, dtype, device)
     x = disturbed(here)
     x_there = device.put(x)
-    np.testing.assert_array_equal(arrays.host(there.initial()), here.initial())
+    np.testing.assert_array_equal(arrays.to_host(there.initial()), here.initial())
     for size in BATCHES:
         errors = []
         for seed in range(5):
@@ -71,7 +71,7 @@ def test_the_gradient_is_that_of_the_host(device, kind, dtype):
             loss = here.gradient(x, indices, g)
             loss_there = there.gradient(x_there, indices, found)
             assert loss_there == pytest.approx(loss, rel=TOLERANCES[dtype])
-            errors.append(error(arrays.host(found), g))
+            errors.append(error(arrays.to_host(found), g))
         # In single precision, rounding may move a value across the kink of a ReLU or
         # change the pixel that max pooling selects. That changes one batch's gradient
         # slightly, whereas a bug would affect every batch.
@@ -124,9 +124,9 @@ def test_what_is_recorded_gives_the_same_bits(device, kind, dtype):
         indices = batch(eager, BATCHES[step % 2], step)
         loss = eager.gradient(x, indices, expected)
         assert recorded.gradient(x, indices, g) == loss
-        np.testing.assert_array_equal(arrays.host(g), arrays.host(expected))
+        np.testing.assert_array_equal(arrays.to_host(g), arrays.to_host(expected))
         x -= 0.01 * g
-    assert recorded._run_captured.recordings > 0, "nothing was recorded after all"
+    assert recorded._run_captured.graph_count > 0, "nothing was recorded after all"
 
 
 @pytest.mark.parametrize("kind", CASES)
@@ -139,7 +139,7 @@ def test_parts_are_ready_from_the_end_to_the_start(device, kind):
     parts = []
 
     def ready(part):
-        parts.append((part, arrays.host(g[part])))
+        parts.append((part, arrays.to_host(g[part])))
 
     for _ in range(3):  # once eagerly, once recorded, once replayed
         parts.clear()
@@ -150,7 +150,7 @@ def test_parts_are_ready_from_the_end_to_the_start(device, kind):
     for part, values in parts:
         assert part.stop == end
         end = part.start
-        np.testing.assert_array_equal(values, arrays.host(whole[part]))
+        np.testing.assert_array_equal(values, arrays.to_host(whole[part]))
 
 
 @pytest.mark.parametrize("precision", ["tf32", "bfloat16"])
@@ -165,7 +165,7 @@ def test_rounded_factors_give_nearly_the_same_gradient(device, kind, precision):
     indices = batch(exact, 64)
     exact.gradient(x, indices, g)
     rounded.gradient(x, indices, found)
-    difference = error(arrays.host(found), arrays.host(g))
+    difference = error(arrays.to_host(found), arrays.to_host(g))
     # 10 and 7 bits of mantissa; twenty layers, and ReLUs that switch
     limits = {"tf32": 0.1, "bfloat16": 0.5}
     assert 0 < difference < limits[precision]

@@ -23,7 +23,7 @@ def gpu() -> Any:
         pytest.skip("there is no CUDA device here")
     if not torch.cuda.is_available():
         pytest.skip("this PyTorch is not built for CUDA, or sees no device")
-    return arrays.device("cuda")
+    return arrays.get_device("cuda")
 
 
 def both(gpu: Any, module: str, dtype: Any, **settings: Any) -> tuple[Any, Any]:

@@ -39,14 +39,14 @@ class OnHost:
 class OnGpu:
     """The public functions, unmodified."""
 
-    def __init__(self, device: arrays.Host) -> None:
-        self._device, self.kernels = device, arrays.gpu()
+    def __init__(self, device: arrays.Device) -> None:
+        self._device, self.kernels = device, arrays.gpu_kernels()
 
     def put(self, x: np.ndarray) -> Any:
         return self._device.put(x)
 
     def get(self, x: Any) -> np.ndarray:
-        return arrays.host(x)
+        return arrays.to_host(x)
 
     def run(self, operate: Operation, *vectors: Any) -> None:
         operate(*vectors)

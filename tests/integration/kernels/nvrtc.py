@@ -4,7 +4,7 @@ import ctypes
 import importlib.util
 from pathlib import Path
 
-from dsgd_bench.arrays.kernels import OPTIONS
+from dsgd_bench.arrays.kernels import COMPILER_OPTIONS
 
 GLOB = "nvidia/cuda_nvrtc/lib/libnvrtc.so.*"
 OF_CUPY = ("-ftz=true", "--device-as-default-execution-space")
@@ -50,7 +50,7 @@ def compile_for(
     check(library.nvrtcCreateProgram(ctypes.byref(program), code, name, 0, None, None))
     for expression in expressions:
         check(library.nvrtcAddNameExpression(program, expression.encode()))
-    words = [word.encode() for word in (f"-arch={arch}", *OPTIONS, *OF_CUPY)]
+    words = [word.encode() for word in (f"-arch={arch}", *COMPILER_OPTIONS, *OF_CUPY)]
     check(
         library.nvrtcCompileProgram(
             program, len(words), (ctypes.c_char_p * len(words))(*words)

@@ -10,12 +10,17 @@ from pathlib import Path
 import numpy as np
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import maps
-from dsgd_bench.arrays.kernels import FILES, Kernels, Launch, expressions
+from dsgd_bench.arrays import convnet
+from dsgd_bench.arrays.kernels import (
+    SOURCE_FILES,
+    KernelLauncher,
+    Kernels,
+    name_expressions,
+)
 
 HERE = Path(__file__).parent
 LAYERS = Path(arrays.__file__).with_name("layers.cu")
-EXPRESSIONS = (*expressions(), *maps.expressions())
+EXPRESSIONS = (*name_expressions(), *convnet.name_expressions())
 COMPILER = shutil.which("g++")
 
 FLAGS = ("-std=c++17", "-O1", "-shared", "-fPIC", "-ffp-contract=off")
@@ -47,7 +52,7 @@ def build(folder: Path) -> ctypes.CDLL:
 
 
 def _compile(library: Path) -> None:
-    parts = [f'#include "{path}"' for path in ("on_host.h", *FILES, LAYERS)]
+    parts = [f'#include "{path}"' for path in ("on_host.h", *SOURCE_FILES, LAYERS)]
     parts += [
         LAUNCH.format(number=number, expression=expression)
         for number, expression in enumerate(EXPRESSIONS)
@@ -60,11 +65,11 @@ def _compile(library: Path) -> None:
         raise RuntimeError(done.stderr)
 
 
-def functions(library: ctypes.CDLL, ascending: bool) -> Callable[[str], Launch]:
+def functions(library: ctypes.CDLL, ascending: bool) -> Callable[[str], KernelLauncher]:
     """Return a function that looks up host kernels, run in the given thread order."""
     numbers = {expression: k for k, expression in enumerate(EXPRESSIONS)}
 
-    def function(expression: str) -> Launch:
+    def function(expression: str) -> KernelLauncher:
         entry = getattr(library, f"launch_{numbers[expression]}")
         entry.restype = ctypes.c_char_p
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dsgd_bench.arrays import kernels, maps
+from dsgd_bench.arrays import convnet, kernels
 from tests.integration.kernels import nvrtc, on_host
 
 
@@ -15,8 +15,8 @@ def compiler():
 
 
 TEXTS = {
-    "kernels": (kernels.FILES, list(kernels.expressions())),
-    "layers": ((on_host.LAYERS,), list(maps.expressions())),
+    "kernels": (kernels.SOURCE_FILES, list(kernels.name_expressions())),
+    "layers": ((on_host.LAYERS,), list(convnet.name_expressions())),
 }
 
 

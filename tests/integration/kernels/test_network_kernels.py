@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import HOST, Host, layers, updates, vectors
-from dsgd_bench.arrays.maps import MapKernels
+from dsgd_bench.arrays import HOST, Device, layers, updates, vectors
+from dsgd_bench.arrays.convnet import ConvKernels
 from dsgd_bench.problems import PROBLEMS
 from tests.integration.kernels import on_host
 
@@ -49,7 +49,7 @@ so that this does not happen.
 """
 
 
-class Emulated(Host):
+class Emulated(Device):
     """An emulated GPU whose kernels were compiled for the host."""
 
     kind = "emulated"
@@ -70,7 +70,7 @@ def emulated(request, library, monkeypatch):
     """Return a context that dispatches to host kernels in the given thread order."""
     ascending = request.param == "ascending"
     kernels = on_host.kernels(library, ascending)
-    on_maps = MapKernels(on_host.functions(library, ascending), kernels)
+    on_maps = ConvKernels(on_host.functions(library, ascending), kernels)
     replacements = {
         "on_gpu": lambda x: True,
         "gpu": lambda: kernels,

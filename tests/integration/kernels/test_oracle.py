@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import AdamRule, Rule, Scratch, layers, updates
-from dsgd_bench.arrays.updates import Pair
+from dsgd_bench.arrays import AdamRule, Scratch, SgdRule, layers, updates
+from dsgd_bench.arrays.updates import ScratchPair
 
 TYPES = ("float32", "float64")
 
@@ -16,9 +16,9 @@ SIZES = (0, 1, 2, 3, 5, 33, 1000, 5003)
 MARGIN = 8
 """Number of guard elements around each array, which must stay unchanged."""
 
-HEAVY = Rule(0.3, 0.9, 0.01)
-NESTEROV = Rule(0.3, 0.9, 0.01, nesterov=True)
-PLAIN = Rule(0.3, 0.9)
+HEAVY = SgdRule(0.3, 0.9, 0.01)
+NESTEROV = SgdRule(0.3, 0.9, 0.01, nesterov=True)
+PLAIN = SgdRule(0.3, 0.9)
 ADAM = AdamRule(0.3, 1.7, 0.9, 0.99, 1e-8)
 
 
@@ -27,7 +27,7 @@ def with_scratch(function, *words):
 
     def operate(*vectors):
         kept = function.__annotations__["scratch"]
-        made = Scratch(vectors[0]) if kept is Scratch else Pair.like(vectors[0])
+        made = Scratch(vectors[0]) if kept is Scratch else ScratchPair.like(vectors[0])
         function(*vectors, *words, scratch=made)
 
     return operate
@@ -35,7 +35,7 @@ def with_scratch(function, *words):
 
 def adam(x, g, m, v, rule):
     """Apply an Adam update with nonnegative second moments."""
-    updates.adam(x, g, m, np.abs(v, out=v), rule, Pair.like(x))
+    updates.adam(x, g, m, np.abs(v, out=v), rule, ScratchPair.like(x))
 
 
 OPERATIONS = {
@@ -69,7 +69,7 @@ OPERATIONS = {
             before,
             np.abs(mean_square, out=mean_square),
             (0.4, 0.95),
-            Pair.like(g),
+            ScratchPair.like(g),
         ),
     ),
 }

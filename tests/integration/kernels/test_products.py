@@ -6,10 +6,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from dsgd_bench.arrays.blas import BFLOAT_16, REAL_32, REAL_64, Blas
+from dsgd_bench.arrays.blas import CUDA_R_16BF, CUDA_R_32F, CUDA_R_64F, Blas
 from tests.integration.kernels import on_host
 
-REALS = {REAL_32: np.float32, REAL_64: np.float64, BFLOAT_16: np.uint16}
+REALS = {CUDA_R_32F: np.float32, CUDA_R_64F: np.float64, CUDA_R_16BF: np.uint16}
 
 
 def memory(place, count, dtype):
@@ -23,7 +23,7 @@ def operand(place, kind, flip, lead, rows, columns):
         rows, columns = columns, rows
     assert lead >= rows
     flat = memory(place, lead * columns, REALS[kind])
-    if kind == BFLOAT_16:
+    if kind == CUDA_R_16BF:
         flat = (flat.astype(np.uint32) << 16).view(np.float32)
     seen = flat.reshape(columns, lead).T[:rows].astype(np.float64)
     return seen.T if flip else seen
@@ -61,9 +61,9 @@ def product(request):
         multiply, put, get = request.getfixturevalue("multiply"), np.copy, np.asarray
     else:
         device = request.getfixturevalue("device")
-        from dsgd_bench.arrays import cuda, host
+        from dsgd_bench.arrays import cuda, to_host
 
-        multiply, put, get = cuda.blas().matmul, device.put, host
+        multiply, put, get = cuda.blas().matmul, device.put, to_host
 
     def run(a, b, precision="float32", flipped=(False, False)):
         a, b = (

@@ -76,7 +76,7 @@ def test_two_ranks_detect_peer_additions_that_are_not_atomic(
             for vector in opened:
                 vector.values[:] = stale.pop(id(vector))
 
-    monkeypatch.setattr(module.memory, "Opened", Peer)
+    monkeypatch.setattr(module.memory, "PeerIpcVector", Peer)
     monkeypatch.setattr(module, "accumulate", accumulate)
     monkeypatch.setattr(module.cuda, "finish", end_round)
     monkeypatch.setattr(fabric, "barrier", start_round)
@@ -93,7 +93,7 @@ def test_all_ranks_fall_back_if_one_cannot_open_a_peer(on_gpus, fabric, monkeypa
         raise RuntimeError("no peer access")
 
     if fabric.rank == 1:
-        monkeypatch.setattr(memory, "Opened", refuse)
+        monkeypatch.setattr(memory, "PeerIpcVector", refuse)
     transport = on_gpus(fabric, stand_in_gpu.Gpu(), "auto").transport
     assert ("no peer access" in transport.why) == (fabric.size > 1)
 

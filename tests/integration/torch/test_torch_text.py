@@ -83,7 +83,7 @@ def test_loss_gradient_and_accuracy_are_over_all_bytes(
 def test_shards_are_by_chapter(problem: Any) -> None:
     pairs = problem("Pairs")
     assert pairs.labels.shape == (pairs.samples,)
-    assert set(pairs.labels) == set(range(text.CHAPTERS))
+    assert set(pairs.labels) == set(range(text.SECTIONS))
 
 
 def test_the_example_sees_nothing_of_what_it_predicts(problem: Any) -> None:

@@ -5,7 +5,7 @@ from itertools import combinations
 import numpy as np
 import pytest
 
-from dsgd_bench.arrays.rng import BLOCK, Draws, generator
+from dsgd_bench.arrays.rng import BLOCK_STEPS, StepDraws, generator
 
 ADDRESSES = [
     (0, "batches", 0, 0),
@@ -40,14 +40,14 @@ def test_a_negative_seed_is_refused() -> None:
 
 
 def test_draws_do_not_depend_on_the_order_of_asking() -> None:
-    draws = Draws(3, "neighbor", 1)
-    steps = [0, BLOCK - 1, BLOCK, 5 * BLOCK + 7, 1]
-    forward = {step: Draws(3, "neighbor", 1)[step] for step in steps}
+    draws = StepDraws(3, "neighbor", 1)
+    steps = [0, BLOCK_STEPS - 1, BLOCK_STEPS, 5 * BLOCK_STEPS + 7, 1]
+    forward = {step: StepDraws(3, "neighbor", 1)[step] for step in steps}
     assert {step: draws[step] for step in reversed(steps)} == forward
 
 
 def test_draws_are_uniform_and_differ_between_ranks() -> None:
-    draws, others = Draws(3, "neighbor", 1), Draws(3, "neighbor", 2)
+    draws, others = StepDraws(3, "neighbor", 1), StepDraws(3, "neighbor", 2)
     mine = np.array([draws[step] for step in range(4000)])
     theirs = np.array([others[step] for step in range(4000)])
     assert mine.min() >= 0.0

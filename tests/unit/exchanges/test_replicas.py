@@ -16,7 +16,7 @@ import pytest
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
-from dsgd_bench.arrays.rng import Draws
+from dsgd_bench.arrays.rng import StepDraws
 from dsgd_bench.exchanges.accelerated_replicas import AcceleratedReplicas
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.lock_free_replicas import LockFreeReplicas
@@ -270,7 +270,7 @@ def test_many_exchanges_end_on_every_graph(
     def work(fabric: Fabric) -> tuple[int, Array, float]:
         x = start_of(fabric.rank)
         replica, largest = np.empty_like(x), 1.0
-        draws = Draws(5, "neighbor", fabric.rank)
+        draws = StepDraws(5, "neighbor", fabric.rank)
         choice = near[fabric.rank]
         with kind(fabric, x, nothing) as replicas:
             for k in range(exchanges):
@@ -299,7 +299,9 @@ def test_a_hundred_thousand_exchanges_at_random_moments_end(graph: str) -> None:
     def work(fabric: Fabric) -> Array:
         x = start_of(fabric.rank, 3)
         choice = near[fabric.rank]
-        draws, delays = (Draws(5, name, fabric.rank) for name in ("neighbor", "pause"))
+        draws, delays = (
+            StepDraws(5, name, fabric.rank) for name in ("neighbor", "pause")
+        )
         with Replicas(fabric, x, nothing) as replicas:
             for k in range(100_000 // size):
                 fabric.pause(2e-5 * delays[k])

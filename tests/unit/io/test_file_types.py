@@ -23,7 +23,7 @@ PACKERS = [gzip.compress, bz2.compress, lzma.compress]
 
 READERS = {
     "text": lambda path: text.load(str(path), 4),
-    "libsvm": lambda path: data.libsvm(path, FLOAT),
+    "libsvm": lambda path: data.load_libsvm(path, FLOAT),
     "table": lambda path: table_files.resolve(str(path), None, "slowdown.speeds"),
     "edges": lambda path: graphs.make(f"file:{path}", 2),
 }
@@ -97,7 +97,7 @@ def test_a_text_may_begin_like_a_signature():
 def test_libsvm_is_read_whatever_its_name_and_line_ends(tmp_path, content):
     path = tmp_path / "data.gz"
     path.write_bytes(content)
-    rows, labels, _ = formats.libsvm(path, FLOAT)
+    rows, labels, _ = formats.read_libsvm(path, FLOAT)
     assert (rows.tolist(), labels.tolist()) == ([[0.5, 2], [0, 1]], [1, 0])
 
 
@@ -116,4 +116,4 @@ def test_a_libsvm_error_names_its_line_and_cause(tmp_path, content, message):
     path = tmp_path / "data"
     path.write_bytes(content)
     with pytest.raises(formats.FormatError, match=message):
-        formats.libsvm(path, FLOAT)
+        formats.read_libsvm(path, FLOAT)

@@ -13,7 +13,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.link_graph import LinkGraph
 from dsgd_bench.fabric.virtual.varying_bandwidth import RecordedBandwidths
 from dsgd_bench.io import user_table
-from dsgd_bench.slowdowns.recorded import Recorded
+from dsgd_bench.slowdowns.recorded import RecordedSlowdown
 from dsgd_bench.spec.network import NetworkSpec, TopologySpec
 from dsgd_bench.spec.trial import SlowdownSpec
 
@@ -76,7 +76,7 @@ def test_savetxt_is_read_to_the_last_digit(tmp_path, delimiter, comments):
     np.savetxt(text, table, delimiter=delimiter, header=header, comments=comments)
     rows = read(tmp_path, text.getvalue())
     assert values(rows) == table
-    slowdown = Recorded(SlowdownSpec("recorded", speeds=tuple(rows)))
+    slowdown = RecordedSlowdown(SlowdownSpec("recorded", speeds=tuple(rows)))
     assert (slowdown.at(0, 1, 0.3), slowdown.at(0, 1, 0.31)) == (1, 4 / 3)
 
 
@@ -113,7 +113,7 @@ def test_plain_numbers_keep_their_spelling_and_so_the_trial_id(tmp_path):
 
 def test_rows_in_a_study_may_have_any_number_that_float_reads():
     spec = SlowdownSpec("recorded", speeds=("1e-05, 1.0, 1.3333333333333333",))
-    assert Recorded(spec).at(0, 1, 1e-5) == 4 / 3
+    assert RecordedSlowdown(spec).at(0, 1, 1e-5) == 4 / 3
 
 
 @pytest.mark.parametrize(
@@ -202,7 +202,7 @@ def test_a_unix_timestamp_is_rejected_in_a_study_but_not_in_a_stored_trial():
     row = "1766700000,1,4"
     with pytest.raises(ConfigError, match="Unix timestamps"):
         table_files.resolve(row, None, SPEEDS)
-    assert Recorded(SlowdownSpec("recorded", speeds=(row,))).last == 1766700000
+    assert RecordedSlowdown(SlowdownSpec("recorded", speeds=(row,))).last == 1766700000
 
 
 def test_a_file_name_may_have_a_comma(tmp_path):

@@ -21,7 +21,12 @@ import pytest
 from dsgd_bench import cli
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import Batches, catalog, data, fetch, formats
-from dsgd_bench.problems.catalog import CIFAR_FOLDER, CIFAR_NAMES, IDX_NAMES, File
+from dsgd_bench.problems.catalog import (
+    CIFAR_FOLDER,
+    CIFAR_NAMES,
+    IDX_NAMES,
+    PublishedFile,
+)
 from dsgd_bench.problems.logistic import Logistic
 from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.problems.softmax import Softmax
@@ -79,9 +84,9 @@ def pack(name: str, contents: Contents) -> Contents:
     return {f"{file}.gz": gzip.compress(content) for file, content in contents.items()}
 
 
-def described(contents: Contents) -> tuple[File, ...]:
+def described(contents: Contents) -> tuple[PublishedFile, ...]:
     return tuple(
-        File(name, hashlib.md5(content).hexdigest(), len(content))
+        PublishedFile(name, hashlib.md5(content).hexdigest(), len(content))
         for name, content in contents.items()
     )
 
@@ -92,7 +97,7 @@ Publish = Callable[..., None]
 @pytest.fixture(autouse=True)
 def no_packages(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Ignore data sets that are bundled with installed packages."""
-    monkeypatch.setattr(catalog, "SHARED", tmp_path / "shared")
+    monkeypatch.setattr(catalog, "SYSTEM_FOLDER", tmp_path / "shared")
 
 
 @pytest.fixture
@@ -103,7 +108,7 @@ def publish(monkeypatch: pytest.MonkeyPatch) -> Publish:
         changed = {"packed": described(packed), "files": described(contents), **more}
         known = replace(catalog.DATA_SETS[name], **changed)
         monkeypatch.setitem(catalog.DATA_SETS, name, known)
-        data.published.cache_clear()
+        data.load_published.cache_clear()
 
     return published
 
@@ -255,13 +260,13 @@ def test_the_folder_of_a_package_is_found_and_the_users_own_comes_first(
     name = "fashion-mnist"
     contents, _ = small_mnist()
     publish(name, contents, pack(name, contents))
-    write(catalog.SHARED / name, repacked(name, contents))
+    write(catalog.SYSTEM_FOLDER / name, repacked(name, contents))
     own = tmp_path / "data"
     assert Softmax(data=name, folder=str(own)).samples == 30
     cli.main(["data", "fetch", name, "--folder", str(own)])  # needs no network access
-    assert str(catalog.SHARED / name) in capsys.readouterr().out
+    assert str(catalog.SYSTEM_FOLDER / name) in capsys.readouterr().out
     write(own / name, {IDX_NAMES[0]: b""})
-    data.published.cache_clear()
+    data.load_published.cache_clear()
     with pytest.raises(ConfigError, match="data/fashion-mnist"):
         Softmax(data=name, folder=str(own))
 
@@ -273,7 +278,7 @@ def test_a_bomb_in_place_of_a_data_set_is_not_unpacked(
     publish("mnist", contents, pack("mnist", contents))
     bomb = {IDX_NAMES[0]: bytes(100 * 2**20)}
     write(tmp_path / "mnist", pack("mnist", {**contents, **bomb}))
-    most = len(contents[IDX_NAMES[0]]) + catalog.SPARE
+    most = len(contents[IDX_NAMES[0]]) + catalog.SIZE_SLACK_BYTES
     with pytest.raises(ConfigError, match=f"has {most} bytes"):
         Softmax(data="mnist", folder=str(tmp_path))
 
@@ -321,7 +326,7 @@ def test_an_idx_file_that_cannot_be_is_refused(
     pixels: bytes, labels: bytes, said: str
 ) -> None:
     with pytest.raises(formats.FormatError, match=said):
-        formats.idx_images(("i", pixels), ("l", labels))
+        formats.parse_idx_images(("i", pixels), ("l", labels))
 
 
 def test_images_of_two_sizes_are_refused(tmp_path: Path, publish: Publish) -> None:
@@ -344,7 +349,7 @@ def test_images_of_two_sizes_are_refused(tmp_path: Path, publish: Publish) -> No
 )
 def test_a_cifar_file_that_cannot_be_is_refused(content: bytes, said: str) -> None:
     with pytest.raises(formats.FormatError, match=said):
-        formats.cifar(content, "c")
+        formats.parse_cifar(content, "c")
 
 
 @pytest.mark.parametrize("name", ["mnist", "cifar-10"])
@@ -367,7 +372,7 @@ def test_what_cannot_be_unpacked_is_refused(
 
 def test_the_published_checksums_are_whole_and_of_different_files() -> None:
     for data_set in catalog.DATA_SETS.values():
-        files = [*data_set.packed, *data_set.files]
+        files = [*data_set.archives, *data_set.files]
         assert all(len(bytes.fromhex(file.md5)) == 16 for file in files)
         assert len({file.md5 for file in files}) == len(files)
         assert all(file.nbytes > 0 for file in files)
@@ -378,7 +383,7 @@ def test_the_document_states_what_the_program_checks() -> None:
     text = (ROOT / "docs" / "data.md").read_text()
     for data_set in catalog.DATA_SETS.values():
         assert f"| `{data_set.name}` | {data_set.url} |" in text
-        for file in data_set.packed:
+        for file in data_set.archives:
             assert f"| {file.name} | {file.nbytes} | {file.md5} |" in text
 
 
@@ -559,7 +564,7 @@ def test_every_sample_of_a_logistic_problem_goes_to_one_rank_unevenly() -> None:
 
 def test_logistic_is_judged_by_its_formula() -> None:
     problem = Logistic(dtype="float64", regularization=0.01)
-    known = data.digits(np.dtype(np.float64))
+    known = data.load_digits(np.dtype(np.float64))
     x = 0.1 * np.random.default_rng(1).standard_normal(problem.dimension)
     y = np.where(known.labels % 2 == 1, 1, -1)
     margins = y * (known.inputs @ x[:-1] + x[-1])

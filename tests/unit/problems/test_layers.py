@@ -8,18 +8,18 @@ import pytest
 
 from dsgd_bench.arrays import HOST
 from dsgd_bench.problems.layers import (
-    Builder,
+    BatchNorm,
     Convolution,
     Dense,
-    Flattening,
-    GlobalAverage,
-    Maps,
-    Normalization,
+    FeatureMaps,
+    Flatten,
+    GlobalAveragePool,
+    Layer,
+    MapShape,
+    NetworkBuilder,
     PooledConvolution,
-    Shape,
     Shortcut,
     StridedConvolution,
-    Unit,
 )
 
 STEP = 1e-6
@@ -38,12 +38,12 @@ class Bench:
 
     def __init__(self, seed: int = 0, count: int = 3) -> None:
         self.random = np.random.default_rng(seed)
-        self.build = Builder(count, HOST, np.dtype(np.float64))
+        self.build = NetworkBuilder(count, HOST, np.dtype(np.float64))
 
-    def maps(self, channels: int, height: int, width: int, pad: int = 1) -> Maps:
-        return self.build.maps(Shape(channels, height, width, pad))
+    def maps(self, channels: int, height: int, width: int, pad: int = 1) -> FeatureMaps:
+        return self.build.maps(MapShape(channels, height, width, pad))
 
-    def fill(self, maps: Maps) -> None:
+    def fill(self, maps: FeatureMaps) -> None:
         maps.pixels[...] = self.random.standard_normal(maps.pixels.shape)
 
 
@@ -61,7 +61,7 @@ def slopes(value: Callable[[], float], array: np.ndarray) -> np.ndarray:
 
 
 def check(
-    layer: Unit,
+    layer: Layer,
     x: np.ndarray,
     source: np.ndarray,
     output: np.ndarray,
@@ -213,7 +213,7 @@ def test_batch_normalization(shortcut: str) -> None:
     elif shortcut == "half the size":
         before, grad_in = bench.maps(3, 4, 5), bench.maps(3, 4, 5)
         way = Shortcut(before, grad_in, 2)
-    layer = Normalization(values, out, grad_out, slice(0, 8), way)
+    layer = BatchNorm(values, out, grad_out, slice(0, 8), way)
     given = bench.maps(4, 2, 3)
     bench.fill(given)
     bench.fill(before)
@@ -254,9 +254,9 @@ def test_batch_normalization(shortcut: str) -> None:
 
 def test_statistics_are_exact_far_from_zero() -> None:
     """The variance is computed around the mean, which avoids cancellation."""
-    builder = Builder(8, HOST, np.dtype(np.float32))
-    values, out, grad_out = (builder.maps(Shape(2, 16, 16)) for _ in range(3))
-    layer = Normalization(values, out, grad_out, slice(0, 4))
+    builder = NetworkBuilder(8, HOST, np.dtype(np.float32))
+    values, out, grad_out = (builder.maps(MapShape(2, 16, 16)) for _ in range(3))
+    layer = BatchNorm(values, out, grad_out, slice(0, 4))
     random = np.random.default_rng(0)
     given = (1000 + random.standard_normal(values.pixels.shape)).astype(np.float32)
     values.pixels[...] = given
@@ -331,11 +331,11 @@ def test_a_fully_connected_layer(relu: bool) -> None:
     check(layer, x, rows, out, lend=lend, grad_in=grad_in)
 
 
-@pytest.mark.parametrize("layer_type", [Flattening, GlobalAverage])
-def test_maps_become_rows(layer_type: type[Flattening] | type[GlobalAverage]) -> None:
+@pytest.mark.parametrize("layer_type", [Flatten, GlobalAveragePool])
+def test_maps_become_rows(layer_type: type[Flatten] | type[GlobalAveragePool]) -> None:
     bench = Bench()
     values, grad_in = bench.maps(2, 3, 4), bench.maps(2, 3, 4)
-    width = 24 if layer_type is Flattening else 2
+    width = 24 if layer_type is Flatten else 2
     rows, row_errors = bench.build.rows(width), bench.build.rows(width)
     layer = layer_type(values, grad_in, rows, row_errors)
     bench.fill(values)
@@ -348,7 +348,7 @@ def test_maps_become_rows(layer_type: type[Flattening] | type[GlobalAverage]) ->
 
 
 def test_a_model_has_no_gaps_between_its_layers() -> None:
-    builder = Builder(1, HOST, np.dtype(np.float32))
+    builder = NetworkBuilder(1, HOST, np.dtype(np.float32))
     parts = [builder.part((3,)), builder.part(), builder.part((2, 2), (1,))]
     assert [(part.start, part.stop) for part in parts] == [(0, 3), (3, 3), (3, 8)]
     assert builder.dimension == 8

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.problems import pictures
+from dsgd_bench.problems import images as pictures
 from dsgd_bench.problems.lenet import LeNet
 from dsgd_bench.problems.resnet20 import ResNet20
 
@@ -120,15 +120,15 @@ def test_generated_pictures_can_be_learned() -> None:
 def test_crops_are_a_function_of_seed_and_batch() -> None:
     batch = np.array([4, 2, 9])
     draws = [np.zeros((3, 3), np.int64) for _ in range(4)]
-    pictures.draw_moves(1, batch, draws[0])
-    pictures.draw_moves(1, batch, draws[1])
-    pictures.draw_moves(2, batch, draws[2])
-    pictures.draw_moves(1, batch[::-1], draws[3])
+    pictures.draw_transforms(1, batch, draws[0])
+    pictures.draw_transforms(1, batch, draws[1])
+    pictures.draw_transforms(2, batch, draws[2])
+    pictures.draw_transforms(1, batch[::-1], draws[3])
     np.testing.assert_array_equal(draws[0], draws[1])
     assert (draws[0] != draws[2]).any()
     assert (draws[0] != draws[3]).any()
     many = np.zeros((3, 4000), np.int64)
-    pictures.draw_moves(1, np.arange(4000), many)
+    pictures.draw_transforms(1, np.arange(4000), many)
     assert set(many[0]) == set(many[1]) == set(range(-4, 5))
     assert set(many[2]) == {0, 1}
 
@@ -138,7 +138,7 @@ def test_a_moved_picture_is_a_window_on_the_padded_one() -> None:
     rows = random.random((2, 3 * 6 * 5))
     maps = np.full((3, 2, 6, 5), np.nan)
     moved = np.array([[2, -4], [-1, 3], [0, 1]])
-    pictures.place(rows, maps, moved)
+    pictures.copy_to_maps(rows, maps, moved)
     images = rows.reshape(2, 3, 6, 5)
     for k, (dy, dx, mirrored) in enumerate(moved.T):
         image = images[k, :, :, ::-1] if mirrored else images[k]

@@ -12,8 +12,8 @@ import pytest
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import PROBLEMS, data, make, settings
 from dsgd_bench.problems.logistic import Logistic
-from dsgd_bench.problems.message import Message
-from dsgd_bench.problems.mlp import CHUNK, MLP
+from dsgd_bench.problems.message import MessageProblem
+from dsgd_bench.problems.mlp import EVALUATION_SAMPLES, MLP
 from dsgd_bench.problems.quadratic import Quadratic
 from dsgd_bench.problems.softmax import Softmax
 from dsgd_bench.problems.transformer import Transformer
@@ -188,7 +188,7 @@ LARGE = [
     ),
     pytest.param(lambda: Transformer(length=16, width=128), id="transformer"),
     pytest.param(lambda: Quadratic(dimension=400_000, samples=10), id="quadratic"),
-    pytest.param(lambda: Message(dimension=400_000), id="message"),
+    pytest.param(lambda: MessageProblem(dimension=400_000), id="message"),
 ]
 
 
@@ -254,7 +254,7 @@ def test_the_curvatures_of_a_quadratic_span_its_conditioning() -> None:
 
 def test_softmax_is_judged_by_its_formula() -> None:
     problem = Softmax(dtype="float64", regularization=0.01)
-    known = data.digits(np.dtype(np.float64))
+    known = data.load_digits(np.dtype(np.float64))
     x = 0.1 * np.random.default_rng(1).standard_normal(problem.dimension)
     W, b = x[:640].reshape(64, 10), x[640:]
     scores = known.inputs @ W + b
@@ -272,7 +272,7 @@ def test_a_model_that_knows_nothing_loses_the_logarithm_of_the_classes() -> None
 
 
 def test_judging_in_chunks_counts_every_sample_once() -> None:
-    samples = 2 * CHUNK + 100
+    samples = 2 * EVALUATION_SAMPLES + 100
     problem = MLP(
         data="generated", samples=samples, features=3, hidden=(4,), dtype="float64"
     )
@@ -337,7 +337,7 @@ def test_a_diverged_model_has_no_finite_loss_and_evaluating_it_raises_no_warning
 
 
 def test_a_message_has_a_gradient_of_zero_that_nobody_writes() -> None:
-    problem = Message(dimension=10)
+    problem = MessageProblem(dimension=10)
     g = np.zeros(10, np.float32)
     assert problem.gradient(problem.initial(), np.arange(4), g) == 0.0
     assert not g.any()
@@ -365,16 +365,16 @@ def test_the_loss_is_the_same_if_a_gradient_is_sent_as_soon_as_it_is_ready(
 
 def test_a_message_is_ready_layer_by_layer_from_its_end() -> None:
     parts: list[slice] = []
-    problem = Message(dimension=10, layers=3)
+    problem = MessageProblem(dimension=10, layers=3)
     g = np.zeros(10, np.float32)
     problem.gradient(problem.initial(), np.arange(4), g, parts.append)
     assert parts == [slice(6, 10), slice(3, 6), slice(0, 3)]
     with pytest.raises(ConfigError, match="layers is 11, but the model has 10"):
-        Message(dimension=10, layers=11)
+        MessageProblem(dimension=10, layers=11)
 
 
 def test_digits_are_split_without_overlap_and_scaled() -> None:
-    known = data.digits(np.dtype(np.float32))
+    known = data.load_digits(np.dtype(np.float32))
     assert known.inputs.shape == (1536, 64)
     assert known.held_inputs.shape == (261, 64)
     assert (known.inputs.min(), known.inputs.max()) == (0.0, 1.0)

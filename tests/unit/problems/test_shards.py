@@ -8,8 +8,8 @@ import pytest
 from dsgd_bench.arrays import rng
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import Batches
-from dsgd_bench.problems.message import Message
-from dsgd_bench.problems.shards import dirichlet
+from dsgd_bench.problems.message import MessageProblem
+from dsgd_bench.problems.shards import partition_dirichlet
 from dsgd_bench.problems.softmax import Softmax
 
 RANKS = [1, 2, 3, 4, 5, 8]
@@ -29,7 +29,7 @@ def everyone(problem: Any, ranks: int, batch: int, **more: Any) -> list[Batches]
 
 @pytest.mark.parametrize("ranks", RANKS)
 def test_a_round_of_n_ranks_is_one_batch_of_a_single_rank(ranks: int) -> None:
-    problem = Message(samples=203)
+    problem = MessageProblem(samples=203)
     many = everyone(problem, ranks, 7, seed=5)
     (one,) = everyone(problem, 1, 7 * ranks, seed=5)
     assert one.rounds == many[0].rounds
@@ -40,7 +40,7 @@ def test_a_round_of_n_ranks_is_one_batch_of_a_single_rank(ranks: int) -> None:
 
 @pytest.mark.parametrize("ranks", RANKS)
 def test_an_epoch_shows_every_sample_once(ranks: int) -> None:
-    batches = everyone(Message(samples=ranks * 24), ranks, 8)
+    batches = everyone(MessageProblem(samples=ranks * 24), ranks, 8)
     assert batches[0].rounds == 3
     for epoch in range(2):
         seen = [b.indices(3 * epoch + k) for b in batches for k in range(3)]
@@ -48,14 +48,14 @@ def test_an_epoch_shows_every_sample_once(ranks: int) -> None:
 
 
 def test_the_remainder_of_an_epoch_is_dropped() -> None:
-    batches = everyone(Message(samples=29), 2, 5)
+    batches = everyone(MessageProblem(samples=29), 2, 5)
     seen = np.concatenate([b.indices(k) for b in batches for k in range(2)])
     assert batches[0].rounds == 2
     assert len(np.unique(seen)) == 20
 
 
 def test_every_epoch_has_another_order() -> None:
-    (batches,) = everyone(Message(samples=64), 1, 64)
+    (batches,) = everyone(MessageProblem(samples=64), 1, 64)
     assert not np.array_equal(batches.indices(0), batches.indices(1))
 
 
@@ -89,14 +89,14 @@ def test_dirichlet_shards_share_out_every_sample_once_and_leave_nobody_empty(
     ranks: int, alpha: float
 ) -> None:
     labels = np.arange(300) % 10
-    shards = dirichlet(labels, ranks, alpha, rng.generator(0, "shards"))
+    shards = partition_dirichlet(labels, ranks, alpha, rng.generator(0, "shards"))
     assert len(shards) == ranks
     assert min(len(shard) for shard in shards) >= 1
     assert sorted(np.concatenate(shards)) == list(range(300))
 
 
 def test_as_many_ranks_as_samples_get_one_each() -> None:
-    shards = dirichlet(np.arange(20) % 2, 20, 0.1, rng.generator(0, "shards"))
+    shards = partition_dirichlet(np.arange(20) % 2, 20, 0.1, rng.generator(0, "shards"))
     assert [len(shard) for shard in shards] == [1] * 20
 
 
@@ -109,7 +109,7 @@ def test_a_small_alpha_gives_most_of_a_class_to_one_rank(
     # With 8 ranks an even share is 0.125. The mean largest share of a symmetric
     # Dirichlet distribution over 8 is 0.71 at alpha = 0.1 and 0.131 at alpha = 1000.
     labels = np.arange(40_000) % 40
-    shards = dirichlet(labels, 8, alpha, rng.generator(0, "shards"))
+    shards = partition_dirichlet(labels, 8, alpha, rng.generator(0, "shards"))
     counts = np.array([np.bincount(labels[shard], minlength=40) for shard in shards])
     assert low < (counts.max(axis=0) / 1000).mean() < high
 
@@ -120,7 +120,7 @@ def test_a_rank_sees_its_whole_dirichlet_shard_and_nothing_else(
     labels = labeled.labels
     if labels is None:
         pytest.fail("generated data has classes")
-    shards = dirichlet(labels, 3, 1.0, rng.generator(4, "shards"))
+    shards = partition_dirichlet(labels, 3, 1.0, rng.generator(4, "shards"))
     for rank, batches in enumerate(
         everyone(labeled, 3, 8, shards_by="dirichlet", alpha=1.0, seed=4)
     ):
@@ -142,12 +142,16 @@ def test_a_shard_smaller_than_a_batch_is_repeated_evenly() -> None:
 @pytest.mark.parametrize(
     ("problem", "wanted", "said"),
     [
-        (Message(samples=63), {}, "4 ranks .* = 16 need 64 .* has 63.* at most 15"),
-        (Message(), {"shards_by": "dirichlet"}, "needs samples with classes"),
-        (Message(), {"shards_by": "random"}, "even, dirichlet"),
+        (
+            MessageProblem(samples=63),
+            {},
+            "4 ranks .* = 16 need 64 .* has 63.* at most 15",
+        ),
+        (MessageProblem(), {"shards_by": "dirichlet"}, "needs samples with classes"),
+        (MessageProblem(), {"shards_by": "random"}, "even, dirichlet"),
         (Softmax(), {"shards_by": "dirichlet", "alpha": 0.0}, "alpha.*positive"),
         (Softmax(), {"shards_by": "dirichlet", "ranks": 1537}, "1537 ranks"),
-        (Message(), {"batch": 0}, "batch is 0"),
+        (MessageProblem(), {"batch": 0}, "batch is 0"),
     ],
 )
 def test_impossible_shards_are_refused_in_one_sentence(

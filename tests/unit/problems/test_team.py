@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from threadpoolctl import threadpool_info, threadpool_limits
 
-from dsgd_bench.problems.layers import Team, team
+from dsgd_bench.problems.layers import ThreadPool, shared_pool
 from dsgd_bench.problems.lenet import LeNet
 from dsgd_bench.problems.resnet20 import ResNet20
 
@@ -22,10 +22,10 @@ def threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[Threads]:
 
     def take(count: int) -> None:
         monkeypatch.setenv("OMP_NUM_THREADS", str(count))
-        team.cache_clear()
+        shared_pool.cache_clear()
 
     yield take
-    team.cache_clear()
+    shared_pool.cache_clear()
 
 
 def gradient(build: Any, batch: int, dtype: str) -> tuple[float, np.ndarray]:
@@ -92,9 +92,9 @@ def test_a_model_that_diverges_is_no_warning_on_any_thread(threads: Threads) -> 
 
 
 def test_things_are_dealt_in_order_and_to_as_many_as_get_some() -> None:
-    assert Team(3).split(range(7)) == [range(2), range(2, 4), range(4, 7)]
-    assert Team(3).split(range(2)) == [range(1), range(1, 2)]
-    assert Team(1).split([5, 6]) == [[5, 6]]
+    assert ThreadPool(3).split(range(7)) == [range(2), range(2, 4), range(4, 7)]
+    assert ThreadPool(3).split(range(2)) == [range(1), range(1, 2)]
+    assert ThreadPool(1).split([5, 6]) == [[5, 6]]
 
 
 def test_parts_are_worked_on_at_the_same_time() -> None:
@@ -103,7 +103,7 @@ def test_parts_are_worked_on_at_the_same_time() -> None:
     def meet(_: int, __: int) -> None:
         meeting.wait()
 
-    Team(3).run_parallel(meet, range(3))
+    ThreadPool(3).run_parallel(meet, range(3))
     assert not meeting.broken
 
 
@@ -118,7 +118,7 @@ def test_an_error_is_raised_after_everybody_has_finished(failing: int) -> None:
         done.set()
 
     with pytest.raises(ZeroDivisionError):
-        Team(2).run_parallel(work, range(2))
+        ThreadPool(2).run_parallel(work, range(2))
     assert done.is_set()
 
 
@@ -129,8 +129,8 @@ def test_linear_algebra_starts_no_threads_beside_ours() -> None:
 
     with threadpool_limits(2, "blas"):
         before = counts()
-        with Team(2).single_threaded_blas():
+        with ThreadPool(2).single_threaded_blas():
             assert counts() <= {1}
         assert counts() == before
-        with Team(1).single_threaded_blas():
+        with ThreadPool(1).single_threaded_blas():
             assert counts() == before

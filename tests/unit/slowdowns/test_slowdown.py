@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.slowdowns import KINDS, Slowdown, kind_of
-from dsgd_bench.slowdowns.kinds import LONGEST
+from dsgd_bench.slowdowns.kinds import MAX_TAIL_FACTOR
 from dsgd_bench.spec import strict
 from dsgd_bench.spec.trial import SlowdownSpec
 
@@ -86,7 +86,7 @@ def test_a_heavy_tail_has_the_quantiles_of_the_pareto_distribution() -> None:
 
 def test_a_heavy_tail_is_cut() -> None:
     wild = SlowdownSpec("heavy-tailed", factor=2.0, alpha=0.1)
-    assert factors(wild).max() == LONGEST
+    assert factors(wild).max() == MAX_TAIL_FACTOR
 
 
 def test_a_study_can_ask_for_every_kind_and_no_other() -> None:

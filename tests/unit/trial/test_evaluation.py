@@ -9,7 +9,7 @@ import pytest
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.problems import Evaluation
-from dsgd_bench.problems.sampling import drawn, estimated
+from dsgd_bench.problems.sampling import draw_subsample, summarize_losses
 from dsgd_bench.spec.trial import MeasureSpec
 from dsgd_bench.testing.harness import Sloped, flat
 from dsgd_bench.trace import grid
@@ -126,8 +126,8 @@ def test_the_standard_error_is_that_of_samples_without_repetition() -> None:
     losses = random.exponential(size=400)
     far = []
     for seed in range(1000):
-        some = drawn(len(losses), 200, seed)
-        (estimate,) = estimated(losses[None, some], len(losses), [0.0], [0.0])
+        some = draw_subsample(len(losses), 200, seed)
+        (estimate,) = summarize_losses(losses[None, some], len(losses), [0.0], [0.0])
         far.append((estimate.loss - losses.mean()) / estimate.error)
     # a standard deviation estimated from 1000 values has a standard error of 2 %
     assert np.std(far) == pytest.approx(1.0, rel=0.08)
@@ -135,13 +135,15 @@ def test_the_standard_error_is_that_of_samples_without_repetition() -> None:
 
 
 def test_a_sample_is_drawn_once_for_all_and_the_whole_set_has_no_error() -> None:
-    np.testing.assert_array_equal(drawn(100, 10, 3), drawn(100, 10, 3))
-    some = drawn(100, 99, 3)
+    np.testing.assert_array_equal(
+        draw_subsample(100, 10, 3), draw_subsample(100, 10, 3)
+    )
+    some = draw_subsample(100, 99, 3)
     assert some is not None
     assert len(set(some.tolist())) == 99
-    assert drawn(100, 100, 3) is None
-    assert drawn(100, 0, 3) is None
-    (exact,) = estimated(np.array([[1.0, 2.0]]), 2, [0.5], [0.25])
+    assert draw_subsample(100, 100, 3) is None
+    assert draw_subsample(100, 0, 3) is None
+    (exact,) = summarize_losses(np.array([[1.0, 2.0]]), 2, [0.5], [0.25])
     assert exact == Evaluation(loss=2.0, accuracy=0.25, error=0.0)
 
 

@@ -29,25 +29,31 @@ import torch
 from numpy.typing import NDArray
 from torch.nn.functional import cross_entropy
 
-from dsgd_bench.arrays import Array, Host, on_gpu
+from dsgd_bench.arrays import Array, Device, on_gpu
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.plugins import loader
-from dsgd_bench.problems import text, torch_source
-from dsgd_bench.problems.base import Evaluation, Ready
-from dsgd_bench.problems.data import Data
-from dsgd_bench.problems.sampling import drawn, estimated
-from dsgd_bench.problems.torch_buffers import Buffers
-from dsgd_bench.problems.torch_hooks import BackwardPass
-from dsgd_bench.problems.torch_memory import Place, Views, allow_tf32, shared
-from dsgd_bench.problems.torch_parameters import ParameterGuard
+from dsgd_bench.problems import text
+from dsgd_bench.problems.base import Evaluation, ReadyCallback
+from dsgd_bench.problems.data import LabeledData
+from dsgd_bench.problems.pytorch import loader as torch_source
+from dsgd_bench.problems.pytorch.buffers import ModuleBuffers
+from dsgd_bench.problems.pytorch.hooks import BackwardPass
+from dsgd_bench.problems.pytorch.memory import (
+    ParameterViews,
+    TorchContext,
+    allow_tf32,
+    as_tensor,
+)
+from dsgd_bench.problems.pytorch.parameters import ParameterGuard
+from dsgd_bench.problems.sampling import draw_subsample, summarize_losses
 
-SEED_BITS = 2**64 - 1
+SEED_MASK = 2**64 - 1
 """Bit mask that limits a seed to the range that PyTorch accepts."""
 
-CHUNK = 256
+EVALUATION_SAMPLES = 256
 """Samples evaluated at a time, which bounds the memory that evaluation needs."""
 
-ESTIMATED = 4096
+MAX_STATISTICS_SAMPLES = 4096
 """Maximum number of training samples used to estimate running statistics."""
 
 SETTLING_PASSES = 100
@@ -64,7 +70,7 @@ PROBE_STEP = 1e-3
 
 
 @dataclass(frozen=True)
-class _Workspace:
+class _TorchWorkspace:
     """Buffers for one batch size. `host_indices` is a NumPy view of `index_tensor`."""
 
     host_indices: NDArray[np.int64]
@@ -83,7 +89,7 @@ class TorchProblem:
     ----------
     module : str
         Value of the problem setting ``module``.
-    data : Data
+    data : LabeledData
         Training and held-out samples, on the host.
     shape : tuple of int
         Shape of one sample, or empty for flat samples.
@@ -91,7 +97,7 @@ class TorchProblem:
         Seed of the initial model and of the module's random numbers.
     dtype : numpy.dtype
         Element type of the model and the gradient.
-    device : Host
+    device : Device
         Device that stores the model and the gradient.
 
     Raises
@@ -103,31 +109,33 @@ class TorchProblem:
     def __init__(
         self,
         module: str,
-        data: Data,
+        data: LabeledData,
         *,
         shape: tuple[int, ...],
         seed: int,
         dtype: np.dtype[Any],
-        device: Host,
+        device: Device,
     ) -> None:
         self.dtype = dtype
         self.samples = len(data.inputs)
         self.data_bytes = data.nbytes
         self.labels: NDArray[np.int64] | None = data.labels
         if data.labels.ndim > 1:
-            self.labels = text.chapters(self.samples)
+            self.labels = text.section_labels(self.samples)
         self.optimum: float | None = None
         self._shape = _checked_shape(shape, data.inputs.shape[1])
         self._setting, self._classes = module, data.classes
         self._seed = seed
         self._device = device
-        self._context = Place(device)
+        self._context = TorchContext(device)
         self._autocast = device.precision == "bfloat16"
         _configure_precision(device.precision)
-        self._module = torch_source.made(module, self._shape, data.classes, seed)
+        self._module = torch_source.build_module(
+            module, self._shape, data.classes, seed
+        )
         self._module.to(self._context.device, _torch_dtype(dtype)).train()
         trained = [p for p in self._module.parameters() if p.requires_grad]
-        self._views = Views(trained)
+        self._views = ParameterViews(trained)
         self._guard = ParameterGuard(self._module, self._views, module)
         self._backward = BackwardPass(self._views, self._guard)
         self.dimension = self._views.slices[-1].stop
@@ -137,7 +145,7 @@ class TorchProblem:
         self._inputs, self._labels = self._to_device(data.inputs, data.labels)
         self._held_out = self._to_device(data.held_inputs, data.held_labels)
         self.held: int | None = len(data.held_inputs)
-        self._workspaces: dict[int, _Workspace] = {}
+        self._workspaces: dict[int, _TorchWorkspace] = {}
         self._uses_global_generators = False
         self._probe_batch = PROBE_BATCHES[0]
         self._probe()
@@ -147,8 +155,8 @@ class TorchProblem:
     ) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the samples on the module's device, without a copy on the host."""
         torch_device = self._context.device
-        samples = shared(inputs).view(len(inputs), *self._shape)
-        return samples.to(torch_device), shared(labels).to(torch_device)
+        samples = as_tensor(inputs).view(len(inputs), *self._shape)
+        return samples.to(torch_device), as_tensor(labels).to(torch_device)
 
     def initial(self) -> Array:
         """Return the initial model, identical on every rank, as a new array."""
@@ -159,7 +167,7 @@ class TorchProblem:
         x: Array,
         indices: NDArray[np.intp],
         out: Array,
-        ready: Ready | None = None,
+        ready: ReadyCallback | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss.
 
@@ -192,14 +200,14 @@ class TorchProblem:
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
         """Compute each model's training loss and held-out accuracy; see `Problem`."""
         training = self._inputs, self._labels
-        subsample = drawn(self.samples, sample, self._seed)
+        subsample = draw_subsample(self.samples, sample, self._seed)
         if subsample is not None:
-            index_tensor = shared(subsample).to(self._inputs.device)
+            index_tensor = as_tensor(subsample).to(self._inputs.device)
             training = self._inputs[index_tensor], self._labels[index_tensor]
         results = [self._evaluate(x, training) for x in models]
         losses = np.array([losses for losses, _ in results])
         penalties = [0.0] * len(models)
-        return estimated(
+        return summarize_losses(
             losses, self.samples, penalties, [accuracy for _, accuracy in results]
         )
 
@@ -249,17 +257,17 @@ class TorchProblem:
 
     def _seed_generators(self, seed: int) -> None:
         """Seed the random number generators that the module uses."""
-        self._context.seed(seed & SEED_BITS)
+        self._context.seed(seed & SEED_MASK)
         if self._uses_global_generators:
             random.seed(seed)
-            np.random.seed(divmod(seed & SEED_BITS, 2**32))  # noqa: NPY002
+            np.random.seed(divmod(seed & SEED_MASK, 2**32))  # noqa: NPY002
 
     def _random_batch(
         self, size: int, number: int = 0
     ) -> tuple[torch.Tensor, torch.Tensor]:
         """Return a copy of a random batch that depends only on the arguments."""
         indices = np.random.default_rng(number).integers(self.samples, size=size)
-        index_tensor = shared(indices).to(self._inputs.device)
+        index_tensor = as_tensor(indices).to(self._inputs.device)
         return self._inputs[index_tensor], self._labels[index_tensor]
 
     def _logits(self, inputs: torch.Tensor) -> torch.Tensor:
@@ -293,8 +301,12 @@ class TorchProblem:
     def _logits_in_chunks(
         self, inputs: torch.Tensor, labels: torch.Tensor
     ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-        """Yield logits and labels for `CHUNK` samples at a time."""
-        chunks = zip(inputs.split(CHUNK), labels.split(CHUNK), strict=True)
+        """Yield logits and labels for `EVALUATION_SAMPLES` samples at a time."""
+        chunks = zip(
+            inputs.split(EVALUATION_SAMPLES),
+            labels.split(EVALUATION_SAMPLES),
+            strict=True,
+        )
         for chunk, targets in chunks:
             yield self._logits(chunk.clone()), targets  # a module may work in place
 
@@ -308,19 +320,21 @@ class TorchProblem:
             return
         self._seed_generators(self._seed)
         # Use a strided subsample, because files may be sorted by class.
-        step = -(-self.samples // ESTIMATED)
+        step = -(-self.samples // MAX_STATISTICS_SAMPLES)
         subsample = self._inputs[::step]
         with self._buffers.averaging():
-            for chunk in subsample.tensor_split(-(-len(subsample) // CHUNK)):
+            for chunk in subsample.tensor_split(
+                -(-len(subsample) // EVALUATION_SAMPLES)
+            ):
                 self._logits(chunk.clone())
 
-    def _workspace(self, batch: int) -> _Workspace:
+    def _workspace(self, batch: int) -> _TorchWorkspace:
         if batch not in self._workspaces:
             torch_device, index_tensor = (
                 self._context.device,
                 self._context.index_buffer(batch),
             )
-            self._workspaces[batch] = _Workspace(
+            self._workspaces[batch] = _TorchWorkspace(
                 host_indices=index_tensor.numpy(),
                 index_tensor=index_tensor,
                 device_indices=index_tensor.to(torch_device),
@@ -334,7 +348,7 @@ class TorchProblem:
         originals = [parameter.data for parameter in self._views.parameters]
         generators = _global_generator_states()
         logits = self._probe_evaluation()
-        self._buffers = Buffers(self._module)
+        self._buffers = ModuleBuffers(self._module)
         with self._context.on_stream():
             self._buffers.classify(self._probe_training)
         with self._context.on_stream(), self._buffers.preserved():

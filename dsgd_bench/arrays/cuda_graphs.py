@@ -8,32 +8,32 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Any
 
-from dsgd_bench.arrays import Array, Host
+from dsgd_bench.arrays import Array, Device
 from dsgd_bench.io import printing
 
-KEPT = 512
+MAX_CACHED_GRAPHS = 512
 """Maximum number of cached graphs. Algorithms alternate between a few model and
 gradient buffers, and a layer-by-layer gradient needs one graph per layer."""
 
 
-class Recorder:
+class CudaGraphCache:
     """LRU cache of CUDA graphs for work that depends only on its arrays.
 
     Parameters
     ----------
-    device : Host
+    device : Device
         Compute device. On the host, work always runs directly.
     enabled : bool
         Whether to capture graphs.
     """
 
-    def __init__(self, device: Host, *, enabled: bool = True) -> None:
+    def __init__(self, device: Device, *, enabled: bool = True) -> None:
         self._enabled = enabled and device.kind == "cuda"
         self._graphs: OrderedDict[tuple[Hashable, int, int], Any] = OrderedDict()
         self._warmed_up: set[Hashable] = set()
 
     @property
-    def recordings(self) -> int:
+    def graph_count(self) -> int:
         """Number of cached graphs."""
         return len(self._graphs)
 
@@ -63,8 +63,8 @@ class Recorder:
         key = (name, address(x), address(out))
         if key not in self._graphs:
             try:
-                self._graphs[key] = cuda.record(work)
-            except cuda.RecordingError as error:
+                self._graphs[key] = cuda.capture_graph(work)
+            except cuda.CaptureError as error:
                 self._enabled = False
                 printing.complain(
                     "CUDA graph capture failed, so kernels are launched one by one, "
@@ -72,7 +72,7 @@ class Recorder:
                 )
                 work()
                 return
-            if len(self._graphs) > KEPT:
+            if len(self._graphs) > MAX_CACHED_GRAPHS:
                 self._graphs.popitem(last=False)
         self._graphs.move_to_end(key)
-        cuda.replay(self._graphs[key])
+        cuda.launch_graph(self._graphs[key])

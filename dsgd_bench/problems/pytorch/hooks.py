@@ -4,9 +4,9 @@ from functools import partial
 
 import torch
 
-from dsgd_bench.problems.base import Ready
-from dsgd_bench.problems.torch_memory import Views
-from dsgd_bench.problems.torch_parameters import ParameterGuard
+from dsgd_bench.problems.base import ReadyCallback
+from dsgd_bench.problems.pytorch.memory import ParameterViews
+from dsgd_bench.problems.pytorch.parameters import ParameterGuard
 
 
 class BackwardPass:
@@ -22,18 +22,18 @@ class BackwardPass:
 
     Parameters
     ----------
-    views : Views
+    views : ParameterViews
         Views of the trainable parameters.
     guard : ParameterGuard
         Their guard, for error messages.
     """
 
-    def __init__(self, views: Views, guard: ParameterGuard) -> None:
+    def __init__(self, views: ParameterViews, guard: ParameterGuard) -> None:
         self._views, self._guard = views, guard
         self._on_gpu = views.parameters[0].is_cuda
         self._overlap = True
         self._hooked = False
-        self._ready: Ready | None = None
+        self._ready: ReadyCallback | None = None
         self._unreported = 0
         self._versions: dict[int, int] = {}
         self._events: dict[int, torch.cuda.Event] = {}
@@ -73,7 +73,7 @@ class BackwardPass:
         ):
             self._overlap = False
 
-    def run(self, loss: torch.Tensor, ready: Ready | None) -> None:
+    def run(self, loss: torch.Tensor, ready: ReadyCallback | None) -> None:
         """Write the gradient of `loss` to the vector in use, and report it to `ready`.
 
         Raises
@@ -94,7 +94,7 @@ class BackwardPass:
             for part in reversed(self._views.slices[: self._unreported]):
                 ready(part)
 
-    def _run_with_hooks(self, loss: torch.Tensor, ready: Ready) -> None:
+    def _run_with_hooks(self, loss: torch.Tensor, ready: ReadyCallback) -> None:
         if not self._hooked:
             for index, parameter in enumerate(self._views.parameters):
                 if parameter.requires_grad:
@@ -127,7 +127,7 @@ class BackwardPass:
             while self._unreported - 1 in self._versions:
                 self._report_next(self._ready)
 
-    def _report_next(self, ready: Ready) -> None:
+    def _report_next(self, ready: ReadyCallback) -> None:
         self._unreported -= 1
         ready(self._views.slices[self._unreported])
 

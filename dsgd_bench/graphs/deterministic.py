@@ -10,48 +10,48 @@ from math import isqrt
 import numpy as np
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.graphs.base import Graph, Others
+from dsgd_bench.graphs.base import AllOtherRanks, Graph
 
-MOST_EDGES = 4_000_000
+MAX_EDGES = 4_000_000
 """Maximum number of edges over all phases; an edge takes a few hundred bytes."""
 
-DIGITS = 18
+MAX_DIGITS = 18
 """Maximum number of digits of an integer argument in a graph name."""
 
 
-def from_hops(size: int, *phases: Iterable[int]) -> Graph:
+def circulant(size: int, *phases: Iterable[int]) -> Graph:
     """Return a circulant graph, given the offsets that ranks send to in each phase.
 
     Raises
     ------
     ConfigError
-        If it has more than `MOST_EDGES` edges.
+        If it has more than `MAX_EDGES` edges.
     """
     steps = [sorted({hop % size for hop in hops} - {0}) for hops in phases]
-    count_edges(size * sum(map(len, steps)), size)
+    check_edge_count(size * sum(map(len, steps)), size)
     ranks = np.arange(size)[:, None]
     targets = [np.sort((ranks + np.array(hops, int)) % size) for hops in steps]
     rows = tuple(tuple(map(tuple, phase.tolist())) for phase in targets)
     return Graph("", rows, grid=(size,))
 
 
-def whole(text: str, argument: str) -> int:
+def parse_integer(text: str, argument: str) -> int:
     """Parse a non-negative integer; `argument` names it in the error message.
 
     Raises
     ------
     ConfigError
-        If `text` is not such an integer, or has more than `DIGITS` digits.
+        If `text` is not such an integer, or has more than `MAX_DIGITS` digits.
     """
-    if not (text.isascii() and text.isdigit() and len(text) <= DIGITS):
+    if not (text.isascii() and text.isdigit() and len(text) <= MAX_DIGITS):
         raise ConfigError(
             f"has {argument} '{text[:40]}': use a non-negative integer of at most "
-            f"{DIGITS} digits"
+            f"{MAX_DIGITS} digits"
         )
     return int(text)
 
 
-def count_edges(edges: int, size: int, limit: int = MOST_EDGES) -> None:
+def check_edge_count(edges: int, size: int, limit: int = MAX_EDGES) -> None:
     """Check the number of edges of a graph before building it.
 
     Raises
@@ -68,7 +68,7 @@ def count_edges(edges: int, size: int, limit: int = MOST_EDGES) -> None:
 
 def ring(size: int) -> Graph:
     """Each rank is connected to the previous and the next rank."""
-    return from_hops(size, (-1, 1))
+    return circulant(size, (-1, 1))
 
 
 def torus(size: int, shape: str = "") -> Graph:
@@ -88,7 +88,7 @@ def torus(size: int, shape: str = "") -> Graph:
         sizes = shape.split("x")
         if len(sizes) != 2:
             raise ConfigError(f"has shape '{shape}': write ROWSxCOLUMNS, such as 2x4")
-        requested = whole(sizes[0], "rows"), whole(sizes[1], "columns")
+        requested = parse_integer(sizes[0], "rows"), parse_integer(sizes[1], "columns")
         if requested[0] * requested[1] != size:
             raise ConfigError(
                 f"has {requested[0] * requested[1]} ranks, not {size}: use a shape "
@@ -125,7 +125,9 @@ def hypercube(size: int) -> Graph:
 
 def complete(size: int) -> Graph:
     """Each rank is connected to every other rank."""
-    return Graph("", (tuple(Others(rank, size) for rank in range(size)),), grid=(size,))
+    return Graph(
+        "", (tuple(AllOtherRanks(rank, size) for rank in range(size)),), grid=(size,)
+    )
 
 
 def star(size: int) -> Graph:
@@ -136,7 +138,7 @@ def star(size: int) -> Graph:
 
 def exponential(size: int) -> Graph:
     """Each rank sends 1, 2, 4, 8, ... hops ahead in every step; directed."""
-    return from_hops(size, [1 << k for k in range((size - 1).bit_length())])
+    return circulant(size, [1 << k for k in range((size - 1).bit_length())])
 
 
 def one_peer_exponential(size: int, peers: str = "1") -> Graph:
@@ -151,14 +153,14 @@ def one_peer_exponential(size: int, peers: str = "1") -> Graph:
     ConfigError
         If `peers` is not a positive integer.
     """
-    p = whole(peers, "peers")
+    p = parse_integer(peers, "peers")
     if not p:
         raise ConfigError("has no peers: use at least 1")
     p = min(p, max(1, size - 1))  # additional peers would be duplicates
     strides = [1]
     while strides[-1] * (p + 1) < size:
         strides.append(strides[-1] * (p + 1))
-    return from_hops(size, *([j * s for j in range(1, p + 1)] for s in strides))
+    return circulant(size, *([j * s for j in range(1, p + 1)] for s in strides))
 
 
 def bipartite_exponential(size: int) -> Graph:
@@ -174,7 +176,7 @@ def bipartite_exponential(size: int) -> Graph:
         If `size` is odd and greater than 1, as the graph would not be bipartite.
     """
     hops = _bipartite_hops(size)
-    return from_hops(size, hops + [-hop for hop in hops])
+    return circulant(size, hops + [-hop for hop in hops])
 
 
 def one_peer_bipartite(size: int) -> Graph:
@@ -196,7 +198,7 @@ def one_peer_bipartite(size: int) -> Graph:
         tuple(((rank + (-hop if rank % 2 else hop)) % size,) for rank in range(size))
         for hop in distinct_hops
     )
-    count_edges(size * len(phases), size)
+    check_edge_count(size * len(phases), size)
     return Graph("", phases if size > 1 else (((),),))
 
 

@@ -19,33 +19,33 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.problems.layers.convolution import Convolution
-from dsgd_bench.problems.layers.maps import Maps
-from dsgd_bench.problems.layers.network import Builder
+from dsgd_bench.problems.layers.feature_maps import FeatureMaps
+from dsgd_bench.problems.layers.network import NetworkBuilder
 
 QUARTERS = ((0, 0), (0, 1), (1, 0), (1, 1))
 """Row and column of each quarter within a 2 x 2 window, in channel order."""
 
-LARGEST = 5
+MAX_KERNEL_SIZE = 5
 """Largest kernel size that maps to a 3 x 3 convolution on quarters."""
 
 
-class Quarters:
+class SpaceToDepth:
     """Space-to-depth copy of feature maps, split into four quarters.
 
     Parameters
     ----------
-    builder : Builder
+    builder : NetworkBuilder
         Allocates the buffer.
-    original : Maps
+    original : FeatureMaps
         Original feature maps, of even height and width.
 
     Attributes
     ----------
-    maps : Maps
+    maps : FeatureMaps
         The four quarters, concatenated along the channel axis.
     """
 
-    def __init__(self, builder: Builder, original: Maps) -> None:
+    def __init__(self, builder: NetworkBuilder, original: FeatureMaps) -> None:
         shape, n = original.shape, original.shape.channels
         height, width = shape.height // 2, shape.width // 2
         self.maps = builder.maps(
@@ -67,48 +67,50 @@ class Quarters:
             pixels[...] = quarter
 
 
-class QuarteredConvolution:
+class SpaceToDepthConvolution:
     """A convolution that leaves its output in quarters, on the host.
 
     Parameters
     ----------
-    builder : Builder
+    builder : NetworkBuilder
         Allocates the layer's buffers.
-    source : Maps
+    source : FeatureMaps
         Input, of even height and width.
     channels : int
         Number of output channels.
     part : slice
         Slice of the model that holds the weights; see `Convolution`.
     size : int
-        Kernel height and width. Must be odd and at most `LARGEST`.
-    grad_in : Maps, optional
+        Kernel height and width. Must be odd and at most `MAX_KERNEL_SIZE`.
+    grad_in : FeatureMaps, optional
         Output for the gradient of `source`, with the same shape, or None if it is not
         needed.
 
     Attributes
     ----------
-    target : Maps
+    target : FeatureMaps
         Output quarters, with undefined padding. For `backward`, it must hold their
         gradient, with zero padding.
     """
 
     def __init__(
         self,
-        builder: Builder,
-        source: Maps,
+        builder: NetworkBuilder,
+        source: FeatureMaps,
         channels: int,
         part: slice,
         *,
         size: int,
-        grad_in: Maps | None = None,
+        grad_in: FeatureMaps | None = None,
     ) -> None:
         self._part = part
-        self._source = Quarters(builder, source)
-        self._grad_in = Quarters(builder, grad_in) if grad_in else None
+        self._source = SpaceToDepth(builder, source)
+        self._grad_in = SpaceToDepth(builder, grad_in) if grad_in else None
         shape = replace(self._source.maps.shape, channels=4 * channels)
         self.target = builder.maps(shape)
-        self._weight_indices = places(channels, source.shape.channels, size)
+        self._weight_indices = expanded_weight_indices(
+            channels, source.shape.channels, size
+        )
         like = source.flat
         self._W: Array = np.zeros_like(like, shape=4 * channels * 9 * len(like) * 4)
         self._dW: Array = np.empty_like(self._W)
@@ -139,7 +141,7 @@ class QuarteredConvolution:
             self._grad_in.write_back()
 
 
-def places(channels: int, inputs: int, size: int) -> NDArray[np.intp]:
+def expanded_weight_indices(channels: int, inputs: int, size: int) -> NDArray[np.intp]:
     """Return the indices of each weight in the expanded 3 x 3 kernel on quarters.
 
     Parameters
@@ -158,7 +160,7 @@ def places(channels: int, inputs: int, size: int) -> NDArray[np.intp]:
     indices = np.arange(np.prod(shape)).reshape(shape)
     # Merge the 3 x 3 offsets and the 2 x 2 quarters into a 6 x 6 grid of pixels.
     indices = indices.transpose(0, 1, 2, 4, 3, 5, 6).reshape(4, channels, 6, 6, inputs)
-    first = (LARGEST - size) // 2
+    first = (MAX_KERNEL_SIZE - size) // 2
     rows = [
         indices[k, :, first + y : first + y + size, first + x : first + x + size]
         for k, (y, x) in enumerate(QUARTERS)

@@ -13,7 +13,9 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.problems.torch_models import MODELS
 
 
-def made(name: str, shape: tuple[int, ...], classes: int, seed: int) -> torch.nn.Module:
+def build_module(
+    name: str, shape: tuple[int, ...], classes: int, seed: int
+) -> torch.nn.Module:
     """Build the module on the host, identically on every rank.
 
     Parameters
@@ -33,7 +35,7 @@ def made(name: str, shape: tuple[int, ...], classes: int, seed: int) -> torch.nn
         If the function or class does not exist, raises an exception, or does not
         return a module with real-valued parameters of one dtype on one device.
     """
-    build = found(name)
+    build = find_factory(name)
     available = {"shape": shape, "classes": classes}
     declared = inspect.signature(build).parameters
     random.seed(seed)  # a module may draw from any of the three
@@ -51,7 +53,7 @@ def made(name: str, shape: tuple[int, ...], classes: int, seed: int) -> torch.nn
     return module
 
 
-def found(name: str) -> Callable[..., Any]:
+def find_factory(name: str) -> Callable[..., Any]:
     """Return the function or class that the setting ``module`` names.
 
     Raises

@@ -9,7 +9,7 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.spec.seeding import seeded
 
 
-def adopted(name: str, build: Any) -> Callable[..., Graph]:
+def adapt_plugin(name: str, build: Any) -> Callable[..., Graph]:
     """Wrap a plug-in function so that it behaves like a built-in graph builder.
 
     Parameters

@@ -9,17 +9,17 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import HOST, Array, Host
+from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
-from dsgd_bench.problems.base import Evaluation, Problem, Ready, dtype_of
+from dsgd_bench.problems.base import Evaluation, Problem, ReadyCallback, parse_dtype
 from dsgd_bench.spec.seeding import seeded
 
-CHUNK = 1024
+EVALUATION_SAMPLES = 1024
 """Samples evaluated at a time."""
 
 
-def adopted(name: str, build: Any) -> Callable[..., Problem]:
+def adapt_plugin(name: str, build: Any) -> Callable[..., Problem]:
     """Return a factory that builds the user's object and wraps it as a `Problem`.
 
     Parameters
@@ -45,7 +45,9 @@ def adopted(name: str, build: Any) -> Callable[..., Problem]:
     declared = inspect.signature(build).parameters.keys() & {"seed", "dtype"}
 
     @wraps(build)
-    def problem(*, seed: int, dtype: str, device: Host = HOST, **settings: Any) -> Own:
+    def problem(
+        *, seed: int, dtype: str, device: Device = HOST, **settings: Any
+    ) -> PluginProblem:
         if device.kind != "cpu":
             raise ConfigError(
                 f"problem {name} runs only on the CPU: remove compute.device"
@@ -53,7 +55,7 @@ def adopted(name: str, build: Any) -> Callable[..., Problem]:
         available = {"seed": seed, "dtype": dtype}
         with seeded(seed), user_errors(f"problem {name}"):
             instance = build(**settings, **{key: available[key] for key in declared})
-            return Own(name, instance, dtype_of(dtype))
+            return PluginProblem(name, instance, parse_dtype(dtype))
 
     return problem
 
@@ -71,7 +73,7 @@ def user_errors(subject: str) -> Iterator[None]:
         ) from error
 
 
-class Own:
+class PluginProblem:
     """Adapter from a user's object to a problem; see `Problem` for the methods.
 
     Parameters
@@ -180,7 +182,7 @@ class Own:
         x: Array,
         indices: NDArray[np.intp],
         out: Array,
-        ready: Ready | None = None,
+        ready: ReadyCallback | None = None,
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
         returned = self._instance.gradient(x, indices, out)
@@ -201,8 +203,8 @@ class Own:
         if self.has_evaluate:
             return self._as_evaluation(self._instance.evaluate(x))
         out, total = np.empty_like(x), 0.0
-        for start in range(0, self.samples, CHUNK):
-            indices = np.arange(start, min(start + CHUNK, self.samples))
+        for start in range(0, self.samples, EVALUATION_SAMPLES):
+            indices = np.arange(start, min(start + EVALUATION_SAMPLES, self.samples))
             total += len(indices) * self.gradient(x, indices, out)
         return Evaluation(total / self.samples, np.nan)
 

@@ -19,13 +19,13 @@ from types import ModuleType
 from numpy.lib.stride_tricks import as_strided
 from numpy.typing import DTypeLike
 
-from dsgd_bench.arrays import Array, Host
-from dsgd_bench.arrays import maps as kernels
-from dsgd_bench.arrays.maps import Place
+from dsgd_bench.arrays import Array, Device
+from dsgd_bench.arrays import convnet as kernels
+from dsgd_bench.arrays.convnet import ChannelLayout
 
 
 @dataclass(frozen=True)
-class Shape:
+class MapShape:
     """Shape and zero padding of the feature maps of one image.
 
     Attributes
@@ -58,16 +58,16 @@ class Shape:
         return self.height * self.width
 
 
-class Maps(kernels.Maps):
+class FeatureMaps(kernels.MapBuffer):
     """Zero-initialized feature maps of `count` images.
 
     Parameters
     ----------
-    shape : Shape
+    shape : MapShape
         Shape of one image.
     count : int
         Number of images.
-    device : Host
+    device : Device
         Device on which to allocate.
     dtype : dtype
         Element type.
@@ -83,7 +83,7 @@ class Maps(kernels.Maps):
     """
 
     def __init__(
-        self, shape: Shape, count: int, device: Host, dtype: DTypeLike
+        self, shape: MapShape, count: int, device: Device, dtype: DTypeLike
     ) -> None:
         self.shape, self.count = shape, count
         self.length = count * shape.image
@@ -97,7 +97,7 @@ class Maps(kernels.Maps):
         self._buffer: Array = device.xp.zeros(size + 2 * self._margin, dtype)
         self._windows: dict[int, Array] = {}
         self.flat = self._buffer[self._margin :][:size].reshape(shape.channels, -1)
-        self.layout = Place(
+        self.layout = ChannelLayout(
             self.length, shape.image, shape.row, shape.height, shape.width
         )
         padded = self._shifted(0, 0)
@@ -164,18 +164,18 @@ class Maps(kernels.Maps):
         self._right_padding[channels] = 0
 
 
-class Room:
+class ScratchArena:
     """Scratch memory that layers use in turn, sized for the largest request.
 
     Parameters
     ----------
-    device : Host
+    device : Device
         Device on which to allocate.
     dtype : dtype
         Element type.
     """
 
-    def __init__(self, device: Host, dtype: DTypeLike) -> None:
+    def __init__(self, device: Device, dtype: DTypeLike) -> None:
         self._xp: ModuleType = device.xp
         self._memory: Array = self._xp.empty(0, dtype)
 

@@ -17,14 +17,14 @@ from typing import Any
 import torch
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import Array, Host, on_gpu
+from dsgd_bench.arrays import Array, Device, on_gpu
 from dsgd_bench.errors import GpuError
 
-KEPT = 8
+MAX_CACHED_VECTORS = 8
 """Flat vectors whose views are cached. Algorithms alternate between two or three."""
 
 
-def shared(array: NDArray[Any]) -> torch.Tensor:
+def as_tensor(array: NDArray[Any]) -> torch.Tensor:
     """Return a tensor that shares memory with `array`, which may be read-only."""
     try:
         return torch.from_dlpack(array)
@@ -54,14 +54,14 @@ def address(x: NDArray[Any]) -> int:
 
 
 @dataclass(frozen=True)
-class Flat:
+class FlatViews:
     """Tensor views of a flat vector: the whole vector, and one view per parameter."""
 
     whole: torch.Tensor
     parts: list[torch.Tensor]
 
 
-class Views:
+class ParameterViews:
     """Binds parameters and their gradients to the flat vectors currently in use.
 
     The views of each vector are created once and cached by address. A cached view keeps
@@ -88,9 +88,9 @@ class Views:
         for parameter in self.parameters:
             start, end = end, end + parameter.numel()
             self.slices.append(slice(start, end))
-        self._cache: OrderedDict[int, Flat] = OrderedDict()
-        self._model: Flat | None = None
-        self._gradient: Flat | None = None
+        self._cache: OrderedDict[int, FlatViews] = OrderedDict()
+        self._model: FlatViews | None = None
+        self._gradient: FlatViews | None = None
         self._gradient_parts: list[torch.Tensor] = []
         self._gradient_views: list[torch.Tensor] = []
 
@@ -135,18 +135,18 @@ class Views:
             parameter.grad = part
         return part
 
-    def _views_of(self, x: Array) -> Flat:
+    def _views_of(self, x: Array) -> FlatViews:
         key = address(x)
         if key in self._cache:
             self._cache.move_to_end(key)
             return self._cache[key]
-        whole = shared(x)
+        whole = as_tensor(x)
         parts = [
             whole[part].view(shape)
             for part, shape in zip(self.slices, self._shapes, strict=True)
         ]
-        self._cache[key] = Flat(whole, parts)
-        if len(self._cache) > KEPT:
+        self._cache[key] = FlatViews(whole, parts)
+        if len(self._cache) > MAX_CACHED_VECTORS:
             self._cache.popitem(last=False)
         return self._cache[key]
 
@@ -156,12 +156,12 @@ class Views:
         self._model = self._gradient = None
 
 
-class Place:
+class TorchContext:
     """PyTorch's execution context: the device and, on a GPU, the CUDA stream.
 
     Parameters
     ----------
-    device : Host
+    device : Device
         Device that stores the flat vectors.
 
     Attributes
@@ -170,7 +170,7 @@ class Place:
         The equivalent PyTorch device.
     """
 
-    def __init__(self, device: Host) -> None:
+    def __init__(self, device: Device) -> None:
         self._compute_device = device
         self.device = torch.device("cpu")
         if device.kind == "cuda":

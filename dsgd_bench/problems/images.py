@@ -10,11 +10,11 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import Array, rng
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import data
-from dsgd_bench.problems.base import at_least, fits
-from dsgd_bench.problems.catalog import FOLDER
-from dsgd_bench.problems.data import Data, Size
+from dsgd_bench.problems.base import check_at_least, check_data_size
+from dsgd_bench.problems.catalog import DEFAULT_FOLDER
+from dsgd_bench.problems.data import GeneratedSize, LabeledData
 
-SHAPES = {
+IMAGE_SHAPES = {
     "digits": (1, 8, 8),
     "generated": (3, 32, 32),
     "mnist": (1, 28, 28),
@@ -23,27 +23,32 @@ SHAPES = {
 }
 """Image shape (channels, height, width) of each data set."""
 
-TILE = 8
+TILE_PIXELS = 8
 """Side length in pixels of the square tiles that make up a generated image."""
 
 CONTRAST = 0.5
 """Standard deviation of the tile intensities, relative to the noise."""
 
-CROP = 4
+MAX_SHIFT_PIXELS = 4
 """Maximum shift of a random crop in pixels (K. He et al., arXiv:1512.03385,
 section 4.2)."""
 
 
 def load(
-    name: str, size: Size, *, seed: int, dtype: np.dtype[Any], folder: str = FOLDER
-) -> tuple[Data, tuple[int, int, int]]:
+    name: str,
+    size: GeneratedSize,
+    *,
+    seed: int,
+    dtype: np.dtype[Any],
+    folder: str = DEFAULT_FOLDER,
+) -> tuple[LabeledData, tuple[int, int, int]]:
     """Return the images as flat rows in CHW order, and the shape of one image.
 
     Parameters
     ----------
     name : str
-        A key of `SHAPES`.
-    size : Size
+        A key of `IMAGE_SHAPES`.
+    size : GeneratedSize
         Number of samples and classes of generated images. Must be the default for
         other data.
     seed : int
@@ -58,34 +63,38 @@ def load(
     ConfigError
         See `dsgd_bench.problems.data.load`.
     """
-    if name not in SHAPES:
+    if name not in IMAGE_SHAPES:
         raise ConfigError(
-            f"problem setting data is {name!r}; use one of: {', '.join(SHAPES)}"
+            f"problem setting data is {name!r}; use one of: {', '.join(IMAGE_SHAPES)}"
         )
     if name == "generated":
-        return generated(size, SHAPES[name], seed=seed, dtype=dtype), SHAPES[name]
+        return generate_images(
+            size, IMAGE_SHAPES[name], seed=seed, dtype=dtype
+        ), IMAGE_SHAPES[name]
     images = data.load(name, size, seed=seed, dtype=dtype, folder=folder)
-    return images, SHAPES[name]
+    return images, IMAGE_SHAPES[name]
 
 
-def generated(
-    size: Size, shape: tuple[int, int, int], *, seed: int, dtype: np.dtype[Any]
-) -> Data:
+def generate_images(
+    size: GeneratedSize, shape: tuple[int, int, int], *, seed: int, dtype: np.dtype[Any]
+) -> LabeledData:
     """Generate images from one random tile pattern per class, plus Gaussian noise.
 
     Each image has a random cyclic shift, so a network must locate the pattern. An
     additional fifth of the samples (at least one) is generated and held out.
     """
-    at_least(1, samples=size.samples)
-    at_least(2, classes=size.classes)
+    check_at_least(1, samples=size.samples)
+    check_at_least(2, classes=size.classes)
     random = rng.generator(seed, "pictures")
     channels, height, width = shape
     count = size.samples + max(1, size.samples // 5)
     nbytes = (count + size.classes) * math.prod(shape) * dtype.itemsize
-    fits(nbytes, samples=size.samples, classes=size.classes)
-    tiles = (size.classes, channels, height // TILE, width // TILE)
+    check_data_size(nbytes, samples=size.samples, classes=size.classes)
+    tiles = (size.classes, channels, height // TILE_PIXELS, width // TILE_PIXELS)
     patterns = random.standard_normal(tiles, dtype=np.float32)
-    patterns = patterns.repeat(TILE, axis=2).repeat(TILE, axis=3) * CONTRAST
+    patterns = (
+        patterns.repeat(TILE_PIXELS, axis=2).repeat(TILE_PIXELS, axis=3) * CONTRAST
+    )
     labels = random.integers(size.classes, size=count)
     shifts = random.integers(0, (height, width), size=(count, 2))
     inputs = random.standard_normal((count, *shape), dtype=np.float32)
@@ -93,10 +102,12 @@ def generated(
         inputs[k] += np.roll(patterns[labels[k]], tuple(shift), axis=(1, 2))
     rows = inputs.reshape(count, -1).astype(dtype, copy=False)
     n = size.samples
-    return Data(rows[:n], labels[:n], rows[n:], labels[n:], size.classes)
+    return LabeledData(rows[:n], labels[:n], rows[n:], labels[n:], size.classes)
 
 
-def draw_moves(seed: int, indices: NDArray[np.intp], out: NDArray[np.int64]) -> None:
+def draw_transforms(
+    seed: int, indices: NDArray[np.intp], out: NDArray[np.int64]
+) -> None:
     """Draw a random shift and horizontal flip for each image of a batch.
 
     The result depends only on (seed, indices), so every algorithm sees the same images
@@ -109,16 +120,18 @@ def draw_moves(seed: int, indices: NDArray[np.intp], out: NDArray[np.int64]) -> 
     indices : NDArray[numpy.intp]
         Sample indices of the batch.
     out : NDArray[numpy.int64]
-        Output of shape (3, batch): the vertical and horizontal shifts, from -`CROP` to
-        `CROP`, and the flip flags, 0 or 1.
+        Output of shape (3, batch): the vertical and horizontal shifts, from
+        -`MAX_SHIFT_PIXELS` to `MAX_SHIFT_PIXELS`, and the flip flags, 0 or 1.
     """
     batch_key = zlib.crc32(indices.tobytes())
     random = rng.generator(seed, "crops", batch_key)
-    out[:2] = random.integers(-CROP, CROP + 1, size=(2, len(indices)))
+    out[:2] = random.integers(
+        -MAX_SHIFT_PIXELS, MAX_SHIFT_PIXELS + 1, size=(2, len(indices))
+    )
     out[2] = random.integers(2, size=len(indices))
 
 
-def place(
+def copy_to_maps(
     rows: Array, pixels: Array, transforms: NDArray[np.int64] | None = None
 ) -> None:
     """Copy flat images into feature maps, with optional augmentation on the host.
@@ -130,7 +143,7 @@ def place(
     pixels : array of shape (channels, batch, height, width)
         Output feature maps.
     transforms : array of shape (3, batch), optional
-        Shifts and flips from `draw_moves`. Shifted images are padded with zeros.
+        Shifts and flips from `draw_transforms`. Shifted images are padded with zeros.
     """
     channels, batch, height, width = pixels.shape
     images = rows.reshape(batch, channels, height, width)

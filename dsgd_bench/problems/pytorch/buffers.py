@@ -7,11 +7,11 @@ from itertools import count
 import torch
 from torch.nn.modules.instancenorm import _InstanceNorm
 
-Snapshot = dict[str, torch.Tensor]
+BufferCopies = dict[str, torch.Tensor]
 """Copies of buffers, by name."""
 
 
-class Buffers:
+class ModuleBuffers:
     """Saves, restores and classifies the buffers of a module.
 
     Parameters
@@ -37,7 +37,7 @@ class Buffers:
         }
         self.statistics: set[str] = set()
         self._counters: set[str] = set()
-        self._initial: Snapshot = {}
+        self._initial: BufferCopies = {}
 
     def classify(self, train: Callable[[int], None]) -> None:
         """Find the buffers that training updates, and restore their initial values.
@@ -101,19 +101,19 @@ class Buffers:
                     stack.enter_context(norm.register_forward_pre_hook(_mean_hook()))
             yield
 
-    def _save(self, names: Collection[str] | None = None) -> Snapshot:
+    def _save(self, names: Collection[str] | None = None) -> BufferCopies:
         return {
             name: buffer.detach().clone()
             for name, buffer in self._module.named_buffers()
             if buffer.layout == torch.strided and (names is None or name in names)
         }
 
-    def _load(self, snapshot: Snapshot) -> None:
+    def _load(self, snapshot: BufferCopies) -> None:
         for name, buffer in self._module.named_buffers():
             if name in snapshot and snapshot[name].shape == buffer.shape:
                 buffer.data.copy_(snapshot[name])
 
-    def _changed_since(self, snapshot: Snapshot) -> set[str]:
+    def _changed_since(self, snapshot: BufferCopies) -> set[str]:
         return {
             name
             for name, buffer in self._module.named_buffers()

@@ -24,17 +24,17 @@ from numpy.typing import NDArray
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs.base import Graph
-from dsgd_bench.graphs.named import count_edges, whole
+from dsgd_bench.graphs.deterministic import check_edge_count, parse_integer
 
 Ranks = NDArray[np.intp]
 """Rank indices, of shape (sets, ranks per set) if several sets act in parallel."""
 
-Edges = tuple[Ranks, Ranks, float]
+EdgeBatch = tuple[Ranks, Ranks, float]
 """A batch of edges: the averaging ranks, their peers, and the mixing weight."""
 
-Step = list[Edges]
+Step = list[EdgeBatch]
 
-Others = tuple[tuple[int, ...], ...]
+Neighbors = tuple[tuple[int, ...], ...]
 
 Weights = tuple[tuple[float, ...], ...]
 
@@ -49,18 +49,20 @@ def one_peer_exact(size: int, peers: str = "1") -> Graph:
     ConfigError
         If `peers` is not a positive integer.
     """
-    p = min(whole(peers, "peers"), max(1, size - 1))
+    p = min(parse_integer(peers, "peers"), max(1, size - 1))
     if not p:
         raise ConfigError("has no peers: use at least 1")
-    count_edges(2 * (1 + int(log(size, p + 1))) * size * p, size)
+    check_edge_count(2 * (1 + int(log(size, p + 1))) * size * p, size)
     if size == 1:
         return Graph("", (((),),))
-    steps = averaging(np.arange(size)[np.newaxis], p + 1)
-    phases, weights = zip(*(by_rank(step, size) for step in steps), strict=True)
+    steps = averaging_steps(np.arange(size)[np.newaxis], p + 1)
+    phases, weights = zip(
+        *(adjacency_of_step(step, size) for step in steps), strict=True
+    )
     return Graph("", phases, averages=weights)
 
 
-def averaging(sets: Ranks, max_group: int) -> list[Step]:
+def averaging_steps(sets: Ranks, max_group: int) -> list[Step]:
     """Return steps that average every set exactly, in groups of up to `max_group`."""
     size = sets.shape[1]
     if size == 1:
@@ -69,29 +71,29 @@ def averaging(sets: Ranks, max_group: int) -> list[Step]:
         if size % members == 0:
             groups = sets.reshape(-1, members)
             smaller = sets.reshape(len(sets), -1, members).swapaxes(1, 2)
-            earlier = averaging(smaller.reshape(-1, size // members), max_group)
-            return [*earlier, in_groups(groups)]
+            earlier = averaging_steps(smaller.reshape(-1, size // members), max_group)
+            return [*earlier, group_average_step(groups)]
     blocks, rest = [], sets
     while rest.size:
-        block, rest = split(rest, max_group)
-        blocks.append(averaging(block.reshape(len(sets), -1), max_group))
-    return [*at_once(blocks), *joining(sets, max_group)]
+        block, rest = split_first_block(rest, max_group)
+        blocks.append(averaging_steps(block.reshape(len(sets), -1), max_group))
+    return [*merge_schedules(blocks), *joining_steps(sets, max_group)]
 
 
-def joining(sets: Ranks, max_group: int) -> list[Step]:
+def joining_steps(sets: Ranks, max_group: int) -> list[Step]:
     """Return steps that finish averaging each set, once its blocks are averaged."""
-    sub_blocks, rest = split(sets, max_group)
+    sub_blocks, rest = split_first_block(sets, max_group)
     if not rest.size:
         return []
     power, weight = sub_blocks.shape[2], sub_blocks.shape[2] / sets.shape[1]
     block_ranks = sub_blocks[:, :, : rest.shape[1]]
     rest_ranks = np.broadcast_to(rest[:, np.newaxis], block_ranks.shape)
     exchange = [(block_ranks, rest_ranks, weight), (rest_ranks, block_ranks, weight)]
-    reaverage = averaging(sub_blocks.reshape(-1, power), max_group)
-    return [exchange, *at_once([reaverage, joining(rest, max_group)])]
+    reaverage = averaging_steps(sub_blocks.reshape(-1, power), max_group)
+    return [exchange, *merge_schedules([reaverage, joining_steps(rest, max_group)])]
 
 
-def split(sets: Ranks, base: int) -> tuple[Ranks, Ranks]:
+def split_first_block(sets: Ranks, base: int) -> tuple[Ranks, Ranks]:
     """Split each set into its first block and the remaining ranks.
 
     The block has the shape (sets, a, base^e), with the largest possible e.
@@ -103,7 +105,7 @@ def split(sets: Ranks, base: int) -> tuple[Ranks, Ranks]:
     return sets[:, :end].reshape(len(sets), -1, power), sets[:, end:]
 
 
-def in_groups(groups: Ranks) -> Step:
+def group_average_step(groups: Ranks) -> Step:
     """Return a step in which each group computes its mean."""
     members = groups.shape[1]
     return [
@@ -111,12 +113,12 @@ def in_groups(groups: Ranks) -> Step:
     ]
 
 
-def at_once(schedules: Sequence[list[Step]]) -> list[Step]:
+def merge_schedules(schedules: Sequence[list[Step]]) -> list[Step]:
     """Merge the step sequences of disjoint rank sets so that they run in parallel."""
     return [[*chain(*steps)] for steps in zip_longest(*schedules, fillvalue=[])]
 
 
-def by_rank(step: Step, size: int) -> tuple[Others, Weights]:
+def adjacency_of_step(step: Step, size: int) -> tuple[Neighbors, Weights]:
     """Convert a step to each rank's sorted neighbors and their weights."""
     ranks = np.concatenate([senders.ravel() for senders, _, _ in step])
     others = np.concatenate([peers.ravel() for _, peers, _ in step])

@@ -13,22 +13,22 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays.rng import generator
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs.base import Edges, Graph
-from dsgd_bench.graphs.named import count_edges, whole
+from dsgd_bench.graphs.deterministic import check_edge_count, parse_integer
 
 SWAPS_PER_EDGE = 10
 """Attempted swaps per edge after which a graph is considered well mixed."""
 
-DRAWS = 1000
+MAX_SAMPLES = 1000
 """Maximum number of graphs sampled in search of a connected one."""
 
-MOST_DRAWN = 500_000_000
+MAX_RANDOM_NUMBERS = 500_000_000
 """Limit on the random numbers for all those samples, which keeps planning fast. It is
 never reached with fewer than 1000 ranks."""
 
-MOST_TRIES = 1_000_000
+MAX_SWAP_ATTEMPTS = 1_000_000
 """Limit on the expected swap attempts needed to get a connected regular graph."""
 
-PIECE = 2**22
+CHUNK_NUMBERS = 2**22
 """Number of random values held in memory at a time."""
 
 Edge = tuple[int, int]
@@ -49,7 +49,7 @@ def random_regular(size: int, degree: str, seed: str = "0") -> Graph:
     ConfigError
         If no connected graph of that degree exists over `size` ranks.
     """
-    d = whole(degree, "degree")
+    d = parse_integer(degree, "degree")
     if size == 1:
         return Graph("", (((),),))
     if d >= size:
@@ -68,8 +68,10 @@ def random_regular(size: int, degree: str, seed: str = "0") -> Graph:
         )
     # A 2-regular graph is a union of cycles; one sample in sqrt(size) is connected.
     rounds = isqrt(size) if d == min_degree else 1
-    count_edges(d * size // 2, size, MOST_TRIES // (SWAPS_PER_EDGE * rounds))
-    rng = generator(whole(seed, "seed"), f"graph random-regular:{d}", step=size)
+    check_edge_count(
+        d * size // 2, size, MAX_SWAP_ATTEMPTS // (SWAPS_PER_EDGE * rounds)
+    )
+    rng = generator(parse_integer(seed, "seed"), f"graph random-regular:{d}", step=size)
     edges = [(r, (r + hop) % size) for hop in range(1, d // 2 + 1) for r in range(size)]
     if d % 2:
         edges += [(rank, rank + size // 2) for rank in range(size // 2)]
@@ -88,9 +90,9 @@ def one_peer_random(size: int, steps: str = "16", seed: str = "0") -> Graph:
     ConfigError
         If `steps` matchings do not connect all ranks.
     """
-    length = whole(steps, "steps")
-    count_edges(length * size, size)
-    rng = generator(whole(seed, "seed"), "graph one-peer-random", step=size)
+    length = parse_integer(steps, "steps")
+    check_edge_count(length * size, size)
+    rng = generator(parse_integer(seed, "seed"), "graph one-peer-random", step=size)
     if size == 1:
         return Graph("", (((),),))
     graph = Graph("", tuple(_random_matching(size, rng) for _ in range(length)))
@@ -121,11 +123,14 @@ def epidemic(size: int, peers: str = "1", steps: str = "16", seed: str = "0") ->
     ConfigError
         If `peers` is 0, or `steps` phases do not connect all ranks.
     """
-    length, p = whole(steps, "steps"), min(whole(peers, "peers"), max(1, size - 1))
+    length, p = (
+        parse_integer(steps, "steps"),
+        min(parse_integer(peers, "peers"), max(1, size - 1)),
+    )
     if not p:
         raise ConfigError("has no peers: use at least 1")
-    count_edges(length * size * p, size)
-    rng = generator(whole(seed, "seed"), f"graph epidemic:{p}", step=size)
+    check_edge_count(length * size * p, size)
+    rng = generator(parse_integer(seed, "seed"), f"graph epidemic:{p}", step=size)
     if size == 1:
         return Graph("", (((),),))
     too_few_steps = f"does not connect {size} ranks: use more than {length} steps"
@@ -173,17 +178,17 @@ def erdos_renyi(size: int, probability: str, seed: str = "0") -> Graph:
         raise ConfigError(
             f"has probability '{probability}': use a number above 0 and at most 1"
         )
-    rng = generator(whole(seed, "seed"), f"graph erdos-renyi:{p!r}", step=size)
+    rng = generator(parse_integer(seed, "seed"), f"graph erdos-renyi:{p!r}", step=size)
     pairs = size * (size - 1) // 2
-    count_edges(int(2 * p * pairs), size)
-    if pairs > MOST_DRAWN:
+    check_edge_count(int(2 * p * pairs), size)
+    if pairs > MAX_RANDOM_NUMBERS:
         raise ConfigError(
             f"needs {pairs:,} random numbers over {size} ranks, and the limit is "
-            f"{MOST_DRAWN:,}: use fewer ranks, or a graph such as random-regular:4"
+            f"{MAX_RANDOM_NUMBERS:,}: use fewer ranks, or a graph such as random-regular:4"
         )
     if size == 1:
         return Graph("", (((),),))
-    draws = min(DRAWS, MOST_DRAWN // pairs)
+    draws = min(MAX_SAMPLES, MAX_RANDOM_NUMBERS // pairs)
     for _ in range(draws):
         low, high = _sample_edges(rng, size, p)
         if len(np.union1d(low, high)) < size:
@@ -204,8 +209,8 @@ def _sample_edges(rng: np.random.Generator, size: int, p: float) -> tuple[Ranks,
     offsets = np.cumsum([0, *range(size - 1, 0, -1)])
     pairs = int(offsets[-1])
     selected = [np.empty(0, np.intp)]
-    for start in range(0, pairs, PIECE):
-        count = min(PIECE, pairs - start)
+    for start in range(0, pairs, CHUNK_NUMBERS):
+        count = min(CHUNK_NUMBERS, pairs - start)
         selected.append(start + np.flatnonzero(rng.random(count) < p))
     pair_indices = np.concatenate(selected)
     low = np.searchsorted(offsets, pair_indices, side="right") - 1

@@ -18,17 +18,17 @@ from dsgd_bench.io import user_table, user_text
 from dsgd_bench.io.user_numbers import ERROR_VALUES, is_number
 from dsgd_bench.io.user_table import Column, Layout, Record
 
-LARGEST_FILE = 64 * 2**20
+MAX_FILE_BYTES = 64 * 2**20
 """Maximum file size in bytes, enough for a few million edges."""
 
-SHOWN = 80
+MAX_QUOTED_CHARS = 80
 """Maximum number of characters of a line quoted in an error message."""
 
 UNDIRECTED = "undirected"
 """The line that makes every edge bidirectional."""
 
 _RANK = "a zero-based rank"
-EDGES = Layout(
+EDGE_LAYOUT = Layout(
     (
         Column(("from", "source", "v1"), "integer", -math.inf, expected=_RANK),
         Column(("to", "target", "v2"), "integer", -math.inf, expected=_RANK),
@@ -45,11 +45,11 @@ EDGES = Layout(
 PANDAS_HEADERS = {",0,1": ",from,to", ",0,1,2": ",from,to,share"}
 """Default headers that pandas writes for unnamed columns, and their replacements."""
 
-Row = dict[int, float | None]
+OutEdges = dict[int, float | None]
 """The out-edges of one rank: each target with its share, or None for equal shares."""
 
 
-def file(size: int, *path: str) -> Graph:
+def read_edge_list(size: int, *path: str) -> Graph:
     """Edges from a file, one FROM TO [SHARE] per line.
 
     Raises
@@ -59,7 +59,7 @@ def file(size: int, *path: str) -> Graph:
         message with the graph name. Connectivity is not checked here.
     """
     name = ":".join(path)
-    lines = user_text.read_export(Path(name), limit=LARGEST_FILE).splitlines()
+    lines = user_text.read_export(Path(name), limit=MAX_FILE_BYTES).splitlines()
     declared = [line.strip(' ",;\t').lower() == UNDIRECTED for line in lines]
     lines = ["" if flag else line for line, flag in zip(lines, declared, strict=True)]
     edges = _read_edges(lines, name)
@@ -85,13 +85,13 @@ def _read_edges(lines: list[str], name: str) -> list[Record]:
     """Return the rows of an edge list, with or without a header."""
     if lines:
         lines = [PANDAS_HEADERS.get(lines[0], lines[0]), *lines[1:]]
-    header = user_table.find_header(lines, EDGES)
+    header = user_table.find_header(lines, EDGE_LAYOUT)
     # A comment such as "# to from" does not reorder the columns.
     if header is None or lines[header.at].lstrip().startswith("#"):
         records = list(_parse_headerless(lines, name))
     else:
-        records = user_table.records(lines, header, EDGES)
-    edges = list(user_table.normalize(records, EDGES))
+        records = user_table.records(lines, header, EDGE_LAYOUT)
+    edges = list(user_table.normalize(records, EDGE_LAYOUT))
     if len(edges) > 1 and all(float(edge.cells[2] or 0) == 1 for edge in edges):
         # All weights are 1: an unweighted graph exported from its adjacency matrix.
         return [edge._replace(cells=[*edge.cells[:2], ""]) for edge in edges]
@@ -165,7 +165,7 @@ def _parse_weight(attributes: str) -> str:
 class _EdgeList:
     """The edges parsed so far; `share_sums` totals each rank's outgoing shares."""
 
-    rows: list[Row]
+    rows: list[OutEdges]
     share_sums: list[float]
     has_shares: bool | None = None
 
@@ -203,7 +203,7 @@ def _implies_undirected(edge_list: _EdgeList, edges: Sequence[Record]) -> bool:
 
 
 def _line_error(name: str, edge: Record, problem: str) -> ConfigError:
-    text = " ".join(edge.text.split())[:SHOWN]
+    text = " ".join(edge.text.split())[:MAX_QUOTED_CHARS]
     return ConfigError(f"is invalid at {name}:{edge.line}: '{text}' {problem}")
 
 

@@ -14,7 +14,7 @@ import torch
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.problems.torch_memory import Views
+from dsgd_bench.problems.pytorch.memory import ParameterViews
 
 
 class ParameterGuard:
@@ -24,7 +24,7 @@ class ParameterGuard:
     ----------
     module : torch.nn.Module
         The module, in training mode.
-    views : Views
+    views : ParameterViews
         Views of its trainable parameters.
     setting : str
         Value of the problem setting ``module``, for error messages.
@@ -40,7 +40,9 @@ class ParameterGuard:
         If two distinct parameters overlap in memory.
     """
 
-    def __init__(self, module: torch.nn.Module, views: Views, setting: str) -> None:
+    def __init__(
+        self, module: torch.nn.Module, views: ParameterViews, setting: str
+    ) -> None:
         self._module, self._views, self._setting = module, views, setting
         named = dict(module.named_parameters())
         self.names = [name for name, p in named.items() if p.requires_grad]

@@ -4,32 +4,32 @@ PyTorch is imported only when the problem is built, so reading studies and runni
 other problems do not require it.
 """
 
-from dsgd_bench.arrays import HOST, Host
+from dsgd_bench.arrays import HOST, Device
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import text
-from dsgd_bench.problems.base import Problem, dtype_of
-from dsgd_bench.problems.catalog import FOLDER
-from dsgd_bench.problems.data import Size, check_effect, load
+from dsgd_bench.problems.base import Problem, parse_dtype
+from dsgd_bench.problems.catalog import DEFAULT_FOLDER
+from dsgd_bench.problems.data import GeneratedSize, load, reject_unused_settings
 from dsgd_bench.spec.ranges import Classes, Count, Few, Widths
 
-LENGTH = 32
+DEFAULT_LENGTH = 32
 """Default sequence length of text samples, in bytes."""
 
 
-def torch_module(  # noqa: PLR0913 (every setting is an argument)
+def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
     *,
     module: str = "mlp",
     shape: Widths = (),
     data: str = "digits",
-    folder: str = FOLDER,
+    folder: str = DEFAULT_FOLDER,
     file: str = "",
-    length: Few = LENGTH,
-    samples: Count = Size.samples,
-    features: Count = Size.features,
-    classes: Classes = Size.classes,
+    length: Few = DEFAULT_LENGTH,
+    samples: Count = GeneratedSize.samples,
+    features: Count = GeneratedSize.features,
+    classes: Classes = GeneratedSize.classes,
     seed: int = 0,
     dtype: str = "float32",
-    device: Host = HOST,
+    device: Device = HOST,
 ) -> Problem:
     """Classification, or a language model, by a PyTorch module; see `Problem`.
 
@@ -58,7 +58,7 @@ def torch_module(  # noqa: PLR0913 (every setting is an argument)
         Seed of the initial model, generated data and the module's random numbers.
     dtype : str
         ``"float32"`` or ``"float64"``. The parameters are converted to this type.
-    device : Host
+    device : Device
         Device that stores the module, data, model and gradient.
 
     Raises
@@ -67,19 +67,19 @@ def torch_module(  # noqa: PLR0913 (every setting is an argument)
         If PyTorch is missing, the module cannot be built or used, or the settings or
         data are invalid as in `dsgd_bench.problems.mlp`.
     """
-    numpy_dtype = dtype_of(dtype)
+    numpy_dtype = parse_dtype(dtype)
     try:
-        from dsgd_bench.problems import torch_problem
+        from dsgd_bench.problems.pytorch import adapter
     except (ImportError, OSError) as error:  # OSError: a shared library is missing
         raise ConfigError(
             "problem.kind = 'torch' needs PyTorch, which cannot be loaded "
             f"({error}): pip install 'dsgd-bench[torch]', or choose another problem"
         ) from None
-    size = Size(samples, features, classes)
+    size = GeneratedSize(samples, features, classes)
     if data == "text":
-        check_effect(data, size, folder, file="")
+        reject_unused_settings(data, size, folder, file="")
         dataset = text.load(file, length)
-    elif length != LENGTH:
+    elif length != DEFAULT_LENGTH:
         raise ConfigError(
             "problem setting length applies only to text data: remove it, or set "
             "data = 'text'"
@@ -88,6 +88,6 @@ def torch_module(  # noqa: PLR0913 (every setting is an argument)
         dataset = load(
             data, size, seed=seed, dtype=numpy_dtype, folder=folder, file=file
         )
-    return torch_problem.TorchProblem(
+    return adapter.TorchProblem(
         module, dataset, shape=shape, seed=seed, dtype=numpy_dtype, device=device
     )
