@@ -50,7 +50,8 @@ try:
     import cupyx
 except ImportError as error:
     raise ConfigError(
-        f"compute.device is 'cuda', but CuPy cannot be imported ({error}): {INSTALL_HINT}"
+        f"compute.device is 'cuda', but CuPy cannot be imported ({error}): "
+        + INSTALL_HINT
     ) from None
 
 
@@ -261,7 +262,7 @@ _STAGING_BUFFERS = _StagingBuffers()
 
 
 def copy_from_host(values: NDArray[Any], out: NDArray[Any]) -> None:
-    """Queue a copy of host `values` to `out`; see `dsgd_bench.arrays.copy_from_host`."""
+    """Queue a copy of host `values` to `out`; see `arrays.copy_from_host`."""
     if not values.size:
         return
     buffer = _STAGING_BUFFERS.acquire(values.nbytes)

@@ -147,7 +147,7 @@ class Kernels:
         return kernel
 
     def _launch_elementwise(self, name: str, x: Array, *arguments: Any) -> None:
-        """Launch an elementwise kernel with one thread per `PACK_BYTES` bytes of `x`."""
+        """Launch an elementwise kernel with one thread per `PACK_BYTES` of `x`."""
         n = x.size
         if n:
             blocks = min(-(-x.nbytes // (BLOCK_THREADS * PACK_BYTES)), MAX_BLOCKS)

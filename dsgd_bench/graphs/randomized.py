@@ -184,7 +184,8 @@ def erdos_renyi(size: int, probability: str, seed: str = "0") -> Graph:
     if pairs > MAX_RANDOM_NUMBERS:
         raise ConfigError(
             f"needs {pairs:,} random numbers over {size} ranks, and the limit is "
-            f"{MAX_RANDOM_NUMBERS:,}: use fewer ranks, or a graph such as random-regular:4"
+            f"{MAX_RANDOM_NUMBERS:,}: use fewer ranks, or a graph such as "
+            "random-regular:4"
         )
     if size == 1:
         return Graph("", (((),),))

@@ -179,7 +179,8 @@ def check_data_size(nbytes: int, **settings: int) -> None:
         listing = ", ".join(f"{name} = {value}" for name, value in settings.items())
         raise ConfigError(
             f"problem settings {listing} need {nbytes / 2**30:.3g} GiB of data on "
-            f"every rank, and the limit is {MAX_DATA_BYTES / 2**30:.3g} GiB: lower one of them"
+            f"every rank, and the limit is {MAX_DATA_BYTES / 2**30:.3g} GiB: lower "
+            "one of them"
         )
 
 

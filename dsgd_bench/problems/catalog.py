@@ -98,14 +98,15 @@ class DataSet:
         return folder / self.name
 
     def locate(self, folder: Path) -> Path:
-        """Return the subfolder of `folder`, or else of `SYSTEM_FOLDER`, that has the files.
+        """Return the subfolder of `folder` or `SYSTEM_FOLDER` that has the files.
 
         If neither has any of the files, return the subfolder of `folder`.
         """
-        places = (self.subfolder(folder), self.subfolder(SYSTEM_FOLDER))
-        return next(filter(self._has_any_file, places), places[0])
+        candidates = (self.subfolder(folder), self.subfolder(SYSTEM_FOLDER))
+        return next(filter(self.has_files_in, candidates), candidates[0])
 
-    def _has_any_file(self, directory: Path) -> bool:
+    def has_files_in(self, directory: Path) -> bool:
+        """Return whether `directory` has at least one file of this data set."""
         return any(_locate(directory, file) for file in (*self.archives, *self.files))
 
     def manual_instructions(self, folder: Path) -> str:
@@ -149,10 +150,7 @@ def read(data_set: DataSet, folder: Path) -> tuple[LabeledImages, LabeledImages]
 
 def has_any_file(data_set: DataSet, folder: Path) -> bool:
     """Return whether at least one file of a data set exists."""
-    directory = data_set.locate(folder)
-    return any(
-        _locate(directory, file) for file in (*data_set.archives, *data_set.files)
-    )
+    return data_set.has_files_in(data_set.locate(folder))
 
 
 def is_intact(data_set: DataSet, folder: Path) -> bool:

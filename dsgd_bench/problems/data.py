@@ -34,7 +34,7 @@ CHUNK_SAMPLES = 65_536
 """Number of generated samples to which the class centers are added in one pass."""
 
 HELD_OUT_DIVISOR = 6
-"""One in `HELD_OUT_DIVISOR` samples of a LIBSVM file is held out, as for generated data."""
+"""One in `HELD_OUT_DIVISOR` samples of a LIBSVM file is held out."""
 
 
 @dataclass(frozen=True)

@@ -248,9 +248,10 @@ def _describe_overflow(lines: "LibsvmLines | None") -> str:
         if len(index) > MAX_QUOTED_DIGITS or (
             index.isdecimal() and int(index) > MAX_FEATURE_INDEX
         ):
+            ellipsis = "..." * (len(index) > MAX_QUOTED_DIGITS)
             return (
-                f"the index {index[:MAX_QUOTED_DIGITS]}{'...' * (len(index) > MAX_QUOTED_DIGITS)} at line "
-                f"{number}, but the maximum is {MAX_FEATURE_INDEX}, because sparse rows "
-                "use 32-bit indices: hash the features into a smaller range"
+                f"the index {index[:MAX_QUOTED_DIGITS]}{ellipsis} at line {number}, "
+                f"but the maximum is {MAX_FEATURE_INDEX}, because sparse rows use "
+                "32-bit indices: hash the features into a smaller range"
             )
     return "a number that is too large"

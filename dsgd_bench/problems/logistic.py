@@ -25,8 +25,8 @@ from dsgd_bench.problems.base import (
     check_at_least,
     parse_dtype,
 )
+from dsgd_bench.problems.classifier import EVALUATION_SAMPLES
 from dsgd_bench.problems.data import GeneratedSize, LabeledData, load
-from dsgd_bench.problems.mlp import EVALUATION_SAMPLES
 from dsgd_bench.problems.sampling import draw_subsample, summarize_losses
 from dsgd_bench.spec.ranges import Count, NotNegative
 
@@ -182,7 +182,7 @@ class Logistic:
 def _scores(
     models: Sequence[Array], inputs: Array
 ) -> Iterator[tuple[int, slice, Array]]:
-    """Yield (model index, sample slice, logits) for `EVALUATION_SAMPLES` samples at a time."""
+    """Yield (model index, sample slice, logits) for one chunk of samples at a time."""
     for start in range(0, len(inputs), EVALUATION_SAMPLES):
         part = slice(start, start + EVALUATION_SAMPLES)
         for k, x in enumerate(models):

@@ -15,15 +15,12 @@ from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.problems.base import check_at_least, parse_dtype
 from dsgd_bench.problems.catalog import DEFAULT_FOLDER
 from dsgd_bench.problems.classifier import (
-    EVALUATION_SAMPLES,
     Classifier,
     ClassifierSettings,
 )
 from dsgd_bench.problems.data import GeneratedSize, load
 from dsgd_bench.problems.layers import Dense, NetworkBuilder, SequentialNetwork, stacked
 from dsgd_bench.spec.ranges import Classes, Count, NotNegative, Widths
-
-__all__ = ["EVALUATION_SAMPLES", "MLP"]
 
 
 class MLP(Classifier):

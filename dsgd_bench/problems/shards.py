@@ -184,7 +184,8 @@ def _check_settings(
 ) -> None:
     if shards_by not in SHARDING_METHODS:
         raise ConfigError(
-            f"problem.shards.by is {shards_by!r}; use one of: {', '.join(SHARDING_METHODS)}"
+            f"problem.shards.by is {shards_by!r}; use one of: "
+            f"{', '.join(SHARDING_METHODS)}"
         )
     if batch < 1:
         raise ConfigError(f"problem.batch is {batch}; it must be at least 1")

@@ -191,14 +191,14 @@ class HeavyTailed(SlowdownKind):
 
 
 def _adapt_plugin(name: str, plugin: Any) -> type[SlowdownKind]:
-    """Return a plug-in slowdown as a `SlowdownKind` subclass, wrapping a plain function."""
+    """Return a plug-in slowdown as a `SlowdownKind`, wrapping a plain function."""
     if isinstance(plugin, type) and issubclass(plugin, SlowdownKind):
         return plugin
     if isinstance(plugin, type) or not callable(plugin):
         raise ConfigError(
             f"{loader.place_of(name)}: {name.partition('@')[0]} is not a slowdown: "
             "write a function of a uniform random number and the factor, or a "
-            "subclass of Kind"
+            "subclass of SlowdownKind"
         )
 
     class FunctionSlowdown(SlowdownKind):

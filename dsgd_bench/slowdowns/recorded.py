@@ -14,9 +14,6 @@ from dsgd_bench.spec.trial import SlowdownSpec
 UNBOUNDED_SECONDS = replace(SECONDS, most=inf)
 """Stored trials may have Unix timestamps, which are rejected only in a study."""
 
-MOST = LARGEST_FACTOR
-"""The largest allowed slowdown factor."""
-
 
 class RecordedSlowdown(SlowdownKind):
     """Each rank's factor follows the time series in `speeds`.
@@ -110,5 +107,6 @@ def _parse_entry(line: str) -> tuple[float, int, float]:
         return time, int(RANK.number(rank)), FACTOR.number(factor)
     raise ConfigError(
         f'slowdown.speeds has "{line[:40]}": write seconds, a rank and a factor '
-        f'from 1 to {MOST:g}, such as "60,3,4" (rank 3 is 4 times slower after 60 s)'
+        f'from 1 to {LARGEST_FACTOR:g}, such as "60,3,4" (rank 3 is 4 times slower '
+        "after 60 s)"
     )

@@ -277,7 +277,7 @@ class Gpu:
         finish()
 
 
-def load(values: NDArray[Any], out: Vector) -> None:
+def copy_from_host(values: NDArray[Any], out: Vector) -> None:
     start_copy(values.copy(), out)
 
 
@@ -301,11 +301,11 @@ def chunks(x: Any) -> list[slice]:
     return [slice(start, min(start + step, x.size)) for start in range(0, x.size, step)]
 
 
-def pinned(like: Any) -> NDArray[Any]:
+def empty_pinned_like(like: Any) -> NDArray[Any]:
     return _garbage((like.size,), like.dtype)
 
 
-def arriving(values: Any, out: NDArray[Any]) -> Iterator[slice]:
+def stream_to_host(values: Any, out: NDArray[Any]) -> Iterator[slice]:
     _check_alike(_memory(values), out)
     finish()
     for part in chunks(values):  # later chunks must not have arrived yet
@@ -313,7 +313,7 @@ def arriving(values: Any, out: NDArray[Any]) -> Iterator[slice]:
         yield part
 
 
-class Mapped:
+class MappedHostMemory:
     def __init__(self, memory: NDArray[Any]) -> None:
         _check_contiguous(memory)
         self.view = Vector(memory)
@@ -322,7 +322,7 @@ class Mapped:
         del self.view
 
 
-class Shared:
+class IpcVector:
     def __init__(self, length: int, dtype: Any) -> None:
         size = max(1, length) * np.dtype(dtype).itemsize
         self._memory = shared_memory.SharedMemory(create=True, size=size)
@@ -337,7 +337,7 @@ class Shared:
         _let_go(self._memory)
 
 
-class Opened:
+class PeerIpcVector:
     def __init__(self, handle: bytes, length: int, dtype: Any) -> None:
         self._memory = shared_memory.SharedMemory(handle.decode())
         # only the creator may unlink the segment
@@ -363,12 +363,12 @@ def install() -> None:
     cuda, memory = (
         types.ModuleType(f"dsgd_bench.arrays.{name}") for name in ("cuda", "memory")
     )
-    for name in ("Gpu", "finish", "copy", "start_copy", "load"):
+    for name in ("Gpu", "finish", "copy", "start_copy", "copy_from_host"):
         setattr(cuda, name, globals()[name])
     setattr(cuda, "kernels", Kernels)  # noqa: B010 (mypy knows no such attribute)
     for name in (
-        *("chunks", "pinned", "arriving"),
-        *("Mapped", "Shared", "Opened"),
+        *("chunks", "empty_pinned_like", "stream_to_host"),
+        *("MappedHostMemory", "IpcVector", "PeerIpcVector"),
     ):
         setattr(memory, name, globals()[name])
     for module in (cuda, memory):

@@ -181,7 +181,7 @@ def _add_concurrently(
 def _add_repeatedly(
     factor: float,
     source: memory.IpcVector,
-    targets: "Sequence[memory.Shared | memory.Opened]",
+    targets: "Sequence[memory.IpcVector | memory.PeerIpcVector]",
     times: int,
 ) -> str:
     """Add `factor` times `source` to each target repeatedly; return the error."""

@@ -1,1 +1,1 @@
-"""pytorch."""
+"""The ``torch`` problem kind: an adapter that trains any PyTorch module."""

@@ -17,7 +17,8 @@ from typing import Any
 import torch
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import Array, Device, on_gpu
+from dsgd_bench.arrays import Array, Device
+from dsgd_bench.arrays.kernels import address
 from dsgd_bench.errors import GpuError
 
 MAX_CACHED_VECTORS = 8
@@ -44,13 +45,6 @@ def allow_tf32(allowed: bool) -> None:
         warnings.simplefilter("ignore")
         torch.backends.cuda.matmul.allow_tf32 = allowed
         torch.backends.cudnn.allow_tf32 = allowed
-
-
-def address(x: NDArray[Any]) -> int:
-    """Return the memory address of the first element of `x`."""
-    if on_gpu(x):
-        return int(x.data.ptr)  # type: ignore[attr-defined]
-    return int(x.__array_interface__["data"][0])
 
 
 @dataclass(frozen=True)

@@ -32,7 +32,7 @@ class OnHost:
         with self._patch.context() as patch:
             for module in (arrays, updates, layers, codecs):
                 patch.setattr(module, "on_gpu", lambda x: True)
-                patch.setattr(module, "gpu", lambda: self.kernels)
+                patch.setattr(module, "gpu_kernels", lambda: self.kernels)
             operate(*vectors)
 
 

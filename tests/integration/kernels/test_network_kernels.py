@@ -70,11 +70,11 @@ def emulated(request, library, monkeypatch):
     """Return a context that dispatches to host kernels in the given thread order."""
     ascending = request.param == "ascending"
     kernels = on_host.kernels(library, ascending)
-    on_maps = ConvKernels(on_host.functions(library, ascending), kernels)
+    conv_kernels = ConvKernels(on_host.functions(library, ascending), kernels)
     replacements = {
         "on_gpu": lambda x: True,
-        "gpu": lambda: kernels,
-        "on_maps": lambda: on_maps,
+        "gpu_kernels": lambda: kernels,
+        "conv_kernels": lambda: conv_kernels,
         "matmul": matmul,
         "load": lambda values, out: np.copyto(out, values),
         "host": lambda x: x,

@@ -56,7 +56,7 @@ def test_two_ranks_detect_peer_additions_that_are_not_atomic(
 
     opened, stale, barrier = [], {}, fabric.barrier
 
-    class Peer(stand_in_gpu.Opened):
+    class Peer(stand_in_gpu.PeerIpcVector):
         def __init__(self, *arguments):
             super().__init__(*arguments)
             opened.append(self.vector)

@@ -46,7 +46,7 @@ def stub(folder: Path, *, count: str = "no_device", driver: int = 13000) -> None
     (folder / "cupyx.py").write_text("")
 
 
-def said(folder: Path, code: str = "arrays.device('cuda')") -> str:
+def said(folder: Path, code: str = "arrays.get_device('cuda')") -> str:
     """Return the error message that running `code` produces."""
     program = (
         f"import sys; sys.path.insert(0, {str(folder)!r})\n"
@@ -95,7 +95,7 @@ def test_two_cupy_packages_are_refused_by_name(tmp_path):
 
 def test_a_precision_that_a_gpu_lacks_is_refused(tmp_path):
     stub(tmp_path, count="lambda: 1")
-    text = said(tmp_path, "arrays.device('cuda', 0, 'tf32')")
+    text = said(tmp_path, "arrays.get_device('cuda', 0, 'tf32')")
     assert "compute capability 7.0, but tf32 needs" in text
 
 
@@ -108,9 +108,7 @@ def test_a_precision_that_a_gpu_lacks_is_refused(tmp_path):
 )
 def test_exhausted_memory_names_rank_and_free_memory(tmp_path, error):
     stub(tmp_path, count="lambda: 1")
-    code = (
-        f"import cupy\n    with arrays.device('cuda').guard(3):\n        raise {error}"
-    )
+    code = f"import cupy\n    with arrays.get_device('cuda').guard(3):\n        raise {error}"
     text = said(tmp_path, code)
     assert text.startswith("rank 3 ran out of memory on GPU 0: ")
     assert "0.25 GiB of 8 GiB are free" in text
@@ -123,7 +121,7 @@ def test_other_errors_of_the_driver_are_not_taken_for_memory(tmp_path):
         "import cupy\n"
         "    wrong = cupy.cuda.runtime.CUDARuntimeError\n"
         "    try:\n"
-        "        with arrays.device('cuda').guard(3):\n"
+        "        with arrays.get_device('cuda').guard(3):\n"
         "            raise wrong('cudaErrorLaunch')\n"
         "    except wrong as error:\n"
         "        print(error)"
@@ -146,6 +144,6 @@ def test_a_peers_memory_is_attributed_to_the_current_device(tmp_path):
         )
     code = (
         "from dsgd_bench.arrays import memory\n"
-        "    print(memory.Opened(b'', 4, 'float32').vector)"
+        "    print(memory.PeerIpcVector(b'', 4, 'float32').vector)"
     )
     assert said(tmp_path, code) == "3"

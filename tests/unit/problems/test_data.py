@@ -105,7 +105,7 @@ def publish(monkeypatch: pytest.MonkeyPatch) -> Publish:
     """Return a function that replaces a published data set with a small one."""
 
     def published(name: str, contents: Contents, packed: Contents, **more: Any) -> None:
-        changed = {"packed": described(packed), "files": described(contents), **more}
+        changed = {"archives": described(packed), "files": described(contents), **more}
         known = replace(catalog.DATA_SETS[name], **changed)
         monkeypatch.setitem(catalog.DATA_SETS, name, known)
         data.load_published.cache_clear()
