@@ -374,7 +374,7 @@ class ConvKernels:
 
 
 class MapBuffer:
-    """The feature map attributes that kernels use; see `problems.layers.Maps`."""
+    """The feature map attributes that kernels use; see `layers.FeatureMaps`."""
 
     flat: Array
     layout: ChannelLayout

@@ -35,9 +35,9 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.problems import text
 from dsgd_bench.problems.base import Evaluation, ReadyCallback
 from dsgd_bench.problems.data import LabeledData
-from dsgd_bench.problems.pytorch import loader
 from dsgd_bench.problems.pytorch.buffers import ModuleBuffers
 from dsgd_bench.problems.pytorch.hooks import BackwardPass
+from dsgd_bench.problems.pytorch.loader import build_module
 from dsgd_bench.problems.pytorch.memory import (
     ParameterViews,
     TorchContext,
@@ -130,7 +130,7 @@ class TorchProblem:
         self._context = TorchContext(device)
         self._autocast = device.precision == "bfloat16"
         _configure_precision(device.precision)
-        self._module = loader.build_module(module, self._shape, data.classes, seed)
+        self._module = build_module(module, self._shape, data.classes, seed)
         self._module.to(self._context.device, _torch_dtype(dtype)).train()
         trained = [p for p in self._module.parameters() if p.requires_grad]
         self._views = ParameterViews(trained)

@@ -76,8 +76,8 @@ def emulated(request, library, monkeypatch):
         "gpu_kernels": lambda: kernels,
         "conv_kernels": lambda: conv_kernels,
         "matmul": matmul,
-        "load": lambda values, out: np.copyto(out, values),
-        "host": lambda x: x,
+        "copy_from_host": lambda values, out: np.copyto(out, values),
+        "to_host": lambda x: x,
     }
 
     @contextlib.contextmanager

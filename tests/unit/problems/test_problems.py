@@ -11,9 +11,10 @@ import pytest
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import PROBLEMS, data, make, settings
+from dsgd_bench.problems.classifier import EVALUATION_SAMPLES
 from dsgd_bench.problems.logistic import Logistic
 from dsgd_bench.problems.message import MessageProblem
-from dsgd_bench.problems.mlp import EVALUATION_SAMPLES, MLP
+from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.problems.quadratic import Quadratic
 from dsgd_bench.problems.softmax import Softmax
 from dsgd_bench.problems.transformer import Transformer
