@@ -108,8 +108,10 @@ def test_a_precision_that_a_gpu_lacks_is_refused(tmp_path):
 )
 def test_exhausted_memory_names_rank_and_free_memory(tmp_path, error):
     stub(tmp_path, count="lambda: 1")
-    code = "import cupy\n"
+    code = (
+        "import cupy\n"
         f"    with arrays.get_device('cuda').guard(3):\n        raise {error}"
+    )
     text = said(tmp_path, code)
     assert text.startswith("rank 3 ran out of memory on GPU 0: ")
     assert "0.25 GiB of 8 GiB are free" in text
