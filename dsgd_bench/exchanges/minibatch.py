@@ -1,11 +1,19 @@
 """Server-side accumulation of a fixed number of gradients into one mini-batch."""
 
+from typing import Protocol
+
 import numpy as np
 
-from dsgd_bench.algorithms.base import Worker
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.parameter_server import ParameterServer
+
+
+class GradientApplier(Protocol):
+    """The part of `algorithms.base.Worker` that applies a gradient."""
+
+    def update(self, x: Array, g: Array) -> None:
+        """Apply the gradient `g` to the model `x`, in place."""
 
 
 class MinibatchAccumulator:
@@ -42,7 +50,9 @@ class MinibatchAccumulator:
         self._sum *= 1 / self._wanted
         return self._sum
 
-    def answer(self, center: ParameterServer, gradient: Array, worker: Worker) -> Array:
+    def answer(
+        self, center: ParameterServer, gradient: Array, worker: GradientApplier
+    ) -> Array:
         """Accumulate a fresh gradient or drop a stale one; return the server's shard.
 
         When the batch is complete, its mean is applied to the shard.

@@ -22,6 +22,7 @@ R = TypeVar("R")
 BACK_OFF_SECONDS = (0.0, 0.0, 0.0, 5e-6, 10e-6, 20e-6, 50e-6, 100e-6)
 """Delays between successive attempts to acquire a lock; the last one repeats."""
 
+BITS_PER_BYTE = 8
 
 ANY_WORD = -1
 """Wildcard index that matches every control word of a rank."""
@@ -170,7 +171,7 @@ class Notifications(Protocol):
 
 
 class BackgroundWorker(Protocol):
-    """A background worker: a thread under MPI, a greenlet in the simulator."""
+    """A helper thread: a real thread under MPI, a greenlet in the simulator."""
 
     def start(self, work: Callable[[], None]) -> None:
         """Start running `work`; the previous task must have been joined."""

@@ -9,13 +9,11 @@ from collections.abc import Hashable, Sequence
 
 import numpy as np
 
-from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.base import BITS_PER_BYTE, Fabric
 from dsgd_bench.spec.trial import SlowLinksSpec
 
 WORD_BYTES = 8
 """Size of a control word in bytes."""
-
-BITS_PER_BYTE = 8
 
 OUT, IN = "out", "in"
 

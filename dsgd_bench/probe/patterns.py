@@ -14,10 +14,9 @@ from typing import TypeAlias
 import numpy as np
 
 from dsgd_bench.exchanges.neighbor_exchange import NeighborExchange
-from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.base import BITS_PER_BYTE, Fabric
 from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect
 from dsgd_bench.fabric.virtual.flows import FlowAllocator
-from dsgd_bench.fabric.virtual.ports import BITS_PER_BYTE
 from dsgd_bench.probe.samples import FEWEST, ITEM, ProbeOptions, Sample, sampled
 from dsgd_bench.spec.machine_profile import Measured, PatternTime, Sharing
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec

@@ -1,6 +1,7 @@
 """Simulated CPU costs: contention between gradients and transfers, and copies."""
 
-from dsgd_bench.fabric.step_timers import CategoryTimers, UpdateTimer
+from dsgd_bench.fabric.columns import CategoryTimers
+from dsgd_bench.fabric.step_timers import UpdateTimer
 from dsgd_bench.fabric.virtual.flow_network import FlowInterconnect
 from dsgd_bench.fabric.virtual.ports import per_byte
 from dsgd_bench.fabric.virtual.scheduler import Scheduler

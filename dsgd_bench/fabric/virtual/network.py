@@ -26,12 +26,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import BLOCK_BYTES
+from dsgd_bench.fabric.base import BITS_PER_BYTE
 from dsgd_bench.fabric.slow_ports import WORD_BYTES
 from dsgd_bench.fabric.virtual import collective_cost
 from dsgd_bench.fabric.virtual.collective_cost import Collective, CollectiveCost
 from dsgd_bench.fabric.virtual.flows import Completion
 from dsgd_bench.fabric.virtual.link_graph import LinkGraph
-from dsgd_bench.fabric.virtual.ports import BITS_PER_BYTE, Port, SlowLinkCosts, per_byte
+from dsgd_bench.fabric.virtual.ports import Port, SlowLinkCosts, per_byte
 from dsgd_bench.fabric.virtual.varying_bandwidth import available_fractions
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec, Operation
 from dsgd_bench.spec.trial import SlowLinksSpec

@@ -1,9 +1,8 @@
 """Queueing of messages at simulated NIC ports and slow links."""
 
+from dsgd_bench.fabric.base import BITS_PER_BYTE
 from dsgd_bench.fabric.virtual.flows import BandwidthFraction
 from dsgd_bench.spec.trial import SlowLinksSpec
-
-BITS_PER_BYTE = 8
 
 
 class Port:

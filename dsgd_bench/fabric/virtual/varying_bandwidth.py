@@ -8,8 +8,8 @@ from math import inf
 
 from dsgd_bench.arrays import rng
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.fabric.base import BITS_PER_BYTE
 from dsgd_bench.fabric.virtual.flows import BandwidthFraction
-from dsgd_bench.fabric.virtual.ports import BITS_PER_BYTE
 from dsgd_bench.spec.network import BackgroundSpec, NetworkSpec
 from dsgd_bench.spec.ranges import FASTEST, SLOWEST
 from dsgd_bench.spec.table_layouts import LATEST_SECONDS, NODE, RATE, SECONDS

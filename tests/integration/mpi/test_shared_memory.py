@@ -95,7 +95,7 @@ def test_too_little_room_is_a_sentence_or_the_library(
         create_host_fabric(fabric, "shared", model)
     sentence = str(refused.value)
     need = 4 * fabric.size
-    assert sentence.startswith("transport is 'shared', but its ")
+    assert sentence.startswith(f"transport is 'shared', but {fabric.size} ranks ")
     assert f"need about {need} MiB of shared memory" in sentence
     assert "has only 1.0 MiB free" in sentence
     by_library = create_host_fabric(fabric, "auto", model)

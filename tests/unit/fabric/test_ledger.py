@@ -4,7 +4,8 @@ import math
 
 import pytest
 
-from dsgd_bench.fabric.step_timers import COLUMN_NAMES, TIME_CATEGORIES, StepTimers
+from dsgd_bench.fabric.columns import COLUMN_NAMES, TIME_CATEGORIES
+from dsgd_bench.fabric.step_timers import StepTimers
 
 
 class Clock:
