@@ -18,7 +18,7 @@ from threadpoolctl import threadpool_limits
 from dsgd_bench.arrays import blocks, vectors
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import environment
-from dsgd_bench.testing.search import SIZES
+from dsgd_bench.testing.shrinking import SIZES
 from tests.support.worlds import MpiRanks, VirtualRanks
 
 TESTS = Path(__file__).resolve().parent

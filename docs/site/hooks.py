@@ -20,7 +20,7 @@ import dsgd_bench
 from dsgd_bench import testing
 from dsgd_bench.algorithms import ALGORITHMS, bounds, kit
 from dsgd_bench.algorithms.base import Algorithm
-from dsgd_bench.algorithms.facts import STALENESS, TRAITS, WAITS_FOR, Case
+from dsgd_bench.algorithms.facts import STALENESS, TRAITS, WAITS_FOR, BoundInputs
 from dsgd_bench.analysis.links import Links
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -143,7 +143,7 @@ def algorithm(entry: Algorithm) -> str:
             f"**`{entry.name}`**: {rest or title}",
             *(part if part.startswith("    ") else _marked(part) for part in text),
             "\n".join(["| fact | by default |", "|---|---|", *rows]),
-            f"[The least time](../{BOUNDS}) has {bounds.SYMBOLS}."
+            f"[The least time](../{BOUNDS}) has {bounds.FORMULA_LEGEND}."
             if entry.bound
             else "",
             "## Settings and code",
@@ -163,7 +163,7 @@ def _facts(entry: Algorithm) -> dict[str, str]:
     setup = entry.setup({}, RANKS)
     least, most = entry.models(setup)
     links = Links(tuple(map(str, range(RANKS))), 1e9, {})
-    case = Case(setup, np.full(setup.workers, 5e-3), 1e6, "float32", links)
+    case = BoundInputs(setup, np.full(setup.workers, 5e-3), 1e6, "float32", links)
     bound = entry.bound and entry.bound(case)
     return {
         "Waits for": WAITS_FOR[entry.waits_for],

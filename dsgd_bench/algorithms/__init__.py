@@ -1,6 +1,6 @@
 """Registry of the built-in algorithms, maintained by hand; one module per algorithm."""
 
-from dsgd_bench.algorithms.base import Algorithm, adopted
+from dsgd_bench.algorithms.base import Algorithm, from_plugin
 from dsgd_bench.plugins.registry import Offers
 
 ALGORITHMS = Offers[Algorithm](
@@ -50,6 +50,6 @@ ALGORITHMS = Offers[Algorithm](
         "dasgd": "dasgd.dasgd",
         "independent": "independent.independent",
     },
-    adopted,
+    from_plugin,
 )
 """Algorithm name -> "module.function". A module is imported on first lookup."""

@@ -15,11 +15,12 @@ event, measured in gradients per worker:
     gradient step, after the exchange, on worker i only
         x_i  <-  x_i - lr g;               y_i  <-  y_i - lr g
 
-`constants` computes kappa = 1 / (2 sqrt(chi1 chi2)) and alpha = sqrt(chi1 / chi2) / 2.
-The method reduces to `adpsgd` with kappa = 0, and also on a complete graph, where alpha
-is 1/2. It pays off on poorly connected graphs. It assumes equally fast workers: if one
-is much faster than all others, alpha is too large for the rest of the graph. If the
-optimizer has momentum, x_i and y_i take the same step, from a single momentum buffer.
+`momentum_constants` computes kappa = 1 / (2 sqrt(chi1 chi2)) and alpha = sqrt(chi1 /
+chi2) / 2. The method reduces to `adpsgd` with kappa = 0, and also on a complete graph,
+where alpha is 1/2. It pays off on poorly connected graphs. It assumes equally fast
+workers: if one is much faster than all others, alpha is too large for the rest of the
+graph. If the optimizer has momentum, x_i and y_i take the same step, from a single
+momentum buffer.
 
 Traffic      two models in each direction per gradient. The initiator transfers both,
              including the partner's y, which a two-sided exchange would not need
@@ -36,7 +37,7 @@ import numpy as np
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import Bound, Case, Facts, OtherTraffic
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, OtherTraffic
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.accelerated_replicas import AcceleratedReplicas
 from dsgd_bench.graphs import Graph
@@ -44,7 +45,7 @@ from dsgd_bench.spec.ranges import GraphName, NotNegative
 
 
 @lru_cache(maxsize=2)  # thousands of simulated workers request the same constants
-def constants(graph: Graph) -> tuple[float, float]:
+def momentum_constants(graph: Graph) -> tuple[float, float]:
     """Return the paper's kappa and alpha, computed from the weighted graph Laplacian.
 
     Every worker starts one exchange per gradient, so an edge is used at the rate
@@ -54,30 +55,30 @@ def constants(graph: Graph) -> tuple[float, float]:
     if graph.size == 1:
         return 0.0, 0.5
     laplacian = np.zeros((graph.size, graph.size))
-    for i, near in enumerate(graph.neighbors):
-        for j in near:
+    for i, neighbors in enumerate(graph.neighbors):
+        for j in neighbors:
             ends = np.ix_((i, j), (i, j))
-            laplacian[ends] += np.array([[1, -1], [-1, 1]]) / len(near)
+            laplacian[ends] += np.array([[1, -1], [-1, 1]]) / len(neighbors)
     r = np.linalg.pinv(laplacian, hermitian=True)
     chi1 = 1 / float(np.linalg.eigvalsh(laplacian)[1])
     chi2 = 0.5 * max(
         float(r[i, i] + r[j, j] - 2 * r[i, j])
-        for i, near in enumerate(graph.neighbors)
-        for j in near
+        for i, neighbors in enumerate(graph.neighbors)
+        for j in neighbors
     )
     return 0.5 / math.sqrt(chi1 * chi2), 0.5 * math.sqrt(chi1 / chi2)
 
 
-IN_THE_PAPER = OtherTraffic(
+PAPER_TRAFFIC = OtherTraffic(
     1.0,
     "with one-sided RMA, the initiator of an exchange also transfers its partner's"
     " momentum variable, which a two-sided exchange does not need",
 )
 
 
-def least_time(case: Case) -> Bound:
+def lower_bound(case: BoundInputs) -> Bound:
     """Return the `adpsgd` bound for two vectors: the model and its momentum."""
-    seconds = bounds.pairwise(case, 2, overlapped=False)
+    seconds = bounds.pairwise_step_time(case, 2, overlapped=False)
     return Bound(seconds, "max(t + 2M/B, 4M/B)")
 
 
@@ -91,10 +92,10 @@ def least_time(case: Case) -> Bound:
         models_sent=2,
         traffic="pairs",
         staleness="gradients",
-        bound=least_time,
+        bound=lower_bound,
         one_sided=True,
         in_turn=True,
-        other_traffic=IN_THE_PAPER,
+        other_traffic=PAPER_TRAFFIC,
     ),
 )
 def acid(
@@ -119,13 +120,13 @@ def acid(
     """
     g = np.zeros_like(x)
     neighbors = worker.neighbors(graph)
-    rate, alpha = constants(graphs.make(graph, worker.workers))
+    default_kappa, alpha = momentum_constants(graphs.make(graph, worker.workers))
     with AcceleratedReplicas(
         worker.fabric,
         x,
         worker.update,
         worker.state,
-        kappa=rate if kappa is None else kappa,
+        kappa=default_kappa if kappa is None else kappa,
         alpha=alpha,
     ) as replicas:
         while True:

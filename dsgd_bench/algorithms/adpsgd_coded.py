@@ -30,36 +30,36 @@ import numpy as np
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import Bound, Case, Facts, Setup
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas, RemainderType
 from dsgd_bench.spec.ranges import GraphName, Positive
 
 
-def sent(setup: Setup) -> tuple[float, float]:
+def models_sent(setup: Setup) -> tuple[float, float]:
     """Return the range of models sent, from a float64 model to a float32 model.
 
     In at most every second exchange, a slow neighbor's full model and a second integer
     vector are transferred as well.
     """
     word = setup.settings["word"]
-    least = 1.0 if word == "whole" else np.dtype(word).itemsize / 8
-    most = 1.0 if word == "whole" else 2 * least
-    return least, most + (1 + most) / 2
+    low = 1.0 if word == "whole" else np.dtype(word).itemsize / 8
+    high = 1.0 if word == "whole" else 2 * low
+    return low, high + (1 + high) / 2
 
 
-def held(setup: Setup) -> int:
+def worker_vectors(setup: Setup) -> int:
     """Return a worker's memory in models: three, plus three integer vectors."""
     return {"whole": 6, "int16": 5, "int8": 4}[setup.settings["word"]]
 
 
-def least_time(case: Case) -> Bound:
+def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound for a gradient followed by a quantized pairwise exchange."""
     word = case.setup.settings["word"]
-    share = 1.0
+    compression = 1.0
     if word != "whole":
-        share = np.dtype(word).itemsize / np.dtype(case.dtype).itemsize
-    seconds = bounds.pairwise(case, share, overlapped=False)
+        compression = np.dtype(word).itemsize / np.dtype(case.dtype).itemsize
+    seconds = bounds.pairwise_step_time(case, compression, overlapped=False)
     return Bound(seconds, "max(t + c·M/B, 2c·M/B)")
 
 
@@ -68,12 +68,12 @@ def least_time(case: Case) -> Bound:
     Facts(
         paper="arXiv:2002.11787",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
-        vectors=held,
+        vectors=worker_vectors,
         waits_for="none",
-        models_sent=sent,
+        models_sent=models_sent,
         traffic="pairs",
         staleness="gradients",
-        bound=least_time,
+        bound=lower_bound,
         one_sided=True,
         in_turn=True,
         checked_with={"word": "whole", "theta": 16.0},

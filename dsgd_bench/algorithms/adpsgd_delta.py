@@ -26,13 +26,13 @@ import numpy as np
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.adpsgd import PAPER_TIMES
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import Bound, Case, Facts
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.lock_free_replicas import LockFreeReplicas
 from dsgd_bench.spec.ranges import GraphName
 
 
-def least_time(case: Case) -> Bound | None:
+def lower_bound(case: BoundInputs) -> Bound | None:
     """Return the `adpsgd` bound, which without locks holds only for equal links."""
     return None if case.links.uneven else bounds.after_pair(case)
 
@@ -47,7 +47,7 @@ def least_time(case: Case) -> Bound | None:
         models_sent=1,
         traffic="pairs",
         staleness="gradients",
-        bound=least_time,
+        bound=lower_bound,
         one_sided=True,
         in_turn=True,
         paper_times=PAPER_TIMES,

@@ -42,7 +42,7 @@ from dsgd_bench.spec.ranges import GraphName, Seconds
         models_sent=(0.0, inf),
         traffic="pairs",
         staleness="gradients",
-        bound=bounds.alone,
+        bound=bounds.compute_only,
         one_sided=True,
         paper_times=PAPER_TIMES,
         free_running=True,

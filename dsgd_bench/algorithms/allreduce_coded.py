@@ -28,18 +28,18 @@ Fixed point  same as `allreduce`, up to the residuals in e and the e_i
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import Bound, Case, Facts
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.codecs import CodecName, compressed_fraction
 from dsgd_bench.exchanges.compressed_allreduce import CompressedAllReduce
 from dsgd_bench.spec.ranges import Share
 
 
-def least_time(case: Case) -> Bound:
+def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound for a gradient followed by a compressed all-reduce."""
     settings = case.setup.settings
     share = compressed_fraction(settings["codec"], settings["share"], case.dtype)
-    seconds = case.compute.max() + share * bounds.ring(case).max()
+    seconds = case.compute.max() + share * bounds.ring_seconds(case).max()
     return Bound(seconds, "t + 2(n-1)/n·c·M/B")
 
 
@@ -54,7 +54,7 @@ def least_time(case: Case) -> Bound:
         max_skew=1,
         models_sent=(0.0, 2.0),  # up to two models, depending on the codec
         traffic="all-reduce",
-        bound=least_time,
+        bound=lower_bound,
         checked_with={"codec": "whole"},
     ),
 )

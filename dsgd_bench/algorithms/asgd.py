@@ -55,15 +55,15 @@ def asgd(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
     """
     g = np.zeros_like(x)
 
-    def answer(shard: Array, gradient: Array, _sender: int) -> Array:
+    def respond(shard: Array, gradient: Array, _sender: int) -> Array:
         worker.update(shard, gradient)
         return shard
 
-    with ParameterServer(worker.fabric, x, answer, servers, worker.state) as center:
+    with ParameterServer(worker.fabric, x, respond, servers, worker.state) as server:
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         while True:
             yield x
             worker.gradient(x, out=g)
-            center.exchange(g, into=x)
+            server.exchange(g, into=x)

@@ -54,19 +54,19 @@ def asgd_adaptive(
     allowed : float
         a: gradients with a delay of up to a times the number of workers are not scaled.
     """
-    usual = allowed * worker.workers
+    threshold = allowed * worker.workers
     g = np.zeros_like(x)
 
-    def answer(part: Array, gradient: Array, _sender: int) -> Array:
-        gradient *= usual / max(usual, center.delay)
-        worker.update(part, gradient)
-        return part
+    def respond(shard: Array, gradient: Array, _sender: int) -> Array:
+        gradient *= threshold / max(threshold, server.delay)
+        worker.update(shard, gradient)
+        return shard
 
-    with ParameterServer(worker.fabric, x, answer, servers, worker.state) as center:
+    with ParameterServer(worker.fabric, x, respond, servers, worker.state) as server:
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         while True:
             yield x
             worker.gradient(x, out=g)
-            center.exchange(g, into=x)
+            server.exchange(g, into=x)

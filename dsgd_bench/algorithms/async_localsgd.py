@@ -87,18 +87,18 @@ def async_localsgd(  # noqa: PLR0913 (every setting is an argument)
     momentum = SgdRule(outer_lr * outer_momentum, outer_momentum)
     scratch = ScratchPair.like(x)
 
-    def answer(part: Array, way: Array, _sender: int) -> Array:
-        mean = ways.add(way)
-        axpy(-outer_lr / n, way, part, scratch.step)
+    def respond(shard: Array, d: Array, _sender: int) -> Array:
+        mean = pseudo_gradients.add(d)
+        axpy(-outer_lr / n, d, shard, scratch.step)
         if mean is not None:
-            update(part, mean, m, momentum, scratch)
-        return part
+            update(shard, mean, m, momentum, scratch)
+        return shard
 
-    with ParameterServer(worker.fabric, x, answer, servers, worker.state) as center:
-        ways = MinibatchAccumulator(center.part, n, worker.state)
-        m = worker.state.keep("outer velocity", np.zeros_like(center.part))
+    with ParameterServer(worker.fabric, x, respond, servers, worker.state) as server:
+        pseudo_gradients = MinibatchAccumulator(server.part, n, worker.state)
+        m = worker.state.keep("outer velocity", np.zeros_like(server.part))
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         for k in count(worker.state.step + 1):
             yield x
@@ -107,6 +107,6 @@ def async_localsgd(  # noqa: PLR0913 (every setting is an argument)
             if k % every == 0:
                 with worker.updating:
                     z -= x
-                center.exchange(z, into=x)
+                server.exchange(z, into=x)
                 with worker.updating:
                     copy(x, z)

@@ -60,7 +60,7 @@ class Worker(Protocol):
     updating : context manager
         Attributes the time of its ``with`` block to the `update` category, like calls
         to `update` and `descend`. Use it for model arithmetic on the training thread.
-    optimizer : Optimizer
+    optimizer : UntimedOptimizer
         Untimed optimizer, for code that updates on another thread and times itself.
     """
 
@@ -80,7 +80,7 @@ class Worker(Protocol):
         """Current learning rate; see the class docstring."""
 
     @property
-    def optimizer(self) -> "Optimizer":
+    def optimizer(self) -> "UntimedOptimizer":
         """Untimed optimizer, for a helper thread that records its own time."""
 
     @property
@@ -119,18 +119,18 @@ class Worker(Protocol):
     def graph(self, name: str) -> Graph:
         """Return the named communication graph over the workers."""
 
-    def neighbors(self, graph: str) -> "Neighbors":
+    def neighbors(self, graph: str) -> "NeighborSampler":
         """Return a random sampler of this rank's neighbors in `graph`."""
 
 
-class Optimizer(Protocol):
+class UntimedOptimizer(Protocol):
     """The optimizer's update rule, without timing."""
 
     def update(self, x: Array, g: Array) -> None:
         """Apply the update for the gradient `g` to `x`, in place."""
 
 
-class Neighbors(Protocol):
+class NeighborSampler(Protocol):
     """A random sampler of one rank's neighbors."""
 
     def draw(self) -> int | None:
@@ -173,20 +173,24 @@ class Algorithm(Facts):
         This holds for asynchronous server algorithms, such as EASGD, whose gradients
         are never stale and never dropped.
         """
-        own = self.traits >= {"center", "asynchronous"}
-        return own and self.staleness == "none" and "drops" not in self.traits
+        asynchronous_server = self.traits >= {"center", "asynchronous"}
+        return (
+            asynchronous_server
+            and self.staleness == "none"
+            and "drops" not in self.traits
+        )
 
     def today(self, settings: Mapping[str, Any]) -> dict[str, Any]:
         """Translate legacy settings of earlier versions into current ones."""
-        found = dict(settings)
+        converted = dict(settings)
         for name, convert in self.former_settings.items():
-            if name in found:
-                found |= convert(found.pop(name))
-        return found
+            if name in converted:
+                converted |= convert(converted.pop(name))
+        return converted
 
     def servers(self, settings: Mapping[str, Any], ranks: int) -> int:
         """Return how many of the `ranks` are servers; 0 if there is only one rank."""
-        given = next(
+        count = next(
             (
                 settings.get(key, default)
                 for key, (type_, default) in self.settings.items()
@@ -194,7 +198,7 @@ class Algorithm(Facts):
             ),
             0,
         )
-        return 0 if ranks == 1 else int(given)
+        return 0 if ranks == 1 else int(count)
 
     def graphs(self, settings: Mapping[str, Any], ranks: int) -> dict[str, Graph]:
         """Build the worker graphs that the settings name, keyed by setting.
@@ -205,18 +209,18 @@ class Algorithm(Facts):
             If a graph does not exist for this number of workers, or the algorithm
             cannot run on it. The message names the setting.
         """
-        found = {}
+        built = {}
         workers = ranks - self.servers(settings, ranks)
         for key, (type_, default) in self.settings.items():
             name = settings.get(key, default)
             if type_ == GraphName and name:
                 try:
-                    found[key] = self._accept(graphs.make(name, workers))
+                    built[key] = self._check_graph(graphs.make(name, workers))
                 except ConfigError as error:
                     raise ConfigError(f"algorithm.{key}: {error}") from None
-        return found
+        return built
 
-    def _accept(self, graph: Graph) -> Graph:
+    def _check_graph(self, graph: Graph) -> Graph:
         if "undirected" not in self.traits:
             return graph
         static_only = not self.changing_graphs
@@ -251,17 +255,17 @@ class Algorithm(Facts):
         ConfigError
             See `graphs`.
         """
-        least, most = self.models(self.setup(settings, ranks))
-        return most if least == most else None
+        low, high = self.models(self.setup(settings, ranks))
+        return high if low == high else None
 
 
 def algorithm(name: str, facts: Facts) -> Callable[[Callable[..., Steps]], Algorithm]:
     """Return a decorator that makes a generator function an `Algorithm`."""
-    known = {field.name: getattr(facts, field.name) for field in fields(facts)}
-    return lambda steps: Algorithm(name=name, steps=steps, **known)
+    values = {field.name: getattr(facts, field.name) for field in fields(facts)}
+    return lambda steps: Algorithm(name=name, steps=steps, **values)
 
 
-def silent(name: str) -> Algorithm:
+def placeholder_algorithm(name: str) -> Algorithm:
     """Return a placeholder without metadata for an algorithm whose code is missing."""
 
     def steps(x: Array) -> Steps:
@@ -270,26 +274,26 @@ def silent(name: str) -> Algorithm:
     return algorithm(name, Facts())(steps)
 
 
-def adopted(name: str, found: Any) -> Algorithm:
+def from_plugin(name: str, plugin: Any) -> Algorithm:
     """Return a plug-in algorithm as an `Algorithm` with the given name.
 
     Parameters
     ----------
     name : str
         The name by which trials refer to it.
-    found : Algorithm or generator function
+    plugin : Algorithm or generator function
         The plug-in. A plain generator function gets the default `Facts`.
 
     Raises
     ------
     ConfigError
-        If `found` is neither an `Algorithm` nor a generator function.
+        If `plugin` is neither an `Algorithm` nor a generator function.
     """
-    if isinstance(found, Algorithm):
-        return replace(found, name=name)
-    if not inspect.isgeneratorfunction(found):
+    if isinstance(plugin, Algorithm):
+        return replace(plugin, name=name)
+    if not inspect.isgeneratorfunction(plugin):
         raise ConfigError(
             f"{loader.place_of(name)}: {name.partition('@')[0]} is not an "
             "algorithm: write a generator function that takes the model and the worker"
         )
-    return algorithm(name, Facts())(found)
+    return algorithm(name, Facts())(plugin)

@@ -13,9 +13,9 @@ in gradients per second.
 
 import numpy as np
 
-from dsgd_bench.algorithms.facts import Bound, Case, Floats
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Floats
 
-SYMBOLS = (
+FORMULA_LEGEND = (
     "t: emulated gradient time; M: model size in bytes; B: link bandwidth in each"
     " direction (if links differ, of the slowest link that a step waits for); n:"
     " workers; k: servers; deg: messages per rank and step; H: steps between exchanges"
@@ -26,87 +26,100 @@ SYMBOLS = (
 # ------------------------------------------------------------------ synchronous
 
 
-def after_all_reduce(case: Case) -> Bound:
+def after_all_reduce(case: BoundInputs) -> Bound:
     """Return the bound for a gradient followed by a ring all-reduce.
 
     Each rank sends 2(n - 1)/n models to the next, which is optimal for equal links. If
     only one link is slow, another schedule could send just one model over it.
     """
-    seconds = case.compute.max() + ring(case).max()
+    seconds = case.compute.max() + ring_seconds(case).max()
     return Bound(seconds, "t + 2(n-1)/n·M/B")
 
 
-def overlapped_all_reduce(case: Case) -> Bound:
+def overlapped_all_reduce(case: BoundInputs) -> Bound:
     """Return the bound for a ring all-reduce overlapped with the backward pass.
 
     The achievable overlap depends on the layers, so the bound assumes perfect overlap.
     """
-    seconds = max(case.compute.max(), ring(case).max())
+    seconds = max(case.compute.max(), ring_seconds(case).max())
     return Bound(seconds, "max(t, 2(n-1)/n·M/B)")
 
 
-def periodic_all_reduce(case: Case) -> Bound:
+def periodic_all_reduce(case: BoundInputs) -> Bound:
     """Return the bound for a blocking all-reduce every H steps."""
-    seconds = case.compute.max() + ring(case).max() / case.every
+    seconds = case.compute.max() + ring_seconds(case).max() / case.every
     return Bound(seconds, "t + 2(n-1)/n·M/(H·B)")
 
 
-def late_all_reduce(case: Case) -> Bound:
+def deferred_all_reduce(case: BoundInputs) -> Bound:
     """Return the bound for an all-reduce every H steps, overlapped with the next H."""
-    seconds = max(case.compute.max(), ring(case).max() / case.every)
+    seconds = max(case.compute.max(), ring_seconds(case).max() / case.every)
     return Bound(seconds, "max(t, 2(n-1)/n·M/(H·B))")
 
 
-def overlapped_neighbors(case: Case) -> Bound:
+def overlapped_neighbors(case: BoundInputs) -> Bound:
     """Return the bound for a neighbor exchange overlapped with the gradient."""
-    seconds = max(case.compute.max(), averaging(case).max())
-    return Bound(seconds, f"max(t, {degree(case)}M/B)")
+    seconds = max(case.compute.max(), gossip_seconds(case).max())
+    return Bound(seconds, f"max(t, {degree_factor(case)}M/B)")
 
 
-def after_neighbors(case: Case) -> Bound:
+def after_neighbors(case: BoundInputs) -> Bound:
     """Return the bound for a gradient followed by a blocking neighbor exchange."""
-    seconds = (case.compute + averaging(case)).max()
-    return Bound(seconds, f"t + {degree(case)}M/B")
+    seconds = (case.compute + gossip_seconds(case)).max()
+    return Bound(seconds, f"t + {degree_factor(case)}M/B")
 
 
-def after_round(case: Case) -> Bound:
+def after_round(case: BoundInputs) -> Bound:
     """Return the bound for a synchronous parameter server.
 
     Once the last gradient has arrived, each server sends n/k models. The worker that is
     answered last then computes and sends its next gradient. (A server that answers all
     workers concurrently, sharing its bandwidth equally, needs 2 n/k M/B.)
     """
-    out, own = served(case), own_link(case)
-    seconds = max(out + (case.compute + own).min(), (case.compute + 2 * own).max())
+    server_seconds, worker_seconds = (
+        server_link_seconds(case),
+        worker_link_seconds(case),
+    )
+    seconds = max(
+        server_seconds + (case.compute + worker_seconds).min(),
+        (case.compute + 2 * worker_seconds).max(),
+    )
     return Bound(seconds, "t + (n/k + 1)·M/B")
 
 
-def overlapped_round(case: Case) -> Bound:
+def overlapped_round(case: BoundInputs) -> Bound:
     """Return the bound for a synchronous server round overlapped with a gradient."""
-    out, own = served(case), own_link(case)
-    seconds = max(case.compute.max(), out + own.min(), 2 * own.max())
+    server_seconds, worker_seconds = (
+        server_link_seconds(case),
+        worker_link_seconds(case),
+    )
+    seconds = max(
+        case.compute.max(),
+        server_seconds + worker_seconds.min(),
+        2 * worker_seconds.max(),
+    )
     return Bound(seconds, "max(t, (n/k + 1)·M/B)")
 
 
 # ------------------------------------------------------------------ asynchronous
 
 
-def after_server(case: Case) -> Bound:
+def after_server(case: BoundInputs) -> Bound:
     """Return the bound for an asynchronous parameter server.
 
     Every H steps, a worker sends a gradient or pseudo-gradient and then receives a
     model. All workers share the servers' links.
     """
     h = case.every
-    rates = 1 / (case.compute + 2 * own_link(case) / h)
-    shared = served(case) / case.workers / h
-    seconds = together(rates, np.full((1, case.workers), shared))
+    rates = 1 / (case.compute + 2 * worker_link_seconds(case) / h)
+    shared = server_link_seconds(case) / case.workers / h
+    seconds = contended_step_time(rates, np.full((1, case.workers), shared))
     if h == 1:
         return Bound(seconds, "max(t + 2M/B, n/k·M/B)")
     return Bound(seconds, "max(t + 2M/(H·B), n/k·M/(H·B))")
 
 
-def restarting_server(case: Case) -> Bound:
+def restarting_server(case: BoundInputs) -> Bound:
     """Return the server bound if, with `restart`, only updates trigger a model send.
 
     With `restart`, a worker receives a model after each update, not after each of its
@@ -114,39 +127,39 @@ def restarting_server(case: Case) -> Bound:
     """
     if not case.setup.settings["restart"]:
         return after_server(case)
-    rates = 1 / (case.compute + own_link(case))
-    shared = served(case) / case.workers
-    seconds = together(rates, np.full((1, case.workers), shared))
+    rates = 1 / (case.compute + worker_link_seconds(case))
+    shared = server_link_seconds(case) / case.workers
+    seconds = contended_step_time(rates, np.full((1, case.workers), shared))
     return Bound(seconds, "max(t + M/B, n/k·M/B)")
 
 
-def overlapped_server(case: Case) -> Bound:
+def overlapped_server(case: BoundInputs) -> Bound:
     """Return the bound for a server round trip overlapped with every H-th gradient."""
     t, h = case.compute, case.every
-    rates = h / ((h - 1) * t + np.maximum(t, 2 * own_link(case)))
-    shared = served(case) / case.workers / h
-    seconds = together(rates, np.full((1, case.workers), shared))
+    rates = h / ((h - 1) * t + np.maximum(t, 2 * worker_link_seconds(case)))
+    shared = server_link_seconds(case) / case.workers / h
+    seconds = contended_step_time(rates, np.full((1, case.workers), shared))
     if h == 1:
         return Bound(seconds, "max(t, 2M/B, n/k·M/B)")
     return Bound(seconds, "max(t, ((H-1)t + 2M/B)/H, n/k·M/(H·B))")
 
 
-def after_pair(case: Case) -> Bound:
+def after_pair(case: BoundInputs) -> Bound:
     """Return the bound for a gradient followed by a full-duplex pairwise exchange.
 
     A replica takes part in one exchange at a time, and on average in two per gradient:
     one that its own worker initiates, and one that another worker initiates.
     """
-    seconds = pairwise(case, 1, overlapped=False)
+    seconds = pairwise_step_time(case, 1, overlapped=False)
     return Bound(seconds, "max(t + M/B, 2M/B)")
 
 
-def overlapped_pair(case: Case) -> Bound:
+def overlapped_pair(case: BoundInputs) -> Bound:
     """Return the bound for a pairwise exchange overlapped with the gradient."""
-    return Bound(pairwise(case, 1, overlapped=True), "max(t, 2M/B)")
+    return Bound(pairwise_step_time(case, 1, overlapped=True), "max(t, 2M/B)")
 
 
-def alone(case: Case) -> Bound:
+def compute_only(case: BoundInputs) -> Bound:
     """Return the compute-only bound, for workers that never wait for the network."""
     return Bound(case.workers / float((1 / case.compute).sum()), "t")
 
@@ -154,14 +167,14 @@ def alone(case: Case) -> Bound:
 # ------------------------------------------------------------------ traffic
 
 
-def ring(case: Case) -> Floats:
+def ring_seconds(case: BoundInputs) -> Floats:
     """Return the busy time of each rank's link in a ring all-reduce, in seconds."""
     n = case.ranks
     traffic = np.roll(np.eye(n), 1, axis=1) * 2 * (n - 1) / n
     return case.links.busy(traffic * case.model)
 
 
-def averaging(case: Case) -> Floats:
+def gossip_seconds(case: BoundInputs) -> Floats:
     """Return each link's busy seconds per step, averaged over the graph's period."""
     traffic = np.zeros((case.ranks, case.ranks))
     if case.graph is not None:
@@ -171,7 +184,7 @@ def averaging(case: Case) -> Floats:
     return case.links.busy(traffic * case.model)
 
 
-def served(case: Case) -> float:
+def server_link_seconds(case: BoundInputs) -> float:
     """Return the busy seconds of the busiest server link if each worker sends a model.
 
     The replies take the same time.
@@ -181,7 +194,7 @@ def served(case: Case) -> float:
     return float(case.links.busy(traffic)[case.workers :].max())
 
 
-def own_link(case: Case) -> Floats:
+def worker_link_seconds(case: BoundInputs) -> Floats:
     """Return each worker's seconds to send a model to the servers, uncontended."""
     seconds = np.zeros(case.workers)
     for worker in range(case.workers):
@@ -191,24 +204,24 @@ def own_link(case: Case) -> Floats:
     return seconds
 
 
-def pairwise(case: Case, models: float, *, overlapped: bool) -> float:
+def pairwise_step_time(case: BoundInputs, models: float, *, overlapped: bool) -> float:
     """Return the time per step of workers that exchange with random neighbors.
 
     A replica is locked by one exchange at a time, for the transfer time on the slower
     of the two workers' links.
     """
     n, graph = case.workers, case.graph
-    drawn = np.zeros((n, n))  # probability that the row's rank picks the column's
-    for rank, near in enumerate(graph.neighbors if graph is not None else ()):
-        drawn[rank, list(near)] = 1 / max(len(near), 1)
-    held = drawn * case.links.apart(models * case.model)
-    own = held.sum(axis=1)
+    probability = np.zeros((n, n))  # probability that the row's rank picks the column's
+    for rank, neighbors in enumerate(graph.neighbors if graph is not None else ()):
+        probability[rank, list(neighbors)] = 1 / max(len(neighbors), 1)
+    locked = probability * case.links.apart(models * case.model)
+    initiated = locked.sum(axis=1)
     t = case.compute
-    rates = 1 / (np.maximum(t, own) if overlapped else t + own)
-    return together(rates, held.T + np.diag(own))
+    rates = 1 / (np.maximum(t, initiated) if overlapped else t + initiated)
+    return contended_step_time(rates, locked.T + np.diag(initiated))
 
 
-def together(rates: Floats, costs: Floats) -> float:
+def contended_step_time(rates: Floats, costs: Floats) -> float:
     """Return n divided by the maximum throughput of n workers that share resources.
 
     Parameters
@@ -219,18 +232,18 @@ def together(rates: Floats, costs: Floats) -> float:
         Seconds for which one gradient of a worker occupies a shared resource. Each
         resource can be busy all the time, and serves the cheapest workers first.
     """
-    most = float(rates.sum())
+    throughput = float(rates.sum())
     for cost in (*costs, costs.mean(axis=0)):  # each resource, then all pooled
-        left, total = 1.0, 0.0
+        capacity, total = 1.0, 0.0
         for worker in np.argsort(cost):
-            used = min(float(rates[worker] * cost[worker]), left)
+            used = min(float(rates[worker] * cost[worker]), capacity)
             total += used / cost[worker] if cost[worker] else rates[worker]
-            left -= used
-        most = min(most, total)
-    return rates.size / most
+            capacity -= used
+        throughput = min(throughput, total)
+    return rates.size / throughput
 
 
-def degree(case: Case) -> str:
+def degree_factor(case: BoundInputs) -> str:
     """Return "deg·" for a formula, or "" if a rank sends one message per step."""
     once = case.graph is not None and case.graph.messages_per_step() == 1
     return "" if once else "deg·"

@@ -26,7 +26,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import (
     Bound,
-    Case,
+    BoundInputs,
     Facts,
     Setup,
     dissemination_time,
@@ -38,7 +38,7 @@ from dsgd_bench.exchanges.compressed_gossip import CompressedGossip
 from dsgd_bench.spec.ranges import GraphName, Share
 
 
-def careful(codec: CodecName, share: float) -> float:
+def default_gamma(codec: CodecName, share: float) -> float:
     """Return a consensus step size gamma that converges; 1 for dense codecs.
 
     With `stride`, an element is sent once in m steps but is pulled toward the same sum
@@ -49,18 +49,18 @@ def careful(codec: CodecName, share: float) -> float:
     return min(1.0, {"top": 2 * share, "stride": share}.get(codec, 1.0))
 
 
-def sent(setup: Setup) -> float | tuple[float, float]:
+def models_sent(setup: Setup) -> float | tuple[float, float]:
     """Return the models sent per step: one per neighbor, or a range if compressed."""
     models = to_neighbors(setup)
     return models if setup.settings["codec"] == "whole" else (0.0, 2 * models)
 
 
-def least_time(case: Case) -> Bound:
+def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound for a gradient followed by a compressed neighbor exchange."""
     settings = case.setup.settings
     share = compressed_fraction(settings["codec"], settings["share"], case.dtype)
-    seconds = (case.compute + share * bounds.averaging(case)).max()
-    return Bound(seconds, f"t + {bounds.degree(case)}c·M/B")
+    seconds = (case.compute + share * bounds.gossip_seconds(case)).max()
+    return Bound(seconds, f"t + {bounds.degree_factor(case)}c·M/B")
 
 
 @algorithm(
@@ -70,9 +70,9 @@ def least_time(case: Case) -> Bound:
         traits={"synchronous", "mean-preserving", "consensus", "undirected"},
         vectors=6,
         waits_for="neighbors",
-        models_sent=sent,
+        models_sent=models_sent,
         traffic="neighbors",
-        bound=least_time,
+        bound=lower_bound,
         max_skew=dissemination_time,
         checked_with={"codec": "whole"},
     ),
@@ -106,7 +106,7 @@ def choco(
     """
     g, state, fabric = np.zeros_like(x), worker.state, worker.fabric
     weights = worker.graph(graph).weights_of(fabric.rank)
-    step = careful(codec, share) if gamma is None else gamma
+    step = default_gamma(codec, share) if gamma is None else gamma
     with CompressedGossip(fabric, x, weights, codec, share, state) as gossip:
         while True:
             yield x

@@ -31,14 +31,14 @@ from dsgd_bench.exchanges.sum_replicas import SumReplicas
 from dsgd_bench.spec.ranges import Index
 
 
-def in_one_sum(setup: Setup) -> int:
+def gradients_per_sum(setup: Setup) -> int:
     """Return K, the number of gradients in one sum."""
     return int(setup.settings["every"]) or setup.workers
 
 
-def fewer_if_slow(setup: Setup) -> tuple[float, float]:
+def models_sent(setup: Setup) -> tuple[float, float]:
     """Return the range of models sent: 0 if no sum ever arrives, at most (n-1)/K."""
-    return 0.0, (setup.workers - 1) / in_one_sum(setup)
+    return 0.0, (setup.workers - 1) / gradients_per_sum(setup)
 
 
 @algorithm(
@@ -55,12 +55,12 @@ def fewer_if_slow(setup: Setup) -> tuple[float, float]:
         vectors=6,
         peer_bytes=200,
         waits_for="none",
-        models_sent=fewer_if_slow,
+        models_sent=models_sent,
         traffic="put",
         staleness="sets",
-        bound=bounds.alone,
+        bound=bounds.compute_only,
         loses_messages=True,
-        summed=in_one_sum,
+        summed=gradients_per_sum,
         claims={"slow-network"},
     ),
 )
@@ -77,15 +77,15 @@ def dasgd(x: Array, worker: Worker, *, every: Index = 1) -> Steps:
         Number K of gradients per sum. 0 selects the number of workers, as TensAIR
         recommends; a worker then sends about one model per gradient.
     """
-    g, movement = np.zeros_like(x), np.zeros_like(x)
+    g, update = np.zeros_like(x), np.zeros_like(x)
     with SumReplicas(worker.fabric, x, worker.state) as replicas:
         while True:
             yield x
             worker.gradient(x, out=g)
             with worker.updating:
-                movement.fill(0.0)
-                worker.descend(movement, g)
-            replicas.add(movement)
+                update.fill(0.0)
+                worker.descend(update, g)
+            replicas.add(update)
             if replicas.unsent >= (every or worker.workers):
                 replicas.spread()
             replicas.read(out=x)

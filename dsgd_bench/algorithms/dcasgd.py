@@ -76,22 +76,22 @@ def dcasgd(
     """
     g = np.zeros_like(x)
 
-    def answer(shard: Array, gradient: Array, sender: int) -> Array:
-        compensate(gradient, shard, sent[sender])
+    def respond(shard: Array, gradient: Array, sender: int) -> Array:
+        compensate(gradient, shard, backups[sender])
         worker.update(shard, gradient)
-        basis: Array = sent[sender]
-        np.copyto(basis, shard)
-        return basis
+        backup: Array = backups[sender]
+        np.copyto(backup, shard)
+        return backup
 
-    with ParameterServer(worker.fabric, x, answer, servers, worker.state) as center:
+    with ParameterServer(worker.fabric, x, respond, servers, worker.state) as server:
         compensate = DelayCompensation(
-            center.part, variant, strength, memory, worker.state
+            server.part, variant, strength, memory, worker.state
         )
-        sent = worker.state.keep("sent", np.tile(center.part, (worker.workers, 1)))
+        backups = worker.state.keep("sent", np.tile(server.part, (worker.workers, 1)))
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         while True:
             yield x
             worker.gradient(x, out=g)
-            center.exchange(g, into=x)
+            server.exchange(g, into=x)

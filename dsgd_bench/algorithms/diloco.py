@@ -40,17 +40,17 @@ import numpy as np
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import Bound, Case, Facts, one_per_period
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, one_per_period
 from dsgd_bench.arrays import Array, SgdRule, copy
 from dsgd_bench.arrays.updates import ScratchPair, update
 from dsgd_bench.exchanges.deferred_allreduce import DeferredAllReduce
 from dsgd_bench.spec.ranges import Count, Few, Index, Positive, Share, ShareBelowOne
 
 
-def least_time(case: Case) -> Bound:
+def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound for an all-reduce every H steps, overlapped if `tau` > 0."""
     if case.setup.settings["tau"]:
-        return bounds.late_all_reduce(case)
+        return bounds.deferred_all_reduce(case)
     return bounds.periodic_all_reduce(case)
 
 
@@ -63,7 +63,7 @@ def least_time(case: Case) -> Bound:
         waits_for="all",
         models_sent=one_per_period,
         traffic="all-reduce",
-        bound=least_time,
+        bound=lower_bound,
         all_reduced=1.0,
         max_skew=lambda setup: setup.every + min(setup.settings["tau"], setup.every),
         overlapped_form_of="allreduce",
@@ -112,27 +112,29 @@ def diloco(  # noqa: PLR0913 (every setting is an argument)
         SgdRule(outer_lr, outer_momentum, 0.0, nesterov),
         ScratchPair.like(x),
     )
-    due, late = in_turn(x.size, fragments, every), min(tau, every - 1)
-    with DeferredAllReduce(worker.fabric, d, late=late > 0) as means:
+    due, delay = fragment_schedule(x.size, fragments, every), min(tau, every - 1)
+    with DeferredAllReduce(worker.fabric, d, late=delay > 0) as all_reduce:
         for k in count(worker.state.step + 1):
             yield x
             worker.gradient(x, out=g)
             worker.update(x, g)
-            for part in due(k):
+            for fragment in due(k):
                 with worker.updating:
-                    copy(z[part], d[part])
-                    d[part] -= x[part]
-                means.begin(part)
-            for part in due(k - late):
-                means.finish(part)
+                    copy(z[fragment], d[fragment])
+                    d[fragment] -= x[fragment]
+                all_reduce.begin(fragment)
+            for fragment in due(k - delay):
+                all_reduce.finish(fragment)
                 with worker.updating:
-                    update(z[part], d[part], u[part], rule, scratch)
-                    x[part] -= z[part]
-                    x[part] *= alpha
-                    x[part] += z[part]
+                    update(z[fragment], d[fragment], u[fragment], rule, scratch)
+                    x[fragment] -= z[fragment]
+                    x[fragment] *= alpha
+                    x[fragment] += z[fragment]
 
 
-def in_turn(size: int, fragments: int, every: int) -> Callable[[int], list[slice]]:
+def fragment_schedule(
+    size: int, fragments: int, every: int
+) -> Callable[[int], list[slice]]:
     """Return a function from a step number (from 1) to the fragments that are due.
 
     Each fragment is due once per `every` steps, the last one at multiples of `every`.
@@ -140,13 +142,13 @@ def in_turn(size: int, fragments: int, every: int) -> Callable[[int], list[slice
     count = min(fragments, size)
     ends = [size * number // count for number in range(count + 1)]
     parts = [slice(start, end) for start, end in pairwise(ends)]
-    first = [every * number // count for number in range(1, count + 1)]
+    offsets = [every * number // count for number in range(1, count + 1)]
 
     def due(step: int) -> list[slice]:
         return [
             part
-            for part, begins in zip(parts, first, strict=True)
-            if step > 0 and (step - begins) % every == 0
+            for part, offset in zip(parts, offsets, strict=True)
+            if step > 0 and (step - offset) % every == 0
         ]
 
     return due

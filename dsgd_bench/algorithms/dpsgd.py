@@ -54,8 +54,8 @@ def dpsgd(x: Array, worker: Worker, *, graph: GraphName = "ring") -> Steps:
         Name in `dsgd_bench.graphs.GRAPHS`; weights are Metropolis-Hastings.
     """
     g = np.zeros_like(x)
-    near, step = worker.graph(graph), worker.state.step
-    with create_mixer(worker.fabric, x, near, step=step) as mixer:
+    topology, step = worker.graph(graph), worker.state.step
+    with create_mixer(worker.fabric, x, topology, step=step) as mixer:
         while True:
             yield mixer.x
             with mixer.overlapped():

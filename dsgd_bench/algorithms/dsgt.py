@@ -25,7 +25,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import (
     Bound,
-    Case,
+    BoundInputs,
     Facts,
     dissemination_time,
     to_neighbors,
@@ -35,10 +35,10 @@ from dsgd_bench.exchanges.mixer import create_mixer
 from dsgd_bench.spec.ranges import GraphName
 
 
-def least_time(case: Case) -> Bound:
+def lower_bound(case: BoundInputs) -> Bound:
     """Return the `dpsgd-atc` bound for two vectors: the model and the tracker."""
-    seconds = (case.compute + 2 * bounds.averaging(case)).max()
-    return Bound(seconds, f"t + 2·{bounds.degree(case)}M/B")
+    seconds = (case.compute + 2 * bounds.gossip_seconds(case)).max()
+    return Bound(seconds, f"t + 2·{bounds.degree_factor(case)}M/B")
 
 
 @algorithm(
@@ -50,7 +50,7 @@ def least_time(case: Case) -> Bound:
         waits_for="neighbors",
         models_sent=lambda setup: 2 * to_neighbors(setup),
         traffic="neighbors",
-        bound=least_time,
+        bound=lower_bound,
         max_skew=dissemination_time,
         changing_graphs=True,
     ),
@@ -67,12 +67,12 @@ def dsgt(x: Array, worker: Worker, *, graph: GraphName = "ring") -> Steps:
     graph : str
         Name in `dsgd_bench.graphs.GRAPHS`; weights are Metropolis-Hastings.
     """
-    size, near, step = x.size, worker.graph(graph), worker.state.step
-    both = worker.state.keep("model and tracker", np.zeros_like(x, shape=2 * size))
-    copy(x, both[:size])
+    size, topology, step = x.size, worker.graph(graph), worker.state.step
+    xy = worker.state.keep("model and tracker", np.zeros_like(x, shape=2 * size))
+    copy(x, xy[:size])
     g = worker.state.keep("last gradient", np.zeros_like(x))
     try:
-        with create_mixer(worker.fabric, both, near, step=step) as mixer:
+        with create_mixer(worker.fabric, xy, topology, step=step) as mixer:
             while True:
                 x_i, y_i = mixer.x[:size], mixer.x[size:]
                 yield x_i
@@ -84,4 +84,4 @@ def dsgt(x: Array, worker: Worker, *, graph: GraphName = "ring") -> Steps:
                 worker.update(x_i, y_i)
                 mixer.mix()
     finally:
-        copy(both[:size], x)
+        copy(xy[:size], x)

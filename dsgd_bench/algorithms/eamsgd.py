@@ -69,32 +69,32 @@ def eamsgd(
     """
     g, d = np.zeros_like(x), np.zeros_like(x)
     v = worker.state.keep("velocity of its own", np.zeros_like(x))
-    ahead = np.zeros_like(x)
+    lookahead = np.zeros_like(x)
     alpha = beta / worker.workers
 
-    def answer(c: Array, model: Array, _sender: int) -> Array:
+    def respond(c: Array, model: Array, _sender: int) -> Array:
         model -= c
         model *= alpha
         c += model
         return model
 
-    with ParameterServer(worker.fabric, x, answer, servers, worker.state) as center:
+    with ParameterServer(worker.fabric, x, respond, servers, worker.state) as server:
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         for k in count(worker.state.step):
             yield x
             with worker.updating:
                 v *= mu
-                np.add(x, v, out=ahead)
+                np.add(x, v, out=lookahead)
             if k % every:
-                worker.gradient(ahead, out=g)
+                worker.gradient(lookahead, out=g)
             else:
-                with center.exchanging(x, into=d):
-                    worker.gradient(ahead, out=g)
+                with server.exchanging(x, into=d):
+                    worker.gradient(lookahead, out=g)
             with worker.updating:
-                worker.descend(ahead, g)
-                np.subtract(ahead, x, out=v)
-                np.copyto(x, ahead)
+                worker.descend(lookahead, g)
+                np.subtract(lookahead, x, out=v)
+                np.copyto(x, lookahead)
                 if k % every == 0:
                     x -= d

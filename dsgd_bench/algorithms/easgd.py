@@ -69,15 +69,15 @@ def easgd(
     g, d = np.zeros_like(x), np.zeros_like(x)
     alpha = beta / worker.workers
 
-    def answer(c: Array, model: Array, _sender: int) -> Array:
+    def respond(c: Array, model: Array, _sender: int) -> Array:
         model -= c
         model *= alpha
         c += model
         return model
 
-    with ParameterServer(worker.fabric, x, answer, servers, worker.state) as center:
+    with ParameterServer(worker.fabric, x, respond, servers, worker.state) as server:
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         for k in count(worker.state.step):
             yield x
@@ -85,7 +85,7 @@ def easgd(
                 worker.gradient(x, out=g)
                 worker.update(x, g)
             else:
-                with center.exchanging(x, into=d):
+                with server.exchanging(x, into=d):
                     worker.gradient(x, out=g)
                 with worker.updating:
                     worker.update(x, g)

@@ -27,7 +27,7 @@ Fixed point  same as `allreduce`
 
 import numpy as np
 
-from dsgd_bench.algorithms.allreduce_coded import least_time
+from dsgd_bench.algorithms.allreduce_coded import lower_bound
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.arrays import Array, copy
@@ -47,7 +47,7 @@ from dsgd_bench.spec.ranges import Share
         max_skew=1,
         models_sent=(0.0, 2.0),  # up to two models, depending on the codec
         traffic="all-reduce",
-        bound=least_time,
+        bound=lower_bound,
         checked_with={"codec": "whole"},
     ),
 )
@@ -67,21 +67,21 @@ def ef21(
     share : float
         Fraction of the elements that the sparsifying codecs `top` and `stride` send.
     """
-    state, new = worker.state, np.zeros_like(x)
+    state, difference = worker.state, np.zeros_like(x)
     g = state.keep("last gradient", np.zeros_like(x))
     h = state.keep("known mean", np.zeros_like(x))
     mean = CompressedAllReduce(
-        worker.fabric, new, codec, share, feedback=True, state=state
+        worker.fabric, difference, codec, share, feedback=True, state=state
     )
     while True:
         yield x
         with worker.updating:
-            copy(g, new)
-            new *= -1.0
+            copy(g, difference)
+            difference *= -1.0
         worker.gradient(x, out=g)
         with worker.updating:
-            new += g
-        mean.average(new)
+            difference += g
+        mean.average(difference)
         with worker.updating:
-            h += new
+            h += difference
         worker.update(x, h)

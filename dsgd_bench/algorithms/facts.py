@@ -59,8 +59,8 @@ WAITS_FOR = {
 }
 """Allowed values of `Facts.waits_for`: the ranks that a worker blocks on."""
 
-KEEP_STEP = dict.fromkeys(("all", "neighbors", "neighbors, late"), True)
-KEEP_STEP |= {"servers": False, "none": False}
+STRAGGLER_SLOWS_ALL = dict.fromkeys(("all", "neighbors", "neighbors, late"), True)
+STRAGGLER_SLOWS_ALL |= {"servers": False, "none": False}
 """Whether a permanent straggler slows all workers. "most" tolerates a few of them."""
 
 CLAIMS = {
@@ -99,7 +99,7 @@ class Setup(Struct, frozen=True):
         return max(int(self.settings.get("every", 1)), 1)
 
 
-class Links(Protocol):
+class LinkCosts(Protocol):
     """The view of the links between a run's hosts that lower bounds need."""
 
     @property
@@ -113,7 +113,7 @@ class Links(Protocol):
         """Return the transfer time in seconds of `nbytes` for each pair of ranks."""
 
 
-class Case(Struct, frozen=True):
+class BoundInputs(Struct, frozen=True):
     """The input of a lower bound: one trial on links of known bandwidth.
 
     Attributes
@@ -124,7 +124,7 @@ class Case(Struct, frozen=True):
         Gradient time of each worker, in seconds.
     model, dtype : float, str
         Model size in bytes, and the element type.
-    links : Links
+    links : LinkCosts
         Links of all ranks; the servers are the last ranks.
     """
 
@@ -132,7 +132,7 @@ class Case(Struct, frozen=True):
     compute: Floats
     model: float
     dtype: str
-    links: Links
+    links: LinkCosts
 
     @property
     def workers(self) -> int:
@@ -211,7 +211,7 @@ Amount = float | Callable[[Setup], float]
 Range = tuple[float, float]
 """A (minimum, maximum) pair."""
 
-Former = Callable[[Any], Mapping[str, Any]]
+SettingConverter = Callable[[Any], Mapping[str, Any]]
 """A function that maps the value of a legacy setting to current settings."""
 
 
@@ -248,7 +248,8 @@ class Facts:
         Maximum lead of one worker over another, in steps, if all workers stop after
         the same step. The number of workers is safe for every graph.
     bound : callable, optional
-        Maps a `Case` to a lower bound on the step time, or to None if none is known.
+        Maps a `BoundInputs` to a lower bound on the step time, or to None if none is
+        known.
     traffic : str
         The closest communication pattern in
         `dsgd_bench.fabric.traffic_patterns.TRAFFIC_PATTERNS`, if any.
@@ -312,7 +313,7 @@ class Facts:
     staleness: str = "none"
     staleness_limits: Range | Callable[[Setup], Range] = (0.0, inf)
     max_skew: Amount = lambda setup: setup.workers
-    bound: Callable[[Case], Bound | None] | None = None
+    bound: Callable[[BoundInputs], Bound | None] | None = None
     traffic: str = ""
     all_reduced: Amount = 0.0
     warm_up: Amount = 0
@@ -329,7 +330,7 @@ class Facts:
     paper_times: PaperTimes | None = None
     reference: bool = False
     control: bool = False
-    former_settings: Mapping[str, Former] = field(default_factory=dict)
+    former_settings: Mapping[str, SettingConverter] = field(default_factory=dict)
     free_running: bool = False
     checked_with: Mapping[str, Any] = field(default_factory=dict)
     rule: int = 1
@@ -362,26 +363,26 @@ class Facts:
     @property
     def keeps_step(self) -> bool | None:
         """Whether one straggler eventually slows all workers; None if unknown."""
-        return KEEP_STEP.get(self.waits_for)
+        return STRAGGLER_SLOWS_ALL.get(self.waits_for)
 
     @property
     def unsaid(self) -> tuple[str, ...]:
         """Names of the undeclared fields whose checks and expectations are skipped."""
-        said = {
+        declared = {
             "traits": self.traits,
             "waits_for": self.waits_for,
             "models_sent": self.models_sent is not None,
             "bound": self.bound,
         }
-        return tuple(name for name, value in said.items() if not value)
+        return tuple(name for name, value in declared.items() if not value)
 
     def models(self, setup: Setup) -> Range:
         """Return the minimum and maximum models that a worker sends per gradient."""
         if setup.workers + setup.servers == 1:
             return 0.0, 0.0
         sent = (0.0, inf) if self.models_sent is None else self.models_sent
-        found = sent(setup) if callable(sent) else sent
-        return found if isinstance(found, tuple) else (float(found), float(found))
+        value = sent(setup) if callable(sent) else sent
+        return value if isinstance(value, tuple) else (float(value), float(value))
 
     def stale(self, setup: Setup) -> Range:
         """Return the minimum and maximum staleness after the warm-up."""
@@ -389,7 +390,7 @@ class Facts:
         return limits(setup) if callable(limits) else limits
 
 
-def amount(fact: Amount, setup: Setup) -> float:
+def evaluate_amount(fact: Amount, setup: Setup) -> float:
     """Evaluate an `Amount` for `setup`."""
     return fact(setup) if callable(fact) else fact
 

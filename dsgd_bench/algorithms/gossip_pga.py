@@ -24,7 +24,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import (
     Bound,
-    Case,
+    BoundInputs,
     Facts,
     Setup,
     dissemination_time,
@@ -35,18 +35,18 @@ from dsgd_bench.exchanges.mixer import create_mixer
 from dsgd_bench.spec.ranges import Count, GraphName
 
 
-def sent(setup: Setup) -> float:
+def models_sent(setup: Setup) -> float:
     """Return the mean models sent per step: H - 1 gossip steps and one all-reduce."""
     return ((setup.every - 1) * to_neighbors(setup) + 1.0) / setup.every
 
 
-def least_time(case: Case) -> Bound:
+def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound averaged over H - 1 gossip steps and one all-reduce step."""
     h, t = case.every, case.compute
-    mean = t.max() + bounds.ring(case).max()
-    gossip = (t + bounds.averaging(case)).max()
-    formula = f"t + ((H-1)·{bounds.degree(case)}M/B + 2(n-1)/n·M/B)/H"
-    return Bound(((h - 1) * gossip + mean) / h, formula)
+    all_reduce = t.max() + bounds.ring_seconds(case).max()
+    gossip = (t + bounds.gossip_seconds(case)).max()
+    formula = f"t + ((H-1)·{bounds.degree_factor(case)}M/B + 2(n-1)/n·M/B)/H"
+    return Bound(((h - 1) * gossip + all_reduce) / h, formula)
 
 
 @algorithm(
@@ -56,11 +56,11 @@ def least_time(case: Case) -> Bound:
         traits={"synchronous", "mean-preserving", "consensus", "undirected"},
         vectors=3,
         waits_for="neighbors",
-        models_sent=sent,
+        models_sent=models_sent,
         traffic="neighbors",
-        bound=least_time,
+        bound=lower_bound,
         max_skew=lambda setup: min(dissemination_time(setup), setup.every),
-        all_reduced=lambda setup: 1.0 / (setup.every * sent(setup)),
+        all_reduced=lambda setup: 1.0 / (setup.every * models_sent(setup)),
     ),
 )
 def gossip_pga(

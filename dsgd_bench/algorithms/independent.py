@@ -31,7 +31,7 @@ from dsgd_bench.arrays import Array
         waits_for="none",
         models_sent=0,
         staleness_limits=(0.0, 0.0),
-        bound=bounds.alone,
+        bound=bounds.compute_only,
         control=True,
     ),
 )

@@ -12,7 +12,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import (
     Bound,
-    Case,
+    BoundInputs,
     Facts,
     PaperTimes,
     Setup,
@@ -57,7 +57,7 @@ from dsgd_bench.spec.ranges import (
 __all__ = [
     "Array",
     "Bound",
-    "Case",
+    "BoundInputs",
     "CodecName",
     "CompressedAllReduce",
     "CompressedGossip",

@@ -66,28 +66,28 @@ def malenia(
     """
     g = np.zeros_like(x)
 
-    def answer(part: Array, gradient: Array, sender: int) -> Array:
-        if center.delay:
-            center.drop()
-            return part
+    def respond(shard: Array, gradient: Array, sender: int) -> Array:
+        if server.delay:
+            server.drop()
+            return shard
         table.add(gradient, sender)
         if table.full:
-            worker.update(part, table.mean)
+            worker.update(shard, table.mean)
             table.clear()
         else:
-            center.keep()
-        return part
+            server.keep()
+        return shard
 
-    center_type = RestartingParameterServer if restart else ParameterServer
-    with center_type(worker.fabric, x, answer, servers, worker.state) as center:
-        table = GradientTable(center.part, worker.workers, worker.state)
+    server_type = RestartingParameterServer if restart else ParameterServer
+    with server_type(worker.fabric, x, respond, servers, worker.state) as server:
+        table = GradientTable(server.part, worker.workers, worker.state)
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         while True:
             yield x
-            if isinstance(center, RestartingParameterServer):
-                center.step(worker.interruptible_gradient, x, g)
+            if isinstance(server, RestartingParameterServer):
+                server.step(worker.interruptible_gradient, x, g)
             else:
                 worker.gradient(x, out=g)
-                center.exchange(g, into=x)
+                server.exchange(g, into=x)

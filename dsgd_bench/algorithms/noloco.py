@@ -32,7 +32,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import (
     Bound,
-    Case,
+    BoundInputs,
     Facts,
     Setup,
     dissemination_time,
@@ -43,17 +43,17 @@ from dsgd_bench.exchanges.mixer import create_mixer
 from dsgd_bench.spec.ranges import Count, GraphName, Positive, ShareBelowOne
 
 
-def sent(setup: Setup) -> tuple[float, float]:
+def models_sent(setup: Setup) -> tuple[float, float]:
     """Return the range of models sent per step; with odd n, one worker is unpaired."""
     phases = setup.graph.phases if setup.graph else ()
-    numbers = [len(targets) for phase in phases for targets in phase] or [0]
-    return min(numbers) / setup.every, max(numbers) / setup.every
+    degrees = [len(targets) for phase in phases for targets in phase] or [0]
+    return min(degrees) / setup.every, max(degrees) / setup.every
 
 
-def least_time(case: Case) -> Bound:
+def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound for a neighbor exchange after every H-th gradient."""
-    seconds = (case.compute + bounds.averaging(case) / case.every).max()
-    return Bound(seconds, f"t + {bounds.degree(case)}M/(H·B)")
+    seconds = (case.compute + bounds.gossip_seconds(case) / case.every).max()
+    return Bound(seconds, f"t + {bounds.degree_factor(case)}M/(H·B)")
 
 
 @algorithm(
@@ -63,9 +63,9 @@ def least_time(case: Case) -> Bound:
         traits={"synchronous", "undirected"},
         vectors=5,
         waits_for="neighbors",
-        models_sent=sent,
+        models_sent=models_sent,
         traffic="neighbors",
-        bound=least_time,
+        bound=lower_bound,
         max_skew=lambda setup: setup.every * dissemination_time(setup),
         changing_graphs=True,
         overlapped_form_of="dpsgd-atc",
@@ -102,8 +102,8 @@ def noloco(
     z = worker.state.keep("outer model", x.copy())
     u = worker.state.keep("outer velocity", np.zeros_like(x))
     rule, scratch = SgdRule(outer_lr, outer_momentum, 0.0, False), ScratchPair.like(x)
-    near, step = worker.graph(graph), worker.state.step
-    with create_mixer(worker.fabric, x, near, step=step // every) as mixer:
+    topology, step = worker.graph(graph), worker.state.step
+    with create_mixer(worker.fabric, x, topology, step=step // every) as mixer:
         for k in count(step + 1):
             yield mixer.x
             worker.gradient(mixer.x, out=g)

@@ -89,42 +89,42 @@ def odsgd(  # noqa: PLR0913 (every setting is an argument)
     """
     y = worker.state.keep("local", x.copy())
     latest_two = worker.state.keep("global", np.stack([x, x]))
-    g, sent = np.zeros_like(x), np.zeros_like(x)
+    g, pushed = np.zeros_like(x), np.zeros_like(x)
     compensate = DelayCompensation(x, local, strength, memory, worker.state)
-    under_way = False
+    push_pending = False
 
-    def answer(shard: Array, mean: Array, _last: int) -> Array:
+    def respond(shard: Array, mean: Array, _last: int) -> Array:
         worker.update(shard, mean)
         return shard
 
     with SynchronousParameterServer(
-        worker.fabric, x, answer, servers, worker.state
-    ) as center:
+        worker.fabric, x, respond, servers, worker.state
+    ) as server:
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         for k in count(worker.state.step):
-            latest, before = latest_two[k % 2], latest_two[1 - k % 2]
+            latest, previous = latest_two[k % 2], latest_two[1 - k % 2]
             if k <= warmup:
                 np.copyto(latest, y)
             try:
                 yield y
             except GeneratorExit:  # the last gradient is still to be sent
-                if under_way:
-                    center.exchange(sent, into=latest)
+                if push_pending:
+                    server.exchange(pushed, into=latest)
                 np.copyto(x, latest)
                 raise
-            if under_way:
-                with center.exchanging(sent, into=latest):
+            if push_pending:
+                with server.exchanging(pushed, into=latest):
                     worker.gradient(y, out=g)
             else:
                 worker.gradient(y, out=g)
             if k < warmup:
-                center.exchange(g, into=y)
+                server.exchange(g, into=y)
                 continue
             with worker.updating:
-                np.copyto(sent, g)
-                compensate(g, latest, before)
+                np.copyto(pushed, g)
+                compensate(g, latest, previous)
                 np.copyto(y, latest)
                 worker.descend(y, g, scale=local_lr)
-            under_way = True
+            push_pending = True

@@ -44,7 +44,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import (
     Bound,
-    Case,
+    BoundInputs,
     Facts,
     dissemination_time,
     to_neighbors,
@@ -54,14 +54,14 @@ from dsgd_bench.exchanges.overlapped_push_sum import OverlappedPushSum
 from dsgd_bench.spec.ranges import GraphName, Index
 
 
-def least_time(case: Case) -> Bound:
+def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound for an exchange overlapped with tau gradients; 0 gives SGP's."""
     tau = int(case.setup.settings["tau"])
     if tau == 0:
         return bounds.after_neighbors(case)
-    seconds = max(case.compute.max(), bounds.averaging(case).max() / tau)
-    rate = "B" if tau == 1 else f"({tau}B)"
-    return Bound(seconds, f"max(t, {bounds.degree(case)}M/{rate})")
+    seconds = max(case.compute.max(), bounds.gossip_seconds(case).max() / tau)
+    divisor = "B" if tau == 1 else f"({tau}B)"
+    return Bound(seconds, f"max(t, {bounds.degree_factor(case)}M/{divisor})")
 
 
 @algorithm(
@@ -74,7 +74,7 @@ def least_time(case: Case) -> Bound:
         models_sent=lambda setup: to_neighbors(setup) / max(setup.settings["tau"], 1),
         traffic="put",
         staleness="steps",
-        bound=least_time,
+        bound=lower_bound,
         staleness_limits=lambda setup: (0.0, setup.settings["tau"]),
         max_skew=lambda setup: dissemination_time(setup) * (1 + setup.settings["tau"]),
         weighted=lambda setup: setup.settings["weights"],

@@ -45,7 +45,7 @@ from dsgd_bench.spec.ranges import Count, ShareBelowOne
         waits_for="all",
         models_sent=one_per_period,
         traffic="all-reduce",
-        bound=bounds.late_all_reduce,
+        bound=bounds.deferred_all_reduce,
         all_reduced=1.0,
         max_skew=lambda setup: 2 * setup.every,
         overlapped_form_of="allreduce",
@@ -86,17 +86,19 @@ def overlap_localsgd(
         ScratchPair.like(x),
         slice(0, x.size),
     )
-    with DeferredAllReduce(worker.fabric, d, late=True) as means:
+    with DeferredAllReduce(worker.fabric, d, late=True) as all_reduce:
         for k in count(worker.state.step + 1):
             yield x
             worker.gradient(x, out=g)
             worker.update(x, g)
             if k % every == 0:
-                means.finish(whole)  # nothing is pending the first time, and d is 0
+                all_reduce.finish(
+                    whole
+                )  # nothing is pending the first time, and d is 0
                 with worker.updating:
                     update(z, d, v, rule, scratch)
                     x *= 1.0 - alpha
                     axpy(alpha, z, x, scratch.step)
                     copy(z, d)
                     d -= x
-                means.begin(whole)
+                all_reduce.begin(whole)

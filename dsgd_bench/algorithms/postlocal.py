@@ -53,7 +53,7 @@ def postlocal(
         Length of the first phase in epochs, counted over all workers.
     """
     g = np.zeros_like(x)
-    local = worker.state.keep("local steps", np.zeros(1, np.int64))
+    local_steps = worker.state.keep("local steps", np.zeros(1, np.int64))
     while True:
         yield x
         worker.gradient(x, out=g)
@@ -62,6 +62,6 @@ def postlocal(
             worker.update(x, g)
             continue
         worker.update(x, g)
-        local += 1
-        if local.item() % every == 0:
+        local_steps += 1
+        if local_steps.item() % every == 0:
             worker.fabric.average(x)

@@ -28,25 +28,26 @@ import numpy as np
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import Bound, Case, Facts
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.low_rank_allreduce import LowRankAllReduce
 from dsgd_bench.spec.ranges import Few
 
-SINGLE = 4
+FLOAT32_BYTES = 4
 """Bytes per model element that the lower bound assumes (float32)."""
 
 
-def least_time(case: Case) -> Bound | None:
+def lower_bound(case: BoundInputs) -> Bound | None:
     """Return the bound for a gradient and two all-reduces of r sqrt(dim) elements.
 
-    With `by_layer` there is none: sizes depend on layer shapes, which a `Case` lacks.
+    With `by_layer` there is none: sizes depend on layer shapes, which a `BoundInputs`
+    lacks.
     """
     if case.setup.settings["by_layer"]:
         return None
-    side = sqrt(case.model / SINGLE)
-    share = min(2 * case.setup.settings["r"] / max(side, 1.0), 2.0)
-    seconds = case.compute.max() + share * bounds.ring(case).max()
+    side = sqrt(case.model / FLOAT32_BYTES)
+    compression = min(2 * case.setup.settings["r"] / max(side, 1.0), 2.0)
+    seconds = case.compute.max() + compression * bounds.ring_seconds(case).max()
     return Bound(seconds, "t + 2(n-1)/n·2r·sqrt(M)/B")
 
 
@@ -61,7 +62,7 @@ def least_time(case: Case) -> Bound | None:
         models_sent=(0.0, 4.0),  # worst case: 2 model elements, 4 per factor
         traffic="all-reduce",
         all_reduced=1.0,
-        bound=least_time,
+        bound=lower_bound,
     ),
 )
 def powersgd(x: Array, worker: Worker, *, r: Few = 4, by_layer: bool = False) -> Steps:

@@ -77,15 +77,15 @@ def qgm(
     nesterov : bool
         Whether to use Nesterov instead of heavy-ball momentum.
     """
-    g, before, scratch = np.zeros_like(x), np.zeros_like(x), Scratch(x)
+    g, x_before, scratch = np.zeros_like(x), np.zeros_like(x), Scratch(x)
     m = worker.state.keep("momentum", np.zeros_like(x))
-    near, step = worker.graph(graph), worker.state.step
-    with create_mixer(worker.fabric, x, near, step=step) as mixer:
+    topology, step = worker.graph(graph), worker.state.step
+    with create_mixer(worker.fabric, x, topology, step=step) as mixer:
         while True:
             yield mixer.x
             worker.gradient(mixer.x, out=g)
             with worker.updating:
-                copy(mixer.x, before)
+                copy(mixer.x, x_before)
                 axpy(mu**2 / (1 + mu) if nesterov else mu, m, g, scratch)
             if nesterov:
                 worker.descend(mixer.x, g, scale=1 + mu)
@@ -93,7 +93,7 @@ def qgm(
                 worker.update(mixer.x, g)
             mixer.mix()
             with worker.updating:
-                before -= mixer.x
+                x_before -= mixer.x
                 m *= mu
                 # a schedule may end at lr = 0; the change is then only from averaging
-                axpy((1 - mu) / (worker.lr or inf), before, m, scratch)
+                axpy((1 - mu) / (worker.lr or inf), x_before, m, scratch)

@@ -71,21 +71,21 @@ def rennala(
     """
     g = np.zeros_like(x)
 
-    def answer(_part: Array, gradient: Array, _sender: int) -> Array:
-        return minibatch.answer(center, gradient, worker)
+    def respond(_shard: Array, gradient: Array, _sender: int) -> Array:
+        return minibatch.answer(server, gradient, worker)
 
-    center_type = RestartingParameterServer if restart else ParameterServer
-    with center_type(worker.fabric, x, answer, servers, worker.state) as center:
+    server_type = RestartingParameterServer if restart else ParameterServer
+    with server_type(worker.fabric, x, respond, servers, worker.state) as server:
         minibatch = MinibatchAccumulator(
-            center.part, batch or worker.workers, worker.state
+            server.part, batch or worker.workers, worker.state
         )
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         while True:
             yield x
-            if isinstance(center, RestartingParameterServer):
-                center.step(worker.interruptible_gradient, x, g)
+            if isinstance(server, RestartingParameterServer):
+                server.step(worker.interruptible_gradient, x, g)
             else:
                 worker.gradient(x, out=g)
-                center.exchange(g, into=x)
+                server.exchange(g, into=x)

@@ -63,30 +63,30 @@ def ringleader(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
     """
     g, n, state = np.zeros_like(x), worker.workers, worker.state
     rounds = state.keep("rounds", np.zeros(1, np.int64))
-    had_turn = state.keep("had turn", np.zeros(n, np.bool_))
+    updated = state.keep("had turn", np.zeros(n, np.bool_))
 
-    def answer(part: Array, gradient: Array, sender: int) -> Array:
-        early = had_turn.item(sender)
-        table = tables[(rounds.item(0) + early) % 2]
+    def respond(shard: Array, gradient: Array, sender: int) -> Array:
+        next_round = updated.item(sender)
+        table = tables[(rounds.item(0) + next_round) % 2]
         table.add(gradient, sender)
-        if early or not table.full:
-            center.keep()
-            return part
-        worker.update(part, table.mean)
-        had_turn[sender] = True
-        if had_turn.all():
+        if next_round or not table.full:
+            server.keep()
+            return shard
+        worker.update(shard, table.mean)
+        updated[sender] = True
+        if updated.all():
             table.clear()
-            had_turn.fill(False)
+            updated.fill(False)
             rounds[0] += 1
-        return part
+        return shard
 
-    with ParameterServer(worker.fabric, x, answer, servers, state) as center:
-        even = GradientTable(center.part, n, state, "even")
-        tables = (even, GradientTable(center.part, n, state, "odd"))
+    with ParameterServer(worker.fabric, x, respond, servers, state) as server:
+        even = GradientTable(server.part, n, state, "even")
+        tables = (even, GradientTable(server.part, n, state, "odd"))
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         while True:
             yield x
             worker.gradient(x, out=g)
-            center.exchange(g, into=x)
+            server.exchange(g, into=x)

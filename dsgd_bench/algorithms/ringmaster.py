@@ -60,20 +60,20 @@ def ringmaster(
         Delay threshold R, in updates; by default twice the number of workers.
     """
     g = np.zeros_like(x)
-    most = limit or 2 * worker.workers
+    threshold = limit or 2 * worker.workers
 
-    def answer(part: Array, gradient: Array, _sender: int) -> Array:
-        if center.delay < most:
-            worker.update(part, gradient)
+    def respond(shard: Array, gradient: Array, _sender: int) -> Array:
+        if server.delay < threshold:
+            worker.update(shard, gradient)
         else:
-            center.drop()
-        return part
+            server.drop()
+        return shard
 
-    with ParameterServer(worker.fabric, x, answer, servers, worker.state) as center:
+    with ParameterServer(worker.fabric, x, respond, servers, worker.state) as server:
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         while True:
             yield x
             worker.gradient(x, out=g)
-            center.exchange(g, into=x)
+            server.exchange(g, into=x)

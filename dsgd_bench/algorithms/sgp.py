@@ -30,7 +30,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.facts import (
     Bound,
-    Case,
+    BoundInputs,
     Facts,
     Setup,
     dissemination_time,
@@ -41,7 +41,7 @@ from dsgd_bench.exchanges.push_sum import push_sum
 from dsgd_bench.spec.ranges import GraphName, NotNegative
 
 
-def sent(setup: Setup) -> float | tuple[float, float]:
+def models_sent(setup: Setup) -> float | tuple[float, float]:
     """Return the models sent per step, as a range if the first epochs differ."""
     later = to_neighbors(setup)
     if not setup.settings["early_epochs"]:
@@ -52,7 +52,7 @@ def sent(setup: Setup) -> float | tuple[float, float]:
     return min(early, later), max(early, later)
 
 
-def least_time(case: Case) -> Bound | None:
+def lower_bound(case: BoundInputs) -> Bound | None:
     """Return the bound for a gradient and a neighbor exchange; None for hybrids."""
     if case.setup.settings["early_epochs"]:
         return None
@@ -66,9 +66,9 @@ def least_time(case: Case) -> Bound | None:
         traits={"synchronous", "push-sum", "mean-preserving"},
         vectors=5,
         waits_for="neighbors",
-        models_sent=sent,
+        models_sent=models_sent,
         traffic="ring",
-        bound=least_time,
+        bound=lower_bound,
         max_skew=dissemination_time,
         weighted=lambda setup: setup.settings["weights"],
         claims={"slow-network"},
@@ -105,10 +105,15 @@ def sgp(  # noqa: PLR0913 (every setting is an argument)
         reach the true average on unbalanced graphs.
     """
     g = worker.fabric.zeros_like(z)
-    later = worker.graph(graph)
-    earlier = worker.graph(early_graph) if early_graph else later
+    main_topology = worker.graph(graph)
+    early_topology = worker.graph(early_graph) if early_graph else main_topology
     with push_sum(
-        worker.fabric, z, earlier, later, weights=weights, state=worker.state
+        worker.fabric,
+        z,
+        early_topology,
+        main_topology,
+        weights=weights,
+        state=worker.state,
     ) as push:
         for k in count(worker.state.step):
             yield z
@@ -119,5 +124,5 @@ def sgp(  # noqa: PLR0913 (every setting is an argument)
                 worker.update(push.x, g)
             else:
                 worker.update(push.x, g)
-                push.mix(earlier if is_early else later, k)
+                push.mix(early_topology if is_early else main_topology, k)
             push.debias()

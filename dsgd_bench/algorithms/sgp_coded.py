@@ -31,7 +31,7 @@ Fixed point  same as `sgp`; the consensus distance grows with the compression
 from typing import Literal
 
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.choco import least_time, sent
+from dsgd_bench.algorithms.choco import lower_bound, models_sent
 from dsgd_bench.algorithms.facts import Facts, Setup, dissemination_time
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.compressed_push_sum import CompressedPushSum
@@ -40,7 +40,7 @@ from dsgd_bench.spec.ranges import GraphName, Share
 Codec = Literal["whole", "bfloat16", "half", "top", "stride"]
 
 
-def careful(codec: Codec, share: float, period: int) -> float:
+def default_gamma(codec: Codec, share: float, period: int) -> float:
     """Return a consensus step size gamma that converges; 1 for dense codecs.
 
     For `top` it is half the default of `choco`, with which 16 ranks diverged on a
@@ -50,7 +50,7 @@ def careful(codec: Codec, share: float, period: int) -> float:
     return {"top": share, "stride": share / period}.get(codec, 1.0)
 
 
-def held(setup: Setup) -> int:
+def worker_vectors(setup: Setup) -> int:
     """Return a worker's vectors: five, plus two per step of the graph's cycle."""
     return 5 + 2 * setup.graphs["graph"].period
 
@@ -60,11 +60,11 @@ def held(setup: Setup) -> int:
     Facts(
         paper="arXiv:2002.09964",
         traits={"synchronous", "push-sum", "mean-preserving"},
-        vectors=held,
+        vectors=worker_vectors,
         waits_for="neighbors",
-        models_sent=sent,
+        models_sent=models_sent,
         traffic="ring",
-        bound=least_time,
+        bound=lower_bound,
         max_skew=dissemination_time,
         checked_with={"codec": "whole"},
     ),
@@ -98,9 +98,9 @@ def sgp_coded(
         Name in `dsgd_bench.graphs.GRAPHS`.
     """
     g, state = worker.fabric.zeros_like(z), worker.state
-    near = worker.graph(graph)
-    step = careful(codec, share, near.period) if gamma is None else gamma
-    with CompressedPushSum(worker.fabric, z, near, codec, share, state) as push:
+    topology = worker.graph(graph)
+    step = default_gamma(codec, share, topology.period) if gamma is None else gamma
+    with CompressedPushSum(worker.fabric, z, topology, codec, share, state) as push:
         while True:
             yield z
             worker.gradient(z, out=g)

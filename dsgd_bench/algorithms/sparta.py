@@ -20,12 +20,12 @@ import numpy as np
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import Bound, Case, Facts, Setup
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.spec.ranges import Share
 
 
-def sent(setup: Setup) -> float:
+def models_sent(setup: Setup) -> float:
     """Return the fraction of a model that is sent in each step."""
     return 1.0 / stride(setup.settings["share"])
 
@@ -35,9 +35,11 @@ def stride(share: float) -> int:
     return max(1, round(1 / max(share, 1e-9)))
 
 
-def least_time(case: Case) -> Bound:
+def lower_bound(case: BoundInputs) -> Bound:
     """Return the bound for a gradient and a ring all-reduce of 1/m of the model."""
-    seconds = case.compute.max() + sent(case.setup) * bounds.ring(case).max()
+    seconds = (
+        case.compute.max() + models_sent(case.setup) * bounds.ring_seconds(case).max()
+    )
     return Bound(seconds, "t + 2(n-1)/n·M/(m·B)")
 
 
@@ -51,7 +53,7 @@ def least_time(case: Case) -> Bound:
         max_skew=1,
         models_sent=(0.0, 1.0),  # rounded up to whole elements, at most a full model
         traffic="all-reduce",
-        bound=least_time,
+        bound=lower_bound,
         all_reduced=1.0,
         checked_with={"share": 0.5},
     ),
@@ -69,12 +71,12 @@ def sparta(x: Array, worker: Worker, *, share: Share = 0.01) -> Steps:
         Fraction of the elements averaged per step; 1 is `localsgd` with H = 1.
     """
     g, m = np.zeros_like(x), stride(share)
-    few = worker.fabric.zeros_like(np.zeros_like(x, shape=-(-x.size // m)))
+    buffer = worker.fabric.zeros_like(np.zeros_like(x, shape=-(-x.size // m)))
     for k in count(worker.state.step):
         yield x
         worker.gradient(x, out=g)
         worker.update(x, g)
-        taken = x[k % m :: m]
-        few[: taken.size] = taken
-        worker.fabric.average(few)
-        taken[:] = few[: taken.size]
+        selected = x[k % m :: m]
+        buffer[: selected.size] = selected
+        worker.fabric.average(buffer)
+        selected[:] = buffer[: selected.size]

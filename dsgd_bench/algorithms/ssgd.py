@@ -52,17 +52,17 @@ def ssgd(x: Array, worker: Worker, *, servers: Servers = 1) -> Steps:
     """
     g = np.zeros_like(x)
 
-    def answer(shard: Array, mean: Array, _last: int) -> Array:
+    def respond(shard: Array, mean: Array, _last: int) -> Array:
         worker.update(shard, mean)
         return shard
 
     with SynchronousParameterServer(
-        worker.fabric, x, answer, servers, worker.state
-    ) as center:
+        worker.fabric, x, respond, servers, worker.state
+    ) as server:
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         while True:
             yield x
             worker.gradient(x, out=g)
-            center.exchange(g, into=x)
+            server.exchange(g, into=x)

@@ -59,18 +59,18 @@ def ssgd_backup(
     """
     g = np.zeros_like(x)
 
-    def answer(_part: Array, gradient: Array, _sender: int) -> Array:
-        return minibatch.answer(center, gradient, worker)
+    def respond(_shard: Array, gradient: Array, _sender: int) -> Array:
+        return minibatch.answer(server, gradient, worker)
 
     with GatedParameterServer(
-        worker.fabric, x, answer, servers, worker.state
-    ) as center:
-        first = max(worker.workers - backups, 1)
-        minibatch = MinibatchAccumulator(center.part, first, worker.state)
+        worker.fabric, x, respond, servers, worker.state
+    ) as server:
+        quorum = max(worker.workers - backups, 1)
+        minibatch = MinibatchAccumulator(server.part, quorum, worker.state)
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         while True:
             yield x
             worker.gradient(x, out=g)
-            center.exchange(g, into=x)
+            server.exchange(g, into=x)

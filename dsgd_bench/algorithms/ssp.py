@@ -27,7 +27,7 @@ from dsgd_bench.exchanges.gated_server import GatedParameterServer
 from dsgd_bench.spec.ranges import Index, Servers
 
 
-def versions_between(setup: Setup) -> Range:
+def staleness_limits(setup: Setup) -> Range:
     """Return the minimum and maximum staleness, in updates.
 
     Any other worker is at most s steps behind when this worker reads the model, and at
@@ -46,7 +46,7 @@ def versions_between(setup: Setup) -> Range:
         models_sent=1,
         traffic="server",
         staleness="versions",
-        staleness_limits=versions_between,
+        staleness_limits=staleness_limits,
         bound=bounds.after_server,
     ),
 )
@@ -68,21 +68,21 @@ def ssp(x: Array, worker: Worker, *, servers: Servers = 1, slack: Index = 3) -> 
     g = np.zeros_like(x)
     clocks = worker.state.keep("clocks", np.zeros(worker.workers, np.int64))
 
-    def answer(part: Array, gradient: Array, sender: int) -> Array:
-        worker.update(part, gradient)
+    def respond(shard: Array, gradient: Array, sender: int) -> Array:
+        worker.update(shard, gradient)
         clocks[sender] += 1
-        return part
+        return shard
 
     def ready(sender: int) -> bool:
-        return bool(clocks[sender] <= clocks[center.present].min() + slack)
+        return bool(clocks[sender] <= clocks[server.present].min() + slack)
 
     with GatedParameterServer(
-        worker.fabric, x, answer, servers, worker.state, ready=ready
-    ) as center:
+        worker.fabric, x, respond, servers, worker.state, ready=ready
+    ) as server:
         if worker.serves:
-            yield from center.serve()
+            yield from server.serve()
             return
         while True:
             yield x
             worker.gradient(x, out=g)
-            center.exchange(g, into=x)
+            server.exchange(g, into=x)

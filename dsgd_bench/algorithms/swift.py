@@ -59,7 +59,7 @@ from dsgd_bench.spec.ranges import Count, GraphName
         models_sent=lambda setup: (0.0, to_neighbors(setup)),
         traffic="put",
         staleness="steps",
-        bound=bounds.alone,
+        bound=bounds.compute_only,
         loses_messages=True,
         rule=2,
         earlier_rules={1: {"send_first": True}},
@@ -90,15 +90,20 @@ def swift(
     """
     g = np.zeros_like(x)
     topology = worker.graph(graph)
-    near, weights = topology.neighbors[worker.rank], topology.weights_of(worker.rank)
-    with LatestMailbox(worker.fabric, x, near, near, state=worker.state) as models:
+    neighbors, weights = (
+        topology.neighbors[worker.rank],
+        topology.weights_of(worker.rank),
+    )
+    with LatestMailbox(
+        worker.fabric, x, neighbors, neighbors, state=worker.state
+    ) as mailbox:
         for k in count(worker.state.step):
             yield x
             if send_first:
-                models.broadcast(x, k)
+                mailbox.broadcast(x, k)
             worker.gradient(x, out=g)
             if not send_first:
-                models.broadcast(x, k)
+                mailbox.broadcast(x, k)
             if (k + 1) % every == 0:
-                models.mix(x, weights, k)
+                mailbox.mix(x, weights, k)
             worker.update(x, g)

@@ -10,7 +10,7 @@ from math import inf
 from typing import Any
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.algorithms.base import Algorithm, silent
+from dsgd_bench.algorithms.base import Algorithm, placeholder_algorithm
 from dsgd_bench.algorithms.facts import OtherTraffic, PaperTimes, Range
 from dsgd_bench.config.plugin_facts import (
     AMOUNTS,
@@ -90,7 +90,7 @@ def _from_stored(name: str, stored: AlgorithmFacts) -> StoredAlgorithm:
     try:
         return StoredAlgorithm(
             name=name,
-            steps=silent(name).steps,
+            steps=placeholder_algorithm(name).steps,
             server_count=stored.servers,
             traits=frozenset(stored.traits),
             claims=frozenset(stored.claims),

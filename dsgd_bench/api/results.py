@@ -80,7 +80,7 @@ class Results:
     def __init__(self, *folders: Path, ids: Collection[str] | None = None) -> None:
         self._folders = folders
         listed = [
-            (trials.id_of(trial), trial)
+            (trials.stored_trial_id(trial), trial)
             for root in folders
             for trial in trials.find(root)
         ]

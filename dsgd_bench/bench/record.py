@@ -32,10 +32,10 @@ from dsgd_bench.spec.trial import (
     ProblemSpec,
     Trial,
 )
-from dsgd_bench.trace.shard import FLUSH_PERIOD
+from dsgd_bench.trace.shard import FLUSH_PERIOD_SECONDS
 from dsgd_bench.trial.budget import Budget
-from dsgd_bench.trial.snapshots import Snapshots, capacity_for
-from dsgd_bench.trial.worker import Worker, drive
+from dsgd_bench.trial.snapshots import Snapshots, snapshot_capacity
+from dsgd_bench.trial.worker import TrialWorker, run_steps
 
 SHARE_AIM = 0.01
 """Target for both the tracing overhead and the timer error, as a fraction of a step."""
@@ -186,7 +186,7 @@ def recording(fabric: Fabric, options: RecordingOptions) -> None:
         f"{1e3 * options.seconds:g} ms each",
         "Iterations": f"{options.iterations} runs each with and without tracing, "
         f"warm-up {options.warm_up}",
-        "Recording": f"one row per step, flushed every {FLUSH_PERIOD} s, to "
+        "Recording": f"one row per step, flushed every {FLUSH_PERIOD_SECONDS} s, to "
         f"{options.folder or tempfile.gettempdir()}",
         "Target": f"overhead <= {SHARE_AIM:.0%} of a step, "
         f"timer error <= {SHARE_AIM:.0%}",
@@ -215,7 +215,7 @@ def _run(fabric: Fabric, trial: Trial, folder: Path | None, found: Found) -> Non
     ledger = fabric.ledger
     fabric.ledger = witness = Witness(fabric.now, recorded=folder is not None)
     problem = MessageProblem(dimension=DIMENSION)
-    worker = Worker(trial, problem, fabric)
+    worker = TrialWorker(trial, problem, fabric)
     with TerminationCounters(fabric) as board:
         steps = adpsgd.steps(problem.initial(), worker)
         budget = Budget(
@@ -227,9 +227,11 @@ def _run(fabric: Fabric, trial: Trial, folder: Path | None, found: Found) -> Non
             synchronous=False,
         )
         x = problem.initial()
-        snapshots = Snapshots(x, capacity_for(MeasureSpec(target_loss=0.0), x.nbytes))
+        snapshots = Snapshots(
+            x, snapshot_capacity(MeasureSpec(target_loss=0.0), x.nbytes)
+        )
         with _shard(fabric, trial, folder) as shard, shard.recording():
-            drive(steps, worker, budget, snapshots.record, 1)
+            run_steps(steps, worker, budget, snapshots.record, 1)
         steps.close()
     fabric.ledger = ledger
     stamps = np.array(witness.stamps)
@@ -255,7 +257,7 @@ def _shard(
     if folder is None:
         yield _NoShard()
         return
-    facts = trace.Facts(
+    facts = trace.TrialMetadata(
         trial=trial,
         study="recording",
         provenance={},

@@ -31,10 +31,10 @@ from dsgd_bench.spec.trial import (
     ProblemSpec,
     Trial,
 )
-from dsgd_bench.trial import in_flight
+from dsgd_bench.trial import gradient_batching
 from dsgd_bench.trial.budget import Budget
-from dsgd_bench.trial.shared_state import Together
-from dsgd_bench.trial.worker import Worker, drive
+from dsgd_bench.trial.shared_state import SharedState
+from dsgd_bench.trial.worker import TrialWorker, run_steps
 
 NETWORK = "ethernet-10"
 
@@ -233,10 +233,12 @@ def _steps(world: World, options: SimulatorOptions, asked: ProblemSpec) -> float
     )
     problem = problems.make(trial.problem, trial.seed)
     algorithm = ALGORITHMS[options.algorithm]
-    together = Together(problem, in_flight=in_flight.of(problem, asked.batch))
+    together = SharedState(
+        problem, in_flight=gradient_batching.make_batcher(problem, asked.batch)
+    )
 
     def work(fabric: Fabric) -> None:
-        worker = Worker(trial, problem, fabric, together=together)
+        worker = TrialWorker(trial, problem, fabric, shared=together)
         x = problem.initial()
         with TerminationCounters(fabric) as board:
             steps = algorithm.steps(x, worker)
@@ -249,7 +251,7 @@ def _steps(world: World, options: SimulatorOptions, asked: ProblemSpec) -> float
                 synchronous=algorithm.synchronous,
                 lead=lambda: worker.lead,
             )
-            drive(steps, worker, budget, None, asked.batch)
+            run_steps(steps, worker, budget, None, asked.batch)
             steps.close()
 
     gc.collect()  # free the previous run's ranks, as a study does between trials

@@ -25,7 +25,7 @@ from dsgd_bench.io import printing
 from dsgd_bench.problems import Problem
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Trial
 from dsgd_bench.trial.budget import Budget
-from dsgd_bench.trial.worker import Worker, drive
+from dsgd_bench.trial.worker import TrialWorker, run_steps
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -144,7 +144,7 @@ def _in_turns(
 
 
 class _Driven:
-    """Training loop as `worker.drive` runs it, with a budget and step timers."""
+    """Training loop as `worker.run_steps` runs it, with a budget and step timers."""
 
     def __init__(self, fabric: Fabric, algorithm: Algorithm, problem: Problem) -> None:
         self._trial = Trial(
@@ -153,7 +153,7 @@ class _Driven:
             problem=SOFTMAX,
             budget=BudgetSpec(steps=STRETCH),
         )
-        self._worker = Worker(self._trial, problem, fabric)
+        self._worker = TrialWorker(self._trial, problem, fabric)
         self._synchronous = "synchronous" in algorithm.traits
         self._steps = algorithm.steps(problem.initial(), self._worker)
         self._like = problem.initial()
@@ -170,7 +170,7 @@ class _Driven:
                 workers=worker.workers,
                 synchronous=self._synchronous,
             )
-            drive(self._steps, worker, budget, None, BATCH)
+            run_steps(self._steps, worker, budget, None, BATCH)
         return median([row[1] for row in worker.fabric.ledger.rows])
 
     def close(self) -> None:

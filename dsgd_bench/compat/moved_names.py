@@ -165,19 +165,89 @@ MODULES: dict[str, str] = {
     "spec.offers": "plugins.registry",
     "spec.own_code": "plugins.loader",
     "study.asked": "study.loader",
+    "testing.broken": "testing.violations",
     "testing.driving": "testing.harness",
     "testing.everybody": "testing.universal",
+    "testing.pace": "testing.budgets",
+    "testing.search": "testing.shrinking",
+    "trace.disk": "trace.writing",
     "trace.earlier": "trace.legacy",
+    "trial.bare_form": "trial.mpi_baseline",
+    "trial.in_flight": "trial.gradient_batching",
+    "trial.known_verdict": "trial.preflight_reuse",
+    "trial.places": "trial.devices",
     "trial.together": "trial.shared_state",
 }
 """Released module -> the module that replaces it."""
 
 NAMES: dict[str, dict[str, str]] = {
+    "algorithms.acid": {
+        "IN_THE_PAPER": "PAPER_TRAFFIC",
+        "constants": "momentum_constants",
+        "least_time": "lower_bound",
+    },
+    "algorithms.adpsgd_coded": {
+        "held": "worker_vectors",
+        "least_time": "lower_bound",
+        "sent": "models_sent",
+    },
+    "algorithms.adpsgd_delta": {
+        "least_time": "lower_bound",
+    },
+    "algorithms.allreduce_coded": {
+        "least_time": "lower_bound",
+    },
+    "algorithms.base": {
+        "Neighbors": "NeighborSampler",
+        "Optimizer": "UntimedOptimizer",
+        "adopted": "from_plugin",
+        "silent": "placeholder_algorithm",
+    },
+    "algorithms.bounds": {
+        "SYMBOLS": "FORMULA_LEGEND",
+        "alone": "compute_only",
+        "averaging": "gossip_seconds",
+        "degree": "degree_factor",
+        "late_all_reduce": "deferred_all_reduce",
+        "own_link": "worker_link_seconds",
+        "pairwise": "pairwise_step_time",
+        "ring": "ring_seconds",
+        "served": "server_link_seconds",
+        "together": "contended_step_time",
+    },
+    "algorithms.choco": {
+        "careful": "default_gamma",
+        "least_time": "lower_bound",
+        "sent": "models_sent",
+    },
     "algorithms.compensation": {
         "Compensation": "DelayCompensation",
         "Kind": "CompensationKind",
     },
+    "algorithms.dasgd": {
+        "fewer_if_slow": "models_sent",
+        "in_one_sum": "gradients_per_sum",
+    },
+    "algorithms.diloco": {
+        "in_turn": "fragment_schedule",
+        "least_time": "lower_bound",
+    },
+    "algorithms.dsgt": {
+        "least_time": "lower_bound",
+    },
+    "algorithms.facts": {
+        "Case": "BoundInputs",
+        "Former": "SettingConverter",
+        "KEEP_STEP": "STRAGGLER_SLOWS_ALL",
+        "Links": "LinkCosts",
+        "amount": "evaluate_amount",
+    },
+    "algorithms.gossip_pga": {
+        "least_time": "lower_bound",
+        "sent": "models_sent",
+    },
     "algorithms.kit": {
+        "Case": "BoundInputs",
         "Center": "ParameterServer",
         "CodedGossip": "CompressedGossip",
         "CodedMean": "CompressedAllReduce",
@@ -195,9 +265,38 @@ NAMES: dict[str, dict[str, str]] = {
     "algorithms.minibatch": {
         "Minibatch": "MinibatchAccumulator",
     },
+    "algorithms.noloco": {
+        "least_time": "lower_bound",
+        "sent": "models_sent",
+    },
+    "algorithms.osgp": {
+        "least_time": "lower_bound",
+    },
+    "algorithms.powersgd": {
+        "SINGLE": "FLOAT32_BYTES",
+        "least_time": "lower_bound",
+    },
+    "algorithms.sgp": {
+        "least_time": "lower_bound",
+        "sent": "models_sent",
+    },
+    "algorithms.sgp_coded": {
+        "careful": "default_gamma",
+        "held": "worker_vectors",
+    },
+    "algorithms.sparta": {
+        "least_time": "lower_bound",
+        "sent": "models_sent",
+    },
+    "algorithms.ssp": {
+        "versions_between": "staleness_limits",
+    },
     "analysis.blocked": {
         "BLOCKED": "BLOCKED_SPANS",
         "SLICES": "TIME_SLICES",
+    },
+    "analysis.bounds": {
+        "bound": "step_time_bound",
     },
     "analysis.changes": {
         "Change": "TimeChange",
@@ -1223,6 +1322,224 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "slowdowns.recorded": {
         "Recorded": "RecordedSlowdown",
+    },
+    "testing.broken": {
+        "EndlessError": "ContractTimeoutError",
+        "equal": "assert_close",
+        "equal_steps": "assert_steps_close",
+        "raised": "to_contract_error",
+    },
+    "testing.case": {
+        "HOSTILE": "ADVERSARIAL_NETWORK",
+        "VARIATION": "GRADIENT_TIME_VARIATION",
+        "known": "resolve_algorithm",
+    },
+    "testing.check": {
+        "Asked": "CheckOptions",
+        "Finding": "ContractResult",
+        "check": "check_algorithm",
+        "contracts": "select_contracts",
+    },
+    "testing.driving": {
+        "Put": "ToDevice",
+        "Slope": "GradientFunction",
+        "Sloped": "ScriptedProblem",
+        "Walk": "RankRecord",
+        "a_budget": "make_budget",
+        "a_trial": "make_trial",
+        "bowl": "quadratic_gradient",
+        "flat": "zero_gradient",
+        "later": "_offset_steps",
+        "models_after": "global_model_after",
+        "name_of": "_describe",
+        "noting": "record_models",
+        "own_start": "initial_model_for",
+        "saved": "_copy_state",
+        "settled": "final_global_model",
+        "start_of": "initial_model",
+        "walk": "run_rank",
+        "workers": "worker_records",
+    },
+    "testing.everybody": {
+        "takes": "supports_optimizer",
+    },
+    "testing.on_mpi": {
+        "ANSWER": "RESULT_PREFIX",
+        "HANGS": "HUNG_RANK_PATTERN",
+        "LastWords": "AbortParser",
+        "WATCHDOG": "WATCHDOG_SECONDS",
+        "on_rank": "run_check_rank",
+        "smallest": "find_smallest_violations",
+        "try_out": "check_in_job",
+    },
+    "testing.pace": {
+        "Exactly": "FixedSteps",
+        "InTurn": "LockstepBudget",
+        "KeepingPace": "ThreadPacedBudget",
+        "PATIENCE": "THREAD_TIMEOUT_SECONDS",
+    },
+    "testing.ranks": {
+        "Ranks": "RankBackend",
+        "Work": "RankFunction",
+    },
+    "testing.search": {
+        "Broken": "Violation",
+        "LIMIT_SECONDS": "TIMEOUT_SECONDS",
+        "possible": "supported_sizes",
+        "smallest": "find_smallest_violation",
+        "try_out": "check_case",
+    },
+    "testing.traits": {
+        "STEPS": "CONSENSUS_STEPS",
+    },
+    "trace": {
+        "Facts": "TrialMetadata",
+        "Kind": "Decoded",
+        "Packed": "PackedRows",
+        "ShardKeeper": "MemoryShardWriter",
+        "fabric_of": "read_fabric",
+        "hdf5": "hdf5_build",
+        "origin_of": "read_provenance",
+    },
+    "trace.checkpoint": {
+        "Facts": "CheckpointMetadata",
+        "tidy": "remove_incomplete",
+    },
+    "trace.disk": {
+        "Disk": "DeferredErrorFile",
+        "FAILURES": "WRITE_ERRORS",
+        "why": "error_message",
+        "written": "create_hdf5",
+    },
+    "trace.earlier": {
+        "LISTED": "FIRST_PAIR_LIST_SCHEMA",
+        "MATRIX": "MATRIX_DIMENSIONS",
+        "READABLE": "READABLE_SCHEMAS",
+        "SINCE": "FIRST_SCHEMA_WITH",
+        "ZERO": "DEFAULT_TO_ZERO",
+        "complete": "add_missing_variables",
+        "family": "staleness_definition",
+        "named": "stored_names",
+    },
+    "trace.inspector": {
+        "CHUNK": "MAX_CHUNK_BYTES",
+        "ENDED": "CRASH_MESSAGE",
+        "MEMORY": "MEMORY_LIMIT_BYTES",
+        "PACKING": "MAX_COMPRESSION_RATIO",
+        "SECONDS": "CPU_LIMIT_SECONDS",
+        "check": "check_dataset",
+        "problem_with": "inspect_file",
+    },
+    "trace.memory": {
+        "Packed": "PackedRows",
+        "ShardKeeper": "MemoryShardWriter",
+    },
+    "trace.merging": {
+        "AGAIN": "ADVICE",
+        "LARGE": "LARGE_TRACE_VALUES",
+        "RANKS_PER_SHARD": "MAX_RANKS_PER_SHARD",
+    },
+    "trace.netcdf": {
+        "PACKED": "COMPRESSION",
+        "PACKED_FROM": "MIN_COMPRESSED_BYTES",
+        "TEXT": "STRING_DTYPE",
+        "Variables": "NetcdfWriter",
+    },
+    "trace.reading": {
+        "AGAIN": "DEFAULT_ADVICE",
+        "DIGEST": "DIGEST_BYTES",
+        "MARK": "SEAL_MARKER",
+        "Stored": "StoredVariable",
+        "TRAILER": "SEAL_BYTES",
+        "array": "read_array",
+        "opened": "open_hdf5",
+        "reading": "translate_errors",
+        "remedy": "advice_for",
+    },
+    "trace.shapes": {
+        "check": "check_shapes",
+    },
+    "trace.shard": {
+        "FLUSH_PERIOD": "FLUSH_PERIOD_SECONDS",
+        "Facts": "TrialMetadata",
+    },
+    "trace.staleness": {
+        "applied_meanwhile": "concurrent_gradients",
+        "missing": "missing_gradients",
+    },
+    "trace.trials": {
+        "DEEP": "SYMLINK_DEPTH",
+        "NAME": "FOLDER_NAME_PATTERN",
+        "Places": "TrialLocator",
+        "again": "study_to_rerun",
+        "id_of": "stored_trial_id",
+        "trial_in": "read_trial",
+    },
+    "trace.variables": {
+        "FORMER": "RENAMED_VARIABLES",
+        "LOCAL": "PER_RANK_AND_POINT",
+        "MOMENT": "PER_POINT",
+        "PAIR": "PER_PAIR",
+        "RANK": "PER_RANK",
+        "STEP": "PER_STEP",
+    },
+    "trial.bare_form": {
+        "ENOUGH_SECONDS": "TIME_LIMIT_SECONDS",
+        "SAMPLES": "REPETITIONS",
+        "timed": "time_baseline",
+    },
+    "trial.budget": {
+        "COUNT_PERIOD": "COUNT_PERIOD_SECONDS",
+        "Service": "ServerBudget",
+        "rounds": "step_limits",
+        "samples_taken": "total_samples",
+    },
+    "trial.evaluation": {
+        "Extent": "EvaluationLimits",
+        "Progress": "ProgressCallback",
+        "Scope": "EvaluationSettings",
+        "TOGETHER": "MODELS_PER_PASS",
+    },
+    "trial.gradient_time": {
+        "Constant": "ConstantTimes",
+        "Drawn": "RandomTimes",
+        "Replayed": "ReplayedTimes",
+        "Resampled": "ResampledTimes",
+        "mean": "mean_seconds",
+        "of": "for_rank",
+    },
+    "trial.in_flight": {
+        "FEWEST": "MIN_GRADIENTS_PER_CALL",
+        "InFlight": "GradientBatcher",
+        "Started": "PendingGradient",
+        "of": "make_batcher",
+    },
+    "trial.known_verdict": {
+        "SAME": "MATCHING_KEYS",
+        "known": "reuse_preflight",
+    },
+    "trial.optimizer": {
+        "scale": "lr_multiplier",
+    },
+    "trial.places": {
+        "device": "select_device",
+        "reaching": "with_transport",
+    },
+    "trial.run": {
+        "Ended": "TimedPhaseResult",
+        "Run": "TrialRun",
+        "WARM_UP": "WARM_UP_BUDGET",
+    },
+    "trial.together": {
+        "Together": "SharedState",
+    },
+    "trial.worker": {
+        "FORWARD": "FORWARD_FRACTION",
+        "Parts": "ReadyNotifier",
+        "STAGGER": "STAGGER_FRACTION",
+        "TIMELESS": "MAX_ZERO_TIME_STEPS",
+        "Worker": "TrialWorker",
+        "drive": "run_steps",
     },
 }
 """Released module -> released name -> current name, with its module if that differs."""

@@ -5,7 +5,7 @@ behavior changes no id. A default must therefore never change its value. New beh
 needs a new key or, for an algorithm, a higher `rule` (the version of its update rule).
 
 Results from before the first release have ids that hash all values; see
-`trace.trials.Places`.
+`trace.trials.TrialLocator`.
 """
 
 import hashlib

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.algorithms.facts import Range, amount
+from dsgd_bench.algorithms.facts import Range, evaluate_amount
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import kind_of
@@ -74,7 +74,9 @@ def _algorithm_table(trial: Trial) -> dict[str, Any]:
     }
     table |= {key: getattr(algorithm, key) for key in TEXTS}
     table |= {key: bool(getattr(algorithm, key)) for key in FLAGS}
-    table |= {key: float(amount(getattr(algorithm, key), setup)) for key in AMOUNTS}
+    table |= {
+        key: float(evaluate_amount(getattr(algorithm, key), setup)) for key in AMOUNTS
+    }
     if algorithm.models_sent is not None:
         table["models_sent"] = _interval(algorithm.models(setup))
     if other := algorithm.other_traffic:

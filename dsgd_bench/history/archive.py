@@ -227,7 +227,7 @@ def _matches_prefix(values: Sequence[str], selector: str) -> bool:
 def _records(runs: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]:
     """Yield the database record of each run."""
     for row in runs.rows:
-        trial = trials.trial_in(TrialFolder(runs.traces[row.trial.id].parent))
+        trial = trials.read_trial(TrialFolder(runs.traces[row.trial.id].parent))
         if trial is None:
             continue  # deleted since the results were read
         settings = policy.trial(json.loads(trial.to_json()))

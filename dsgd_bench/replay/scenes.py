@@ -21,9 +21,9 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.study import simulation
 from dsgd_bench.trace import Trace
-from dsgd_bench.trial.gradient_time import Replayed
-from dsgd_bench.trial.run import Run
-from dsgd_bench.trial.shared_state import Together
+from dsgd_bench.trial.gradient_time import ReplayedTimes
+from dsgd_bench.trial.run import TrialRun
+from dsgd_bench.trial.shared_state import SharedState
 
 DIMENSION = 10_000
 """Maximum elements of the replay's model; transfers use the original model's size."""
@@ -39,10 +39,10 @@ def replay(record: Record, network: NetworkSpec, change: Change) -> Trace:
     """Replay a run on `network` for the same number of samples; return the trace."""
     trial = _trial(record, faster(network, change.network), change)
     problem = problems.make(trial.problem, trial.seed)
-    times = [Replayed(record.times(w, change)) for w in range(record.workers)]
-    together = Together(problem, replayed=times)
+    times = [ReplayedTimes(record.times(w, change)) for w in range(record.workers)]
+    together = SharedState(problem, replayed=times)
     with environment.scratch_folder() as folder:
-        work = Run(
+        work = TrialRun(
             trial,
             folder,
             record.trace.study,

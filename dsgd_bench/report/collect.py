@@ -19,8 +19,8 @@ from dsgd_bench.errors import DsgdError, TraceError
 from dsgd_bench.host import provenance
 from dsgd_bench.io.trial_folder import Outcome, TrialFolder
 from dsgd_bench.spec.job import Job
-from dsgd_bench.trace import Trace, fabric_of, open_trace, trials
-from dsgd_bench.trace.reading import reading
+from dsgd_bench.trace import Trace, open_trace, read_fabric, trials
+from dsgd_bench.trace.reading import translate_errors
 
 VIRTUAL = "virtual"
 
@@ -96,7 +96,7 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[Collected]
     """
     studies: dict[tuple[Path, str], Collected] = {}
     for trial in trials.find(folder):
-        state, name = trial.outcome, trials.id_of(trial)
+        state, name = trial.outcome, trials.stored_trial_id(trial)
         if ids is not None and name not in ids:
             continue
         trace = _opened(trial)
@@ -122,7 +122,7 @@ def _fabric(folder: TrialFolder, trace: Trace | DsgdError) -> str:
     """Return a trial's fabric from its trace, falling back on its job file."""
     if isinstance(trace, Trace):
         return trace.fabric
-    if known := fabric_of(folder.trace):
+    if known := read_fabric(folder.trace):
         return known
     try:
         return VIRTUAL if Job.read(folder.job).trial.network else "mpi"
@@ -139,7 +139,7 @@ def _add_ready(
             raise trace
         _check_owner(trace, folder, collected.ids[folder])
         # A damaged trace can break summarizing, whether or not it passes verification.
-        with reading(path), np.errstate(all="ignore"):
+        with translate_errors(path), np.errstate(all="ignore"):
             verified = verify_trace(trace)
             row, load = summarize(trace), servers.server_load(trace)
     except DsgdError as error:
@@ -178,7 +178,7 @@ def _add_crash(
     try:
         if isinstance(trace, DsgdError):
             raise trace
-        with reading(folder.trace), np.errstate(all="ignore"):
+        with translate_errors(folder.trace), np.errstate(all="ignore"):
             row = summarize(trace)
     except DsgdError:
         _add_label(collected, folder, status="crashed", reason=reason)

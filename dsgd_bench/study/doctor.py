@@ -163,7 +163,7 @@ def _gpu() -> Finding:
 def _hdf5() -> Finding:
     from dsgd_bench import trace
 
-    version, parallel = trace.hdf5()
+    version, parallel = trace.hdf5_build()
     kind = "parallel" if parallel else "serial (parallel HDF5 is not needed)"
     return Finding("HDF5", f"{version}, {kind}", GOOD)
 

@@ -73,7 +73,7 @@ def _legacy_trial(folder: TrialFolder) -> Trial | None:
     """Return the trial of a folder if it has finished with a legacy time to target."""
     if folder.outcome != Outcome.FINISHED or not trials.predates_causal(folder):
         return None
-    trial = trials.trial_in(folder)
+    trial = trials.read_trial(folder)
     return trial if trial is not None and trial.measure.has_target else None
 
 

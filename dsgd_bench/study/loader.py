@@ -84,5 +84,5 @@ def _traced(source: AnyStudy) -> Study | None:
     if isinstance(source, Study):
         return None if source.tables else source
     if isinstance(source, str | PathLike) and Path(source).suffix == Path(TRACE).suffix:
-        return trials.again(Path(source))
+        return trials.study_to_rerun(Path(source))
     return None

@@ -10,7 +10,7 @@ from msgspec import structs
 from dsgd_bench import problems, slowdowns
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
-from dsgd_bench.algorithms.facts import Setup, amount
+from dsgd_bench.algorithms.facts import Setup, evaluate_amount
 from dsgd_bench.batch import job_env
 from dsgd_bench.config import naming
 from dsgd_bench.errors import ConfigError
@@ -24,10 +24,10 @@ from dsgd_bench.spec.trial import ProblemSpec, Study, Trial
 from dsgd_bench.study import capacity, launch
 from dsgd_bench.study.plugin_checks import check_plugins
 from dsgd_bench.trial import gradient_time
-from dsgd_bench.trial.budget import rounds, samples_taken
-from dsgd_bench.trial.extent import Extent, extent
-from dsgd_bench.trial.live_evaluation import frames_for
-from dsgd_bench.trial.snapshots import capacity_for
+from dsgd_bench.trial.budget import step_limits, total_samples
+from dsgd_bench.trial.extent import EvaluationLimits, choose_limits
+from dsgd_bench.trial.live_evaluation import frame_capacity
+from dsgd_bench.trial.snapshots import snapshot_capacity
 
 START_SECONDS = 2.0
 """Approximate time for the start-up, warm-up, evaluation and merging of one trial."""
@@ -86,7 +86,7 @@ class Cost:
         without a graph, or if known only after the run.
     spectral_gap : float or None
         Spectral gap of the graph; None without a graph or above `LARGEST_GAP` ranks.
-    evaluation : Extent
+    evaluation : EvaluationLimits
         Minimum amount of evaluation after the timed phase.
     samples, held : int, int or None
         Numbers of training and held-out samples; `held` is None if the loss is
@@ -103,7 +103,7 @@ class Cost:
     graph: str
     messages_per_step: float | None
     spectral_gap: float | None
-    evaluation: Extent
+    evaluation: EvaluationLimits
     samples: int
     held: int | None
     seconds: float | None
@@ -124,10 +124,10 @@ def cost(trial: Trial) -> Cost:
     settings = trial.algorithm.settings
     sent = algorithm.sent(settings, trial.ranks)
     graph = algorithm.setup(settings, trial.ranks).graph
-    seconds = gradient_time.mean(trial.compute)
+    seconds = gradient_time.mean_seconds(trial.compute)
     per_rank, memory = _memory(trial, problem, algorithm, seconds)
     workers = trial.ranks - algorithm.servers(settings, trial.ranks)
-    gradients = samples_taken(trial, workers, problem.samples) or 0.0
+    gradients = total_samples(trial, workers, problem.samples) or 0.0
     return Cost(
         trial=trial,
         model_bytes=model,
@@ -137,7 +137,7 @@ def cost(trial: Trial) -> Cost:
         graph=graph.name if graph else "",
         messages_per_step=sent if graph else None,
         spectral_gap=_gap(graph) if graph and graph.size <= LARGEST_GAP else None,
-        evaluation=extent(trial.measure, problem, gradients),
+        evaluation=choose_limits(trial.measure, problem, gradients),
         samples=problem.samples,
         held=problem.held,
         seconds=_seconds(trial, problem.samples, algorithm, seconds),
@@ -182,14 +182,14 @@ def _memory(
     model = problem.dimension * problem.dtype.itemsize
     state = 2 if trial.optimizer.kind != "sgd" else bool(trial.optimizer.momentum)
     setup = algorithm.setup(trial.algorithm.settings, trial.ranks)
-    own = int(amount(algorithm.vectors, setup))
+    own = int(evaluate_amount(algorithm.vectors, setup))
     vectors = own + state
     if trial.network is None:
-        vectors += capacity_for(trial.measure, model)
+        vectors += snapshot_capacity(trial.measure, model)
     else:
-        vectors += 1 + frames_for(trial, problem)
+        vectors += 1 + frame_capacity(trial, problem)
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
-    more = max(0, int(amount(algorithm.server_vectors, setup)) - own)
+    more = max(0, int(evaluate_amount(algorithm.server_vectors, setup)) - own)
     more *= model  # total over all servers, each of which holds one part
     process = INTERPRETER_BYTES + LIBRARY_BYTES.get(trial.problem.kind, 0)
     process += problem.data_bytes + _work_bytes(problem, trial.problem.batch)
@@ -261,7 +261,7 @@ def _seconds(
     budget, slow = trial.budget, trial.slowdown
     n = trial.ranks - algorithm.servers(trial.algorithm.settings, trial.ranks)
     known = [budget.seconds] if budget.seconds else []
-    limits = rounds(trial, n, epoch)
+    limits = step_limits(trial, n, epoch)
     if compute and limits:
         kind = slowdowns.kind_of(slow)
         m = len(kind.named) or n
@@ -277,7 +277,7 @@ def _steps(
 ) -> float | None:
     """Return the maximum steps per worker of a simulated trial, or None if unknown."""
     workers = trial.ranks - algorithm.servers(trial.algorithm.settings, trial.ranks)
-    limits = rounds(trial, workers, epoch)
+    limits = step_limits(trial, workers, epoch)
     if trial.budget.seconds and compute:
         limits.append(trial.budget.seconds / compute)
     return min(limits, default=None)
@@ -376,7 +376,7 @@ def _longest(trial: Trial, watchdog: float) -> float:
     steps = min(trial.budget.steps or LOOKED_AT, LOOKED_AT)
     longest = 0.0
     for rank in range(min(trial.ranks, LOOKED_AT)):
-        times = gradient_time.of(spec, seed=trial.seed, rank=rank)
+        times = gradient_time.for_rank(spec, seed=trial.seed, rank=rank)
         factors = slowdowns.Slowdown(slow, seed=trial.seed, rank=rank)
         taken = (times.seconds(step) * factors.factor(step) for step in range(steps))
         longest = max(longest, *taken)

@@ -38,8 +38,8 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch, stopping
 from dsgd_bench.study.rank_checks import check_links
 from dsgd_bench.study.watchdog import STARTING, Listener, Watchdog, end_within
-from dsgd_bench.trial.evaluation import Progress
-from dsgd_bench.trial.run import Run
+from dsgd_bench.trial.evaluation import ProgressCallback
+from dsgd_bench.trial.run import TrialRun
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -200,7 +200,7 @@ def _beat() -> Path | None:
 
 
 def run_trial(
-    fabric: "MpiFabric", job: Job, folder: TrialFolder, evaluating: Progress
+    fabric: "MpiFabric", job: Job, folder: TrialFolder, evaluating: ProgressCallback
 ) -> None:
     """Run this rank's part of a trial; rank 0 writes the outcome marker.
 
@@ -217,7 +217,7 @@ def run_trial(
                 check_links(machine, origin["hosts"])
             origin["known_bugs"] = warn_of_bugs(origin)
         fabric.barrier()  # MPI's collectives would busy-wait for rank 0 in the meantime
-        run = Run(
+        run = TrialRun(
             job.trial,
             folder.path,
             job.study,
@@ -228,7 +228,7 @@ def run_trial(
             machine.gpu,
             machine.transport,
             folder.path.parent / job.earlier / TRACE if job.earlier else None,
-            evaluating=evaluating,
+            on_evaluation_progress=evaluating,
         )
         finished = run(fabric)
         if fabric.rank == 0 and finished:

@@ -47,7 +47,7 @@ from dsgd_bench.study.decision import (
 )
 from dsgd_bench.study.watchdog import Listener
 from dsgd_bench.trace import trials
-from dsgd_bench.trace.trials import Places
+from dsgd_bench.trace.trials import TrialLocator
 
 ELSEWHERE = "is being run by another dsgd-bench process"
 
@@ -118,9 +118,9 @@ class StudyOutcome:
         return structs.replace(job, earlier=self.latest.get(job.trial.ranks, ""))
 
     @cached_property
-    def places(self) -> Places:
+    def places(self) -> TrialLocator:
         """Lookup of each trial's results folder."""
-        return Places(self.folder)
+        return TrialLocator(self.folder)
 
 
 def run_study(
@@ -390,7 +390,9 @@ def clear(job: Job, folder: TrialFolder) -> None:
 
 def _give_up(folder: TrialFolder, reason: str) -> str:
     """Merge the partial trace of a failed trial; return the first recorded reason."""
-    trace.checkpoint.tidy(folder.path)  # frees disk space for the error file
+    trace.checkpoint.remove_incomplete(
+        folder.path
+    )  # frees disk space for the error file
     reason = folder.first_reason(reason)
     if any(shards_in(folder.path)):
         with suppress(TraceError):  # killed before the first flush: nothing to keep

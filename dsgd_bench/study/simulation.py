@@ -30,11 +30,11 @@ from dsgd_bench.study.decision import FINISHED, Ended, failed
 from dsgd_bench.study.helpers import helping
 from dsgd_bench.study.runner import StudyOutcome
 from dsgd_bench.trace import trials
-from dsgd_bench.trial import final_all_reduce, in_flight
-from dsgd_bench.trial.budget import rounds
+from dsgd_bench.trial import final_all_reduce, gradient_batching
+from dsgd_bench.trial.budget import step_limits
 from dsgd_bench.trial.live_evaluation import LiveEvaluation
-from dsgd_bench.trial.run import Run
-from dsgd_bench.trial.shared_state import Together
+from dsgd_bench.trial.run import TrialRun
+from dsgd_bench.trial.shared_state import SharedState
 
 
 class Simulated:
@@ -46,7 +46,7 @@ class Simulated:
         The trial being simulated.
     """
 
-    def __init__(self, trial: Trial, world: World, together: Together) -> None:
+    def __init__(self, trial: Trial, world: World, together: SharedState) -> None:
         self.trial = trial
         self._world, self._together = world, together
         self._steps = _steps(trial, together.problem.samples)
@@ -146,15 +146,15 @@ def _run(job: Job, folder: TrialFolder, display: Display) -> None:
     """Run all ranks of a trial, and write its trace."""
     trial = job.trial
     problem = problems.make(trial.problem, trial.seed)
-    together = Together(
+    together = SharedState(
         problem,
-        in_flight=in_flight.of(problem, trial.problem.batch),
+        in_flight=gradient_batching.make_batcher(problem, trial.problem.batch),
         live=LiveEvaluation(trial, problem, all_reduce_seconds(trial, problem)),
     )
     world = world_of(trial, problem)
     progress = Simulated(trial, world, together)
     display.running(progress)
-    work = Run(
+    work = TrialRun(
         trial,
         folder.path,
         job.study,
@@ -197,4 +197,4 @@ def _steps(trial: Trial, epoch: int) -> float:
     algorithm = ALGORITHMS[trial.algorithm.kind]
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
     workers = trial.ranks - servers
-    return workers * min(rounds(trial, workers, epoch), default=0.0)
+    return workers * min(step_limits(trial, workers, epoch), default=0.0)

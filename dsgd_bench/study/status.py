@@ -14,7 +14,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.io.trial_folder import Outcome, TrialFolder
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, submit, unhashed_results
-from dsgd_bench.trace import fabric_of, trials
+from dsgd_bench.trace import read_fabric, trials
 
 STATES = {
     "finished": "",
@@ -107,7 +107,7 @@ Known = dict[str, tuple[str, TrialFolder]]
 
 def _asked(folder: Path, study: Study) -> Known:
     """Return the trials of a study."""
-    places = trials.Places(folder)
+    places = trials.TrialLocator(folder)
     matched = unhashed_results.match(study, folder).trials
     return {
         trial_id(trial): (naming.description(trial), places.of(trial))
@@ -121,7 +121,7 @@ def _with_removed_inputs(asked: Sequence[Trial], folder: Path) -> Sequence[Trial
         return asked
     stored = {
         unhashed_id(trial): trial
-        for trial in filter(None, map(trials.trial_in, trials.find(folder)))
+        for trial in filter(None, map(trials.read_trial, trials.find(folder)))
         if any(inputs.resolve(file.path, trial) is None for file in trial.inputs)
     }
     return [stored.get(unhashed_id(trial), trial) for trial in asked]
@@ -136,10 +136,10 @@ def _known(folder: Path, found: dict[Path, records.Record]) -> Known:
     for each in trials.find(folder):
         if each.path.parent != folder or each.name in known:
             continue
-        name = trials.id_of(each)
+        name = trials.stored_trial_id(each)
         if TrialFolder(folder / name).outcome != Outcome.MISSING:
             name = each.name  # this folder is a copy of another one
-        trial = trials.trial_in(each)
+        trial = trials.read_trial(each)
         said = "damaged, or written by another version of dsgd-bench"
         known[name] = (naming.description(trial) if trial else said, each)
     return known
@@ -149,7 +149,7 @@ def _state(folder: TrialFolder, jobs: set[str]) -> str:
     """Derive a trial's state from its folder and the states of its jobs."""
     state = folder.outcome
     if state == Outcome.FINISHED:
-        return state if fabric_of(folder.trace) else Outcome.UNREADABLE
+        return state if read_fabric(folder.trace) else Outcome.UNREADABLE
     if state == Outcome.FAILED:
         return state
     alive = any(map(states.alive, jobs))

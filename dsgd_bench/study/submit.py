@@ -111,7 +111,7 @@ def missing(
     unsure = _taken(found, told, states.unsure)
     counts = dict.fromkeys(("finished", "held", "unsure", "other"), 0)
     left: list[Trial] = []
-    places = trials.Places(order.folder)
+    places = trials.TrialLocator(order.folder)
     for trial in order.study.trials:
         folder = places.of(trial)
         names = {trial_id(trial), folder.name}  # the folder may have a legacy id

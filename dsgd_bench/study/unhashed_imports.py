@@ -78,7 +78,7 @@ def _assumed_digests(study: Study, folder: Path) -> dict[str, str]:
         return {}
     found = {
         old: current[old] if source.imports is None else loader.source_digest(source)
-        for trial in filter(None, map(trials.trial_in, trials.find(folder)))
+        for trial in filter(None, map(trials.read_trial, trials.find(folder)))
         for old, source in trial.sources.items()
         if old in current and source.imports != {}
     }

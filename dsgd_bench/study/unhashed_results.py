@@ -102,7 +102,7 @@ def _assumed_hashes(study: Study, folder: Path) -> dict[str, str]:
 
 def _unhashed_paths(study: Study, folder: Path) -> Iterator[tuple[str, str]]:
     """Yield (path, assumed hash or "") for inputs left out of existing trial ids."""
-    for trial in filter(None, map(trials.trial_in, trials.find(folder))):
+    for trial in filter(None, map(trials.read_trial, trials.find(folder))):
         hashed = {file.path for file in trial.inputs}
         named = {text for _, _, text in inputs.candidates(trial)}
         yield from ((path, "") for path in named - hashed)

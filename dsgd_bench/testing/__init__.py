@@ -8,8 +8,8 @@ and on MPI. For example,
 raises `ContractError` if the contract is violated on five ranks with scheduler seed 3.
 """
 
-from dsgd_bench.testing.broken import ContractError
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS, Contract
+from dsgd_bench.testing.violations import ContractError
 
 __all__ = ["CONTRACTS", "Case", "Contract", "ContractError"]

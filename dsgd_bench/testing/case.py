@@ -14,19 +14,19 @@ from dsgd_bench.config import pinning
 from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.spec.strict import nearest
-from dsgd_bench.testing.broken import ContractError, raised
-from dsgd_bench.testing.harness import Walk, own_start, walk
-from dsgd_bench.testing.ranks import Ranks, VirtualRanks, Work
+from dsgd_bench.testing.harness import RankRecord, initial_model_for, run_rank
+from dsgd_bench.testing.ranks import RankBackend, RankFunction, VirtualRanks
+from dsgd_bench.testing.violations import ContractError, to_contract_error
 
-HOSTILE = {"latency": 1e-4, "bandwidth": 1e6, "jitter": 3.0, "pieces": 2}
+ADVERSARIAL_NETWORK = {"latency": 1e-4, "bandwidth": 1e6, "jitter": 3.0, "pieces": 2}
 """Adversarial network: an exchange takes about as long as a gradient, jitter stretches
 each delay by up to a factor of four, and every transfer arrives in pieces."""
 
-VARIATION = 0.5
+GRADIENT_TIME_VARIATION = 0.5
 """Coefficient of variation of the gradient times on the adversarial network."""
 
 
-def known(name: str) -> str:
+def resolve_algorithm(name: str) -> str:
     """Resolve a user-supplied algorithm name to the name that trials use.
 
     Raises
@@ -52,13 +52,13 @@ class Case:
     ----------
     kind : str
         The algorithm: a registered name, or a plug-in such as ``mine.py:my_sgd``. It is
-        normalized with `known`.
+        normalized with `resolve_algorithm`.
     size : int
         Number of ranks, including servers.
     seed : int
         Scheduler seed. 0 selects a uniform network and constant gradient times; any
         other value selects an adversarial schedule.
-    ranks : Ranks
+    ranks : RankBackend
         Backend that runs the ranks.
     longest : int
         Maximum number of steps, lowered to find the first failing step.
@@ -67,11 +67,11 @@ class Case:
     kind: str
     size: int
     seed: int = 0
-    ranks: Ranks = field(default_factory=VirtualRanks)
+    ranks: RankBackend = field(default_factory=VirtualRanks)
     longest: int = 1000
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "kind", known(self.kind))
+        object.__setattr__(self, "kind", resolve_algorithm(self.kind))
 
     @property
     def algorithm(self) -> Algorithm:
@@ -94,7 +94,7 @@ class Case:
 
     def start(self, rank: int) -> Array:
         """Return a rank's initial model, distinct per rank if the algorithm allows."""
-        return own_start(self.kind, rank)
+        return initial_model_for(self.kind, rank)
 
     def graphs(self) -> list[dict[str, str]]:
         """Return the algorithm settings for each graph to test.
@@ -104,18 +104,18 @@ class Case:
         """
         if "graph" not in self.algorithm.settings:
             return [{}]
-        possible = []
+        supported = []
         for name in graphs.EXAMPLES:
             try:
                 self.algorithm.graphs({"graph": name}, self.size)
             except ConfigError:
                 continue
-            possible.append({"graph": name})
+            supported.append({"graph": name})
         if self.seed:
-            return [possible[self.seed % len(possible)]]
-        return self.ranks.some(possible)
+            return [supported[self.seed % len(supported)]]
+        return self.ranks.some(supported)
 
-    def walk(self, *, apart: bool = False, **more: Any) -> list[Walk]:
+    def walk(self, *, apart: bool = False, **options: Any) -> list[RankRecord]:
         """Run the algorithm on every rank; see `driving.walk`.
 
         The ranks start from distinct models if `apart` is true, else from a common one.
@@ -126,21 +126,25 @@ class Case:
             See `together`.
         """
 
-        def work(fabric: Fabric) -> Walk:
+        def work(fabric: Fabric) -> RankRecord:
             start = self.start(fabric.rank if apart else 0)
-            return self.walk_on(fabric, start=start, **more)
+            return self.walk_on(fabric, start=start, **options)
 
         return self.together(work)
 
-    def walk_on(self, fabric: Fabric, **more: Any) -> Walk:
+    def walk_on(self, fabric: Fabric, **options: Any) -> RankRecord:
         """Run the algorithm on one rank; a nonzero seed varies the gradient times."""
         if self.seed:
-            more = {"variation": VARIATION, "seed": self.seed, **more}
-        return walk(
-            fabric, self.kind, **{"settings": self.algorithm.checked_with, **more}
+            options = {
+                "variation": GRADIENT_TIME_VARIATION,
+                "seed": self.seed,
+                **options,
+            }
+        return run_rank(
+            fabric, self.kind, **{"settings": self.algorithm.checked_with, **options}
         )
 
-    def together(self, work: Work) -> list[Any]:
+    def together(self, work: RankFunction) -> list[Any]:
         """Run ``work(fabric)`` on every rank and return the results by rank.
 
         Raises
@@ -157,9 +161,9 @@ class Case:
                     return work(fabric)
             except Exception as error:
                 step = fabric.ledger.steps + 1
-                raise raised(error, self.file, fabric.rank, step) from error
+                raise to_contract_error(error, self.file, fabric.rank, step) from error
 
-        network = HOSTILE if self.seed else {}
+        network = ADVERSARIAL_NETWORK if self.seed else {}
         try:
             return self.ranks.together(self.size, guarded, seed=self.seed, **network)
         except FabricError as error:  # not raised by any one rank: a deadlock

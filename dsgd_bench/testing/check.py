@@ -7,13 +7,13 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.strict import nearest
-from dsgd_bench.testing import on_mpi, search, universal
+from dsgd_bench.testing import on_mpi, shrinking, universal
 from dsgd_bench.testing.contracts import CONTRACTS, Contract
-from dsgd_bench.testing.search import Broken
+from dsgd_bench.testing.shrinking import Violation
 
 
 @dataclass(frozen=True)
-class Asked:
+class CheckOptions:
     """Selection of the contracts and cases to check.
 
     Attributes
@@ -34,7 +34,7 @@ class Asked:
 
 
 @dataclass(frozen=True)
-class Finding:
+class ContractResult:
     """Result of checking one contract.
 
     Attributes
@@ -43,16 +43,16 @@ class Finding:
         The contract.
     on : str
         ``"virtual"`` or ``"mpi"``; empty if the contract does not apply.
-    broken : Broken, optional
+    broken : Violation, optional
         The smallest failing case, or None if there is no violation.
     """
 
     contract: Contract
     on: str = ""
-    broken: Broken | None = None
+    broken: Violation | None = None
 
 
-def contracts(names: Sequence[str] | None) -> tuple[Contract, ...]:
+def select_contracts(names: Sequence[str] | None) -> tuple[Contract, ...]:
     """Return the named contracts, or all contracts if `names` is empty.
 
     Raises
@@ -69,7 +69,7 @@ def contracts(names: Sequence[str] | None) -> tuple[Contract, ...]:
     return tuple(CONTRACTS[name] for name in names or CONTRACTS)
 
 
-def check(kind: str, asked: Asked) -> Iterator[Finding]:
+def check_algorithm(kind: str, options: CheckOptions) -> Iterator[ContractResult]:
     """Check the contracts and yield each result as soon as it is available.
 
     Contracts that fail in the simulator are not checked on MPI. If the contract
@@ -83,22 +83,31 @@ def check(kind: str, asked: Asked) -> Iterator[Finding]:
         If the MPI ranks cannot be launched.
     """
     algorithm = ALGORITHMS[kind]
-    sizes = search.possible(kind, [asked.ranks] if asked.ranks else search.SIZES)
-    seeds = search.SEEDS if asked.seed is None else [asked.seed]
-    left = []
-    for contract in asked.contracts:
+    sizes = shrinking.supported_sizes(
+        kind, [options.ranks] if options.ranks else shrinking.SIZES
+    )
+    seeds = shrinking.SEEDS if options.seed is None else [options.seed]
+    not_violated = []
+    for contract in options.contracts:
         if contract.lacks(algorithm):
-            yield Finding(contract)
+            yield ContractResult(contract)
             continue
-        left.append(contract)
+        not_violated.append(contract)
         if any(contract.means_something(size, "virtual") for size in sizes):
-            broken = search.smallest(contract, kind, sizes, seeds)
-            yield Finding(contract, "virtual", broken)
-            if broken:
-                left.pop()
+            violation = shrinking.find_smallest_violation(contract, kind, sizes, seeds)
+            yield ContractResult(contract, "virtual", violation)
+            if violation:
+                not_violated.pop()
                 if contract.holds is universal.runs:
                     return
-    if asked.machine is not None:
-        launched = search.possible(kind, [asked.ranks] if asked.ranks else on_mpi.SIZES)
-        found = on_mpi.smallest(left, kind, launched, asked.machine)
-        yield from (Finding(contract, "mpi", broken) for contract, broken in found)
+    if options.machine is not None:
+        mpi_sizes = shrinking.supported_sizes(
+            kind, [options.ranks] if options.ranks else on_mpi.SIZES
+        )
+        results = on_mpi.find_smallest_violations(
+            not_violated, kind, mpi_sizes, options.machine
+        )
+        yield from (
+            ContractResult(contract, "mpi", violation)
+            for contract, violation in results
+        )

@@ -59,7 +59,7 @@ class Contract:
         return self.only in ("", kind) and (size == 1 or not self.alone)
 
 
-def _claimed(*names: str) -> frozenset[str]:
+def _traits(*names: str) -> frozenset[str]:
     return frozenset(names)
 
 
@@ -85,20 +85,20 @@ CONTRACTS = {
         Contract(universal.accounts),
         Contract(universal.traffic),
         Contract(universal.memory, only="mpi"),
-        Contract(traits.synchronous, _claimed("synchronous")),
-        Contract(traits.same_everywhere, _claimed("synchronous"), only="mpi"),
-        Contract(traits.mean_preserving, _claimed("mean-preserving")),
-        Contract(traits.consensus, _claimed("consensus")),
-        Contract(traits.identical, _claimed("identical")),
+        Contract(traits.synchronous, _traits("synchronous")),
+        Contract(traits.same_everywhere, _traits("synchronous"), only="mpi"),
+        Contract(traits.mean_preserving, _traits("mean-preserving")),
+        Contract(traits.consensus, _traits("consensus")),
+        Contract(traits.identical, _traits("identical")),
         Contract(
             traits.one_batch,
-            _claimed("synchronous", "identical"),
+            _traits("synchronous", "identical"),
             lossless=True,
             hint=LOSSY_HINT,
         ),
-        Contract(traits.eventually_identical, _claimed("eventually-identical")),
-        Contract(traits.push_sum, _claimed("push-sum")),
-        Contract(traits.per_gradient_lr, _claimed("per-gradient-lr")),
+        Contract(traits.eventually_identical, _traits("eventually-identical")),
+        Contract(traits.push_sum, _traits("push-sum")),
+        Contract(traits.per_gradient_lr, _traits("per-gradient-lr")),
     )
 }
 """Contracts by name, in the order in which they are checked."""

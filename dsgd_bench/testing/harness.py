@@ -1,7 +1,7 @@
 """Test harness that runs an algorithm on one rank with scripted gradients.
 
 Everything between the gradient and the network is the code that real trials use:
-`Worker`, the optimizer, the budget and the step timers.
+`TrialWorker`, the optimizer, the budget and the step timers.
 """
 
 from collections.abc import Callable, Generator, Mapping, Sequence
@@ -29,10 +29,10 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
-from dsgd_bench.testing.broken import ContractError
-from dsgd_bench.testing.pace import Exactly, KeepingPace
-from dsgd_bench.trial.budget import Budget, Service
-from dsgd_bench.trial.worker import Worker, drive
+from dsgd_bench.testing.budgets import FixedSteps, ThreadPacedBudget
+from dsgd_bench.testing.violations import ContractError
+from dsgd_bench.trial.budget import Budget, ServerBudget
+from dsgd_bench.trial.worker import TrialWorker, run_steps
 
 DIMENSION = 7
 """Model dimension, chosen so that it does not split evenly into halves or quarters."""
@@ -40,37 +40,37 @@ DIMENSION = 7
 SAMPLES = 1024
 """Samples per epoch. Each gradient uses one sample."""
 
-Slope = Callable[[int, int, Array], Any]
+GradientFunction = Callable[[int, int, Array], Any]
 """``slope(rank, step, x)`` is the gradient of one rank in one step."""
 
-Put = Callable[[Array], Array]
+ToDevice = Callable[[Array], Array]
 """Function that copies a model to the target device."""
 
 
-def flat(rank: int, step: int, x: Array) -> float:
+def zero_gradient(rank: int, step: int, x: Array) -> float:
     """Return a zero gradient."""
     del rank, step, x
     return 0.0
 
 
-def bowl(rank: int, step: int, x: Array) -> Array:
+def quadratic_gradient(rank: int, step: int, x: Array) -> Array:
     """Return the gradient of f(x) = 1/4 ||x - c||^2, where c depends on the rank."""
     del step
     return 0.5 * (x - np.cos(np.arange(x.size) + rank))
 
 
-def start_of(rank: int, dimension: int = DIMENSION) -> Array:
+def initial_model(rank: int, dimension: int = DIMENSION) -> Array:
     """Return a model that differs from rank to rank and from element to element."""
     return np.sin(1.0 + np.arange(dimension) + 10.0 * rank)
 
 
-def own_start(kind: str, rank: int) -> Array:
+def initial_model_for(kind: str, rank: int) -> Array:
     """Return a rank's initial model, distinct per rank if the algorithm allows it."""
     common = ALGORITHMS[kind].traits & {"center", "eventually-identical"}
-    return start_of(0 if common else rank)
+    return initial_model(0 if common else rank)
 
 
-class Sloped:
+class ScriptedProblem:
     """`Problem` that takes its gradients from `slope` and records them.
 
     Parameters
@@ -80,9 +80,9 @@ class Sloped:
     start : array of shape (dim,)
         The initial model.
     slope : callable
-        See `Slope`.
+        See `GradientFunction`.
     put : callable
-        See `Put`.
+        See `ToDevice`.
     """
 
     labels = None
@@ -91,7 +91,7 @@ class Sloped:
     held = None
 
     def __init__(
-        self, rank: int, start: Array, slope: Slope, put: Put = HOST.put
+        self, rank: int, start: Array, slope: GradientFunction, put: ToDevice = HOST.put
     ) -> None:
         self.dimension, self.dtype = start.size, start.dtype
         self.shapes: Sequence[tuple[int, ...]] = ((start.size,),)
@@ -120,7 +120,7 @@ class Sloped:
 
 
 @dataclass
-class Walk:
+class RankRecord:
     """Record of one rank's run: its models, gradients, timers and counters.
 
     Attributes
@@ -139,7 +139,7 @@ class Walk:
         Number of exchanges with each peer rank.
     serves : bool
         Whether this rank is a server.
-    handed_over : int
+    bytes_submitted : int
         Bytes submitted for sending, including those sent while closing.
     state : CheckpointState
         Checkpoint state from which this rank can resume.
@@ -152,7 +152,7 @@ class Walk:
     counts: dict[str, int]
     exchanges: dict[int, int]
     serves: bool = False
-    handed_over: float = 0
+    bytes_submitted: float = 0
     state: CheckpointState = field(default_factory=CheckpointState)
 
     def column(self, name: str) -> Array:
@@ -161,32 +161,32 @@ class Walk:
         return np.array([row[index] for row in self.rows], np.float64)
 
     @property
-    def spent(self) -> Array:
+    def gradient_sum(self) -> Array:
         """Sum of all gradients of this rank."""
         total: Array = sum(self.gradients, np.zeros_like(self.final))
         return total
 
 
-def workers(walks: list[Walk]) -> list[Walk]:
+def worker_records(records: list[RankRecord]) -> list[RankRecord]:
     """Return the records of the worker ranks, excluding servers."""
-    return [w for w in walks if not w.serves]
+    return [record for record in records if not record.serves]
 
 
-def settled(walks: list[Walk]) -> Array:
+def final_global_model(records: list[RankRecord]) -> Array:
     """Return the final global model: the servers' model, or the mean over ranks."""
-    center = [w.final for w in walks if w.serves]
-    if center:
-        return np.asarray(np.sum(center, axis=0))
-    return mean([w.final for w in walks])
+    server_shards = [record.final for record in records if record.serves]
+    if server_shards:
+        return np.asarray(np.sum(server_shards, axis=0))
+    return mean([record.final for record in records])
 
 
-def models_after(walks: list[Walk], step: int) -> Array:
+def global_model_after(records: list[RankRecord], step: int) -> Array:
     """Return the global model after a step of a synchronous algorithm."""
-    n = len(workers(walks))
-    center = [w.models[n * step] for w in walks if w.serves]
-    if center:
-        return np.asarray(np.sum(center, axis=0))
-    return mean([w.models[step] for w in walks])
+    n = len(worker_records(records))
+    server_shards = [record.models[n * step] for record in records if record.serves]
+    if server_shards:
+        return np.asarray(np.sum(server_shards, axis=0))
+    return mean([record.models[step] for record in records])
 
 
 def mean(vectors: Sequence[Array] | Array) -> Array:
@@ -195,7 +195,7 @@ def mean(vectors: Sequence[Array] | Array) -> Array:
     return average
 
 
-def a_trial(  # noqa: PLR0913 (each contract passes only the options it tests)
+def make_trial(  # noqa: PLR0913 (each contract passes only the options it tests)
     fabric: Fabric,
     kind: str,
     *,
@@ -207,7 +207,7 @@ def a_trial(  # noqa: PLR0913 (each contract passes only the options it tests)
     variation: float = 0.0,
     seed: int = 0,
 ) -> Trial:
-    """Return a trial for `Worker`, with a shorter default gradient time on MPI."""
+    """Return a trial for `TrialWorker`, with a shorter default gradient time on MPI."""
     if compute is None:
         compute = 0.003 if fabric.kind == "virtual" else 0.001
     times = ComputeSpec("emulated" if compute else "measured", compute)
@@ -225,51 +225,53 @@ def a_trial(  # noqa: PLR0913 (each contract passes only the options it tests)
     )
 
 
-def walk(  # noqa: PLR0913 (each contract passes only the options it tests)
+def run_rank(  # noqa: PLR0913 (each contract passes only the options it tests)
     fabric: Fabric,
     algorithm: str,
     *,
-    slope: Slope = bowl,
+    slope: GradientFunction = quadratic_gradient,
     start: Array | None = None,
     problem: Problem | None = None,
     steps: int = 4,
-    budget: BudgetSpec | Exactly | None = None,
+    budget: BudgetSpec | FixedSteps | None = None,
     settings: Mapping[str, Any] | None = None,
-    before: Walk | None = None,
-    **more: Any,
-) -> Walk:
+    before: RankRecord | None = None,
+    **options: Any,
+) -> RankRecord:
     """Run one rank as `dsgd_bench.trial.run` does, for `steps` steps or a `budget`.
 
     `start` is this rank's initial model (by default the same on all ranks). If `before`
-    is given, the run resumes from it. `more` is passed to `a_trial`.
+    is given, the run resumes from it. `options` is passed to `make_trial`.
     """
     entry = ALGORITHMS[algorithm]
-    start = start_of(0) if start is None else start
+    start = initial_model(0) if start is None else start
     state = CheckpointState()
     if before is not None:
         start = before.final
         state = CheckpointState(before.state.step, 1.0, before.state.arrays)
-        slope = later(slope, before)
+        slope = _offset_steps(slope, before)
     put = getattr(fabric, "gpu", HOST).put
-    problem = problem or cast(Problem, Sloped(fabric.rank, start, slope, put))
-    trial = a_trial(fabric, algorithm, settings=settings, **more)
-    worker = Worker(trial, problem, fabric, state)
+    problem = problem or cast(Problem, ScriptedProblem(fabric.rank, start, slope, put))
+    trial = make_trial(fabric, algorithm, settings=settings, **options)
+    worker = TrialWorker(trial, problem, fabric, state)
     x = problem.initial()
     models: list[Array] = []
     ledger = fabric.ledger
     with TerminationCounters(fabric) as board:
-        until: Any = budget or Exactly(steps)
+        step_budget: Any = budget or FixedSteps(steps)
         if worker.serves:
-            until = Service(1 / worker.problem.samples)
+            step_budget = ServerBudget(1 / worker.problem.samples)
         elif isinstance(budget, BudgetSpec):
-            until = a_budget(budget, board, worker, entry)
+            step_budget = make_budget(budget, board, worker, entry)
             if entry.free_running and fabric.size == 1 and fabric.kind == "mpi":
-                until = KeepingPace(until, fabric)
-        walking = noting(entry.steps(x, worker, **(settings or {})), models, like=x)
-        handed_over = ledger.traffic.bytes_out
-        drive(walking, worker, until, None, trial.problem.batch)
-        walking.close()
-    return Walk(
+                step_budget = ThreadPacedBudget(step_budget, fabric)
+        generator = record_models(
+            entry.steps(x, worker, **(settings or {})), models, like=x
+        )
+        bytes_before = ledger.traffic.bytes_out
+        run_steps(generator, worker, step_budget, None, trial.problem.batch)
+        generator.close()
+    return RankRecord(
         models,
         list(getattr(problem, "computed", [])),
         to_host(x),
@@ -277,12 +279,12 @@ def walk(  # noqa: PLR0913 (each contract passes only the options it tests)
         dict(ledger.counts),
         dict(ledger.exchanges),
         worker.serves,
-        ledger.traffic.bytes_out - handed_over,
-        saved(ledger.steps, state),
+        ledger.traffic.bytes_out - bytes_before,
+        _copy_state(ledger.steps, state),
     )
 
 
-def saved(step: int, state: CheckpointState) -> CheckpointState:
+def _copy_state(step: int, state: CheckpointState) -> CheckpointState:
     """Return a copy of a state, as if it were read back from a checkpoint."""
     copied = CheckpointState(step)
     copied.arrays = {
@@ -291,14 +293,17 @@ def saved(step: int, state: CheckpointState) -> CheckpointState:
     return copied
 
 
-def later(slope: Slope, before: Walk) -> Slope:
+def _offset_steps(slope: GradientFunction, before: RankRecord) -> GradientFunction:
     """Return `slope` with its step offset by the number of gradients in `before`."""
-    given = before.state.arrays["gradients"].item(0)
-    return lambda rank, step, x: slope(rank, step + given, x)
+    offset = before.state.arrays["gradients"].item(0)
+    return lambda rank, step, x: slope(rank, step + offset, x)
 
 
-def a_budget(
-    spec: BudgetSpec, board: TerminationCounters, worker: Worker, algorithm: Algorithm
+def make_budget(
+    spec: BudgetSpec,
+    board: TerminationCounters,
+    worker: TrialWorker,
+    algorithm: Algorithm,
 ) -> Budget:
     """Return a budget set up as in a real trial."""
     return Budget(
@@ -312,7 +317,7 @@ def a_budget(
     )
 
 
-def noting(steps: Steps, models: list[Array], like: Array) -> Steps:
+def record_models(steps: Steps, models: list[Array], like: Array) -> Steps:
     """Forward the models that `steps` yields, appending a copy of each to `models`.
 
     Raises
@@ -322,21 +327,21 @@ def noting(steps: Steps, models: list[Array], like: Array) -> Steps:
     """
     if not isinstance(steps, Generator):
         raise ContractError(
-            f"returns {name_of(steps)}, not a generator: write `yield x`"
+            f"returns {_describe(steps)}, not a generator: write `yield x`"
         )
     try:
         for x in steps:
-            if x is not None:  # `drive` reports a yielded None
+            if x is not None:  # `run_steps` reports a yielded None
                 if getattr(x, "shape", None) != like.shape:
-                    said = f"yields {name_of(x)}, not the model: write `yield x`"
-                    raise ContractError(said)
+                    message = f"yields {_describe(x)}, not the model: write `yield x`"
+                    raise ContractError(message)
                 models.append(to_host(x).copy())
             yield x
     finally:
         steps.close()
 
 
-def name_of(value: object) -> str:
+def _describe(value: object) -> str:
     """Describe the type or shape of a value for an error message."""
     shape = getattr(value, "shape", None)
     kind = "None" if value is None else f"a value of type {type(value).__name__}"

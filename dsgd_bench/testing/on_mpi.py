@@ -18,12 +18,12 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import rank_process
 from dsgd_bench.study.watchdog import Watchdog
-from dsgd_bench.testing.broken import ContractError
-from dsgd_bench.testing.case import Case, known
+from dsgd_bench.testing.case import Case, resolve_algorithm
 from dsgd_bench.testing.contracts import CONTRACTS, Contract
-from dsgd_bench.testing.ranks import Work
-from dsgd_bench.testing.search import Broken
-from dsgd_bench.trial import places
+from dsgd_bench.testing.ranks import RankFunction
+from dsgd_bench.testing.shrinking import Violation
+from dsgd_bench.testing.violations import ContractError
+from dsgd_bench.trial import devices
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -32,14 +32,14 @@ SIZES = (1, 2, 4)
 """Rank counts. All contracts are checked on four ranks, where some pairs of ranks are
 not neighbors. Only the violated ones are checked again on fewer ranks."""
 
-WATCHDOG = 20.0
+WATCHDOG_SECONDS = 20.0
 """Seconds without a completed step after which the ranks are terminated."""
 
-ANSWER = "DSGD_BENCH_CHECK "
+RESULT_PREFIX = "DSGD_BENCH_CHECK "
 """Prefix of the output lines that report the start and the result of a contract."""
 
 
-HANGS = re.compile(r"watchdog: (rank \d+) ")
+HUNG_RANK_PATTERN = re.compile(r"watchdog: (rank \d+) ")
 """Pattern of the line before the stack dump of a rank that the watchdog terminates."""
 
 
@@ -55,7 +55,7 @@ class LaunchedRanks:
 
     Attributes
     ----------
-    apart : bool
+    in_local_work : bool
         Whether this rank is running rank-local work, so that the other ranks would not
         see an exception that it raises.
     """
@@ -64,33 +64,35 @@ class LaunchedRanks:
 
     def __init__(self, fabric: "MpiFabric", watchdog: Watchdog) -> None:
         self._fabric, self._watchdog = fabric, watchdog
-        self.apart = False
+        self.in_local_work = False
 
     def some(self, cases: list[Any]) -> list[Any]:
         return cases[:1]  # the simulator has covered all of them
 
     def together(
-        self, size: int, work: Work, *, seed: int = 0, **network: Any
+        self, size: int, work: RankFunction, *, seed: int = 0, **network: Any
     ) -> list[Any]:
         del seed, network
         fabric, results = self._fabric, None
-        part = fabric.part(range(size))  # has its own ledger
-        self.apart = True
-        with rank_process.in_trial(self._watchdog, fabric, part, None, WATCHDOG):
-            if part is not None:
-                reaching: Any = places.reaching(part, arrays.HOST, "auto", 0)
-                results = reaching.gather(work(reaching))
-                if reaching is not part:
-                    reaching.close()
-                part.close()
+        group = fabric.part(range(size))  # has its own ledger
+        self.in_local_work = True
+        with rank_process.in_trial(
+            self._watchdog, fabric, group, None, WATCHDOG_SECONDS
+        ):
+            if group is not None:
+                transported: Any = devices.with_transport(group, arrays.HOST, "auto", 0)
+                results = transported.gather(work(transported))
+                if transported is not group:
+                    transported.close()
+                group.close()
             gathered = fabric.gather(results)[0]
-        self.apart = False
+        self.in_local_work = False
         return list(gathered)
 
 
-def smallest(
+def find_smallest_violations(
     contracts: Sequence[Contract], kind: str, sizes: Sequence[int], machine: Machine
-) -> list[tuple[Contract, Broken | None]]:
+) -> list[tuple[Contract, Violation | None]]:
     """Check the contracts on the largest size, and shrink each failing case.
 
     Returns each contract with its smallest failing case, or None if it holds. If the
@@ -101,21 +103,31 @@ def smallest(
     LaunchError
         If the ranks cannot be launched.
     """
-    *fewer, most = sizes
-    names = [one.name for one in contracts if one.means_something(most, "mpi")]
-    found = try_out(names, kind, most, machine) if names else {}
-    left = [name for name, broken in found.items() if broken]
-    for size in fewer:
-        if left:
-            again = try_out(left, kind, size, machine)
-            found |= {name: broken for name, broken in again.items() if broken}
-            left = [name for name in left if not again.get(name)]
-    return [(one, found[one.name]) for one in contracts if one.name in found]
+    *smaller_sizes, largest = sizes
+    names = [
+        contract.name
+        for contract in contracts
+        if contract.means_something(largest, "mpi")
+    ]
+    results = check_in_job(names, kind, largest, machine) if names else {}
+    unshrunk = [name for name, violation in results.items() if violation]
+    for size in smaller_sizes:
+        if unshrunk:
+            rechecked = check_in_job(unshrunk, kind, size, machine)
+            results |= {
+                name: violation for name, violation in rechecked.items() if violation
+            }
+            unshrunk = [name for name in unshrunk if not rechecked.get(name)]
+    return [
+        (contract, results[contract.name])
+        for contract in contracts
+        if contract.name in results
+    ]
 
 
-def try_out(
+def check_in_job(
     names: Sequence[str], kind: str, size: int, machine: Machine
-) -> dict[str, Broken | None]:
+) -> dict[str, Violation | None]:
     """Check contracts in one MPI job; map each name to its violation or None.
 
     If the job was aborted, the contracts that it did not reach are omitted.
@@ -125,32 +137,32 @@ def try_out(
     LaunchError
         If the ranks cannot be launched.
     """
-    found: dict[str, Broken | None] = {}
-    begun: list[str] = []
+    results: dict[str, Violation | None] = {}
+    started: list[str] = []
     case = Case(kind, size)
-    last_words = LastWords(case.file)
+    abort_parser = AbortParser(case.file)
 
-    def listen(line: str) -> None:
-        if not line.startswith(ANSWER):
-            last_words.hear(line)
+    def handle_line(line: str) -> None:
+        if not line.startswith(RESULT_PREFIX):
+            abort_parser.parse_line(line)
             return
-        answer = json.loads(line.removeprefix(ANSWER))
-        name, error = answer["contract"], answer["error"]
-        begun.append(name)
-        if answer["ended"]:
-            found.setdefault(
-                name, Broken(case, ContractError(**error)) if error else None
+        report = json.loads(line.removeprefix(RESULT_PREFIX))
+        name, error = report["contract"], report["error"]
+        started.append(name)
+        if report["ended"]:
+            results.setdefault(
+                name, Violation(case, ContractError(**error)) if error else None
             )
 
-    words = ["check-rank", loader.reference_to(kind), str(size), *names]
-    status = rank_process.start(machine, size, words, listen)
-    if status and begun and begun[-1] not in found:
-        why = last_words.sentence() or f"the MPI job exited with status {status}"
-        found[begun[-1]] = Broken(case, ContractError(why))
-    return found
+    arguments = ["check-rank", loader.reference_to(kind), str(size), *names]
+    status = rank_process.start(machine, size, arguments, handle_line)
+    if status and started and started[-1] not in results:
+        reason = abort_parser.sentence() or f"the MPI job exited with status {status}"
+        results[started[-1]] = Violation(case, ContractError(reason))
+    return results
 
 
-class LastWords:
+class AbortParser:
     """Parser that condenses the output of aborted ranks into one error message.
 
     Parameters
@@ -162,51 +174,51 @@ class LastWords:
     def __init__(self, file: str) -> None:
         self._name = Path(file).name
         self._frame = re.compile(rf'  File "{re.escape(file)}", line (\d+) in ')
-        self._said = self._rank = ""
+        self._message = self._rank = ""
         self._lines: dict[str, str] = {}
 
-    def hear(self, line: str) -> None:
+    def parse_line(self, line: str) -> None:
         """Process one line of output."""
-        self._said = self._said or rank_process.sentence(line)
-        if hangs := HANGS.match(line):
-            self._rank = hangs[1]
+        self._message = self._message or rank_process.sentence(line)
+        if hung := HUNG_RANK_PATTERN.match(line):
+            self._rank = hung[1]
         elif frame := self._frame.match(line):  # the innermost frame comes first
             self._lines.setdefault(self._rank, frame[1])
 
-    def sentence(self) -> str:
+    def reason(self) -> str:
         """Return the reason for the abort, or an empty string if it is unknown."""
         if not self._lines:
-            return self._said
-        where = [f"{rank} is at line {at}" for rank, at in sorted(self._lines.items())]
-        return (
-            f"no step completed in {WATCHDOG:g} s: {', '.join(where)} of {self._name}"
-        )
+            return self._message
+        where = [
+            f"{rank} is at line {line}" for rank, line in sorted(self._lines.items())
+        ]
+        return f"no step completed in {WATCHDOG_SECONDS:g} s: {', '.join(where)} of {self._name}"
 
 
-def on_rank(algorithm: str, size: int, names: Sequence[str]) -> None:
-    """Run this process as one rank of the job that `try_out` launches."""
+def run_check_rank(algorithm: str, size: int, names: Sequence[str]) -> None:
+    """Run this process as one rank of the job that `check_in_job` launches."""
     rank_process.prepare_process()
-    kind = known(algorithm)
+    kind = resolve_algorithm(algorithm)
     fabric = rank_process.meet(size)
-    with rank_process.answering(fabric, WATCHDOG) as watchdog:
+    with rank_process.answering(fabric, WATCHDOG_SECONDS) as watchdog:
         ranks = LaunchedRanks(fabric, watchdog)
         for name in names:
             if fabric.rank == 0:
-                _answer(name, ended=False)
+                _report(name, ended=False)
             error = None
             try:
                 CONTRACTS[name].holds(Case(kind, size, ranks=ranks))
-            except ContractError as broken:
-                error = broken
-            if fabric.rank == 0 or ranks.apart:
-                _answer(name, error)
-            if ranks.apart:
+            except ContractError as violation:
+                error = violation
+            if fabric.rank == 0 or ranks.in_local_work:
+                _report(name, error)
+            if ranks.in_local_work:
                 fabric.abort(rank_process.FAILED)
     rank_process.leave(fabric)
 
 
-def _answer(
+def _report(
     name: str, error: ContractError | None = None, *, ended: bool = True
 ) -> None:
-    said = {"contract": name, "ended": ended, "error": error and asdict(error)}
-    printing.lines([ANSWER + json.dumps(said)])
+    report = {"contract": name, "ended": ended, "error": error and asdict(error)}
+    printing.lines([RESULT_PREFIX + json.dumps(report)])

@@ -6,11 +6,11 @@ from typing import Any, Protocol
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 
-Work = Callable[[Fabric], Any]
+RankFunction = Callable[[Fabric], Any]
 """Function that each rank runs."""
 
 
-class Ranks(Protocol):
+class RankBackend(Protocol):
     """Backend that runs a function on a group of ranks.
 
     Attributes
@@ -29,7 +29,7 @@ class Ranks(Protocol):
         """
 
     def together(
-        self, size: int, work: Work, *, seed: int = 0, **network: Any
+        self, size: int, work: RankFunction, *, seed: int = 0, **network: Any
     ) -> list[Any]:
         """Run ``work(fabric)`` on `size` ranks and return the results by rank.
 
@@ -39,7 +39,7 @@ class Ranks(Protocol):
 
 
 class VirtualRanks:
-    """`Ranks` in the simulator, for any rank count and with one schedule per seed."""
+    """`RankBackend` in the simulator, for any rank count and with one schedule per seed."""
 
     kind = "virtual"
 
@@ -47,6 +47,6 @@ class VirtualRanks:
         return cases
 
     def together(
-        self, size: int, work: Work, *, seed: int = 0, **network: Any
+        self, size: int, work: RankFunction, *, seed: int = 0, **network: Any
     ) -> list[Any]:
         return World(size, AdversarialNetwork(**network), seed).run(work)

@@ -20,21 +20,25 @@ from dsgd_bench.problems import Problem
 from dsgd_bench.problems.base import ReadyCallback
 from dsgd_bench.spec.strict import REQUIRED
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, ScheduleSpec
-from dsgd_bench.testing.broken import ContractError, equal, equal_steps
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.harness import (
     SAMPLES,
-    Walk,
-    a_trial,
-    bowl,
+    RankRecord,
+    final_global_model,
+    global_model_after,
+    initial_model,
+    make_trial,
     mean,
-    models_after,
-    settled,
-    start_of,
-    workers,
+    quadratic_gradient,
+    worker_records,
+)
+from dsgd_bench.testing.violations import (
+    ContractError,
+    assert_close,
+    assert_steps_close,
 )
 from dsgd_bench.trial import optimizer, resume_probe
-from dsgd_bench.trial.worker import Worker
+from dsgd_bench.trial.worker import TrialWorker
 
 OPTIMIZERS = {
     "plain SGD": OptimizerSpec(lr=0.3),
@@ -58,78 +62,98 @@ OPTIMIZERS = {
 def runs(case: Case) -> None:
     """Run on any schedule without errors, deadlocks or non-finite models."""
     steps = case.steps(12)
-    for rank, w in enumerate(case.walk(apart=True, steps=steps)):
-        for step, model in enumerate([*w.models, w.final]):
+    for rank, record in enumerate(case.walk(apart=True, steps=steps)):
+        for step, model in enumerate([*record.models, record.final]):
             if not np.isfinite(model).all():
                 worst = int(np.argmin(np.isfinite(model)))
-                what, came = f"the model in element {worst}", str(model[worst])
-                where = {"rank": rank, "step": min(step, len(w.models) - 1)}
-                raise ContractError(what, "a finite number", came, **where)
+                quantity, actual = f"the model in element {worst}", str(model[worst])
+                where = {"rank": rank, "step": min(step, len(record.models) - 1)}
+                raise ContractError(quantity, "a finite number", actual, **where)
 
 
 def first_model(case: Case) -> None:
     """Yield the initial model before the first step."""
-    walks = case.walk(apart=True, steps=1)
-    for rank, w in enumerate(workers(walks)):
-        equal("the initial model", w.models[0], case.start(rank), rank=rank, step=0)
+    records = case.walk(apart=True, steps=1)
+    for rank, record in enumerate(worker_records(records)):
+        assert_close(
+            "the initial model", record.models[0], case.start(rank), rank=rank, step=0
+        )
     start = mean([case.start(rank) for rank in range(case.size)])
-    equal("the mean initial model", models_after(walks, 0), start, 1e-14, step=0)
+    assert_close(
+        "the mean initial model", global_model_after(records, 0), start, 1e-14, step=0
+    )
 
 
 def final_model(case: Case) -> None:
     """Leave the final model in the input array when closed."""
     steps = case.steps(5)
-    walks = case.walk(slope=lambda *_: 1.0, steps=steps)
-    ends = mean([w.final for w in workers(walks)])
-    moved = start_of(0) - (ends if case.algorithm.elastic else settled(walks))
-    what = "the descent of the final model along a constant gradient"
-    exact = {"mean-preserving", "center", "eventually-identical"}
-    if case.algorithm.traits & exact and "drops" not in case.algorithm.traits:
-        equal(what, moved, 0.1 * steps + 0 * moved, 1e-12, step=steps)
+    records = case.walk(slope=lambda *_: 1.0, steps=steps)
+    mean_final = mean([record.final for record in worker_records(records)])
+    moved = initial_model(0) - (
+        mean_final if case.algorithm.elastic else final_global_model(records)
+    )
+    quantity = "the descent of the final model along a constant gradient"
+    exact_traits = {"mean-preserving", "center", "eventually-identical"}
+    if case.algorithm.traits & exact_traits and "drops" not in case.algorithm.traits:
+        assert_close(quantity, moved, 0.1 * steps + 0 * moved, 1e-12, step=steps)
         return
     if "lossy" in case.algorithm.traits or not case.algorithm.traits:
-        _check_lossy_final_model(case, walks, moved)
+        _check_lossy_final_model(case, records, moved)
         return
     # messages may be in flight, so accept any distance between one step and three times
     # the expected distance
     wrong = (moved < 0.09) | (moved > 0.3 * steps)
     if wrong.any():
-        came = f"{moved[wrong][0]:.6g}"
-        raise ContractError(what, f"about {0.1 * steps:g}", came, step=steps)
+        actual = f"{moved[wrong][0]:.6g}"
+        raise ContractError(quantity, f"about {0.1 * steps:g}", actual, step=steps)
 
 
-def _check_lossy_final_model(case: Case, walks: list[Walk], moved: Array) -> None:
+def _check_lossy_final_model(
+    case: Case, records: list[RankRecord], moved: Array
+) -> None:
     """Require only descent, because a lossy method may skip elements or scale steps."""
     steps = case.steps(5)
     if not moved.sum() > 0:
-        what = "the total descent of the final model along a constant gradient"
-        raise ContractError(what, "above 0", f"{moved.sum():.6g}", step=steps)
+        quantity = "the total descent of the final model along a constant gradient"
+        raise ContractError(quantity, "above 0", f"{moved.sum():.6g}", step=steps)
     if case.size == 1 and not case.algorithm.free_running:  # nothing is in flight
-        equal("the final model", walks[0].final, walks[0].models[-1], 1e-12, step=steps)
+        assert_close(
+            "the final model",
+            records[0].final,
+            records[0].models[-1],
+            1e-12,
+            step=steps,
+        )
 
 
 def one_worker(case: Case) -> None:
     """Match sequential SGD on one worker, with every supported optimizer."""
     steps = case.steps(12)
-    more: dict[str, Any] = {"budget": BudgetSpec(steps=steps)}  # schedules need epochs
+    options: dict[str, Any] = {
+        "budget": BudgetSpec(steps=steps)
+    }  # schedules need epochs
     if case.algorithm.free_running and case.virtual:  # its helper thread must keep up
-        more["compute"] = 0.01
+        options["compute"] = 0.01
     for name, spec in OPTIMIZERS.items():
-        if takes(case.algorithm, spec):
-            [w] = case.walk(optimizer=spec, **more)
-            expected = sequential_sgd(start_of(0), spec, steps)
-            equal_steps(f"the model with {name}", w.models, expected, 1e-12, rank=0)
-            equal("the final model", w.final, expected[-1], 1e-12, rank=0, step=steps)
+        if supports_optimizer(case.algorithm, spec):
+            [record] = case.walk(optimizer=spec, **options)
+            expected = sequential_sgd(initial_model(0), spec, steps)
+            assert_steps_close(
+                f"the model with {name}", record.models, expected, 1e-12, rank=0
+            )
+            assert_close(
+                "the final model", record.final, expected[-1], 1e-12, rank=0, step=steps
+            )
 
 
 def sequential_sgd(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
-    """Return the iterates of a reference implementation of SGD on `bowl`."""
+    """Return the iterates of a reference implementation of SGD on `quadratic_gradient`."""
     if spec.kind != "sgd":
         return sequential_adam(x, spec, steps)
     models, velocity = [x], np.zeros_like(x)
     for step in range(steps):
-        lr = spec.lr * optimizer.scale(spec.schedule, step / SAMPLES)
-        g = bowl(0, step, x)
+        lr = spec.lr * optimizer.lr_multiplier(spec.schedule, step / SAMPLES)
+        g = quadratic_gradient(0, step, x)
         if spec.clip:
             g = g * min(1.0, spec.clip / float(np.linalg.norm(g)))
         g = g + spec.weight_decay * x
@@ -140,11 +164,11 @@ def sequential_sgd(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
 
 
 def sequential_adam(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
-    """Return the iterates of a reference implementation of Adam or AdamW on `bowl`."""
+    """Return the iterates of a reference implementation of Adam or AdamW on `quadratic_gradient`."""
     models, m, v = [x], np.zeros_like(x), np.zeros_like(x)
     for step in range(steps):
         decay = spec.weight_decay * x
-        d = bowl(0, step, x) + (decay if spec.kind == "adam" else 0)
+        d = quadratic_gradient(0, step, x) + (decay if spec.kind == "adam" else 0)
         m = spec.beta1 * m + (1 - spec.beta1) * d
         v = spec.beta2 * v + (1 - spec.beta2) * d**2
         mean = m / (1 - spec.beta1 ** (step + 1))
@@ -155,7 +179,7 @@ def sequential_adam(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
     return models
 
 
-def takes(algorithm: Algorithm, spec: OptimizerSpec) -> bool:
+def supports_optimizer(algorithm: Algorithm, spec: OptimizerSpec) -> bool:
     """Return whether one worker of an algorithm should match the optimizer `spec`.
 
     The exceptions are:
@@ -166,25 +190,32 @@ def takes(algorithm: Algorithm, spec: OptimizerSpec) -> bool:
     - Momentum, weight decay and clipping, if the algorithm has the trait ``plain``, or
       is free-running and so leaves the update to its helper thread.
     """
-    apart = algorithm.traits & {"own-momentum", "sgd"}
-    if apart and (spec.kind != "sgd" or spec.clip):
+    uses_raw_gradients = algorithm.traits & {"own-momentum", "sgd"}
+    if uses_raw_gradients and (spec.kind != "sgd" or spec.clip):
         return False
     if not (spec.momentum or spec.weight_decay or spec.clip):
         return True
-    late = "center" in algorithm.traits and bool(algorithm.overlapped_form_of)
-    own = late or "own-momentum" in algorithm.traits
+    overlaps_reply = "center" in algorithm.traits and bool(algorithm.overlapped_form_of)
+    has_own_momentum = overlaps_reply or "own-momentum" in algorithm.traits
     if "plain" in algorithm.traits or algorithm.free_running:
         return False
-    return not (spec.momentum and own)
+    return not (spec.momentum and has_own_momentum)
 
 
 def reproducible(case: Case) -> None:
     """Give bit-identical results for the same seed."""
-    first, again = (case.walk(apart=True, steps=case.steps(6)) for _ in range(2))
-    for rank, (one, other) in enumerate(zip(first, again, strict=True)):
-        equal_steps("the model of a second run", other.models, one.models, rank=rank)
-        rows, same = (list(np.nan_to_num(np.array(w.rows))) for w in (one, other))
-        equal_steps("the step record of a second run", same, rows, rank=rank)
+    first, second = (case.walk(apart=True, steps=case.steps(6)) for _ in range(2))
+    for rank, (original, repeated) in enumerate(zip(first, second, strict=True)):
+        assert_steps_close(
+            "the model of a second run", repeated.models, original.models, rank=rank
+        )
+        rows, repeated_rows = (
+            list(np.nan_to_num(np.array(record.rows)))
+            for record in (original, repeated)
+        )
+        assert_steps_close(
+            "the step record of a second run", repeated_rows, rows, rank=rank
+        )
 
 
 def resumes(case: Case) -> None:
@@ -200,59 +231,68 @@ def resumes(case: Case) -> None:
     for settings in variants:
         error = resume_probe.resume_error(case.kind, settings, case.size, case.together)
         if error:
-            what = "the change in the final model caused by stopping and resuming"
-            raise ContractError(what, "0", f"{error:.3g}")
+            quantity = "the change in the final model caused by stopping and resuming"
+            raise ContractError(quantity, "0", f"{error:.3g}")
 
 
 def traffic(case: Case) -> None:
     """Send the declared number of models per gradient."""
     steps = case.steps(6)
-    walks = case.walk(steps=steps)
-    stated = case.algorithm.sent(case.algorithm.checked_with, case.size)
-    share = len(workers(walks)) / max(1, case.size - len(workers(walks)))
+    records = case.walk(steps=steps)
+    declared = case.algorithm.sent(case.algorithm.checked_with, case.size)
+    workers_per_server = len(worker_records(records)) / max(
+        1, case.size - len(worker_records(records))
+    )
     restarts = "restarts" in case.algorithm.traits
-    for rank, w in enumerate(walks):
-        if stated is None and not w.exchanges:
+    for rank, record in enumerate(records):
+        if declared is None and not record.exchanges:
             continue  # no declared or counted number to compare the bytes with
-        if restarts and w.serves:  # it sends a model per fetch, not per gradient
+        if restarts and record.serves:  # it sends a model per fetch, not per gradient
             continue
-        sent = float(sum(w.exchanges.values()))
-        if stated is not None:
-            sent = stated * steps * (share if w.serves else 1)
-        nbytes = w.final.nbytes
+        sent = float(sum(record.exchanges.values()))
+        if declared is not None:
+            sent = declared * steps * (workers_per_server if record.serves else 1)
+        nbytes = record.final.nbytes
         if "push-sum" in case.algorithm.traits:
-            nbytes += w.final.itemsize  # the push-sum weight is sent too
+            nbytes += record.final.itemsize  # the push-sum weight is sent too
         # with asynchronous sends, a rank may receive more than it sends
-        heard = sum(other.exchanges.get(rank, 0) for other in walks)
-        heard += w.counts.get("abandoned", 0)
-        for direction, most in (("out", sent), ("in", max(sent, heard))):
+        received = sum(other.exchanges.get(rank, 0) for other in records)
+        received += record.counts.get("abandoned", 0)
+        for direction, limit in (("out", sent), ("in", max(sent, received))):
             # only an upper bound: bytes sent after the last step belong to no step
-            booked = w.column(f"bytes_{direction}").sum() / nbytes
-            if booked > most + 1e-9:
-                what = f"the traffic (bytes_{direction}) of {steps} steps, in models,"
-                raise ContractError(what, f"{most:g}", f"{booked:g}", rank=rank)
-        what = f"the number of models sent in {steps} steps"
-        equal(what, w.handed_over / nbytes, sent, 1e-9, rank=rank)
+            recorded = record.column(f"bytes_{direction}").sum() / nbytes
+            if recorded > limit + 1e-9:
+                quantity = (
+                    f"the traffic (bytes_{direction}) of {steps} steps, in models,"
+                )
+                raise ContractError(quantity, f"{limit:g}", f"{recorded:g}", rank=rank)
+        quantity = f"the number of models sent in {steps} steps"
+        assert_close(quantity, record.bytes_submitted / nbytes, sent, 1e-9, rank=rank)
 
 
 def accounts(case: Case) -> None:
     """Attribute the time of every step exactly once."""
-    for rank, w in enumerate(case.walk(steps=case.steps(6))):
-        parts = sum(w.column(name) for name in TIME_CATEGORIES)
-        duration = w.column("duration")
-        equal(
+    for rank, record in enumerate(case.walk(steps=case.steps(6))):
+        attributed = sum(record.column(name) for name in TIME_CATEGORIES)
+        duration = record.column("duration")
+        assert_close(
             "the time attributed twice",
-            np.maximum(parts - duration, 0),
-            0 * parts,
+            np.maximum(attributed - duration, 0),
+            0 * attributed,
             1e-9,
         )
         if case.virtual and not case.seed:  # otherwise polling control words takes time
-            exchanged = w.column("transfer") + w.column("waiting") > 0
-            missing = np.where(exchanged, 0.0, 0.9 * duration - parts)
-            equal("the unattributed time", np.maximum(missing, 0), 0 * parts, rank=rank)
-        starts = w.column("start")
+            exchanged = record.column("transfer") + record.column("waiting") > 0
+            missing = np.where(exchanged, 0.0, 0.9 * duration - attributed)
+            assert_close(
+                "the unattributed time",
+                np.maximum(missing, 0),
+                0 * attributed,
+                rank=rank,
+            )
+        starts = record.column("start")
         ends = starts[:-1] + duration[:-1]
-        equal("the start time of a step", starts[1:], ends, 1e-9, rank=rank)
+        assert_close("the start time of a step", starts[1:], ends, 1e-9, rank=rank)
 
 
 def memory(case: Case) -> None:
@@ -260,30 +300,34 @@ def memory(case: Case) -> None:
     dimension, algorithm = 2**18, case.algorithm
 
     def work(fabric: Fabric) -> float:
-        problem = cast(Problem, _Still(dimension))
-        trial = a_trial(fabric, case.kind, settings=algorithm.checked_with, compute=0.0)
-        worker, x = Worker(trial, problem, fabric), problem.initial()
-        walking = algorithm.steps(x, worker, **algorithm.checked_with)
-        each = worker.workers if worker.serves else 1  # a server's steps are messages
-        for _ in range(1 + 4 * each):
-            next(walking)
+        problem = cast(Problem, _ConstantGradientProblem(dimension))
+        trial = make_trial(
+            fabric, case.kind, settings=algorithm.checked_with, compute=0.0
+        )
+        worker, x = TrialWorker(trial, problem, fabric), problem.initial()
+        generator = algorithm.steps(x, worker, **algorithm.checked_with)
+        steps_per_round = (
+            worker.workers if worker.serves else 1
+        )  # a server's steps are messages
+        for _ in range(1 + 4 * steps_per_round):
+            next(generator)
         tracemalloc.start()
-        for _ in range(6 * each):
-            next(walking)
+        for _ in range(6 * steps_per_round):
+            next(generator)
         peak = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
-        for _ in walking if worker.serves else ():
+        for _ in generator if worker.serves else ():
             pass  # serve until the workers have finished
-        walking.close()
+        generator.close()
         return peak / x.nbytes
 
     for rank, models in enumerate(case.together(work)):
         if models > 0.25:
-            what = "the memory allocated during a step, in models,"
-            raise ContractError(what, "0", f"{models:.3g}", rank=rank)
+            quantity = "the memory allocated during a step, in models,"
+            raise ContractError(quantity, "0", f"{models:.3g}", rank=rank)
 
 
-class _Still:
+class _ConstantGradientProblem:
     """`Problem` with a large model and a constant gradient that allocates nothing."""
 
     labels = optimum = held = None

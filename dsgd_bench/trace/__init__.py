@@ -25,11 +25,11 @@ from dsgd_bench.plugins.loader import is_pinned
 from dsgd_bench.spec.strict import nearest
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import checkpoint, legacy, reading, shapes
-from dsgd_bench.trace.memory import Packed, ShardKeeper
+from dsgd_bench.trace.memory import MemoryShardWriter, PackedRows
 from dsgd_bench.trace.merging import merge, write_trace
-from dsgd_bench.trace.shard import Facts, Shard, ShardWriter
+from dsgd_bench.trace.shard import Shard, ShardWriter, TrialMetadata
 from dsgd_bench.trace.time_to_target import TimeToTarget
-from dsgd_bench.trace.variables import FORMER, SCHEMA, VARIABLES
+from dsgd_bench.trace.variables import RENAMED_VARIABLES, SCHEMA, VARIABLES
 
 if TYPE_CHECKING:
     import xarray
@@ -37,25 +37,25 @@ if TYPE_CHECKING:
 __all__ = [
     "SCHEMA",
     "VARIABLES",
-    "Facts",
-    "Packed",
+    "MemoryShardWriter",
+    "PackedRows",
     "Shard",
-    "ShardKeeper",
     "ShardWriter",
     "Trace",
+    "TrialMetadata",
     "checkpoint",
-    "fabric_of",
-    "hdf5",
+    "hdf5_build",
     "merge",
     "open_trace",
-    "origin_of",
+    "read_fabric",
+    "read_provenance",
     "write_trace",
 ]
 
 FABRICS = ("mpi", "virtual")
 STATUSES = ("reached", "exhausted", "diverged", "crashed")
 
-Kind = TypeVar("Kind")
+Decoded = TypeVar("Decoded")
 
 
 class Trace:
@@ -87,53 +87,63 @@ class Trace:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        remedy = reading.remedy(path)
+        remedy = reading.advice_for(path)
         if not user_text.is_there(path):
             raise TraceError(f"{path} does not exist: {remedy}")
-        with reading.opened(path, remedy) as file:
+        with reading.open_hdf5(path, remedy) as file:
             schema = file.attrs.get("dsgd_schema_version", "none")
-            if schema not in legacy.READABLE:
+            if schema not in legacy.READABLE_SCHEMAS:
                 raise TraceError(
                     f"{path} has schema {plain(str(schema))}, but this version of "
                     f"dsgd-bench reads 1 to {SCHEMA}: rerun the trial"
                 )
-            self._read_facts(dict(file.attrs))
+            self._read_attributes(dict(file.attrs))
             self.time_to_target = None
-            if schema >= legacy.CAUSAL:
+            if schema >= legacy.FIRST_CAUSAL_SCHEMA:
                 stored = file.attrs["dsgd_time_to_target"]
-                self.time_to_target = _decoded(stored, TimeToTarget)
-            names = legacy.named(file, int(schema))
-            found = {name: reading.Stored(file, old) for name, old in names.items()}
+                self.time_to_target = _decode_json(stored, TimeToTarget)
+            names = legacy.stored_names(file, int(schema))
+            datasets = {
+                name: reading.StoredVariable(file, stored_name)
+                for name, stored_name in names.items()
+            }
             ranks, kind = self.trial.ranks, self.trial.algorithm.kind
-            known = legacy.variables(int(schema))
-            shapes.check({name: at.shape for name, at in found.items()}, ranks, known)
-            self._arrays = {name: at.values() for name, at in found.items()}
-            legacy.complete(self._arrays, int(schema), ranks, kind)
+            definitions = legacy.variables(int(schema))
+            shapes.check_shapes(
+                {name: dataset.shape for name, dataset in datasets.items()},
+                ranks,
+                definitions,
+            )
+            self._arrays = {
+                name: dataset.values() for name, dataset in datasets.items()
+            }
+            legacy.add_missing_variables(self._arrays, int(schema), ranks, kind)
 
-    def _read_facts(self, facts: dict[str, Any]) -> None:
-        trial = Trial.from_json(facts["dsgd_trial"])
+    def _read_attributes(self, attributes: dict[str, Any]) -> None:
+        trial = Trial.from_json(attributes["dsgd_trial"])
         self.trial = identity.today(trial)
-        self.study = str(facts["dsgd_study"])
-        self.status = str(facts["dsgd_status"])
-        self.reason = str(facts["dsgd_reason"])
-        self.fabric = str(facts["dsgd_fabric"])
-        self.provenance = _decoded(facts["dsgd_provenance"], dict[str, Any])
-        self.progress = _decoded(facts["dsgd_progress"], dict[str, Any])
-        self.counts = _decoded(facts["dsgd_counts"], dict[str, int])
-        self.interruptions = _decoded(
-            facts.get("dsgd_interruptions", "[]"), list[dict[str, Any]]
+        self.study = str(attributes["dsgd_study"])
+        self.status = str(attributes["dsgd_status"])
+        self.reason = str(attributes["dsgd_reason"])
+        self.fabric = str(attributes["dsgd_fabric"])
+        self.provenance = _decode_json(attributes["dsgd_provenance"], dict[str, Any])
+        self.progress = _decode_json(attributes["dsgd_progress"], dict[str, Any])
+        self.counts = _decode_json(attributes["dsgd_counts"], dict[str, int])
+        self.interruptions = _decode_json(
+            attributes.get("dsgd_interruptions", "[]"), list[dict[str, Any]]
         )
         if (self.fabric, self.status) not in product(FABRICS, STATUSES):
             raise ValueError("its dsgd_fabric or dsgd_status has an unknown value")
         kind = self.trial.algorithm.kind
-        family = "none" if is_pinned(kind) else legacy.family(kind)
-        self.staleness = str(facts.get("dsgd_staleness", family))
-        self.epoch_samples = int(facts["dsgd_epoch_samples"])
-        self.model_bytes = int(facts.get("dsgd_model_bytes", 0))
-        lowest = facts.get("dsgd_optimum")
-        self.optimum = None if lowest is None else float(lowest)
-        self.bounds: tuple[Bound | None, Bound | None] = _decoded(
-            facts.get("dsgd_bounds", "[null, null]"), tuple[Bound | None, Bound | None]
+        family = "none" if is_pinned(kind) else legacy.staleness_definition(kind)
+        self.staleness = str(attributes.get("dsgd_staleness", family))
+        self.epoch_samples = int(attributes["dsgd_epoch_samples"])
+        self.model_bytes = int(attributes.get("dsgd_model_bytes", 0))
+        optimum = attributes.get("dsgd_optimum")
+        self.optimum = None if optimum is None else float(optimum)
+        self.bounds: tuple[Bound | None, Bound | None] = _decode_json(
+            attributes.get("dsgd_bounds", "[null, null]"),
+            tuple[Bound | None, Bound | None],
         )
         if any(bound and not bound.seconds > 0 for bound in self.bounds):
             raise ValueError("its dsgd_bounds are not positive")
@@ -141,12 +151,12 @@ class Trace:
             raise ValueError("its dsgd_epoch_samples or dsgd_model_bytes is too small")
 
     def __getitem__(self, name: str) -> NDArray[Any]:
-        name = FORMER.get(name, name)
+        name = RENAMED_VARIABLES.get(name, name)
         if name in self._arrays:
             return self._arrays[name]
         if name not in VARIABLES:
-            near = nearest(name, VARIABLES)
-            raise TraceError(f"there is no variable {name!r} in traces{near}")
+            suggestion = nearest(name, VARIABLES)
+            raise TraceError(f"there is no variable {name!r} in traces{suggestion}")
         raise TraceError(f"{self.path} lacks the variable {name}: rerun the trial")
 
     def __repr__(self) -> str:
@@ -168,14 +178,14 @@ class Trace:
         from dsgd_bench.io import frames
 
         variables = {
-            name: (dimensions, self[name], {"units": unit, "long_name": meaning})
-            for name, (dimensions, unit, meaning) in VARIABLES.items()
+            name: (dimensions, self[name], {"units": unit, "long_name": description})
+            for name, (dimensions, unit, description) in VARIABLES.items()
         }
-        facts = {"study": self.study, "trial": self.trial.to_json()}
-        made: xarray.Dataset = frames.dataset(
-            variables, {**facts, "fabric": self.fabric, "status": self.status}
+        attributes = {"study": self.study, "trial": self.trial.to_json()}
+        dataset: xarray.Dataset = frames.dataset(
+            variables, {**attributes, "fabric": self.fabric, "status": self.status}
         )
-        return made
+        return dataset
 
 
 def open_trace(path: str | os.PathLike[str]) -> Trace:
@@ -192,25 +202,25 @@ def open_trace(path: str | os.PathLike[str]) -> Trace:
     return Trace(Path(path))
 
 
-def _decoded(text: Any, kind: type[Kind]) -> Kind:
+def _decode_json(text: Any, expected_type: type[Decoded]) -> Decoded:
     """Parse JSON text and validate it against a type.
 
     Text written by earlier versions may contain lone surrogates; see `escape.utf8`.
     """
-    return msgspec.convert(json.loads(text), kind)
+    return msgspec.convert(json.loads(text), expected_type)
 
 
-def fabric_of(path: Path) -> str:
+def read_fabric(path: Path) -> str:
     """Return a trace's fabric, ``"mpi"`` or ``"virtual"``; "" if it cannot be read."""
     try:
-        with reading.opened(path) as file:
+        with reading.open_hdf5(path) as file:
             name = str(file.attrs["dsgd_fabric"])
     except TraceError:
         return ""
     return name if name in FABRICS else ""
 
 
-def origin_of(path: Path) -> tuple[dict[str, Any], dict[str, Any]]:
+def read_provenance(path: Path) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return provenance and progress of a trace, without reading any variable.
 
     Raises
@@ -218,14 +228,14 @@ def origin_of(path: Path) -> tuple[dict[str, Any], dict[str, Any]]:
     TraceError
         If the file is missing or damaged.
     """
-    with reading.opened(path) as file:
+    with reading.open_hdf5(path) as file:
         return (
-            _decoded(file.attrs["dsgd_provenance"], dict[str, Any]),
-            _decoded(file.attrs["dsgd_progress"], dict[str, Any]),
+            _decode_json(file.attrs["dsgd_provenance"], dict[str, Any]),
+            _decode_json(file.attrs["dsgd_progress"], dict[str, Any]),
         )
 
 
-def hdf5() -> tuple[str, bool]:
+def hdf5_build() -> tuple[str, bool]:
     """Return the h5py and HDF5 versions, and whether h5py has MPI support."""
     versions = f"h5py {h5py.version.version} with HDF5 {h5py.version.hdf5_version}"
     return versions, bool(h5py.get_config().mpi)

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.algorithms.facts import Bound, Case, Floats
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Floats
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
 from dsgd_bench.host.links import Links
 from dsgd_bench.host.provenance_lookup import fact
@@ -25,9 +25,11 @@ def run_bounds(trial: Trial, model_bytes: int, provenance: Mapping[str, Any]) ->
     links = Links.of(provenance)
     if links is None:
         return None, None
-    slower = _measured_links(links, model_bytes, provenance)
-    reached = bound(trial, model_bytes, slower) if slower else None
-    return bound(trial, model_bytes, links), reached
+    measured_links = _measured_links(links, model_bytes, provenance)
+    measured_bound = (
+        step_time_bound(trial, model_bytes, measured_links) if measured_links else None
+    )
+    return step_time_bound(trial, model_bytes, links), measured_bound
 
 
 def _measured_links(
@@ -46,7 +48,7 @@ def _measured_links(
     return links.slower(measured / float(nominal)) if nominal > 0 else None
 
 
-def bound(trial: Trial, model_bytes: int, links: Links) -> Bound | None:
+def step_time_bound(trial: Trial, model_bytes: int, links: Links) -> Bound | None:
     """Return the lower bound on the time per step; None if none is available.
 
     Parameters
@@ -61,16 +63,18 @@ def bound(trial: Trial, model_bytes: int, links: Links) -> Bound | None:
     """
     algorithm = ALGORITHMS.get(trial.algorithm.kind)
     emulated = trial.compute.mode == "emulated" and trial.compute.seconds > 0.0
-    fits = len(links.hosts) == trial.ranks > 1 and model_bytes > 0
-    if algorithm is None or algorithm.bound is None or not (emulated and fits):
+    links_match = len(links.hosts) == trial.ranks > 1 and model_bytes > 0
+    if algorithm is None or algorithm.bound is None or not (emulated and links_match):
         return None
     setup = algorithm.setup(trial.algorithm.settings, trial.ranks)
-    compute = _compute(trial, setup.workers)
+    compute = _gradient_seconds(trial, setup.workers)
     dtype = trial.problem.dtype
-    return algorithm.bound(Case(setup, compute, float(model_bytes), dtype, links))
+    return algorithm.bound(
+        BoundInputs(setup, compute, float(model_bytes), dtype, links)
+    )
 
 
-def _compute(trial: Trial, workers: int) -> Floats:
+def _gradient_seconds(trial: Trial, workers: int) -> Floats:
     """Return each worker's minimum gradient time; random slowdowns count as none."""
     seconds = np.full(workers, trial.compute.seconds)
     slow = list(slowed_workers(trial, workers))

@@ -18,21 +18,21 @@ from numpy.typing import NDArray
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.io.trial_folder import TrialFolder, shard_of, shards_in
-from dsgd_bench.trace import disk, reading
+from dsgd_bench.trace import reading, writing
 
 SCHEMA = 3
 """Version of the format. Version 1 does not record its rank and trial; snapshots of
 versions 1 and 2 have no priorities."""
 
-READABLE = range(1, SCHEMA + 1)
+READABLE_SCHEMAS = range(1, SCHEMA + 1)
 
-DROPPED = COLUMN_NAMES.index("dropped")
+DROPPED_COLUMN = COLUMN_NAMES.index("dropped")
 """Index of the column that is missing in version 1 and in early version 2 files."""
 
 Arrays = dict[str, NDArray[Any]]
 
 
-class Facts(TypedDict):
+class CheckpointMetadata(TypedDict):
     """The fields of a `Checkpoint` that are not arrays."""
 
     step: int
@@ -108,7 +108,7 @@ def write(folder: Path, rank: int, checkpoint: Checkpoint, *, trial: str) -> Non
     path = shard_of(TrialFolder(folder).checkpoint_part, rank)
     try:
         path.parent.mkdir(exist_ok=True)
-        with disk.written(path) as file:
+        with writing.create_hdf5(path) as file:
             file.attrs["facts"] = json.dumps(checkpoint.facts)
             file.attrs["rank"], file.attrs["trial"] = rank, trial
             file["rows"] = checkpoint.rows
@@ -120,7 +120,7 @@ def write(folder: Path, rank: int, checkpoint: Checkpoint, *, trial: str) -> Non
         with suppress(OSError):
             path.unlink()  # free the space, which error reports may need
         raise TraceError(
-            f"rank {rank} cannot write its checkpoint to {path} ({disk.why(error)}): "
+            f"rank {rank} cannot write its checkpoint to {path} ({writing.error_message(error)}): "
             'free some space there, or set when_stopped = "rerun" in the machine file'
         ) from None
 
@@ -133,33 +133,40 @@ def publish(folder: Path) -> None:
     TraceError
         If a folder cannot be renamed, for example because other files are in the way.
     """
-    home = TrialFolder(folder)
-    place, part, old = home.checkpoint, home.checkpoint_part, home.checkpoint_old
+    trial_folder = TrialFolder(folder)
+    current, staging, previous = (
+        trial_folder.checkpoint,
+        trial_folder.checkpoint_part,
+        trial_folder.checkpoint_old,
+    )
     try:
-        if place.exists():
-            remove(old)
-            place.rename(old)
-        part.rename(place)
+        if current.exists():
+            remove(previous)
+            current.rename(previous)
+        staging.rename(current)
     except OSError as error:
         raise TraceError(
-            f"the checkpoint {part} cannot replace {place} ({error}): "
+            f"the checkpoint {staging} cannot replace {current} ({error}): "
             "remove the files there that dsgd-bench did not write"
         ) from None
-    remove(old)
+    remove(previous)
 
 
 def find(folder: Path) -> Path | None:
     """Return the folder of a trial's latest complete checkpoint, or None."""
-    return next((place for place in _whole(folder) if place.is_dir()), None)
+    return next(
+        (location for location in _complete_locations(folder) if location.is_dir()),
+        None,
+    )
 
 
-def _whole(folder: Path) -> tuple[Path, Path]:
+def _complete_locations(folder: Path) -> tuple[Path, Path]:
     """Return the possible locations of a complete checkpoint, newest first."""
-    home = TrialFolder(folder)
-    return home.checkpoint, home.checkpoint_old
+    trial_folder = TrialFolder(folder)
+    return trial_folder.checkpoint, trial_folder.checkpoint_old
 
 
-def read(place: Path, rank: int, *, trial: str) -> Checkpoint:
+def read(location: Path, rank: int, *, trial: str) -> Checkpoint:
     """Read one rank's file from the checkpoint folder returned by `find`.
 
     Raises
@@ -168,30 +175,33 @@ def read(place: Path, rank: int, *, trial: str) -> Checkpoint:
         If the file is missing or damaged, has a newer format, or belongs to another
         rank or trial.
     """
-    path = shard_of(place, rank)
-    again = f"remove {place} to restart the trial from step 0"
-    with reading.opened(path, again) as file:
-        facts = json.loads(file.attrs["facts"])
-        schema = facts.pop("schema")
-        if schema not in READABLE:
+    path = shard_of(location, rank)
+    advice = f"remove {location} to restart the trial from step 0"
+    with reading.open_hdf5(path, advice) as file:
+        metadata = json.loads(file.attrs["facts"])
+        schema = metadata.pop("schema")
+        if schema not in READABLE_SCHEMAS:
             raise TraceError(
-                f"{path} was written by another version of dsgd-bench: {again}"
+                f"{path} was written by another version of dsgd-bench: {advice}"
             )
         if schema > 1:
             owner = str(file.attrs["trial"]), int(file.attrs["rank"])
             # An earlier version may have named the folder after another trial id.
-            if owner not in {(trial, rank), (place.parent.name, rank)}:
+            if owner not in {(trial, rank), (location.parent.name, rank)}:
                 raise ValueError(f"it belongs to rank {owner[1]} of trial {owner[0]}")
-        rows = _with_all_columns(reading.array(file["rows"]))
-        arrays, copies = (
-            {name: reading.array(file[group][name]) for name in file.get(group, ())}
+        rows = _with_all_columns(reading.read_array(file["rows"]))
+        arrays, snapshots = (
+            {
+                name: reading.read_array(file[group][name])
+                for name in file.get(group, ())
+            }
             for group in ("arrays", "copies")
         )
-        facts["exchanges"] = dict(facts["exchanges"])
-        facts = msgspec.convert(facts, Facts)
-        if facts["drained"]:  # energy that was not measured is unknown, not zero
-            facts["drained"].setdefault("energy", np.nan)
-        return Checkpoint(rows=rows, arrays=arrays, copies=copies, **facts)
+        metadata["exchanges"] = dict(metadata["exchanges"])
+        metadata = msgspec.convert(metadata, CheckpointMetadata)
+        if metadata["drained"]:  # energy that was not measured is unknown, not zero
+            metadata["drained"].setdefault("energy", np.nan)
+        return Checkpoint(rows=rows, arrays=arrays, copies=snapshots, **metadata)
 
 
 def _with_all_columns(rows: NDArray[np.float64]) -> NDArray[np.float64]:
@@ -209,33 +219,33 @@ def _with_all_columns(rows: NDArray[np.float64]) -> NDArray[np.float64]:
         raise ValueError(f"its rows have the shape {rows.shape}")
     if rows.shape[1] == len(COLUMN_NAMES):
         return rows
-    return np.insert(rows, DROPPED, 0.0, axis=1)
+    return np.insert(rows, DROPPED_COLUMN, 0.0, axis=1)
 
 
-def tidy(folder: Path) -> None:
+def remove_incomplete(folder: Path) -> None:
     """Remove an incomplete checkpoint from a trial's staging folder."""
     remove(TrialFolder(folder).checkpoint_part)
 
 
 def discard(folder: Path) -> None:
     """Remove all checkpoints of a trial; a kill never leaves a partial one in place."""
-    part = TrialFolder(folder).checkpoint_part
-    remove(part)
-    for place in _whole(folder):
+    staging = TrialFolder(folder).checkpoint_part
+    remove(staging)
+    for location in _complete_locations(folder):
         with suppress(OSError):  # there is none
-            place.rename(part)
-        remove(part)
+            location.rename(staging)
+        remove(staging)
 
 
-def remove(place: Path) -> None:
+def remove(location: Path) -> None:
     """Remove a complete or partial checkpoint, keeping any other files in its folder.
 
-    If `place` is a symbolic link, only the link is removed.
+    If `location` is a symbolic link, only the link is removed.
     """
     with suppress(OSError):  # missing, not a folder, or contains other files
-        if place.is_symlink():
-            place.unlink()
+        if location.is_symlink():
+            location.unlink()
             return
-        for path in shards_in(place):
+        for path in shards_in(location):
             path.unlink()
-        place.rmdir()
+        location.rmdir()

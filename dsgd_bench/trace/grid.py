@@ -7,18 +7,18 @@ communicating, and its relative resolution is the same for fast and slow algorit
 
 import math
 
-PER_OCTAVE = 64
+TIMES_PER_OCTAVE = 64
 """Number of grid times per doubling of time."""
 
 
 def time_at(index: int) -> float:
     """Return a grid time in seconds."""
-    return math.pow(2.0, index / PER_OCTAVE)
+    return math.pow(2.0, index / TIMES_PER_OCTAVE)
 
 
 def index_after(seconds: float) -> int:
     """Return the index of the first grid time at or after a positive time."""
-    index = round(math.log2(seconds) * PER_OCTAVE)
+    index = round(math.log2(seconds) * TIMES_PER_OCTAVE)
     return index + (time_at(index) < seconds)
 
 

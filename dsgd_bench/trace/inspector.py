@@ -16,22 +16,22 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-MEMORY = 2**29
+MEMORY_LIMIT_BYTES = 2**29
 """Memory allowed for reading a file, in bytes, in addition to its data."""
 
-SECONDS = 3
+CPU_LIMIT_SECONDS = 3
 """CPU seconds allowed for reading a file, plus one second per 20 MB of its size."""
 
-PACKING = 1100
+MAX_COMPRESSION_RATIO = 1100
 """Upper limit of the deflate compression ratio (1032, plus a margin)."""
 
-CHUNK = 2**26
+MAX_CHUNK_BYTES = 2**26
 """Largest accepted HDF5 chunk, in bytes."""
 
-ENDED = "reading it crashes the HDF5 library"
+CRASH_MESSAGE = "reading it crashes the HDF5 library"
 
 
-def check(item: Any) -> None:
+def check_dataset(item: Any) -> None:
     """Reject a dataset whose declared size exceeds what its stored bytes can hold.
 
     Parameters
@@ -44,34 +44,38 @@ def check(item: Any) -> None:
     ValueError
         If it is not a numeric dataset with at most 3 dimensions, or is too large.
     """
-    kind = getattr(item, "dtype", None)
-    if kind is None or kind.kind not in "fiub" or kind.itemsize > 8:
+    dtype = getattr(item, "dtype", None)
+    if dtype is None or dtype.kind not in "fiub" or dtype.itemsize > 8:
         raise ValueError(f"{_name(item)} is not numeric")
     if item.shape is None or len(item.shape) > 3:
         raise ValueError(f"{_name(item)} has no shape or more than 3 dimensions")
-    claimed, stored = item.nbytes, item.id.get_storage_size()
+    declared, stored = item.nbytes, item.id.get_storage_size()
     if item.chunks is not None:
-        part = kind.itemsize
-        for edge in item.chunks:
-            part *= edge
-        if part > CHUNK:
-            raise ValueError(f"{_name(item)} declares oversized chunks of {part} bytes")
+        chunk_bytes = dtype.itemsize
+        for length in item.chunks:
+            chunk_bytes *= length
+        if chunk_bytes > MAX_CHUNK_BYTES:
+            raise ValueError(
+                f"{_name(item)} declares oversized chunks of {chunk_bytes} bytes"
+            )
         # Up to schema 7, `exchanges` is a square matrix with its empty rows unstored.
         square = item.chunks[0] == 1 and len(set(item.shape)) == 1
         ranks = item.shape[0] if square else 0
-        stored = stored * PACKING + kind.itemsize * ranks**2
-    if claimed > stored:
-        raise ValueError(f"{_name(item)} declares {claimed} bytes, more than it stores")
+        stored = stored * MAX_COMPRESSION_RATIO + dtype.itemsize * ranks**2
+    if declared > stored:
+        raise ValueError(
+            f"{_name(item)} declares {declared} bytes, more than it stores"
+        )
 
 
 def _name(item: Any) -> str:
     return str(getattr(item, "name", None) or "an unnamed object").lstrip("/")
 
 
-def problem_with(path: Path) -> str:
+def inspect_file(path: Path) -> str:
     """Return the reason why an HDF5 file cannot be read, or "" if it can."""
     with _lock:
-        return _the_inspector().ask(path)
+        return _get_inspector().ask(path)
 
 
 class _Inspector:
@@ -79,13 +83,13 @@ class _Inspector:
 
     def __init__(self) -> None:
         self.owner = os.getpid()
-        variables = os.environ | {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
+        environment = os.environ | {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
         self._process = subprocess.Popen(
             [sys.executable, "-P", __file__],  # run by path: no package imports needed
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
-            env=variables,
+            env=environment,
             text=True,
         )
         atexit.register(self.close)
@@ -94,14 +98,14 @@ class _Inspector:
     def alive(self) -> bool:
         return self.owner == os.getpid() and self._process.poll() is None
 
-    def ask(self, path: Path) -> str:
-        asked, answers = self._process.stdin, self._process.stdout
-        if asked is None or answers is None:
-            return ENDED
+    def inspect(self, path: Path) -> str:
+        requests, replies = self._process.stdin, self._process.stdout
+        if requests is None or replies is None:
+            return CRASH_MESSAGE
         try:
-            asked.write(json.dumps(os.fsdecode(path.absolute())) + "\n")
-            asked.flush()
-            return str(json.loads(answers.readline()))
+            requests.write(json.dumps(os.fsdecode(path.absolute())) + "\n")
+            requests.flush()
+            return str(json.loads(replies.readline()))
         except (OSError, ValueError):
             return "the subprocess that checks HDF5 files has exited"
 
@@ -115,13 +119,13 @@ class _Inspector:
 
 
 _lock = threading.Lock()
-_known: list[_Inspector] = []
+_inspectors: list[_Inspector] = []
 
 
-def _the_inspector() -> _Inspector:
-    if not _known or not _known[0].alive:
-        _known[:] = [_Inspector()]
-    return _known[0]
+def _get_inspector() -> _Inspector:
+    if not _inspectors or not _inspectors[0].alive:
+        _inspectors[:] = [_Inspector()]
+    return _inspectors[0]
 
 
 def serve() -> None:
@@ -130,18 +134,18 @@ def serve() -> None:
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # exits when the parent closes stdin
     for line in sys.stdin:
-        print(json.dumps(_in_a_child(Path(json.loads(line)))), flush=True)
+        print(json.dumps(_read_in_child(Path(json.loads(line)))), flush=True)
 
 
-def _in_a_child(path: Path) -> str:
+def _read_in_child(path: Path) -> str:
     """Read a file in a forked child; return the reason for a failure, or ""."""
-    seconds: float = SECONDS
+    seconds: float = CPU_LIMIT_SECONDS
     with suppress(OSError, ValueError):  # the child reports a missing file
         seconds += path.stat().st_size / 20e6
-    into, out = os.pipe()
+    read_fd, write_fd = os.pipe()
     child = os.fork()
     if not child:
-        os.close(into)
+        os.close(read_fd)
         status = 1
         try:
             # CPU time, so that the limit does not depend on the machine's load
@@ -149,22 +153,30 @@ def _in_a_child(path: Path) -> str:
             _read_all(path)
             status = 0
         except BaseException as error:  # noqa: BLE001 - any error means a bad file
-            said = " ".join(str(error).split())[:500] or type(error).__name__
-            said = "reading it needs too much memory" if _greedy(error) else said
-            os.write(out, said.encode("utf-8", "replace"))
+            message = " ".join(str(error).split())[:500] or type(error).__name__
+            message = (
+                "reading it needs too much memory"
+                if _is_memory_error(error)
+                else message
+            )
+            os.write(write_fd, message.encode("utf-8", "replace"))
         finally:
             os._exit(status)
-    os.close(out)
-    with open(into, encoding="utf-8", errors="replace") as pipe:  # noqa: PTH123
-        said = pipe.read()
+    os.close(write_fd)
+    with open(read_fd, encoding="utf-8", errors="replace") as pipe:  # noqa: PTH123
+        message = pipe.read()
     _, status = os.waitpid(child, 0)
     if os.WIFSIGNALED(status):
-        late = os.WTERMSIG(status) == signal.SIGPROF
-        return f"reading it takes more than {seconds:.0f} s" if late else ENDED
-    return said or ("" if status == 0 else ENDED)
+        timed_out = os.WTERMSIG(status) == signal.SIGPROF
+        return (
+            f"reading it takes more than {seconds:.0f} s"
+            if timed_out
+            else CRASH_MESSAGE
+        )
+    return message or ("" if status == 0 else CRASH_MESSAGE)
 
 
-def _greedy(error: BaseException) -> bool:
+def _is_memory_error(error: BaseException) -> bool:
     return isinstance(error, MemoryError) or "memory alloc" in str(error).lower()
 
 
@@ -175,12 +187,16 @@ def _read_all(path: Path) -> None:
     import h5py
 
     with suppress(OSError):  # Linux only
-        words = Path("/proc/self/statm").read_text(encoding="ascii").split()
-        have = int(words[0]) * resource.getpagesize()
-        most = have + MEMORY + 2 * PACKING * path.stat().st_size
-        resource.setrlimit(resource.RLIMIT_AS, (most, most))
-    with h5py.File(path, "r", locking=False) as opened:
-        _visit(opened, depth=0)
+        statm = Path("/proc/self/statm").read_text(encoding="ascii").split()
+        used_bytes = int(statm[0]) * resource.getpagesize()
+        limit = (
+            used_bytes
+            + MEMORY_LIMIT_BYTES
+            + 2 * MAX_COMPRESSION_RATIO * path.stat().st_size
+        )
+        resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
+    with h5py.File(path, "r", locking=False) as file:
+        _visit(file, depth=0)
 
 
 def _visit(group: Any, *, depth: int) -> None:
@@ -190,7 +206,7 @@ def _visit(group: Any, *, depth: int) -> None:
     for name in group:
         item = group[name]
         if hasattr(item, "shape"):
-            check(item)
+            check_dataset(item)
             _ = item[()]
         else:
             _visit(item, depth=depth + 1)

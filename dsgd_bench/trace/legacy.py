@@ -1,8 +1,8 @@
 """Conversion of traces with older schemas to the current schema.
 
 Measured values are never changed. Variables get their current names, those that a
-schema lacks are filled with NaN (or 0, see `ZERO`), and `staleness` has its current
-meaning. The older schemas differ as follows:
+schema lacks are filled with NaN (or 0, see `DEFAULT_TO_ZERO`), and `staleness` has its
+current meaning. The older schemas differ as follows:
 
     1  `staleness` held the current `changes`; no servers, push-sum or placement
     2  no norms, placement, drained bytes or interruptions
@@ -25,15 +25,21 @@ from numpy.typing import NDArray
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.trace import staleness
-from dsgd_bench.trace.variables import FORMER, SCHEMA, STEP, VARIABLES, Variable
+from dsgd_bench.trace.variables import (
+    PER_STEP,
+    RENAMED_VARIABLES,
+    SCHEMA,
+    VARIABLES,
+    Variable,
+)
 
-READABLE = range(1, SCHEMA + 1)
+READABLE_SCHEMAS = range(1, SCHEMA + 1)
 """Schemas that this version can read."""
 
-CAUSAL = 9
+FIRST_CAUSAL_SCHEMA = 9
 """First schema with causal snapshots and a stored time to target."""
 
-SINCE: dict[str, int] = {
+FIRST_SCHEMA_WITH: dict[str, int] = {
     **dict.fromkeys(("age", "changes", "included", "delivered", "weight"), 2),
     "serves": 2,
     "norm_of_mean": 3,
@@ -44,23 +50,23 @@ SINCE: dict[str, int] = {
     "loss_error": 5,
     "dropped": 6,
     "energy": 7,
-    **dict.fromkeys(("copy_steps", "final_all_reduce"), CAUSAL),
+    **dict.fromkeys(("copy_steps", "final_all_reduce"), FIRST_CAUSAL_SCHEMA),
 }
 """First schema in which every trace has a variable; 1 for variables not listed."""
 
-ZERO = ("serves", "loss_error", "dropped")
+DEFAULT_TO_ZERO = ("serves", "loss_error", "dropped")
 """Variables that default to 0 in schemas that lack them; all others default to NaN."""
 
-LISTED = 8
+FIRST_PAIR_LIST_SCHEMA = 8
 """First schema that stores `exchanges` as a list of rank pairs."""
 
-MATRIX = ("rank", "partner")
-"""Dimensions of `exchanges` in schemas before `LISTED`."""
+MATRIX_DIMENSIONS = ("rank", "partner")
+"""Dimensions of `exchanges` in schemas before `FIRST_PAIR_LIST_SCHEMA`."""
 
 Arrays = dict[str, NDArray[np.float64]]
 
 
-def named(names: Iterable[str], schema: int) -> dict[str, str]:
+def stored_names(names: Iterable[str], schema: int) -> dict[str, str]:
     """Map the current name of each variable to its name in a file.
 
     Parameters
@@ -68,24 +74,24 @@ def named(names: Iterable[str], schema: int) -> dict[str, str]:
     names : iterable of str
         Names of the datasets in the file.
     schema : int
-        One of `READABLE`.
+        One of `READABLE_SCHEMAS`.
     """
-    former = dict(FORMER) if schema < SCHEMA else {}
+    renamed = dict(RENAMED_VARIABLES) if schema < SCHEMA else {}
     if schema == 1:
-        former["staleness"] = "changes"
-    today = {former.get(name, name): name for name in names}
-    return {name: old for name, old in today.items() if name in VARIABLES}
+        renamed["staleness"] = "changes"
+    by_current_name = {renamed.get(name, name): name for name in names}
+    return {name: old for name, old in by_current_name.items() if name in VARIABLES}
 
 
 def variables(schema: int) -> Mapping[str, Variable]:
     """Return the variable definitions of a schema, keyed by their current names."""
-    if schema >= LISTED:
+    if schema >= FIRST_PAIR_LIST_SCHEMA:
         return VARIABLES
-    _, unit, meaning = VARIABLES["exchanges"]
-    return VARIABLES | {"exchanges": (MATRIX, unit, meaning)}
+    _, unit, description = VARIABLES["exchanges"]
+    return VARIABLES | {"exchanges": (MATRIX_DIMENSIONS, unit, description)}
 
 
-def family(kind: str) -> str:
+def staleness_definition(kind: str) -> str:
     """Return an algorithm's staleness definition, for traces that do not store it.
 
     Schema 1 traces contain only AllReduce-SGD and the variants of AD-PSGD.
@@ -93,16 +99,17 @@ def family(kind: str) -> str:
     return ALGORITHMS[kind].staleness if kind in ALGORITHMS else "none"
 
 
-def complete(arrays: Arrays, schema: int, ranks: int, kind: str) -> None:
+def add_missing_variables(arrays: Arrays, schema: int, ranks: int, kind: str) -> None:
     """Add to `arrays` the variables that an older schema lacks.
 
     Parameters
     ----------
     arrays : dict of str to array
         Variables by their current names. Added variables are NaN, except for those in
-        `ZERO` and for ``staleness`` in schema 1, which is computed from the step times.
+        `DEFAULT_TO_ZERO` and for ``staleness`` in schema 1, which is computed from the
+        step times.
     schema : int
-        One of `READABLE`.
+        One of `READABLE_SCHEMAS`.
     ranks : int
         Number of ranks of the trial.
     kind : str
@@ -123,16 +130,16 @@ def complete(arrays: Arrays, schema: int, ranks: int, kind: str) -> None:
         "step": arrays["duration"].shape[1],
         "moment": len(arrays["moment_time"]),
     }
-    for name, since in SINCE.items():
+    for name, since in FIRST_SCHEMA_WITH.items():
         if since > schema and name not in arrays:
             shape = [sizes[dimension] for dimension in VARIABLES[name][0]]
-            arrays[name] = np.full(shape, 0.0 if name in ZERO else np.nan)
-            if VARIABLES[name][0] == STEP:  # keep NaN after each rank's last step
+            arrays[name] = np.full(shape, 0.0 if name in DEFAULT_TO_ZERO else np.nan)
+            if VARIABLES[name][0] == PER_STEP:  # keep NaN after each rank's last step
                 arrays[name][np.isnan(arrays["duration"])] = np.nan
-    if schema < LISTED and "exchanges" in arrays:
+    if schema < FIRST_PAIR_LIST_SCHEMA and "exchanges" in arrays:
         matrix = arrays["exchanges"]
         pairs = np.nonzero(matrix)
         arrays["pair_rank"], arrays["pair_partner"] = np.array(pairs, np.float64)
         arrays["exchanges"] = matrix[pairs]
     if schema == 1:
-        arrays["staleness"] = staleness.staleness(family(kind), arrays)
+        arrays["staleness"] = staleness.staleness(staleness_definition(kind), arrays)

@@ -16,10 +16,10 @@ from numpy.typing import NDArray
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.trace.evaluations import Evaluations
-from dsgd_bench.trace.shard import Facts, Shard
+from dsgd_bench.trace.shard import Shard, TrialMetadata
 
 
-class Packed:
+class PackedRows:
     """Ledger rows at 8 bytes per value, a quarter of the size of tuples of floats."""
 
     def __init__(self) -> None:
@@ -42,18 +42,18 @@ class Packed:
         return numbers.reshape(-1, len(COLUMN_NAMES))
 
 
-class ShardKeeper:
+class MemoryShardWriter:
     """In-memory recorder for one rank, used in the same way as `ShardWriter`.
 
     Parameters
     ----------
     shards : dict of int to Shard
         Receives the finished shard, keyed by rank.
-    rows : list of Packed
+    rows : list of PackedRows
         Receives this rank's row buffer, so that it can be read during the run.
     fabric : Fabric
         This rank's fabric, whose ledger is recorded.
-    facts : Facts
+    facts : TrialMetadata
         Metadata of the trial, identical on all ranks.
 
     Attributes
@@ -65,13 +65,13 @@ class ShardKeeper:
     def __init__(
         self,
         shards: dict[int, Shard],
-        rows: list[Packed],
+        rows: list[PackedRows],
         fabric: Fabric,
-        facts: Facts,
+        facts: TrialMetadata,
     ) -> None:
         self._shards, self._facts = shards, facts
         self._ledger, self._rank = fabric.ledger, fabric.rank
-        self._rows = Packed()
+        self._rows = PackedRows()
         rows.append(self._rows)
         self.drained: dict[str, float] = {}
 
@@ -97,7 +97,8 @@ class ShardKeeper:
         ledger, shards = self._ledger, self._shards
         pairs = np.array(sorted(ledger.exchanges.items()), np.int64)
         data = {
-            each.name: getattr(evaluations, each.name) for each in fields(evaluations)
+            field.name: getattr(evaluations, field.name)
+            for field in fields(evaluations)
         }
         first = next(iter(shards.values()), None)
         shards[self._rank] = Shard(

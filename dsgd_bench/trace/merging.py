@@ -18,18 +18,18 @@ from dsgd_bench.host.placement import Arranged
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import SHARDS, TRACE, rank_of, shards_in
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.trace import disk, reading, time_to_target
+from dsgd_bench.trace import reading, time_to_target, writing
 from dsgd_bench.trace.evaluations import Evaluations
-from dsgd_bench.trace.netcdf import Variables
+from dsgd_bench.trace.netcdf import NetcdfWriter
 from dsgd_bench.trace.shard import Shard
 from dsgd_bench.trace.staleness import staleness
-from dsgd_bench.trace.variables import RANK, SCHEMA, VARIABLES
+from dsgd_bench.trace.variables import PER_RANK, SCHEMA, VARIABLES
 
-AGAIN = "rerun the trial"
+ADVICE = "rerun the trial"
 
-LARGE, RANKS_PER_SHARD = 2**24, 8
-"""Limits against a corrupt rank count: a trace of more than `LARGE` values is rejected
-if it has more than `RANKS_PER_SHARD` ranks per readable shard."""
+LARGE_TRACE_VALUES, MAX_RANKS_PER_SHARD = 2**24, 8
+"""Limits against a corrupt rank count: a trace of more than `LARGE_TRACE_VALUES` values is rejected
+if it has more than `MAX_RANKS_PER_SHARD` ranks per readable shard."""
 
 Arrays = dict[str, NDArray[np.float64]]
 """Variables by name, as they will be stored."""
@@ -51,7 +51,7 @@ def merge(folder: Path, *, crashed: str = "") -> Path:
         If no shard is readable, if one is missing although the run ended normally, if
         the shards belong to different trials, or if the file cannot be written.
     """
-    with reading.reading(folder, AGAIN):
+    with reading.translate_errors(folder, ADVICE):
         return _merge(folder, crashed)
 
 
@@ -86,7 +86,7 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
     arrays = _assemble(shards, facts)
     trial = Trial.from_json(json.dumps(facts["trial"]))
     with np.errstate(all="ignore"):  # divergence is a valid result
-        target = time_to_target.read(arrays, trial)
+        target = time_to_target.compute(arrays, trial)
     status, reason = _status(arrays, target)
     attributes = {
         "Conventions": "CF-1.11",
@@ -116,7 +116,7 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
             reading.seal(scratch)
     except OSError as error:
         raise TraceError(
-            f"cannot write {path} ({disk.why(error)}): free some space there, or "
+            f"cannot write {path} ({writing.error_message(error)}): free some space there, or "
             "choose another --results folder"
         ) from None
     return path
@@ -152,19 +152,22 @@ def _read_shards(folder: Path) -> tuple[dict[int, Shard], list[int]]:
             with suppress(TraceError):  # counted as missing below
                 shards[rank] = Shard.read(path)
     if not shards:
-        raise TraceError(f"there is no readable shard {SHARDS} in {folder}: {AGAIN}")
+        raise TraceError(f"there is no readable shard {SHARDS} in {folder}: {ADVICE}")
     facts = next(iter(shards.values())).facts
     ranks = int(facts["trial"]["ranks"])
-    strange = any(_trial(shard.facts) != _trial(facts) for shard in shards.values())
-    if strange or max(shards) >= ranks:
+    mixed = any(
+        _trial_identity(shard.facts) != _trial_identity(facts)
+        for shard in shards.values()
+    )
+    if mixed or max(shards) >= ranks:
         raise TraceError(
-            f"shards {SHARDS} in {folder} belong to different trials: {AGAIN}"
+            f"shards {SHARDS} in {folder} belong to different trials: {ADVICE}"
         )
     _check_size(shards, ranks)
     return shards, [rank for rank in range(ranks) if rank not in shards]
 
 
-def _trial(facts: dict[str, Any]) -> list[Any]:
+def _trial_identity(facts: dict[str, Any]) -> list[Any]:
     """Return the facts that all ranks share; only rank 0 has the others in full."""
     return [facts[name] for name in ("trial", "study", "fabric", "servers")]
 
@@ -172,8 +175,8 @@ def _trial(facts: dict[str, Any]) -> list[Any]:
 def _check_size(shards: dict[int, Shard], ranks: int) -> None:
     """Reject a rank count so far above the number of shards that it must be corrupt."""
     steps = max(shard.steps for shard in shards.values())
-    numbers = ranks * max(steps, 1) * len(COLUMN_NAMES)
-    if numbers > LARGE and ranks > RANKS_PER_SHARD * len(shards):
+    values = ranks * max(steps, 1) * len(COLUMN_NAMES)
+    if values > LARGE_TRACE_VALUES and ranks > MAX_RANKS_PER_SHARD * len(shards):
         raise ValueError(f"the trial has {ranks} ranks but only {len(shards)} shards")
 
 
@@ -190,55 +193,61 @@ def _assemble(shards: dict[int, Shard], facts: dict[str, Any]) -> Arrays:
     ranks = facts["trial"]["ranks"]
     steps = max(shard.steps for shard in shards.values())
     arrays = {name: np.full((ranks, steps), np.nan) for name in COLUMN_NAMES}
-    late = _lateness(shards)
+    offsets = _origin_offsets(shards)
     for rank, shard in shards.items():
         for name, column in shard.columns.items():
-            on_clock = name in ("start", "meeting_start", "meeting_end")
-            arrays[name][rank, : shard.steps] = column + late[rank] * on_clock
-    _split_meetings(arrays)
+            is_timestamp = name in ("start", "meeting_start", "meeting_end")
+            arrays[name][rank, : shard.steps] = column + offsets[rank] * is_timestamp
+    _split_collective_time(arrays)
     arrays["staleness"] = staleness(facts["staleness"], arrays)
-    spent = sum(arrays[name] for name in TIME_CATEGORIES)
-    arrays["other"] = arrays["duration"] - spent
-    _add_ranks(arrays, shards, ranks)
-    _add_places(arrays, placement.read(facts["provenance"].get("placement")))
+    attributed = sum(arrays[name] for name in TIME_CATEGORIES)
+    arrays["other"] = arrays["duration"] - attributed
+    _add_rank_totals(arrays, shards, ranks)
+    _add_placement(arrays, placement.read(facts["provenance"].get("placement")))
     arrays["serves"] = np.zeros(ranks)
     arrays["serves"][ranks - facts["servers"] :] = 1.0
-    _add_moments(arrays, shards, ranks, facts["trial"]["problem"]["batch"])
+    _add_evaluations(arrays, shards, ranks, facts["trial"]["problem"]["batch"])
     _add_pairs(arrays, shards)
     return arrays
 
 
-def _lateness(shards: dict[int, Shard]) -> dict[int, NDArray[np.float64]]:
+def _origin_offsets(shards: dict[int, Shard]) -> dict[int, NDArray[np.float64]]:
     """Return, per rank and step, the offset of its time origin from the earliest one.
 
     A trial that was stopped and resumed has separate origins for each run segment.
     """
-    late = {rank: np.zeros(shard.steps) for rank, shard in shards.items()}
-    for runs in zip(*(shard.segments for shard in shards.values()), strict=False):
-        zero = min((at for _, at in runs if np.isfinite(at)), default=0.0)
-        for rank, (first, at) in zip(shards, runs, strict=True):
-            late[rank][first:] = at - zero if np.isfinite(at) else 0.0
-    return late
+    offsets = {rank: np.zeros(shard.steps) for rank, shard in shards.items()}
+    for segments in zip(*(shard.segments for shard in shards.values()), strict=False):
+        earliest = min(
+            (origin for _, origin in segments if np.isfinite(origin)), default=0.0
+        )
+        for rank, (first_row, origin) in zip(shards, segments, strict=True):
+            offsets[rank][first_row:] = (
+                origin - earliest if np.isfinite(origin) else 0.0
+            )
+    return offsets
 
 
-def _split_meetings(arrays: Arrays) -> None:
+def _split_collective_time(arrays: Arrays) -> None:
     """Split the time in collectives into waiting for the last rank and transfer."""
-    entered, left = arrays.pop("meeting_start"), arrays.pop("meeting_end")
-    met = np.isfinite(entered).all(axis=0)
-    if not met.any():
+    entered, exited = arrays.pop("meeting_start"), arrays.pop("meeting_end")
+    all_entered = np.isfinite(entered).all(axis=0)
+    if not all_entered.any():
         return
-    last = np.where(met, entered, 0.0).argmax(axis=0)
-    latest = np.where(met, entered[last, np.arange(len(last))], np.nan)
-    waited = np.clip(latest - entered, 0.0, left - entered)
-    waited[:, ~met] = 0.0
+    last_rank = np.where(all_entered, entered, 0.0).argmax(axis=0)
+    latest = np.where(
+        all_entered, entered[last_rank, np.arange(len(last_rank))], np.nan
+    )
+    waited = np.clip(latest - entered, 0.0, exited - entered)
+    waited[:, ~all_entered] = 0.0
     arrays["waiting"] += waited
     arrays["transfer"] -= waited
-    late = (waited > 0) & met
-    arrays["waited_for"] = np.where(late, last, arrays["waited_for"])
+    has_waited = (waited > 0) & all_entered
+    arrays["waited_for"] = np.where(has_waited, last_rank, arrays["waited_for"])
 
 
-def _add_ranks(arrays: Arrays, shards: dict[int, Shard], ranks: int) -> None:
-    names = [name for name, (dims, _, _) in VARIABLES.items() if dims == RANK]
+def _add_rank_totals(arrays: Arrays, shards: dict[int, Shard], ranks: int) -> None:
+    names = [name for name, (dims, _, _) in VARIABLES.items() if dims == PER_RANK]
     for name in names:
         arrays[name] = np.full(ranks, np.nan)
     for rank, shard in shards.items():
@@ -256,15 +265,15 @@ def _add_ranks(arrays: Arrays, shards: dict[int, Shard], ranks: int) -> None:
 
 def _add_pairs(arrays: Arrays, shards: dict[int, Shard]) -> None:
     """Store exchange counts as a list of rank pairs, since the matrix is sparse."""
-    found = [np.zeros((0, 3))]
+    blocks = [np.zeros((0, 3))]
     for rank, shard in sorted(shards.items()):
-        counted = shard.data.get("exchanges", np.zeros((0, 2)))
-        found.append(np.insert(counted, 0, rank, axis=1))
-    table = np.concatenate(found)
+        counts = shard.data.get("exchanges", np.zeros((0, 2)))
+        blocks.append(np.insert(counts, 0, rank, axis=1))
+    table = np.concatenate(blocks)
     arrays["pair_rank"], arrays["pair_partner"], arrays["exchanges"] = table.T
 
 
-def _add_places(arrays: Arrays, places: Sequence[Arranged]) -> None:
+def _add_placement(arrays: Arrays, places: Sequence[Arranged]) -> None:
     """Store each rank's node placement; its cores are listed in the provenance."""
     for rank, place in enumerate(places):
         arrays["node"][rank] = place.node
@@ -273,14 +282,14 @@ def _add_places(arrays: Arrays, places: Sequence[Arranged]) -> None:
         arrays["shares_core"][rank] = float(place.shares)
 
 
-def _add_moments(
+def _add_evaluations(
     arrays: Arrays, shards: dict[int, Shard], ranks: int, batch: int
 ) -> None:
     complete = {rank: shard for rank, shard in shards.items() if shard.complete}
-    whole = len(complete) == ranks
+    all_complete = len(complete) == ranks
     stacked = {
         name: np.array([complete[rank].data[name] for rank in range(ranks)])
-        if whole
+        if all_complete
         else np.full((ranks, 0), np.nan)
         for name in (field.name for field in fields(Evaluations))
     }
@@ -288,12 +297,12 @@ def _add_moments(
         arrays[name] = stacked[name]
     for name in ("loss_of_mean", "loss_error", "accuracy_of_mean", "norm_of_mean"):
         arrays[name] = stacked[name][0]
-    works = arrays["serves"] == 0
-    squared = stacked["distance_squared"][works].mean(0)
+    is_worker = arrays["serves"] == 0
+    squared = stacked["distance_squared"][is_worker].mean(0)
     # Only a damaged shard has negative values; keep the sign so that `verify` fails.
     arrays["consensus_distance"] = np.copysign(np.sqrt(np.abs(squared)), squared)
     arrays["moment_time"] = stacked["time"][0]
-    arrays["moment_samples"] = stacked["copy_steps"][works].sum(axis=0) * batch
+    arrays["moment_samples"] = stacked["copy_steps"][is_worker].sum(axis=0) * batch
 
 
 def _status(arrays: Arrays, target: time_to_target.TimeToTarget) -> tuple[str, str]:
@@ -316,8 +325,10 @@ def _write(path: Path, arrays: Arrays, attributes: dict[str, Any]) -> None:
         "moment": len(arrays["moment_time"]),
         "pair": len(arrays["exchanges"]),
     }
-    with disk.written(path) as file:
+    with writing.create_hdf5(path) as file:
         file.attrs.update(attributes)
-        variables = Variables(file, sizes)
-        for name, (dims, units, meaning) in VARIABLES.items():
-            variables.add(name, arrays[name], dims, units=units, meaning=meaning)
+        variables = NetcdfWriter(file, sizes)
+        for name, (dims, units, description) in VARIABLES.items():
+            variables.add(
+                name, arrays[name], dims, units=units, description=description
+            )

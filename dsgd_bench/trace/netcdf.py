@@ -13,15 +13,15 @@ import numpy as np
 from h5py import h5a, h5d, h5ds, h5p, h5s, h5t
 from numpy.typing import NDArray
 
-PACKED = {"compression": "gzip", "shuffle": True}
+COMPRESSION = {"compression": "gzip", "shuffle": True}
 
-PACKED_FROM = 4096
+MIN_COMPRESSED_BYTES = 4096
 """Minimum size in bytes for compression; below it, the chunk index exceeds the data."""
 
-TEXT = h5py.string_dtype()
+STRING_DTYPE = h5py.string_dtype()
 
 
-class Variables:
+class NetcdfWriter:
     """Writer of the variables of a new file; it creates the dimension scales first.
 
     Parameters
@@ -35,8 +35,8 @@ class Variables:
     def __init__(self, file: h5py.File, sizes: Mapping[str, int]) -> None:
         self._file = file
         self._number = h5t.py_create(np.dtype(np.float64), logical=True)
-        self._text = h5t.py_create(TEXT, logical=True)
-        self._in_memory = h5t.py_create(TEXT)
+        self._text = h5t.py_create(STRING_DTYPE, logical=True)
+        self._in_memory = h5t.py_create(STRING_DTYPE)
         self._scalar = h5s.create(h5s.SCALAR)
         self._layout = h5p.create(h5p.DATASET_CREATE)
         self._layout.set_fill_value(np.array(np.nan))
@@ -55,7 +55,7 @@ class Variables:
         dims: Sequence[str],
         *,
         units: str,
-        meaning: str,
+        description: str,
     ) -> None:
         """Write a variable, with NaN as its fill value.
 
@@ -67,10 +67,10 @@ class Variables:
             The data, with one axis per entry of `dims`.
         dims : sequence of str
             Names of the variable's dimensions.
-        units, meaning : str
+        units, description : str
             Values of the attributes ``units`` and ``long_name``.
         """
-        if values.nbytes < PACKED_FROM:
+        if values.nbytes < MIN_COMPRESSED_BYTES:
             space = h5s.create_simple(values.shape)
             variable = h5d.create(
                 self._file.id, name.encode(), self._number, space, self._layout
@@ -79,15 +79,15 @@ class Variables:
                 variable.write(h5s.ALL, h5s.ALL, np.ascontiguousarray(values))
         else:
             variable = self._file.create_dataset(
-                name, data=values, fillvalue=np.nan, **PACKED
+                name, data=values, fillvalue=np.nan, **COMPRESSION
             ).id
-        self._describe(variable, units, meaning)
+        self._describe(variable, units, description)
         self._attach(variable, dims)
 
-    def _describe(self, variable: Any, units: str, meaning: str) -> None:
-        for name, text in ((b"units", units), (b"long_name", meaning)):
+    def _describe(self, variable: Any, units: str, description: str) -> None:
+        for name, text in ((b"units", units), (b"long_name", description)):
             attribute = h5a.create(variable, name, self._text, self._scalar)
-            attribute.write(np.array(text, TEXT), self._in_memory)
+            attribute.write(np.array(text, STRING_DTYPE), self._in_memory)
 
     def _attach(self, variable: Any, dims: Sequence[str]) -> None:
         for axis, dim in enumerate(dims):

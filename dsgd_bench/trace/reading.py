@@ -31,23 +31,23 @@ from dsgd_bench.io.escape import plain
 from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.trace import inspector
 
-MARK = b"\ndsgd-bench seal\n"
-DIGEST = 32
-TRAILER = len(MARK) + DIGEST
+SEAL_MARKER = b"\ndsgd-bench seal\n"
+DIGEST_BYTES = 32
+SEAL_BYTES = len(SEAL_MARKER) + DIGEST_BYTES
 """Length of a seal in bytes: the marker followed by the digest."""
 
-AGAIN = "rerun the trial"
+DEFAULT_ADVICE = "rerun the trial"
 
 
-def remedy(path: Path) -> str:
+def advice_for(path: Path) -> str:
     """Return advice for the user if the trace at `path` cannot be read."""
     is_file = user_text.is_there(path) and path.is_file()
     is_trace = is_file and path.suffix == Path(TRACE).suffix
-    return AGAIN if is_trace else f"give a {TRACE} written by dsgd-bench"
+    return DEFAULT_ADVICE if is_trace else f"give a {TRACE} written by dsgd-bench"
 
 
 @contextmanager
-def reading(path: Path, advice: str = AGAIN) -> Iterator[None]:
+def translate_errors(path: Path, advice: str = DEFAULT_ADVICE) -> Iterator[None]:
     """Convert any exception in the ``with`` block into a `TraceError` about a file.
 
     Parameters
@@ -78,31 +78,32 @@ def reading(path: Path, advice: str = AGAIN) -> Iterator[None]:
 
 
 @contextmanager
-def opened(path: Path, advice: str = AGAIN) -> Iterator[h5py.File]:
+def open_hdf5(path: Path, advice: str = DEFAULT_ADVICE) -> Iterator[h5py.File]:
     """Open an HDF5 file in a ``with`` block, after checking that it is safe to read.
 
     Parameters
     ----------
     path, advice
-        As in `reading`.
+        As in `translate_errors`.
 
     Raises
     ------
     TraceError
         If the file cannot be read, or if the block raises any exception.
     """
-    with reading(path, advice):
-        if problem := _problem_with(path):
+    with translate_errors(path, advice):
+        if problem := _check_file(path):
             raise ValueError(problem)
         with h5py.File(path, "r", locking=False) as file:
             yield file
 
 
-class Stored:
+class StoredVariable:
     """A variable of an open file, read with h5py's low-level API.
 
-    The high-level API takes twice as long for the many variables of a trace. `opened`
-    has already established that the dataset is numeric and has a plausible size.
+    The high-level API takes twice as long for the many variables of a trace.
+    `open_hdf5` has already established that the dataset is numeric and has a plausible
+    size.
 
     Attributes
     ----------
@@ -122,7 +123,7 @@ class Stored:
         return values
 
 
-def array(item: Any) -> NDArray[Any]:
+def read_array(item: Any) -> NDArray[Any]:
     """Return the contents of a dataset.
 
     Raises
@@ -130,7 +131,7 @@ def array(item: Any) -> NDArray[Any]:
     ValueError
         If it is not a numeric dataset, or declares more data than the file can hold.
     """
-    inspector.check(item)
+    inspector.check_dataset(item)
     return np.asarray(item[()])
 
 
@@ -143,33 +144,33 @@ def seal(path: Path) -> None:
         If the file cannot be written.
     """
     with path.open("r+b") as file:
-        digest = hashlib.file_digest(file, _digest).digest()
+        digest = hashlib.file_digest(file, _new_digest).digest()
         file.seek(0, os.SEEK_END)
-        file.write(MARK + digest)
+        file.write(SEAL_MARKER + digest)
 
 
-def _digest() -> Any:
-    return hashlib.blake2b(digest_size=DIGEST)
+def _new_digest() -> Any:
+    return hashlib.blake2b(digest_size=DIGEST_BYTES)
 
 
-def _problem_with(path: Path) -> str:
+def _check_file(path: Path) -> str:
     """Return the reason why a file is unsafe to open with HDF5, or "" if it is safe."""
-    before = max(0, files.size(path) - TRAILER)
-    digest = _digest()
+    content_bytes = max(0, files.size(path) - SEAL_BYTES)
+    digest = _new_digest()
     with path.open("rb") as file:
-        left = before
-        while left and (block := file.read(min(left, 2**20))):
+        remaining = content_bytes
+        while remaining and (block := file.read(min(remaining, 2**20))):
             digest.update(block)
-            left -= len(block)
-        trailer = file.read(TRAILER)
-    if trailer.startswith(MARK):
-        right = digest.digest() == trailer[len(MARK) :]
-        return "" if right else "its checksum does not match"
+            remaining -= len(block)
+        trailer = file.read(SEAL_BYTES)
+    if trailer.startswith(SEAL_MARKER):
+        matches = digest.digest() == trailer[len(SEAL_MARKER) :]
+        return "" if matches else "its checksum does not match"
     digest.update(trailer)
     content = digest.digest()  # cache key: a report reads each file several times
-    if content not in _asked:
-        _asked[content] = inspector.problem_with(path)
-    return _asked[content]
+    if content not in _inspection_cache:
+        _inspection_cache[content] = inspector.inspect_file(path)
+    return _inspection_cache[content]
 
 
-_asked: dict[bytes, str] = {}
+_inspection_cache: dict[bytes, str] = {}

@@ -7,7 +7,7 @@ from typing import Any
 import h5py
 
 from dsgd_bench.io import files
-from dsgd_bench.trace import disk, inspector, reading
+from dsgd_bench.trace import inspector, reading, writing
 
 VARIABLE_ATTRIBUTES = ("units", "long_name")
 
@@ -29,31 +29,31 @@ def copy_trace(
         If `target` cannot be written.
     """
     write_error = None
-    with reading.opened(source) as original:
+    with reading.open_hdf5(source) as original:
         attributes = select(dict(original.attrs))
         variables = {name: item for name, item in original.items() if _is_numeric(item)}
         try:
             with files.replacing(target) as scratch:
-                with disk.written(scratch) as copy:
+                with writing.create_hdf5(scratch) as copy:
                     copy.attrs.update(attributes)
                     _copy_variables(variables, copy)
                 reading.seal(scratch)
-        except OSError as error:  # `reading.opened` would blame the source for it
+        except OSError as error:  # `reading.open_hdf5` would blame the source for it
             write_error = error
     if write_error is not None:
         raise write_error
 
 
-def distrust_seal(path: Path) -> None:
+def unseal_if_damaged(path: Path) -> None:
     """Remove the seal of a foreign trace that the inspector process cannot read.
 
     Anyone can compute a seal. Without one, readers reject the damaged file instead of
     passing it to HDF5.
     """
-    if inspector.problem_with(path):
+    if inspector.inspect_file(path):
         with path.open("r+b") as file:
-            end = file.seek(max(0, files.size(path) - reading.TRAILER))
-            if file.read(len(reading.MARK)) == reading.MARK:
+            end = file.seek(max(0, files.size(path) - reading.SEAL_BYTES))
+            if file.read(len(reading.SEAL_MARKER)) == reading.SEAL_MARKER:
                 file.truncate(end)
 
 

@@ -8,7 +8,7 @@ Sizes = dict[str, int]
 """Length of every dimension."""
 
 
-def check(
+def check_shapes(
     shapes: Mapping[str, tuple[int, ...]], ranks: int, variables: Mapping[str, Variable]
 ) -> None:
     """Reject a trace whose variables disagree on the length of a dimension.
@@ -28,7 +28,7 @@ def check(
         If a variable has the wrong shape. The message names the variable.
     """
     sizes: Sizes = {"rank": ranks, "partner": ranks}
-    first: dict[str, str] = {"rank": "the trial", "partner": "the trial"}
+    defined_by: dict[str, str] = {"rank": "the trial", "partner": "the trial"}
     for name, (dimensions, _, _) in variables.items():
         if name not in shapes:
             continue
@@ -40,9 +40,9 @@ def check(
             )
         for dimension, length in zip(dimensions, shape, strict=True):
             expected = sizes.setdefault(dimension, length)
-            whose = first.setdefault(dimension, name)
+            source = defined_by.setdefault(dimension, name)
             if length != expected:
                 raise ValueError(
                     f"the variable {name} has length {length} along {dimension}, but "
-                    f"{whose} has {expected}"
+                    f"{source} has {expected}"
                 )

@@ -24,15 +24,15 @@ from dsgd_bench.io.trial_folder import shard_of
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import reading
 from dsgd_bench.trace.checkpoint import Checkpoint
-from dsgd_bench.trace.disk import Disk, why
 from dsgd_bench.trace.evaluations import Evaluations
+from dsgd_bench.trace.writing import DeferredErrorFile, error_message
 
-FLUSH_PERIOD = 0.5
+FLUSH_PERIOD_SECONDS = 0.5
 """Seconds between two flushes of a shard."""
 
 
 @dataclass(frozen=True)
-class Facts:
+class TrialMetadata:
     """Metadata of a trial that is known before the first step.
 
     Attributes
@@ -91,9 +91,9 @@ class ShardWriter:
         The trial's folder.
     fabric : Fabric
         This rank's fabric, whose ledger is recorded.
-    facts : Facts
+    facts : TrialMetadata
         Metadata, written first so that the shard of a killed run can be interpreted.
-    before : Checkpoint, optional
+    checkpoint : Checkpoint, optional
         Checkpoint of a resumed trial, whose rows start the shard.
 
     Attributes
@@ -111,27 +111,32 @@ class ShardWriter:
         self,
         folder: Path,
         fabric: Fabric,
-        facts: Facts,
-        before: Checkpoint | None = None,
+        facts: TrialMetadata,
+        checkpoint: Checkpoint | None = None,
     ) -> None:
         columns = len(step_timers.COLUMN_NAMES)
         empty = np.zeros((0, columns))
-        self._before = before or Checkpoint(0, 0.0, {}, {}, empty)
+        self._checkpoint = checkpoint or Checkpoint(0, 0.0, {}, {}, empty)
         self._ledger, self._rank = fabric.ledger, fabric.rank
         self._threaded = fabric.kind == "mpi"
         self._path = shard_of(folder, fabric.rank)
         self.drained: dict[str, float] = {}
         self._ended = threading.Event()
-        with self._explained():
-            self._disk = Disk(self._path)
-            self._file = h5py.File(self._disk, "w")
+        with self._translate_errors():
+            self._output = DeferredErrorFile(self._path)
+            self._file = h5py.File(self._output, "w")
             self._file.attrs["facts"] = json.dumps(facts.table())
             self._file.attrs["rank"] = self._rank
-            self._file.attrs["segments"] = json.dumps(self._before.segments)
-            self._file.attrs["first_row"] = len(self._before.rows)
-            self._file.attrs["interruptions"] = json.dumps(self._before.interruptions)
+            self._file.attrs["segments"] = json.dumps(self._checkpoint.segments)
+            self._file.attrs["first_row"] = len(self._checkpoint.rows)
+            self._file.attrs["interruptions"] = json.dumps(
+                self._checkpoint.interruptions
+            )
             self._rows = self._file.create_dataset(
-                "rows", data=self._before.rows, maxshape=(None, columns), chunks=True
+                "rows",
+                data=self._checkpoint.rows,
+                maxshape=(None, columns),
+                chunks=True,
             )
             self._flush()
 
@@ -139,22 +144,22 @@ class ShardWriter:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        with self._explained(), self._disk:
+        with self._translate_errors(), self._output:
             self._file.close()
-            self._disk.check()
+            self._output.check()
             if exception[0] is None:
                 reading.seal(self._path)
 
     def _flush(self) -> None:
         """Flush to the operating system and raise any deferred write error."""
         self._file.flush()
-        self._disk.check()
+        self._output.check()
 
     @contextmanager
     def recording(self) -> Iterator[None]:
         """Flush the ledger's rows periodically during the block, and at its end."""
         self._ledger.rows.clear()  # warm-up rows; window setup may outlast a flush
-        thread = threading.Thread(target=self._flush_often, daemon=True)
+        thread = threading.Thread(target=self._flush_periodically, daemon=True)
         if self._threaded:
             thread.start()
         yield
@@ -163,27 +168,29 @@ class ShardWriter:
             thread.join()
         if self._ledger.failure is not None:
             raise self._ledger.failure
-        with self._explained():
+        with self._translate_errors():
             self._write_rows()
             self._file.attrs["origin"] = self._ledger.origin
 
-    def _flush_often(self) -> None:
-        while not self._ended.wait(FLUSH_PERIOD) and self._ledger.failure is None:
+    def _flush_periodically(self) -> None:
+        while (
+            not self._ended.wait(FLUSH_PERIOD_SECONDS) and self._ledger.failure is None
+        ):
             started = step_timers.monotonic()
             self._ledger.energy()  # read the energy counters before they wrap around
             try:
                 self._write_rows()
             except OSError as error:  # raised by the training thread, at its next step
-                self._ledger.failure = TraceError(self._explain(error))
+                self._ledger.failure = TraceError(self._error_message(error))
             self._ledger.flushing += step_timers.monotonic() - started
 
     def _write_rows(self) -> None:
         rows = self._ledger.rows
         count = len(rows)  # the training thread may append meanwhile
         if count:
-            before = self._rows.shape[0]
-            self._rows.resize(before + count, axis=0)
-            self._rows[before:] = rows[:count]
+            written = self._rows.shape[0]
+            self._rows.resize(written + count, axis=0)
+            self._rows[written:] = rows[:count]
             self._flush()
             del rows[:count]
 
@@ -194,9 +201,11 @@ class ShardWriter:
         offset_end: tuple[float, float],
     ) -> None:
         """Write the final results: evaluations, clock offsets and counters."""
-        with self._explained():
-            found = [getattr(evaluations, each.name) for each in fields(evaluations)]
-            self._file["evaluations"] = np.array(found, np.float64)
+        with self._translate_errors():
+            columns = [
+                getattr(evaluations, field.name) for field in fields(evaluations)
+            ]
+            self._file["evaluations"] = np.array(columns, np.float64)
             self._file.attrs["offset_start"] = offset_start
             self._file.attrs["offset_end"] = offset_end
             self._file.attrs["drained"] = json.dumps(self._drained())
@@ -226,7 +235,7 @@ class ShardWriter:
         interruption : dict
             When and where the run was stopped.
         """
-        before = self._before
+        before = self._checkpoint
         return Checkpoint(
             step=self._ledger.steps,
             elapsed=elapsed,
@@ -241,28 +250,28 @@ class ShardWriter:
         )
 
     def _drained(self) -> dict[str, float]:
-        earlier = self._before.drained
+        earlier = self._checkpoint.drained
         return {
             name: value + earlier.get(name, 0.0) for name, value in self.drained.items()
         }
 
     def _counts(self) -> dict[str, int]:
-        return dict(self._ledger.counts + Counter(self._before.counts))
+        return dict(self._ledger.counts + Counter(self._checkpoint.counts))
 
     def _exchanges(self) -> dict[int, int]:
-        return dict(self._ledger.exchanges + Counter(self._before.exchanges))
+        return dict(self._ledger.exchanges + Counter(self._checkpoint.exchanges))
 
     @contextmanager
-    def _explained(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
-            raise TraceError(self._explain(error)) from None
+            raise TraceError(self._error_message(error)) from None
 
-    def _explain(self, error: OSError) -> str:
+    def _error_message(self, error: OSError) -> str:
         return (
             f"rank {self._rank} cannot write its trace to {self._path} "
-            f"({why(error)}): free some space there, or choose another --results folder"
+            f"({error_message(error)}): free some space there, or choose another --results folder"
         )
 
 
@@ -272,7 +281,7 @@ class Shard(Struct, frozen=True):
     Attributes
     ----------
     facts : dict
-        `Facts.table` of the trial.
+        `TrialMetadata.table` of the trial.
     rows : array of shape (steps, columns)
         The ledger's per-step records.
     data : dict of str to array
@@ -309,17 +318,19 @@ class Shard(Struct, frozen=True):
         TraceError
             If the file is missing or damaged, or its name does not match its rank.
         """
-        with reading.opened(path) as file:
+        with reading.open_hdf5(path) as file:
             attributes = dict(file.attrs)
             owner = int(attributes["rank"])
             if shard_of(path.parent, owner) != path:
                 raise ValueError(f"it belongs to rank {owner}")
-            data = {name: reading.Stored(file, name).values() for name in file}
-            return cls._of(attributes, data)
+            data = {name: reading.StoredVariable(file, name).values() for name in file}
+            return cls._from_contents(attributes, data)
 
     @classmethod
-    def _of(cls, attributes: dict[str, Any], data: dict[str, NDArray[Any]]) -> "Shard":
-        def listed(name: str) -> Any:
+    def _from_contents(
+        cls, attributes: dict[str, Any], data: dict[str, NDArray[Any]]
+    ) -> "Shard":
+        def json_list(name: str) -> Any:
             return json.loads(attributes.get(name, "[]"))
 
         rows = data.pop("rows")
@@ -348,8 +359,8 @@ class Shard(Struct, frozen=True):
             offset_start=offset_start,
             offset_end=offset_end,
             drained=json.loads(attributes.get("drained", "{}")),
-            segments=[*map(tuple, listed("segments")), (first, origin)],
-            interruptions=listed("interruptions"),
+            segments=[*map(tuple, json_list("segments")), (first, origin)],
+            interruptions=json_list("interruptions"),
         )
 
     @property

@@ -13,7 +13,7 @@ Table = NDArray[np.float64]
 """One variable, shape (ranks, steps), padded with NaN."""
 
 
-def applied_meanwhile(start: Table, duration: Table) -> Table:
+def concurrent_gradients(start: Table, duration: Table) -> Table:
     """Return tau_t, the number of other workers' gradients applied during each step.
 
     A step reads its model when it starts and applies its gradient when it ends
@@ -22,21 +22,21 @@ def applied_meanwhile(start: Table, duration: Table) -> Table:
     ends = start + duration
     known = np.isfinite(ends)
     tau = np.full_like(ends, np.nan)
-    tau[known] = _between(ends[known], start[known], ends[known])
-    for rank, own in enumerate(known):  # subtract the rank's own gradients
-        since, until = start[rank, own], ends[rank, own]
-        tau[rank, own] -= _between(until, since, until)
+    tau[known] = _count_between(ends[known], start[known], ends[known])
+    for rank, recorded in enumerate(known):  # subtract the rank's own gradients
+        since, until = start[rank, recorded], ends[rank, recorded]
+        tau[rank, recorded] -= _count_between(until, since, until)
     return tau
 
 
-def _between(times: Table, since: Table, until: Table) -> Table:
+def _count_between(times: Table, since: Table, until: Table) -> Table:
     """Count the `times` strictly between each pair of `since` and `until`."""
     times = np.sort(times)
     before = np.searchsorted(times, until, side="left")
     return (before - np.searchsorted(times, since, side="right")).astype(float)
 
 
-def missing(created: Table, included: Table) -> Table:
+def missing_gradients(created: Table, included: Table) -> Table:
     """Return S_t, the number of earlier gradients missing from each gradient's model.
 
     Gradients are ordered by when their creator applied them (arXiv:2309.03754).
@@ -68,11 +68,11 @@ def staleness(kind: str, arrays: dict[str, Table]) -> Table:
     gradients = arrays["samples"] > 0  # server steps do not compute gradients
     start = np.where(gradients, arrays["start"], np.nan)
     if kind == "gradients":
-        return applied_meanwhile(start, arrays["duration"])
+        return concurrent_gradients(start, arrays["duration"])
     if kind == "sets":
         spans = ("snapshot", "compute", "injected")
         created = start + sum(arrays[name] for name in spans)
-        return missing(created, arrays["included"])
+        return missing_gradients(created, arrays["included"])
     if kind == "none":
         return np.full_like(start, np.nan)
     return np.where(gradients, arrays["staleness"], np.nan)

@@ -23,7 +23,9 @@ from dsgd_bench.spec.trial import Trial
 
 Floats = NDArray[np.float64]
 
-Rule = Literal["all-workers", "server", "all-reduce", "median-worker", "free-average"]
+TargetRule = Literal[
+    "all-workers", "server", "all-reduce", "median-worker", "free-average"
+]
 """Holder of the model that met the target: all workers, the servers, all workers after
 a final all-reduce, the median worker, or nobody (the untimed average of the papers)."""
 
@@ -40,7 +42,7 @@ class TimeToTarget(Struct, frozen=True):
     samples : float or None
         Training samples processed by all workers until the crossing.
     rule : str or None
-        The `Rule` that determined `seconds`.
+        The `TargetRule` that determined `seconds`.
     free_average : float or None
         Seconds until the average model met the target, without the cost of forming it.
     all_reduce : float or None
@@ -51,7 +53,7 @@ class TimeToTarget(Struct, frozen=True):
     seconds: float | None = None
     resolution: float | None = None
     samples: float | None = None
-    rule: Rule | None = None
+    rule: TargetRule | None = None
     free_average: float | None = None
     all_reduce: float | None = None
 
@@ -74,27 +76,27 @@ def median_margin(margins: NDArray[Any]) -> Floats:
     return median
 
 
-def read(arrays: Mapping[str, Floats], trial: Trial) -> TimeToTarget:
+def compute(arrays: Mapping[str, Floats], trial: Trial) -> TimeToTarget:
     """Return the time to target of a trace, given its variables by name."""
     measured = float(arrays["final_all_reduce"][0])
     all_reduce = measured if math.isfinite(measured) else None
     margins = trial.measure.margin(arrays["loss_of_mean"], arrays["accuracy_of_mean"])
-    options: list[tuple[float, Rule, _Crossing]] = []
+    options: list[tuple[float, TargetRule, _Crossing]] = []
     free_average = None
     if (margins <= 0.0).any():
-        rule = _holder(arrays, trial, int((margins <= 0.0).argmax()))
-        average = _crossing(arrays, np.arange(len(margins)), margins, rule)
+        rule = _model_holder(arrays, trial, int((margins <= 0.0).argmax()))
+        average = _interpolate_crossing(arrays, np.arange(len(margins)), margins, rule)
         free_average = average.seconds
         if trial.measure.final_average == "free":
             rule = "free-average"
-        charge = (all_reduce or 0.0) if rule == "all-reduce" else 0.0
-        options.append((average.seconds + charge, rule, average))
+        all_reduce_cost = (all_reduce or 0.0) if rule == "all-reduce" else 0.0
+        options.append((average.seconds + all_reduce_cost, rule, average))
     identical = any(rule == "all-workers" for _, rule, _ in options)
     if trial.measure.final_average == "charged" and not identical:
-        points, margins = _median_worker(arrays, trial)
+        points, margins = _median_worker_margins(arrays, trial)
         if (margins <= 0.0).any():
-            own = _crossing(arrays, points, margins, "median-worker")
-            options.append((own.seconds, "median-worker", own))
+            local = _interpolate_crossing(arrays, points, margins, "median-worker")
+            options.append((local.seconds, "median-worker", local))
     if not options:
         return TimeToTarget(all_reduce=all_reduce)
     seconds, rule, crossing = min(options, key=lambda option: option[0])
@@ -104,59 +106,71 @@ def read(arrays: Mapping[str, Floats], trial: Trial) -> TimeToTarget:
     )
 
 
-def _holder(arrays: Mapping[str, Floats], trial: Trial, first: int) -> Rule:
+def _model_holder(arrays: Mapping[str, Floats], trial: Trial, first: int) -> TargetRule:
     """Return the rule for the evaluated model, based on all points up to `first`."""
     if arrays["serves"].any():
         return "server"
     points = slice(first + 1)
     rounding = (trial.ranks + 1) * float(np.finfo(trial.problem.dtype).eps)
-    apart, norm = arrays["consensus_distance"][points], arrays["norm_of_mean"][points]
+    distance, norm = (
+        arrays["consensus_distance"][points],
+        arrays["norm_of_mean"][points],
+    )
     steps = arrays["copy_steps"][:, points]
-    if (apart <= rounding * norm).all() and (steps == steps[0]).all():
+    if (distance <= rounding * norm).all() and (steps == steps[0]).all():
         return "all-workers"
     return "all-reduce"
 
 
-def _median_worker(
+def _median_worker_margins(
     arrays: Mapping[str, Floats], trial: Trial
 ) -> tuple[NDArray[np.intp], Floats]:
     """Return the points with evaluated local models, and the median margins there."""
-    known = ~np.isnan(arrays["local_loss"])  # the simulator samples the workers
+    evaluated = ~np.isnan(arrays["local_loss"])  # the simulator samples the workers
     margins = trial.measure.margin(arrays["local_loss"], arrays["local_accuracy"])
-    points = np.flatnonzero(known.any(axis=0))
-    return points, np.array([median_margin(margins[known[:, k], k]) for k in points])
+    points = np.flatnonzero(evaluated.any(axis=0))
+    return points, np.array(
+        [median_margin(margins[evaluated[:, k], k]) for k in points]
+    )
 
 
-def _crossing(
-    arrays: Mapping[str, Floats], points: NDArray[np.intp], margins: Floats, rule: Rule
+def _interpolate_crossing(
+    arrays: Mapping[str, Floats],
+    points: NDArray[np.intp],
+    margins: Floats,
+    rule: TargetRule,
 ) -> _Crossing:
     """Interpolate between the first point at the target and the previous point."""
     first = int((margins <= 0.0).argmax())
     if points[first] == 0:
         return _Crossing(0.0, 0.0, 0.0)
     after, before = int(points[first]), int(points[first - 1]) if first else 0
-    works = arrays["serves"] == 0.0
+    is_worker = arrays["serves"] == 0.0
     steps = arrays["copy_steps"].astype(np.intp)
     # Column k is the time, on the common clock, at which a rank had completed k steps.
     ends = arrays["start"] + arrays["duration"]
     ends = np.pad(ends, ((0, 0), (1, 1)), constant_values=((0, 0), (0.0, np.nan)))
-    holders = np.flatnonzero(~works if rule == "server" else works)
+    holders = np.flatnonzero(~is_worker if rule == "server" else is_worker)
     latest = float(ends[holders, steps[holders, after]].max())
     if rule != "all-workers" and after == len(arrays["moment_time"]) - 1:
         latest = max(latest, float(arrays["moment_time"][-1]))  # messages were drained
     if rule == "all-workers":  # the model changes when the last worker has it
-        ends, steps = ends[works].max(axis=0, keepdims=True), steps[works][:1]
-        changes, counts, gradients = ends[:, 1:], steps[0], int(works.sum())
+        ends, steps = ends[is_worker].max(axis=0, keepdims=True), steps[is_worker][:1]
+        changes, counts, gradients = ends[:, 1:], steps[0], int(is_worker.sum())
         following = ends[:, steps[0, before] + 1]
     else:
-        changes, counts, gradients = ends[works, 1:], steps[works].sum(axis=0), 1
+        changes, counts, gradients = (
+            ends[is_worker, 1:],
+            steps[is_worker].sum(axis=0),
+            1,
+        )
         following = ends[holders, steps[holders, before] + 1]
     earliest = float(np.nanmin(following, initial=latest))
     low, high = int(counts[before]), int(counts[after])
-    share = 1.0
+    fraction = 1.0
     if first and np.isfinite(margins[first - 1 : first + 1]).all():
-        share = float(margins[first - 1] / (margins[first - 1] - margins[first]))
-    count = math.ceil(low + share * (high - low))
+        fraction = float(margins[first - 1] / (margins[first - 1] - margins[first]))
+    count = math.ceil(low + fraction * (high - low))
     seconds = latest
     if count > low:
         seconds = float(np.partition(changes, count - 1, axis=None)[count - 1])

@@ -27,17 +27,17 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.trace import checkpoint, legacy, reading
 
-DEEP = 2
+SYMLINK_DEPTH = 2
 """Folder levels searched below a symbolic link; enough for a folder of studies."""
 
-NAME = re.compile(r"[0-9a-f]{12}")
+FOLDER_NAME_PATTERN = re.compile(r"[0-9a-f]{12}")
 """Pattern of trial folder names, for the current and all earlier id schemes."""
 
 SUPERSEDED = "_superseded"
 """Subfolder of a study for trials that were run again; read only if it is named."""
 
 
-class Places:
+class TrialLocator:
     """Lookup of the trial folders of one study, including those of earlier versions.
 
     A trial's folder is named after its id. Earlier versions assigned different ids to
@@ -57,47 +57,53 @@ class Places:
         """Return the folder of a trial, which may not exist yet."""
         name = trial_id(trial)
         folder = self.home / name
-        begun = any(os.path.lexists(folder / left) for left in BEGUN)
-        return TrialFolder(folder if begun else self._earlier.get(name, folder))
+        started = any(os.path.lexists(folder / marker) for marker in BEGUN)
+        return TrialFolder(
+            folder if started else self._legacy_folders.get(name, folder)
+        )
 
     @cached_property
-    def _earlier(self) -> Mapping[str, Path]:
+    def _legacy_folders(self) -> Mapping[str, Path]:
         """Folders whose name differs from the id of their trial, keyed by that id."""
         with suppress(OSError):  # the results folder does not exist yet
             with os.scandir(self.home) as entries:
                 folders = sorted(Path(entry) for entry in entries if entry.is_dir())
-            ours = (path for path in folders if NAME.fullmatch(path.name))
-            named = {path: id_of(TrialFolder(path)) for path in ours}
-            return {name: path for path, name in named.items() if name != path.name}
+            trial_folders = (
+                path for path in folders if FOLDER_NAME_PATTERN.fullmatch(path.name)
+            )
+            ids = {path: stored_trial_id(TrialFolder(path)) for path in trial_folders}
+            return {name: path for path, name in ids.items() if name != path.name}
         return {}
 
 
-class _Asked(Struct):
+class _JobTrial(Struct):
     """The part of a `Job` that every version writes."""
 
     trial: Trial
 
 
-def trial_in(folder: TrialFolder) -> Trial | None:
+def read_trial(folder: TrialFolder) -> Trial | None:
     """Return a folder's trial, from its job file or else its trace; None if neither."""
     with suppress(OSError, ValueError, RecursionError):
         content = files.read_bytes(folder.job)
-        return msgspec.json.decode(content, type=_Asked).trial
+        return msgspec.json.decode(content, type=_JobTrial).trial
     with suppress(TraceError, ConfigError):
         if folder.trace.exists():
-            with reading.opened(folder.trace) as file:
+            with reading.open_hdf5(folder.trace) as file:
                 return Trial.from_json(file.attrs["dsgd_trial"])
     return None
 
 
 def predates_causal(folder: TrialFolder) -> bool:
     """Return whether a folder has a readable trace of formats 1 to 8."""
-    with suppress(TraceError), reading.opened(folder.trace) as file:
-        return file.attrs.get("dsgd_schema_version") in range(1, legacy.CAUSAL)
+    with suppress(TraceError), reading.open_hdf5(folder.trace) as file:
+        return file.attrs.get("dsgd_schema_version") in range(
+            1, legacy.FIRST_CAUSAL_SCHEMA
+        )
     return False
 
 
-def again(path: Path) -> Study:
+def study_to_rerun(path: Path) -> Study:
     """Return a one-trial study that reruns a trace, with its stored plug-in sources.
 
     Raises
@@ -107,7 +113,7 @@ def again(path: Path) -> Study:
     ConfigError
         If this version cannot run the trial.
     """
-    with reading.opened(path, reading.remedy(path)) as file:
+    with reading.open_hdf5(path, reading.advice_for(path)) as file:
         name, text = str(file.attrs["dsgd_study"]), file.attrs["dsgd_trial"]
     try:
         trial = identity.runnable(Trial.from_json(text))
@@ -118,21 +124,21 @@ def again(path: Path) -> Study:
     return Study(name, path, (trial,))
 
 
-def id_of(folder: TrialFolder) -> str:
+def stored_trial_id(folder: TrialFolder) -> str:
     """Return the id of a folder's trial, or the folder's name if it is unreadable.
 
     The two differ for folders that earlier versions created.
     """
-    trial = trial_in(folder)
+    trial = read_trial(folder)
     return folder.name if trial is None else trial_id(trial)
 
 
 def find(folder: Path) -> list[TrialFolder]:
     """Return all trial folders in or below `folder`, sorted and without duplicates.
 
-    Symbolic links are followed, as they are in a run, but only `DEEP` levels down,
-    because a link may point to an entire disk. If a folder is reachable by several
-    paths, the path without a link is preferred.
+    Symbolic links are followed, as they are in a run, but only `SYMLINK_DEPTH` levels
+    down, because a link may point to an entire disk. If a folder is reachable by
+    several paths, the path without a link is preferred.
 
     Parameters
     ----------
@@ -140,29 +146,29 @@ def find(folder: Path) -> list[TrialFolder]:
         The folder of one trial, one study, or several studies.
     """
     seen: set[tuple[int, int]] = set()
-    near, behind = [(folder, -1)], list[tuple[Path, int]]()
-    found = []  # `left` is the remaining depth; a negative value means unlimited
-    while near or behind:
-        place, left = near.pop() if near else behind.pop(0)
+    direct, linked = [(folder, -1)], list[tuple[Path, int]]()
+    trial_paths = []  # `depth` is the remaining depth; a negative value means unlimited
+    while direct or linked:
+        current, depth = direct.pop() if direct else linked.pop(0)
         try:
-            status = place.stat()
-            entries = sorted(os.scandir(place), key=lambda entry: entry.name)
+            status = current.stat()
+            entries = sorted(os.scandir(current), key=lambda entry: entry.name)
         except OSError:
             continue  # a dangling link, or a folder that was just removed
         if (status.st_dev, status.st_ino) in seen:
             continue
         seen.add((status.st_dev, status.st_ino))
         if {entry.name for entry in entries} & BEGUN:
-            found.append(place)
-        for entry in entries if left else ():
-            path = place / entry.name
+            trial_paths.append(current)
+        for entry in entries if depth else ():
+            path = current / entry.name
             if entry.name == SUPERSEDED or not path.is_dir():
                 continue
             if path.is_symlink():
-                behind.append((path, DEEP if left < 0 else left - 1))
+                linked.append((path, SYMLINK_DEPTH if depth < 0 else depth - 1))
             else:
-                near.append((path, left - 1))
-    return [TrialFolder(place) for place in sorted(found)]
+                direct.append((path, depth - 1))
+    return [TrialFolder(current) for current in sorted(trial_paths)]
 
 
 def clear(folder: TrialFolder, *, checkpoints: bool) -> None:
@@ -183,18 +189,18 @@ def clear(folder: TrialFolder, *, checkpoints: bool) -> None:
     TraceError
         If a reserved file name is taken by something that no run created.
     """
-    ours = folder.records()
-    _refuse_foreign(folder, ours)
-    for path in ours:
+    run_files = folder.records()
+    _reject_foreign_files(folder, run_files)
+    for path in run_files:
         path.unlink(missing_ok=True)  # removes a link, not its target
     if checkpoints:
         checkpoint.discard(folder.path)
     else:
-        checkpoint.tidy(folder.path)
+        checkpoint.remove_incomplete(folder.path)
 
 
-def _refuse_foreign(folder: TrialFolder, ours: list[Path]) -> None:
-    for path in (*ours, folder.job):
+def _reject_foreign_files(folder: TrialFolder, run_files: list[Path]) -> None:
+    for path in (*run_files, folder.job):
         with suppress(FileNotFoundError):
             if path.is_symlink() and not path.exists():
                 continue  # a dangling link
@@ -204,9 +210,9 @@ def _refuse_foreign(folder: TrialFolder, ours: list[Path]) -> None:
                 raise TraceError(
                     f"{path} is in the way ({error.strerror}): remove or rename it"
                 ) from None
-    if folder.path.is_symlink() and ours and not folder.job.exists():
+    if folder.path.is_symlink() and run_files and not folder.job.exists():
         raise TraceError(
             f"{folder} is a link to {folder.path.resolve()}, which contains "
-            f"{ours[0].name} but no {JOB} and so is not a trial folder: remove the "
+            f"{run_files[0].name} but no {JOB} and so is not a trial folder: remove the "
             "link, or rename that file"
         )

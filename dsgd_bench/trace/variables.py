@@ -5,7 +5,7 @@ from dsgd_bench.fabric.columns import OTHER_COLUMN, ROW_COLUMNS, TIME_COLUMNS
 SCHEMA = 9
 """Version of the trace format; incremented whenever readers have to change."""
 
-STEP, MOMENT, LOCAL, RANK, PAIR = (
+PER_STEP, PER_POINT, PER_RANK_AND_POINT, PER_RANK, PER_PAIR = (
     ("rank", "step"),
     ("moment",),
     ("rank", "moment"),
@@ -17,84 +17,92 @@ Variable = tuple[tuple[str, ...], str, str]
 """Dimensions, unit and description of a variable."""
 
 
-def _of_steps() -> dict[str, Variable]:
+def _step_variables() -> dict[str, Variable]:
     """Return the per-step variables, which are the stored columns of the ledger.
 
     `OTHER_COLUMN` follows the time categories, because together they sum to the step
     duration.
     """
-    accounts = ROW_COLUMNS.index(TIME_COLUMNS[-1]) + 1
-    columns = (*ROW_COLUMNS[:accounts], OTHER_COLUMN, *ROW_COLUMNS[accounts:])
+    categories_end = ROW_COLUMNS.index(TIME_COLUMNS[-1]) + 1
+    columns = (
+        *ROW_COLUMNS[:categories_end],
+        OTHER_COLUMN,
+        *ROW_COLUMNS[categories_end:],
+    )
     return {
-        column.name: (STEP, column.unit, column.doc)
+        column.name: (PER_STEP, column.unit, column.doc)
         for column in columns
         if column.stored
     }
 
 
 VARIABLES: dict[str, Variable] = {
-    **_of_steps(),
-    "moment_time": (MOMENT, "s", "time of the evaluation point"),
-    "moment_samples": (MOMENT, "count", "samples in the snapshots of all ranks"),
-    "loss_of_mean": (MOMENT, "1", "training loss of the average model"),
+    **_step_variables(),
+    "moment_time": (PER_POINT, "s", "time of the evaluation point"),
+    "moment_samples": (PER_POINT, "count", "samples in the snapshots of all ranks"),
+    "loss_of_mean": (PER_POINT, "1", "training loss of the average model"),
     "loss_error": (
-        MOMENT,
+        PER_POINT,
         "1",
         "standard error of loss_of_mean, 0 where all training samples were evaluated",
     ),
-    "accuracy_of_mean": (MOMENT, "1", "held-out accuracy of the average model"),
-    "norm_of_mean": (MOMENT, "1", "norm ||mean|| of the average model"),
-    "consensus_distance": (MOMENT, "1", "root mean square of ||x_i - mean||"),
-    "copy_time": (LOCAL, "s", "time of this rank's snapshot"),
-    "copy_steps": (LOCAL, "count", "steps in this rank's snapshot"),
-    "local_loss": (LOCAL, "1", "training loss of this rank's model"),
-    "local_accuracy": (LOCAL, "1", "held-out accuracy of this rank's model"),
-    "serves": (RANK, "1", "1 for a parameter server, 0 for a worker"),
-    "node": (RANK, "1", "index of this rank's node, in the order of ranks"),
-    "node_rank": (RANK, "1", "index of this rank within its node"),
-    "node_ranks": (RANK, "count", "number of ranks on this rank's node"),
-    "shares_core": (RANK, "1", "1 if this rank shares its cores with other ranks"),
-    "steps_done": (RANK, "count", "steps completed by this rank"),
-    "samples_done": (RANK, "count", "samples processed by this rank"),
-    "elapsed": (RANK, "s", "end of the last step on this rank's clock"),
-    "clock_offset_start": (RANK, "s", "clock offset from rank 0 before the run"),
-    "clock_offset_end": (RANK, "s", "clock offset from rank 0 after the run"),
-    "clock_error": (RANK, "s", "uncertainty of the clock offsets"),
-    "drain_bytes_out": (RANK, "byte", "bytes sent after this rank's last step"),
-    "drain_bytes_in": (RANK, "byte", "bytes received after this rank's last step"),
+    "accuracy_of_mean": (PER_POINT, "1", "held-out accuracy of the average model"),
+    "norm_of_mean": (PER_POINT, "1", "norm ||mean|| of the average model"),
+    "consensus_distance": (PER_POINT, "1", "root mean square of ||x_i - mean||"),
+    "copy_time": (PER_RANK_AND_POINT, "s", "time of this rank's snapshot"),
+    "copy_steps": (PER_RANK_AND_POINT, "count", "steps in this rank's snapshot"),
+    "local_loss": (PER_RANK_AND_POINT, "1", "training loss of this rank's model"),
+    "local_accuracy": (
+        PER_RANK_AND_POINT,
+        "1",
+        "held-out accuracy of this rank's model",
+    ),
+    "serves": (PER_RANK, "1", "1 for a parameter server, 0 for a worker"),
+    "node": (PER_RANK, "1", "index of this rank's node, in the order of ranks"),
+    "node_rank": (PER_RANK, "1", "index of this rank within its node"),
+    "node_ranks": (PER_RANK, "count", "number of ranks on this rank's node"),
+    "shares_core": (PER_RANK, "1", "1 if this rank shares its cores with other ranks"),
+    "steps_done": (PER_RANK, "count", "steps completed by this rank"),
+    "samples_done": (PER_RANK, "count", "samples processed by this rank"),
+    "elapsed": (PER_RANK, "s", "end of the last step on this rank's clock"),
+    "clock_offset_start": (PER_RANK, "s", "clock offset from rank 0 before the run"),
+    "clock_offset_end": (PER_RANK, "s", "clock offset from rank 0 after the run"),
+    "clock_error": (PER_RANK, "s", "uncertainty of the clock offsets"),
+    "drain_bytes_out": (PER_RANK, "byte", "bytes sent after this rank's last step"),
+    "drain_bytes_in": (PER_RANK, "byte", "bytes received after this rank's last step"),
     "link_bytes_out": (
-        RANK,
+        PER_RANK,
         "byte",
         "bytes sent by the network devices of this rank's host, from the common start"
         " until all messages had arrived; equal for all ranks of a host",
     ),
     "link_bytes_in": (
-        RANK,
+        PER_RANK,
         "byte",
         "bytes received by the host's network devices, measured like link_bytes_out",
     ),
     "energy": (
-        RANK,
+        PER_RANK,
         "J",
         "energy used by the host's CPUs, memory and GPUs, measured like link_bytes_out",
     ),
     "final_all_reduce": (
-        RANK,
+        PER_RANK,
         "s",
         "duration of one all-reduce of the model, timed outside the run; NaN if the"
         " trial has no target, or if all workers or the servers hold the model",
     ),
-    "pair_rank": (PAIR, "1", "rank that initiated pairwise exchanges"),
-    "pair_partner": (PAIR, "1", "partner of pair_rank in those exchanges"),
+    "pair_rank": (PER_PAIR, "1", "rank that initiated pairwise exchanges"),
+    "pair_partner": (PER_PAIR, "1", "partner of pair_rank in those exchanges"),
     "exchanges": (
-        PAIR,
+        PER_PAIR,
         "count",
         "exchanges that pair_rank initiated with pair_partner",
     ),
 }
 """Definitions of all trace variables, by name."""
 
-FORMER: dict[str, str] = {
+RENAMED_VARIABLES: dict[str, str] = {
     **{old: column.name for column in ROW_COLUMNS for old in column.former},
     "replica_distance": "consensus_distance",
 }

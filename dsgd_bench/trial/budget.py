@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dsgd_bench.exchanges.termination import NEVER, REPORT_FRACTION, TerminationCounters
 from dsgd_bench.spec.trial import BudgetSpec, Trial
 
-COUNT_PERIOD = 0.01
+COUNT_PERIOD_SECONDS = 0.01
 """Seconds after which an asynchronous rank adds its steps to the shared counter."""
 
 
@@ -80,8 +80,8 @@ class Budget:
         self._synchronous = synchronous
         self._counted = counted or self._gradients < math.inf
         self._announced = False
-        share = REPORT_FRACTION * self._gradients / size
-        self._report_every = max(1.0, share)
+        steps_per_report = REPORT_FRACTION * self._gradients / size
+        self._report_every = max(1.0, steps_per_report)
         self._counted_steps, self._counted_at = step, -math.inf
         self.epochs = board.counted * self._epochs_per_gradient
         self._stop = stop
@@ -98,10 +98,10 @@ class Budget:
             Seconds since its clock started.
         """
         if self._synchronous:
-            return self._lasts_in_step(steps, elapsed)
-        return self._lasts_alone(steps, elapsed)
+            return self._allows_synchronous_step(steps, elapsed)
+        return self._allows_asynchronous_step(steps, elapsed)
 
-    def _lasts_in_step(self, steps: int, elapsed: float) -> bool:
+    def _allows_synchronous_step(self, steps: int, elapsed: float) -> bool:
         gradients = steps * self._size
         self.epochs = gradients * self._epochs_per_gradient
         if gradients >= self._gradients:
@@ -110,24 +110,24 @@ class Budget:
         if self._seconds == math.inf and self._stop is None:
             return True
         if self._rank == 0 and not self._announced:
-            self.stopped = self._is_to_stop()
+            self.stopped = self._stop_requested()
             if self.stopped or elapsed >= self._seconds:
                 self._announced = True
                 self._board.announce(steps + self._lead())
         return steps < self._board.last_step()
 
-    def _lasts_alone(self, steps: int, elapsed: float) -> bool:
+    def _allows_asynchronous_step(self, steps: int, elapsed: float) -> bool:
         if elapsed >= self._seconds:
             return False
-        if self._stop is not None and self._told_to_stop():
+        if self._stop is not None and self._poll_stop():
             return False
         if not self._counted:  # avoid counter traffic that no setting needs
             return True
-        fresh = steps - self._counted_steps
-        early = elapsed < self._counted_at + COUNT_PERIOD
-        if fresh == 0 or (early and fresh < self._report_every):
+        unreported = steps - self._counted_steps
+        early = elapsed < self._counted_at + COUNT_PERIOD_SECONDS
+        if unreported == 0 or (early and unreported < self._report_every):
             return True
-        total = self._board.count(fresh, self._gradients)
+        total = self._board.count(unreported, self._gradients)
         self._counted_steps, self._counted_at = steps, elapsed
         self.epochs = total * self._epochs_per_gradient
         return total < self._gradients
@@ -139,14 +139,14 @@ class Budget:
         have stopped.
         """
         if not self._synchronous and self._stop is not None:
-            self._told_to_stop()
+            self._poll_stop()
 
-    def _is_to_stop(self) -> bool:
+    def _stop_requested(self) -> bool:
         return self._stop is not None and self._stop()
 
-    def _told_to_stop(self) -> bool:
+    def _poll_stop(self) -> bool:
         """Check for an announced stop; on rank 0, announce one if it is requested."""
-        if self._rank == 0 and (self._announced or self._is_to_stop()):
+        if self._rank == 0 and (self._announced or self._stop_requested()):
             if not self._announced:
                 self._board.announce(0)
             self._announced = self.stopped = True
@@ -155,7 +155,7 @@ class Budget:
         return self.stopped
 
 
-class Service:
+class ServerBudget:
     """The budget of a parameter server, which runs until the last worker has left.
 
     Parameters
@@ -183,23 +183,23 @@ class Service:
         return True
 
 
-def rounds(trial: Trial, workers: int, epoch: int) -> list[float]:
+def step_limits(trial: Trial, workers: int, epoch: int) -> list[float]:
     """Convert each step, sample and epoch limit of the budget to steps per worker.
 
     `epoch` is the number of samples per epoch.
     """
     budget, samples = trial.budget, workers * trial.problem.batch
-    found = [float(budget.steps)] if budget.steps else []
-    found += [budget.samples / samples] if budget.samples else []
-    return found + ([budget.epochs * epoch / samples] if budget.epochs else [])
+    limits = [float(budget.steps)] if budget.steps else []
+    limits += [budget.samples / samples] if budget.samples else []
+    return limits + ([budget.epochs * epoch / samples] if budget.epochs else [])
 
 
-def samples_taken(trial: Trial, workers: int, epoch: int) -> float | None:
+def total_samples(trial: Trial, workers: int, epoch: int) -> float | None:
     """Return the total number of samples that a trial's workers process.
 
     Returns None if the budget has a time limit. `epoch` is the samples per epoch.
     """
     if trial.budget.seconds:
         return None
-    steps = min(rounds(trial, workers, epoch), default=0.0)
+    steps = min(step_limits(trial, workers, epoch), default=0.0)
     return steps * workers * trial.problem.batch

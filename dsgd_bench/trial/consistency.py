@@ -42,10 +42,10 @@ def _edge_checksum(graph: Graph) -> float:
     return float(zlib.crc32(repr(edges).encode()))
 
 
-def mismatch(one: Fingerprints, other: Fingerprints, where: str) -> str:
+def mismatch(first: Fingerprints, second: Fingerprints, where: str) -> str:
     """Return an error message if two processes disagree, else an empty string."""
-    for subject, parts in one.items():
-        if part := first_difference(parts, other[subject]):
+    for subject, parts in first.items():
+        if part := first_difference(parts, second[subject]):
             return f"{subject} has different {part} {where}: {REMEDY}"
     return ""
 
@@ -61,5 +61,7 @@ def check_ranks_agree(trial: Trial, problem: Problem, fabric: Fabric) -> None:
     local = problem_fingerprints(trial, problem) | graph_fingerprints(trial)
     first = fabric.gather(local if fabric.rank == 0 else None)[0]
     message = mismatch(first, local, f"on ranks 0 and {fabric.rank}")
-    if message := fabric.agree(message, lambda each: next(filter(None, each), "")):
+    if message := fabric.agree(
+        message, lambda messages: next(filter(None, messages), "")
+    ):
         raise ConfigError(message)

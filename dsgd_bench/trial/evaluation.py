@@ -21,18 +21,18 @@ from dsgd_bench.spec.trial import MeasureSpec, Trial
 from dsgd_bench.trace import grid
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.time_to_target import median_margin
-from dsgd_bench.trial.extent import Extent
+from dsgd_bench.trial.extent import EvaluationLimits
 from dsgd_bench.trial.snapshots import Snapshots
-from dsgd_bench.trial.target_search import Point, TargetSearch
+from dsgd_bench.trial.target_search import EvaluationPoint, TargetSearch
 
-TOGETHER = 4
+MODELS_PER_PASS = 4
 """Models that a rank evaluates in one pass over the data; more gain little speed."""
 
-Progress = Callable[[int, int], None]
+ProgressCallback = Callable[[int, int], None]
 """Callback that receives the points evaluated so far and the total known so far."""
 
 
-class Model(Struct, frozen=True):
+class TimedModel(Struct, frozen=True):
     """A rank's model, the steps it contains, and its time in seconds."""
 
     x: Array
@@ -40,14 +40,14 @@ class Model(Struct, frozen=True):
     time: float
 
 
-class Scope(Struct, frozen=True):
+class EvaluationSettings(Struct, frozen=True):
     """Evaluation settings, which are identical on all ranks.
 
     Attributes
     ----------
     measure : MeasureSpec
         The target and the number of curve points.
-    extent : Extent
+    extent : EvaluationLimits
         Limits on the amount of evaluation.
     servers : int
         Number of parameter servers. They are the highest ranks, and each holds one part
@@ -63,14 +63,14 @@ class Scope(Struct, frozen=True):
     """
 
     measure: MeasureSpec
-    extent: Extent = Extent()
+    extent: EvaluationLimits = EvaluationLimits()
     servers: int = 0
     identical: bool = False
     all_reduce_seconds: float = 0.0
-    progress: Progress | None = None
+    progress: ProgressCallback | None = None
 
     @classmethod
-    def of(cls, trial: Trial, all_reduce_seconds: float) -> "Scope":
+    def of(cls, trial: Trial, all_reduce_seconds: float) -> "EvaluationSettings":
         """Return the scope of a trial; `all_reduce_seconds` is NaN if not needed."""
         algorithm = ALGORITHMS[trial.algorithm.kind]
         servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
@@ -96,7 +96,11 @@ class _Candidate(Struct, frozen=True):
 
 
 def evaluate(
-    problem: Problem, fabric: Fabric, snapshots: Snapshots, final: Model, scope: Scope
+    problem: Problem,
+    fabric: Fabric,
+    snapshots: Snapshots,
+    final: TimedModel,
+    settings: EvaluationSettings,
 ) -> Evaluations:
     """Evaluate the loss curve and locate the target; every rank must call this.
 
@@ -108,25 +112,30 @@ def evaluate(
         Used for one all-reduce per evaluated point.
     snapshots : Snapshots
         This rank's snapshots, the first of which is the initial model.
-    final : Model
+    final : TimedModel
         This rank's model after the run.
-    scope : Scope
+    settings : EvaluationSettings
         Evaluation settings, identical on all ranks.
     """
-    models = [Model(snapshots.model(s), s.steps, s.time) for s in snapshots.taken]
+    models = [TimedModel(snapshots.model(s), s.steps, s.time) for s in snapshots.taken]
     models.append(final)
     history = [(model.time, model.steps) for model in models]
-    candidates = fabric.agree(history, lambda all_: _candidates(all_, scope))
-    points = [Point(number, each.time) for number, each in enumerate(candidates)]
-    evaluator = _SnapshotEvaluator(problem, fabric, models, candidates, scope)
-    curve, with_workers = _curve(points, scope)
+    candidates = fabric.agree(
+        history, lambda histories: _candidates(histories, settings)
+    )
+    points = [
+        EvaluationPoint(number, candidate.time)
+        for number, candidate in enumerate(candidates)
+    ]
+    evaluator = _SnapshotEvaluator(problem, fabric, models, candidates, settings)
+    curve, with_workers = _curve_points(points, settings)
     evaluator.average_margins(curve)
     evaluator.worker_margins(with_workers)
-    if scope.measure.has_target:
+    if settings.measure.has_target:
         search = TargetSearch(
             evaluator,
-            cheap=not scope.extent.sample,
-            all_reduce_seconds=scope.all_reduce_seconds,
+            cheap=not settings.extent.sample,
+            all_reduce_seconds=settings.all_reduce_seconds,
         )
         ends, start = set(curve), 0
         for point in points:
@@ -138,40 +147,47 @@ def evaluate(
 
 def local_losses(results: Sequence[Evaluation]) -> list[float]:
     """Return losses with infinity for a diverged model; NaN means "not evaluated"."""
-    return [math.inf if math.isnan(each.loss) else each.loss for each in results]
+    return [math.inf if math.isnan(result.loss) else result.loss for result in results]
 
 
 def _candidates(
-    histories: list[list[tuple[float, int]]], scope: Scope
+    histories: list[list[tuple[float, int]]], settings: EvaluationSettings
 ) -> list[_Candidate]:
     """Return the grid times with a new snapshot, and the end of the run.
 
     `histories` has (time, steps) of each rank's snapshots, and then of its final model.
     """
     end = max(history[-1][0] for history in histories)
-    taken = {grid.time_after(time) for history in histories for time, _ in history[:-1]}
-    times = sorted(time for time in taken if time < end or not time)
-    if not scope.identical:
+    grid_times = {
+        grid.time_after(time) for history in histories for time, _ in history[:-1]
+    }
+    times = sorted(time for time in grid_times if time < end or not time)
+    if not settings.identical:
         return [*map(_Candidate, times), _Candidate(end)]
     workers = [history[:-1] for history in histories]
     by_steps: dict[int, _Candidate] = {}
     for time in times:
-        steps = [own[bisect.bisect(own, (time, math.inf)) - 1][1] for own in workers]
+        steps = [
+            history[bisect.bisect(history, (time, math.inf)) - 1][1]
+            for history in workers
+        ]
         reached = min(steps)
         by_steps.setdefault(reached, _Candidate(time, reached, steps.count(reached)))
     return [*by_steps.values(), _Candidate(end)]
 
 
-def _curve(points: Sequence[Point], scope: Scope) -> tuple[list[Point], list[Point]]:
+def _curve_points(
+    points: Sequence[EvaluationPoint], settings: EvaluationSettings
+) -> tuple[list[EvaluationPoint], list[EvaluationPoint]]:
     """Return evenly spaced points, and the subset at which local models are used."""
-    intervals = scope.extent.intervals(scope.measure)
+    intervals = settings.extent.intervals(settings.measure)
     curve = list(points)
     if len(points) > intervals + 1:
         times = [point.time for point in points]
         wanted = np.linspace(0.0, times[-1], intervals + 1).tolist()
         curve = [points[bisect.bisect(times, time) - 1] for time in wanted]
         curve = sorted({points[0], *curve})
-    includes, last = scope.extent.includes_workers, len(curve) - 1
+    includes, last = settings.extent.includes_workers, len(curve) - 1
     return curve, [point for k, point in enumerate(curve) if includes(k, last)]
 
 
@@ -182,16 +198,16 @@ class _SnapshotEvaluator:
         self,
         problem: Problem,
         fabric: Fabric,
-        models: Sequence[Model],
+        models: Sequence[TimedModel],
         candidates: Sequence[_Candidate],
-        scope: Scope,
+        settings: EvaluationSettings,
     ) -> None:
-        self._problem, self._fabric, self._scope = problem, fabric, scope
+        self._problem, self._fabric, self._settings = problem, fabric, settings
         self._candidates = candidates
         times = [model.time for model in models[:-1]]
         self._models = [models[bisect.bisect(times, c.time) - 1] for c in candidates]
         self._models[-1] = models[-1]
-        self._serves = fabric.rank >= fabric.size - scope.servers
+        self._serves = fabric.rank >= fabric.size - settings.servers
         like = problem.initial()
         self._like = like if on_gpu(like) else None
         self._mean = np.empty_like(models[0].x)
@@ -202,25 +218,25 @@ class _SnapshotEvaluator:
 
     def results(self) -> Evaluations:
         """Return the values of the points that were evaluated."""
-        known, table = sorted(self._average), self._table
-        return Evaluations(*(getattr(table, f.name)[known] for f in fields(table)))
+        evaluated, table = sorted(self._average), self._table
+        return Evaluations(*(getattr(table, f.name)[evaluated] for f in fields(table)))
 
     @np.errstate(all="ignore")  # divergence is a valid result
-    def average_margins(self, points: Sequence[Point]) -> list[float]:
+    def average_margins(self, points: Sequence[EvaluationPoint]) -> list[float]:
         new = [point.number for point in points if point.number not in self._average]
-        at_once = TOGETHER * self._fabric.size
-        progress = self._scope.progress if self._fabric.rank == 0 else None
+        batch_size = MODELS_PER_PASS * self._fabric.size
+        progress = self._settings.progress if self._fabric.rank == 0 else None
         total = len(self._average) + len(new)
-        for start in range(0, len(new), at_once):
+        for start in range(0, len(new), batch_size):
             if progress is not None:
                 progress(len(self._average), total)
-            self._evaluate_averages(new[start : start + at_once])
+            self._evaluate_averages(new[start : start + batch_size])
         return [self._average[point.number] for point in points]
 
     @np.errstate(all="ignore")
-    def worker_margins(self, points: Sequence[Point]) -> list[float]:
+    def worker_margins(self, points: Sequence[EvaluationPoint]) -> list[float]:
         averages = self.average_margins(points)
-        if self._scope.identical:
+        if self._settings.identical:
             return averages
         new = [point.number for point in points if point.number not in self._workers]
         if new:
@@ -230,43 +246,45 @@ class _SnapshotEvaluator:
     def _evaluate_averages(self, numbers: Sequence[int]) -> None:
         """Evaluate average models, each on one rank, and share the results."""
         rank, size, table = self._fabric.rank, self._fabric.size, self._table
-        mine: list[Array] = []
-        for place, number in enumerate(numbers):
-            self._form_average(number)
-            if place % size == rank:
-                mine.append(self._mean.copy())
-        norms = [float(np.linalg.norm(x)) for x in mine]
-        results = self._fabric.gather([*zip(self._evaluated(mine), norms, strict=True)])
-        for place, number in enumerate(numbers):
-            result, norm = results[place % size][place // size]
+        assigned: list[Array] = []
+        for position, number in enumerate(numbers):
+            self._compute_average(number)
+            if position % size == rank:
+                assigned.append(self._mean.copy())
+        norms = [float(np.linalg.norm(x)) for x in assigned]
+        results = self._fabric.gather(
+            [*zip(self._evaluate_models(assigned), norms, strict=True)]
+        )
+        for position, number in enumerate(numbers):
+            result, norm = results[position % size][position // size]
             table.loss_of_mean[number] = result.loss
             table.loss_error[number] = result.error
             table.accuracy_of_mean[number] = result.accuracy
             table.norm_of_mean[number] = norm
-            if self._scope.identical:
+            if self._settings.identical:
                 table.local_loss[number] = result.loss
                 table.local_accuracy[number] = result.accuracy
-            margin = self._scope.measure.margin(result.loss, result.accuracy)
+            margin = self._settings.measure.margin(result.loss, result.accuracy)
             self._average[number] = float(margin)
 
-    def _form_average(self, number: int) -> None:
+    def _compute_average(self, number: int) -> None:
         """Compute the model to evaluate at a point, and record this rank's metrics."""
         candidate, model = self._candidates[number], self._models[number]
         mean, table, size = self._mean, self._table, self._fabric.size
         if candidate.holders:
-            counts = model.steps == candidate.steps
+            contributes = model.steps == candidate.steps
             divisor = candidate.holders
         else:
-            counts = self._serves or not self._scope.servers
-            divisor = 1 if self._scope.servers else size  # servers' parts add up
-        np.copyto(mean, model.x if counts else 0.0)
+            contributes = self._serves or not self._settings.servers
+            divisor = 1 if self._settings.servers else size  # servers' parts add up
+        np.copyto(mean, model.x if contributes else 0.0)
         self._fabric.average(mean)
         mean *= size / divisor
         table.time[number] = candidate.time
         table.copy_time[number], table.copy_steps[number] = model.time, model.steps
         if self._serves:
             return
-        if candidate.holders and not counts:  # this rank had that model earlier
+        if candidate.holders and not contributes:  # this rank had that model earlier
             table.copy_steps[number] = candidate.steps
             table.distance_squared[number] = 0.0
         else:
@@ -274,29 +292,31 @@ class _SnapshotEvaluator:
             table.distance_squared[number] = float(difference @ difference)
 
     def _evaluate_workers(self, numbers: Sequence[int]) -> None:
-        table, scope = self._table, self._scope
+        table, settings = self._table, self._settings
         if not self._serves:
-            results = self._evaluated([self._models[number].x for number in numbers])
+            results = self._evaluate_models(
+                [self._models[number].x for number in numbers]
+            )
             table.local_loss[numbers] = local_losses(results)
             table.local_accuracy[numbers] = [result.accuracy for result in results]
-        own = scope.measure.margin(
+        local_margins = settings.measure.margin(
             table.local_loss[numbers], table.local_accuracy[numbers]
         )
-        workers = self._fabric.size - scope.servers
+        workers = self._fabric.size - settings.servers
         medians = self._fabric.agree(
-            own, lambda all_: median_margin(np.array(all_[:workers]))
+            local_margins, lambda margins: median_margin(np.array(margins[:workers]))
         )
         self._workers.update(zip(numbers, medians.tolist(), strict=True))
 
-    def _evaluated(self, models: Sequence[Array]) -> list[Evaluation]:
-        """Evaluate host models, `TOGETHER` at a time, on the problem's device."""
+    def _evaluate_models(self, models: Sequence[Array]) -> list[Evaluation]:
+        """Evaluate host models, `MODELS_PER_PASS` at a time, on the problem's device."""
         results: list[Evaluation] = []
-        for start in range(0, len(models), TOGETHER):
-            some = models[start : start + TOGETHER]
+        for start in range(0, len(models), MODELS_PER_PASS):
+            batch = models[start : start + MODELS_PER_PASS]
             if self._like is not None:
-                on_device = [np.empty_like(self._like) for _ in some]
-                for model, place in zip(some, on_device, strict=True):
-                    copy(model, place)
-                some = on_device
-            results += self._problem.evaluate(some, self._scope.extent.sample)
+                on_device = [np.empty_like(self._like) for _ in batch]
+                for model, buffer in zip(batch, on_device, strict=True):
+                    copy(model, buffer)
+                batch = on_device
+            results += self._problem.evaluate(batch, self._settings.extent.sample)
         return results

@@ -11,33 +11,33 @@ from msgspec import Struct
 from dsgd_bench.problems import Problem
 from dsgd_bench.spec.trial import MeasureSpec
 
-SHARE = 0.2
-"""Fraction of a trial's work allowed for evaluation, subject to `LEAST` points."""
+EVALUATION_FRACTION = 0.2
+"""Fraction of a trial's work allowed for evaluation, subject to `MIN_CURVE_POINTS` points."""
 
-PASSES = 3
+PASSES_PER_GRADIENT = 3
 """Cost of a sample's gradient, in forward passes."""
 
-LEAST = 11
+MIN_CURVE_POINTS = 11
 """Minimum number of points on the loss curve."""
 
-BISECTION = 10
+BISECTION_EVALUATIONS = 10
 """Number of evaluations reserved for locating the target by bisection."""
 
-OWN = 2
+SAMPLED_LOCAL_POINTS = 2
 """Curve points at which workers' local models are evaluated if losses are sampled."""
 
-WORKERS, FEWER = 64, 8
+EXACT_WORKERS, SAMPLED_WORKERS = 64, 8
 """Approximate number of simulated workers evaluated with exact and sampled losses."""
 
 
-class Extent(Struct, frozen=True):
+class EvaluationLimits(Struct, frozen=True):
     """Limits on the amount of evaluation; the default is full evaluation.
 
     Attributes
     ----------
     sample : int
         Number of training samples on which losses are estimated; 0 for all.
-    points, own : float
+    points, local_points : float
         Maximum number of points on the loss curve, and maximum number of these at which
         the workers' local models are evaluated.
     workers : int
@@ -46,8 +46,8 @@ class Extent(Struct, frozen=True):
 
     sample: int = 0
     points: float = math.inf
-    own: float = math.inf
-    workers: int = WORKERS
+    local_points: float = math.inf
+    workers: int = EXACT_WORKERS
 
     def intervals(self, measure: MeasureSpec) -> int:
         """Return the number of equal intervals between the points of the loss curve."""
@@ -55,13 +55,15 @@ class Extent(Struct, frozen=True):
 
     def includes_workers(self, interval: int, intervals: int) -> bool:
         """Return whether local models are evaluated at the end of an interval."""
-        if self.own >= intervals:
+        if self.local_points >= intervals:
             return True
-        count = int(self.own)
+        count = int(self.local_points)
         return interval in {k * intervals // count for k in range(1, count + 1)}
 
 
-def extent(measure: MeasureSpec, problem: Problem, gradients: float) -> Extent:
+def choose_limits(
+    measure: MeasureSpec, problem: Problem, training_samples: float
+) -> EvaluationLimits:
     """Return the extent of evaluation for a trial.
 
     Evaluation is unrestricted if the study requests that, if the loss has a closed
@@ -73,11 +75,24 @@ def extent(measure: MeasureSpec, problem: Problem, gradients: float) -> Extent:
         The study's settings.
     problem : Problem
         The trial's problem.
-    gradients : float
+    training_samples : float
         Total number of samples that all workers process during training.
     """
     if not measure.sample or problem.held is None or problem.samples <= measure.sample:
-        return Extent()
-    passes = PASSES * gradients * SHARE / (1 - SHARE)
-    points = passes / (measure.sample + problem.held) - BISECTION * measure.has_target
-    return Extent(measure.sample, max(LEAST, points), OWN, FEWER)
+        return EvaluationLimits()
+    passes = (
+        PASSES_PER_GRADIENT
+        * training_samples
+        * EVALUATION_FRACTION
+        / (1 - EVALUATION_FRACTION)
+    )
+    points = (
+        passes / (measure.sample + problem.held)
+        - BISECTION_EVALUATIONS * measure.has_target
+    )
+    return EvaluationLimits(
+        measure.sample,
+        max(MIN_CURVE_POINTS, points),
+        SAMPLED_LOCAL_POINTS,
+        SAMPLED_WORKERS,
+    )

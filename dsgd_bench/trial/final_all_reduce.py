@@ -7,19 +7,19 @@ from dsgd_bench.arrays import Array, finish
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.spec.trial import Trial
 
-SAMPLES = 5
+MAX_REPETITIONS = 5
 """Maximum number of timed all-reduces on MPI."""
 
-ENOUGH_SECONDS = 1.0
+TIME_LIMIT_SECONDS = 1.0
 """No further all-reduce is timed once they have taken this long together."""
 
 
 def is_needed(trial: Trial) -> bool:
     """Return whether a trial has a target and no rank holds the average model."""
     algorithm = ALGORITHMS[trial.algorithm.kind]
-    held = "identical" in algorithm.traits or trial.ranks == 1
+    identical = "identical" in algorithm.traits or trial.ranks == 1
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
-    return trial.measure.has_target and not held and not servers
+    return trial.measure.has_target and not identical and not servers
 
 
 def measure(fabric: Fabric, like: Array) -> float:
@@ -30,12 +30,12 @@ def measure(fabric: Fabric, like: Array) -> float:
     page faults and the skew of the ranks as they leave the barrier.
     """
     x = fabric.zeros_like(like)
-    samples: list[float] = []
-    most = SAMPLES if fabric.kind == "mpi" else 1
-    while len(samples) < most and sum(samples) < ENOUGH_SECONDS:
+    durations: list[float] = []
+    repetitions = MAX_REPETITIONS if fabric.kind == "mpi" else 1
+    while len(durations) < repetitions and sum(durations) < TIME_LIMIT_SECONDS:
         fabric.barrier()
         started = fabric.now()
         fabric.average(x)
         finish(x)
-        samples.append(fabric.agree(fabric.now() - started, median))
-    return median(samples)
+        durations.append(fabric.agree(fabric.now() - started, median))
+    return median(durations)

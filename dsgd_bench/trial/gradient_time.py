@@ -29,7 +29,7 @@ class GradientTimes(Protocol):
         """Return the gradient time of `step` in seconds; 0 means no minimum."""
 
 
-class Constant:
+class ConstantTimes:
     """The same gradient time in every step."""
 
     def __init__(self, seconds: float) -> None:
@@ -40,7 +40,7 @@ class Constant:
         return self._seconds
 
 
-class Drawn:
+class RandomTimes:
     """Random gradient times with a given mean and coefficient of variation v.
 
     The distribution is lognormal with sigma^2 = ln(1 + v^2) and mu = ln(mean) -
@@ -65,7 +65,7 @@ class Drawn:
         return self._draws[step]
 
 
-class Resampled:
+class ResampledTimes:
     """Gradient times sampled with replacement from measured times."""
 
     def __init__(self, times: Times, *, seed: int, rank: int) -> None:
@@ -77,7 +77,7 @@ class Resampled:
         return self._times.item(int(self._draws[step] * len(self._times)))
 
 
-class Replayed:
+class ReplayedTimes:
     """The gradient times of a recorded run in order, repeated cyclically if needed.
 
     Parameters
@@ -94,7 +94,7 @@ class Replayed:
         return self._times.item(step % len(self._times))
 
 
-def of(spec: ComputeSpec, *, seed: int, rank: int) -> GradientTimes:
+def for_rank(spec: ComputeSpec, *, seed: int, rank: int) -> GradientTimes:
     """Return the gradient times of one rank.
 
     Parameters
@@ -110,27 +110,27 @@ def of(spec: ComputeSpec, *, seed: int, rank: int) -> GradientTimes:
         If times are resampled from a trace that is unreadable or has no gradient times.
     """
     if spec.mode == "resampled":
-        measured = _measured(spec.trace)
-        return Resampled(measured[rank % len(measured)], seed=seed, rank=rank)
+        measured = _measured_times(spec.trace)
+        return ResampledTimes(measured[rank % len(measured)], seed=seed, rank=rank)
     if spec.distribution == "constant":
-        return Constant(spec.seconds)
-    return Drawn(spec, seed=seed, rank=rank)
+        return ConstantTimes(spec.seconds)
+    return RandomTimes(spec, seed=seed, rank=rank)
 
 
-def mean(spec: ComputeSpec) -> float:
+def mean_seconds(spec: ComputeSpec) -> float:
     """Return the mean gradient time in seconds; 0 if compute is not emulated.
 
     Raises
     ------
     TraceError
-        See `of`.
+        See `for_rank`.
     """
     if spec.mode == "resampled":
-        return float(np.mean([times.mean() for times in _measured(spec.trace)]))
+        return float(np.mean([times.mean() for times in _measured_times(spec.trace)]))
     return spec.seconds
 
 
-def _measured(path: str) -> tuple[Times, ...]:
+def _measured_times(path: str) -> tuple[Times, ...]:
     """Return each worker's gradient times in a trace, excluding injected slowdowns."""
     path = input_files.located(path)
     return _cached_times(path, input_files.version(Path(path)))

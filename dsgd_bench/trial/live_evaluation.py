@@ -20,10 +20,15 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import grid
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.time_to_target import median_margin
-from dsgd_bench.trial.budget import rounds
-from dsgd_bench.trial.evaluation import TOGETHER, Model, Scope, local_losses
-from dsgd_bench.trial.extent import extent
-from dsgd_bench.trial.target_search import BLOCK_RATIO, Point, TargetSearch
+from dsgd_bench.trial.budget import step_limits
+from dsgd_bench.trial.evaluation import (
+    MODELS_PER_PASS,
+    EvaluationSettings,
+    TimedModel,
+    local_losses,
+)
+from dsgd_bench.trial.extent import choose_limits
+from dsgd_bench.trial.target_search import BLOCK_RATIO, EvaluationPoint, TargetSearch
 
 FRAMES_BYTES = 256 * 2**20
 """Memory limit up to which the search may keep more than `measure.copies` frames."""
@@ -41,14 +46,14 @@ class _Frame:
         return _Frame(self.models.copy(), self.steps.copy(), self.times.copy())
 
 
-def frames_for(trial: Trial, problem: Problem) -> int:
+def frame_capacity(trial: Trial, problem: Problem) -> int:
     """Return the maximum number of frames that the target search keeps."""
     if not trial.measure.has_target:
         return 0
-    if not extent(trial.measure, problem, 0.0).sample:
-        needed = math.ceil(math.log2(BLOCK_RATIO) * grid.PER_OCTAVE) + 3
+    if not choose_limits(trial.measure, problem, 0.0).sample:
+        needed = math.ceil(math.log2(BLOCK_RATIO) * grid.TIMES_PER_OCTAVE) + 3
     else:  # a block is an interval of the loss curve
-        needed = 2 * grid.PER_OCTAVE
+        needed = 2 * grid.TIMES_PER_OCTAVE
     nbytes = trial.ranks * problem.dimension * problem.dtype.itemsize
     return min(needed, max(4, trial.measure.copies, FRAMES_BYTES // nbytes))
 
@@ -73,29 +78,29 @@ class LiveEvaluation:
     ) -> None:
         self._trial, self._problem = trial, problem
         self.all_reduce_seconds = all_reduce_seconds
-        self._scope = scope = Scope.of(trial, all_reduce_seconds)
+        self._settings = settings = EvaluationSettings.of(trial, all_reduce_seconds)
         ranks, measure = trial.ranks, trial.measure
-        self._workers = ranks - scope.servers
+        self._workers = ranks - settings.servers
         self._budget_rounds = min(
-            rounds(trial, self._workers, problem.samples), default=math.inf
+            step_limits(trial, self._workers, problem.samples), default=math.inf
         )
-        self._extent = extent(measure, problem, 0.0)
+        self._limits = choose_limits(measure, problem, 0.0)
         self._latest = _Frame(
             np.zeros((ranks, problem.dimension), problem.dtype),
             np.zeros(ranks, np.int64),
             np.zeros(ranks),
         )
-        self._capacity = frames_for(trial, problem)
+        self._capacity = frame_capacity(trial, problem)
         self._due, self._count = 0.0, 0
         self._interval, self._reached = -1, -1
-        self._frames: dict[Point, _Frame] = {}
-        self._final: Point | None = None
-        self._results: dict[Point, Evaluations] = {}
-        self._medians: dict[Point, float] = {}
+        self._frames: dict[EvaluationPoint, _Frame] = {}
+        self._final: EvaluationPoint | None = None
+        self._results: dict[EvaluationPoint, Evaluations] = {}
+        self._medians: dict[EvaluationPoint, float] = {}
         self._search = TargetSearch(
             self,
-            cheap=not self._extent.sample,
-            all_reduce_seconds=scope.all_reduce_seconds,
+            cheap=not self._limits.sample,
+            all_reduce_seconds=settings.all_reduce_seconds,
         )
 
     def record(
@@ -109,29 +114,29 @@ class LiveEvaluation:
         latest.models[rank], latest.steps[rank], latest.times[rank] = x, steps, time
         return False
 
-    def finish(self, fabric: Fabric, final: Model) -> Evaluations:
+    def finish(self, fabric: Fabric, final: TimedModel) -> Evaluations:
         """Evaluate the final models and return this rank's results; collective."""
-        table = fabric.agree(final, self._conclude)
-        columns = [getattr(table, each.name) for each in fields(table)]
+        table = fabric.agree(final, self._evaluate_final)
+        columns = [getattr(table, field.name) for field in fields(table)]
         return Evaluations(*(c[:, fabric.rank] if c.ndim == 2 else c for c in columns))
 
-    def _conclude(self, finals: list[Model]) -> Evaluations:
+    def _evaluate_final(self, finals: list[TimedModel]) -> Evaluations:
         end, latest = max(final.time for final in finals), self._latest
         if self._due < end or not self._count:
             self._visit(self._due)
         for rank, final in enumerate(finals):
             latest.models[rank] = final.x
             latest.steps[rank], latest.times[rank] = final.steps, final.time
-        self._final = Point(self._count, end)
+        self._final = EvaluationPoint(self._count, end)
         self._visit(end)
         rows = [self._results[point] for point in sorted(self._results)]
-        names = [each.name for each in fields(Evaluations)]
+        names = [field.name for field in fields(Evaluations)]
         return Evaluations(*(np.array([getattr(r, n) for r in rows]) for n in names))
 
     def _visit(self, time: float) -> None:
         """Handle a time at which the stored models were the current ones."""
-        point = Point(self._count, time)
-        if self._scope.identical and point != self._final:
+        point = EvaluationPoint(self._count, time)
+        if self._settings.identical and point != self._final:
             reached = int(self._latest.steps[: self._workers].min())
             if reached == self._reached:
                 return
@@ -140,7 +145,7 @@ class LiveEvaluation:
         frames = self._frames
         frames[point] = self._latest
         on_curve = self._evaluate_curve(point)
-        if self._scope.measure.has_target and not self._search.done:
+        if self._settings.measure.has_target and not self._search.done:
             if on_curve or self._search.ends_block(point):
                 self._search.advance(list(frames))
                 frames.clear()
@@ -151,7 +156,7 @@ class LiveEvaluation:
         else:
             frames.clear()
 
-    def _evaluate_curve(self, point: Point) -> bool:
+    def _evaluate_curve(self, point: EvaluationPoint) -> bool:
         """Evaluate a point if it is the first after an interval of the loss curve."""
         trial, steps = self._trial, float(self._latest.steps[: self._workers].sum())
         progress = max(
@@ -159,30 +164,30 @@ class LiveEvaluation:
             point.time / (trial.budget.seconds or math.inf),
         )
         if self._interval <= 0 < progress:
-            gradients = steps / progress * trial.problem.batch
-            self._extent = extent(trial.measure, self._problem, gradients)
-        intervals = self._extent.intervals(trial.measure)
+            training_samples = steps / progress * trial.problem.batch
+            self._limits = choose_limits(trial.measure, self._problem, training_samples)
+        intervals = self._limits.intervals(trial.measure)
         interval = min(math.floor(progress * intervals + 1e-9), intervals - 1)
         if point == self._final:
             interval = intervals
         passed = range(self._interval + 1, interval + 1)
         self._interval = max(self._interval, interval)
-        if any(self._extent.includes_workers(k, intervals) for k in passed):
+        if any(self._limits.includes_workers(k, intervals) for k in passed):
             self.worker_margins([point])
         elif passed:
             self.average_margins([point])
         return bool(passed)
 
-    def average_margins(self, points: Sequence[Point]) -> list[float]:
+    def average_margins(self, points: Sequence[EvaluationPoint]) -> list[float]:
         for point in points:
             if point not in self._results:
                 self._results[point] = self._evaluate_average(point)
-        rows, margin = [self._results[p] for p in points], self._scope.measure.margin
+        rows, margin = [self._results[p] for p in points], self._settings.measure.margin
         return [float(margin(row.loss_of_mean, row.accuracy_of_mean)) for row in rows]
 
-    def worker_margins(self, points: Sequence[Point]) -> list[float]:
+    def worker_margins(self, points: Sequence[EvaluationPoint]) -> list[float]:
         averages = self.average_margins(points)
-        if self._scope.identical:
+        if self._settings.identical:
             return averages
         for point in points:
             if point not in self._medians:
@@ -190,20 +195,20 @@ class LiveEvaluation:
         return [self._medians[point] for point in points]
 
     @np.errstate(all="ignore")  # divergence is a valid result
-    def _evaluate_average(self, point: Point) -> Evaluations:
+    def _evaluate_average(self, point: EvaluationPoint) -> Evaluations:
         """Return one row of results, made of scalars and arrays of shape (ranks,)."""
         frame, workers = self._frames[point], self._workers
         steps, times = frame.steps.astype(np.float64), frame.times.copy()
-        counted = np.ones(workers, bool)
-        if self._scope.identical and point != self._final:
-            counted = steps[:workers] == steps[:workers].min()
-            mean = frame.models[:workers][counted].mean(axis=0)
+        included = np.ones(workers, bool)
+        if self._settings.identical and point != self._final:
+            included = steps[:workers] == steps[:workers].min()
+            mean = frame.models[:workers][included].mean(axis=0)
             steps[:workers] = steps[:workers].min()
-        elif self._scope.servers:
+        elif self._settings.servers:
             mean = frame.models[workers:].sum(axis=0)
         else:
             mean = frame.models.mean(axis=0)
-        (result,) = self._problem.evaluate([mean], self._extent.sample)
+        (result,) = self._problem.evaluate([mean], self._limits.sample)
         row = replace(
             Evaluations.empty(len(steps)),
             time=np.array(point.time),
@@ -214,32 +219,32 @@ class LiveEvaluation:
             accuracy_of_mean=np.array(result.accuracy),
             norm_of_mean=np.array(np.linalg.norm(mean)),
         )
-        apart = frame.models[:workers] - mean
-        squared = np.einsum("ij,ij->i", apart, apart)
-        row.distance_squared[:workers] = np.where(counted, squared, 0.0)
-        if self._scope.identical:
+        deviations = frame.models[:workers] - mean
+        squared = np.einsum("ij,ij->i", deviations, deviations)
+        row.distance_squared[:workers] = np.where(included, squared, 0.0)
+        if self._settings.identical:
             row.local_loss[:workers] = result.loss
             row.local_accuracy[:workers] = result.accuracy
         return row
 
     @np.errstate(all="ignore")
-    def _evaluate_workers(self, point: Point) -> float:
+    def _evaluate_workers(self, point: EvaluationPoint) -> float:
         """Evaluate a sample of the workers' models; return their median margin.
 
         The sample is evenly spaced in the order of steps taken, so that it represents
         stragglers in proportion, whichever ranks they are.
         """
         frame, row = self._frames[point], self._results[point]
-        every = max(1, self._workers // self._extent.workers)
-        ranks = np.argsort(frame.steps[: self._workers], kind="stable")[::every]
+        stride = max(1, self._workers // self._limits.workers)
+        ranks = np.argsort(frame.steps[: self._workers], kind="stable")[::stride]
         models = list(frame.models[ranks])
         results: list[Evaluation] = []
-        for start in range(0, len(models), TOGETHER):
-            some = models[start : start + TOGETHER]
-            results += self._problem.evaluate(some, self._extent.sample)
+        for start in range(0, len(models), MODELS_PER_PASS):
+            batch = models[start : start + MODELS_PER_PASS]
+            results += self._problem.evaluate(batch, self._limits.sample)
         row.local_loss[ranks] = local_losses(results)
         row.local_accuracy[ranks] = [result.accuracy for result in results]
-        margins = self._scope.measure.margin(
+        margins = self._settings.measure.margin(
             row.local_loss[ranks], row.local_accuracy[ranks]
         )
         return float(median_margin(margins))

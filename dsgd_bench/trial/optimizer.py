@@ -33,7 +33,7 @@ from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.spec.trial import OptimizerSpec, ScheduleSpec
 
 
-def scale(schedule: ScheduleSpec, epochs: float) -> float:
+def lr_multiplier(schedule: ScheduleSpec, epochs: float) -> float:
     """Return the learning-rate multiplier after `epochs`, counted over all ranks."""
     if schedule.kind == "constant":
         return 1.0
@@ -76,7 +76,7 @@ class Optimizer:
     ) -> None:
         state = state or CheckpointState()
         self._settings = settings
-        self._share = share
+        self._lr_scale = share
         self._constant = settings.schedule.kind == "constant"
         self._velocity = (
             state.keep("velocity", np.zeros_like(like)) if settings.momentum else None
@@ -94,30 +94,30 @@ class Optimizer:
     def schedule(self, epochs: float) -> None:
         """Set the learning rate after `epochs`, counted over all ranks."""
         if not self._constant:
-            rate = self._settings.lr * scale(self._settings.schedule, epochs)
-            self.lr = rate * self._share
+            lr = self._settings.lr * lr_multiplier(self._settings.schedule, epochs)
+            self.lr = lr * self._lr_scale
 
     def update(self, x: Array, g: Array) -> None:
         """Apply one optimizer step to `x` in place, without modifying `g`."""
         s, u = self._settings, self._velocity
         lr = self.lr  # read once, since another thread may call `schedule`
-        c = self._clipped(g) if s.clip else 1.0
+        c = self._clip_factor(g) if s.clip else 1.0
         if self._adam:
-            rule = self._next_step(lr)._replace(scale=c)
+            rule = self._next_adam_rule(lr)._replace(scale=c)
             updates.adam(x, g, self._mean, self._square, rule, self._scratch)
             return
         if u is None:  # c g + wd x = c (g + wd / c x)
             updates.descend(x, g, c * lr, s.weight_decay / c, self._scratch.step)
             return
-        heavy = SgdRule(lr, s.momentum, s.weight_decay, s.nesterov, c)
-        updates.update(x, g, u, heavy, self._scratch)
+        momentum_rule = SgdRule(lr, s.momentum, s.weight_decay, s.nesterov, c)
+        updates.update(x, g, u, momentum_rule, self._scratch)
 
-    def _clipped(self, g: Array) -> float:
+    def _clip_factor(self, g: Array) -> float:
         """Return the clipping factor c; 1 for a non-finite norm, to show divergence."""
         clip, norm = self._settings.clip, updates.norm(g)
         return clip / norm if clip < norm < math.inf else 1.0
 
-    def _next_step(self, lr: float) -> AdamRule:
+    def _next_adam_rule(self, lr: float) -> AdamRule:
         """Advance Adam's step counter and return the coefficients of that step."""
         s = self._settings
         t = self._updates.item(0) + 1

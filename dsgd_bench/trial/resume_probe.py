@@ -27,9 +27,9 @@ from dsgd_bench.spec.trial import (
     ProblemSpec,
     Trial,
 )
-from dsgd_bench.trial.budget import Budget, Service
+from dsgd_bench.trial.budget import Budget, ServerBudget
 from dsgd_bench.trial.final_model import FinalModel
-from dsgd_bench.trial.worker import Worker, drive
+from dsgd_bench.trial.worker import TrialWorker, run_steps
 
 REMEDY = (
     "create every array that outlives a step with worker.state.keep(name, array), and "
@@ -42,7 +42,7 @@ STOP_STEPS = (7, 11)
 LONGEST_PERIOD = 500
 """Largest integer setting that is treated as a period, which the probe must outlast."""
 
-PROBE_WORKERS, MOST_RANKS = 4, 64
+PROBE_WORKERS, MAX_RANKS = 4, 64
 """Workers in the scaled-down probe, and the maximum ranks for a full-size probe."""
 
 TOLERANCE = 1e-9
@@ -97,12 +97,16 @@ def resume_error(
     stops = sorted({*STOP_STEPS, max([0, *periods]) + STOP_STEPS[-1]})
     end = 2 * stops[-1] + 1
     launch = launch or (lambda work: World(ranks).run(work))
-    whole = _final_models(trial, [end], launch)
-    error = _distance(whole, _final_models(trial, [*stops, end], launch))
+    uninterrupted = _final_models(trial, [end], launch)
+    error = _distance(uninterrupted, _final_models(trial, [*stops, end], launch))
     if not error:
         return 0.0
     jittery = World(ranks, AdversarialNetwork(latency=1e-3, jitter=3.0), 1)
-    return 0.0 if _distance(whole, _final_models(trial, [end], jittery.run)) else error
+    return (
+        0.0
+        if _distance(uninterrupted, _final_models(trial, [end], jittery.run))
+        else error
+    )
 
 
 def loses_state(trial: Trial) -> bool:
@@ -112,15 +116,15 @@ def loses_state(trial: Trial) -> bool:
     settings = input_files.located(spec.settings)
     small = PROBE_WORKERS + algorithm.servers(spec.settings, trial.ranks)
     sizes = (min(small, trial.ranks), trial.ranks) if algorithm.end_together else (1,)
-    for ranks in dict.fromkeys(size for size in sizes if size <= MOST_RANKS):
+    for ranks in dict.fromkeys(size for size in sizes if size <= MAX_RANKS):
         # the plug-in may need the real number of ranks, or the real problem
         with suppress(Exception):
             return resume_error(spec.kind, settings, ranks) > 0
     return False
 
 
-def _distance(one: Array, other: Array) -> float:
-    distance = float(np.abs(one - other).max())
+def _distance(first: Array, second: Array) -> float:
+    distance = float(np.abs(first - second).max())
     return distance if distance > TOLERANCE else 0.0
 
 
@@ -143,11 +147,11 @@ def _run_segment(
 ) -> _Segment:
     """Run one rank from its saved state up to step `end`, as a trial does."""
     algorithm, state = ALGORITHMS[trial.algorithm.kind], states[fabric.rank]
-    worker = Worker(trial, problem, fabric, state)
+    worker = TrialWorker(trial, problem, fabric, state)
     x = state.keep("model", problem.initial())
     final = FinalModel(x, algorithm)
     with TerminationCounters(fabric) as board, np.errstate(all="ignore"):
-        budget: Budget | Service = Service(1 / problem.samples)
+        budget: Budget | ServerBudget = ServerBudget(1 / problem.samples)
         if not worker.serves:
             budget = Budget(
                 BudgetSpec(steps=end),
@@ -158,7 +162,7 @@ def _run_segment(
                 synchronous=True,
             )
         steps = algorithm.steps(x, worker, **trial.algorithm.settings)
-        elapsed = drive(steps, worker, budget, None, 1)
+        elapsed = run_steps(steps, worker, budget, None, 1)
         model = final.close(steps, x if worker.serves else worker.last_yielded)
     saved = {name: array.copy() for name, array in state.arrays.items()}
     return _Segment(model.copy(), CheckpointState(fabric.ledger.steps, elapsed, saved))

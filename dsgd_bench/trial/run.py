@@ -33,27 +33,32 @@ from dsgd_bench.spec.seeding import seed_global_generators
 from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, SlowdownSpec, Trial
 from dsgd_bench.trace.checkpoint import Checkpoint
 from dsgd_bench.trace.evaluations import Evaluations
-from dsgd_bench.trial import bare_form, final_all_reduce, known_verdict, places
-from dsgd_bench.trial.budget import Budget, Service, samples_taken
-from dsgd_bench.trial.evaluation import Model, Progress, Scope, evaluate
-from dsgd_bench.trial.extent import extent
+from dsgd_bench.trial import devices, final_all_reduce, mpi_baseline, preflight_reuse
+from dsgd_bench.trial.budget import Budget, ServerBudget, total_samples
+from dsgd_bench.trial.evaluation import (
+    EvaluationSettings,
+    ProgressCallback,
+    TimedModel,
+    evaluate,
+)
+from dsgd_bench.trial.extent import choose_limits
 from dsgd_bench.trial.final_model import FinalModel
-from dsgd_bench.trial.shared_state import Together
-from dsgd_bench.trial.snapshots import Snapshots, capacity_for
-from dsgd_bench.trial.worker import Recorder, Worker, drive
+from dsgd_bench.trial.shared_state import SharedState
+from dsgd_bench.trial.snapshots import Snapshots, snapshot_capacity
+from dsgd_bench.trial.worker import Recorder, TrialWorker, run_steps
 
-WARM_UP = BudgetSpec(steps=3)
+WARM_UP_BUDGET = BudgetSpec(steps=3)
 """Budget of the untimed warm-up, which runs the same trial without slowdowns."""
 
 
-class Ended(Struct, frozen=True):
+class TimedPhaseResult(Struct, frozen=True):
     """Result of the timed phase on one rank.
 
     Attributes
     ----------
     snapshots : Snapshots or None
         Models kept for evaluation; None if they were evaluated during the run.
-    final : Model
+    final : TimedModel
         The model after the run.
     elapsed : float
         Seconds until the end of this rank's last step.
@@ -64,13 +69,13 @@ class Ended(Struct, frozen=True):
     """
 
     snapshots: Snapshots | None
-    final: Model
+    final: TimedModel
     elapsed: float
     state: CheckpointState
     stopped: bool
 
 
-class Run(Struct, frozen=True):
+class TrialRun(Struct, frozen=True):
     """A trial with its output folder and run settings, to be called on each rank.
 
     Attributes
@@ -94,11 +99,11 @@ class Run(Struct, frozen=True):
     transport : str
         Intra-node transport for vectors in host memory; see
         `fabric.mpi.shared_memory_fabric`.
-    earlier : Path, optional
+    earlier_trace : Path, optional
         Trace of an earlier trial of this run, whose preflight result may be reused.
-    together : Together, optional
+    together : SharedState, optional
         State shared by all ranks, if they are simulated in this process.
-    evaluating : callable, optional
+    on_evaluation_progress : callable, optional
         Called on rank 0 with the progress of the evaluation.
     """
 
@@ -111,9 +116,9 @@ class Run(Struct, frozen=True):
     resumes: bool = True
     gpu: GpuSpec = GpuSpec()
     transport: Literal["auto", "shared", "mpi"] = "auto"
-    earlier: Path | None = None
-    together: Together | None = None
-    evaluating: Progress | None = None
+    earlier_trace: Path | None = None
+    together: SharedState | None = None
+    on_evaluation_progress: ProgressCallback | None = None
 
     def __call__(self, fabric: Fabric) -> bool:
         """Run or resume this rank's part of the trial; collective.
@@ -132,48 +137,54 @@ class Run(Struct, frozen=True):
         GpuError
             If a GPU has too little memory.
         """
-        place = places.device(fabric, self.trial.compute, self.gpu)
-        with place.guard(fabric.rank):
-            return self._run(fabric, place)
+        device = devices.select_device(fabric, self.trial.compute, self.gpu)
+        with device.guard(fabric.rank):
+            return self._run(fabric, device)
 
-    def _run(self, fabric: Fabric, place: Device) -> bool:
+    def _run(self, fabric: Fabric, device: Device) -> bool:
         algorithm = ALGORITHMS[self.trial.algorithm.kind]
-        problem = self._problem(place)
+        problem = self._problem(device)
         self._check_plugins(problem, fabric)
-        asked = self.transport if place.kind == "cpu" else self.gpu.transport
+        transport = self.transport if device.kind == "cpu" else self.gpu.transport
         nbytes = problem.dimension * problem.dtype.itemsize
-        found = bare_form.timed(fabric, self.trial, nbytes, self.provenance)
-        fabric = places.reaching(fabric, place, asked, nbytes)
-        origin = self.provenance | places.describe(fabric, place)
-        verdict = known_verdict.known(fabric, self.earlier, origin)
+        baseline = mpi_baseline.time_baseline(
+            fabric, self.trial, nbytes, self.provenance
+        )
+        fabric = devices.with_transport(fabric, device, transport, nbytes)
+        provenance = self.provenance | devices.describe(fabric, device)
+        verdict = preflight_reuse.reuse_preflight(
+            fabric, self.earlier_trace, provenance
+        )
         verdict = verdict or preflight.preflight(fabric, self.progress)
         milestones.passed("preflight")
         self._warm_up(algorithm, problem, fabric)
-        facts = self._facts(fabric, problem, verdict, origin | found)
+        metadata = self._metadata(fabric, problem, verdict, provenance | baseline)
         saved = self._last_checkpoint(fabric)
-        before = saved if saved and self._can_resume(fabric) else None
-        started = fabric.clock_offset()
-        with self._shard(fabric, facts, before) as shard:
+        checkpoint = saved if saved and self._can_resume(fabric) else None
+        start_offset = fabric.clock_offset()
+        with self._open_shard(fabric, metadata, checkpoint) as shard:
             with np.errstate(all="ignore"):  # divergence is a valid result
-                ended = self._timed(algorithm, problem, fabric, shard, before)
-            offsets = started, fabric.clock_offset()
-            finished = not fabric.agree(ended.stopped, any)
+                result = self._run_timed_phase(
+                    algorithm, problem, fabric, shard, checkpoint
+                )
+            offsets = start_offset, fabric.clock_offset()
+            finished = not fabric.agree(result.stopped, any)
             if finished:
-                evaluations, seconds = self._evaluate(problem, fabric, ended)
+                evaluations, seconds = self._evaluate(problem, fabric, result)
                 shard.drained["final_all_reduce"] = seconds
                 shard.finish(evaluations, *offsets)
             elif self.resumes and isinstance(shard, trace.ShardWriter):
-                if saved and not before:
+                if saved and not checkpoint:
                     self._check_restart_advanced(fabric, saved)
-                self._save(fabric, shard, ended, offsets)
+                self._save_checkpoint(fabric, shard, result, offsets)
         fabric.barrier()  # every shard is closed
         if self.together is None:
             milestones.passed("trial")
-            self._conclude(fabric, finished)
+            self._merge_or_publish(fabric, finished)
             milestones.passed("merging")
         return finished
 
-    def _conclude(self, fabric: Fabric, finished: bool) -> None:
+    def _merge_or_publish(self, fabric: Fabric, finished: bool) -> None:
         """Merge the shards into a trace, or publish the checkpoint; collective."""
         if fabric.rank == 0 and finished:
             trace.merge(self.folder)
@@ -184,18 +195,18 @@ class Run(Struct, frozen=True):
         if isinstance(fabric, WrappedFabric):
             fabric.close()
 
-    def _facts(
+    def _metadata(
         self,
         fabric: Fabric,
         problem: Problem,
         verdict: preflight.PreflightResult,
         provenance: dict[str, Any],
-    ) -> trace.Facts:
+    ) -> trace.TrialMetadata:
         """Return the trace metadata that is known before the trial starts."""
         trial = self.trial
         algorithm = ALGORITHMS[trial.algorithm.kind]
         scale = fabric.ledger.traffic.scale
-        return trace.Facts(
+        return trace.TrialMetadata(
             trial=trial,
             study=self.study,
             provenance=provenance | {"held_out_samples": problem.held or 0},
@@ -208,10 +219,10 @@ class Run(Struct, frozen=True):
             optimum=problem.optimum,
         )
 
-    def _problem(self, place: Device) -> Problem:
+    def _problem(self, device: Device) -> Problem:
         if self.together is not None:
             return self.together.problem
-        return problems.make(self.trial.problem, self.trial.seed, device=place)
+        return problems.make(self.trial.problem, self.trial.seed, device=device)
 
     def _settings(self) -> Mapping[str, Any]:
         """Return the algorithm's settings, with the paths of input files resolved."""
@@ -254,40 +265,47 @@ class Run(Struct, frozen=True):
                 f"the job enough time for the whole trial, or {resume_probe.REMEDY}"
             )
 
-    def _shard(
-        self, fabric: Fabric, facts: trace.Facts, before: Checkpoint | None
-    ) -> trace.ShardWriter | trace.ShardKeeper:
+    def _open_shard(
+        self,
+        fabric: Fabric,
+        metadata: trace.TrialMetadata,
+        checkpoint: Checkpoint | None,
+    ) -> trace.ShardWriter | trace.MemoryShardWriter:
         if self.together is not None:
             shared = self.together
-            return trace.ShardKeeper(shared.shards, shared.rows, fabric, facts)
-        return trace.ShardWriter(self.folder, fabric, facts, before)
+            return trace.MemoryShardWriter(shared.shards, shared.rows, fabric, metadata)
+        return trace.ShardWriter(self.folder, fabric, metadata, checkpoint)
 
     def _evaluate(
-        self, problem: Problem, fabric: Fabric, ended: Ended
+        self, problem: Problem, fabric: Fabric, result: TimedPhaseResult
     ) -> tuple[Evaluations, float]:
         """Return the evaluations, and the seconds of a final all-reduce; collective."""
         trial = self.trial
         if self.together is not None and (live := self.together.live):
-            return live.finish(fabric, ended.final), live.all_reduce_seconds
+            return live.finish(fabric, result.final), live.all_reduce_seconds
         seconds = math.nan
         if final_all_reduce.is_needed(trial):
             fabric.reclaim()
-            seconds = final_all_reduce.measure(self._slowed(fabric), problem.initial())
-        scope = Scope.of(trial, seconds)
-        workers = fabric.size - scope.servers
-        samples = samples_taken(trial, workers, problem.samples)
+            seconds = final_all_reduce.measure(
+                self._with_slow_links(fabric), problem.initial()
+            )
+        settings = EvaluationSettings.of(trial, seconds)
+        workers = fabric.size - settings.servers
+        samples = total_samples(trial, workers, problem.samples)
         if samples is None:  # a time budget: the steps must be counted
-            steps = fabric.agree(ended.final.steps, lambda all_: sum(all_[:workers]))
+            steps = fabric.agree(
+                result.final.steps, lambda counts: sum(counts[:workers])
+            )
             samples = float(steps * trial.problem.batch)
-        scope = msgspec.structs.replace(
-            scope,
-            extent=extent(trial.measure, problem, samples),
-            progress=self.evaluating,
+        settings = msgspec.structs.replace(
+            settings,
+            extent=choose_limits(trial.measure, problem, samples),
+            progress=self.on_evaluation_progress,
         )
-        snapshots = cast(Snapshots, ended.snapshots)
-        return evaluate(problem, fabric, snapshots, ended.final, scope), seconds
+        snapshots = cast(Snapshots, result.snapshots)
+        return evaluate(problem, fabric, snapshots, result.final, settings), seconds
 
-    def _slowed(self, fabric: Fabric) -> Fabric:
+    def _with_slow_links(self, fabric: Fabric) -> Fabric:
         """Add the trial's slow links to a fabric, unless they are simulated already."""
         if self.trial.network is not None:
             return fabric
@@ -295,11 +313,11 @@ class Run(Struct, frozen=True):
 
     def _last_checkpoint(self, fabric: Fabric) -> Checkpoint | None:
         """Read this rank's part of the latest checkpoint that rank 0 finds."""
-        place = trace.checkpoint.find(self.folder) if self.resumes else None
-        place = fabric.gather(place)[0]
-        if place is None:
+        device = trace.checkpoint.find(self.folder) if self.resumes else None
+        device = fabric.gather(device)[0]
+        if device is None:
             return None
-        return trace.checkpoint.read(place, fabric.rank, trial=trial_id(self.trial))
+        return trace.checkpoint.read(device, fabric.rank, trial=trial_id(self.trial))
 
     def _warm_up(self, algorithm: Algorithm, problem: Problem, fabric: Fabric) -> None:
         """Run a few untimed steps to warm up caches, memory pages and connections."""
@@ -308,69 +326,73 @@ class Run(Struct, frozen=True):
         trial = msgspec.structs.replace(
             self.trial, slowdown=SlowdownSpec(), compute=ComputeSpec()
         )
-        worker = Worker(trial, problem, fabric)
+        worker = TrialWorker(trial, problem, fabric)
         with TerminationCounters(fabric) as board:
             steps = algorithm.steps(problem.initial(), worker, **self._settings())
-            budget = self._budget(WARM_UP, board, worker, algorithm)
+            budget = self._budget(WARM_UP_BUDGET, board, worker, algorithm)
             with np.errstate(all="ignore"):
-                drive(steps, worker, budget, None, trial.problem.batch)
+                run_steps(steps, worker, budget, None, trial.problem.batch)
             steps.close()
         fabric.reclaim()
 
-    def _timed(
+    def _run_timed_phase(
         self,
         algorithm: Algorithm,
         problem: Problem,
         fabric: Fabric,
-        shard: trace.ShardWriter | trace.ShardKeeper,
-        before: Checkpoint | None,
-    ) -> Ended:
+        shard: trace.ShardWriter | trace.MemoryShardWriter,
+        checkpoint: Checkpoint | None,
+    ) -> TimedPhaseResult:
         """Run the timed phase, with any slow links, until it ends or is stopped."""
-        trial, fabric = self.trial, self._slowed(fabric)
+        trial, fabric = self.trial, self._with_slow_links(fabric)
         state = CheckpointState()
-        if before is not None:
-            state = CheckpointState(before.step, before.elapsed, before.arrays)
-        worker = Worker(trial, problem, fabric, state, self.together)
+        if checkpoint is not None:
+            state = CheckpointState(
+                checkpoint.step, checkpoint.elapsed, checkpoint.arrays
+            )
+        worker = TrialWorker(trial, problem, fabric, state, self.together)
         x = state.keep("model", problem.initial())
-        snapshots, record = self._recorder(x, fabric.rank, before)
-        taken = fabric.agree(state.step, lambda steps: sum(steps[: worker.workers]))
+        snapshots, record = self._recorder(x, fabric.rank, checkpoint)
+        steps_taken = fabric.agree(
+            state.step, lambda steps: sum(steps[: worker.workers])
+        )
         final_model = None
         if loader.is_pinned(trial.algorithm.kind) and not worker.serves:
             final_model = FinalModel(x, algorithm)
         if loader.is_pinned(trial.problem.kind):  # noise is independent between ranks
             seed_global_generators(trial.seed, 1 + fabric.rank, state.step)
-        with TerminationCounters(fabric, taken) as board:
+        with TerminationCounters(fabric, steps_taken) as board:
             steps = algorithm.steps(x, worker, **self._settings())
             budget = self._budget(
-                trial.budget, board, worker, algorithm, stop=self._stop(fabric)
+                trial.budget, board, worker, algorithm, stop=self._stop_callback(fabric)
             )
             with shard.recording():
-                elapsed = drive(steps, worker, budget, record, trial.problem.batch)
+                elapsed = run_steps(steps, worker, budget, record, trial.problem.batch)
             if final_model is not None:
                 x = final_model.close(steps, worker.last_yielded)
             steps.close()
             shard.drained = fabric.ledger.drained()
             drained = fabric.now() - fabric.ledger.origin
-        final = Model(arrays.to_host(x), fabric.ledger.steps, drained)
-        return Ended(snapshots, final, elapsed, state, budget.stopped)
+        final = TimedModel(arrays.to_host(x), fabric.ledger.steps, drained)
+        return TimedPhaseResult(snapshots, final, elapsed, state, budget.stopped)
 
-    def _stop(self, fabric: Fabric) -> Callable[[], bool] | None:
+    def _stop_callback(self, fabric: Fabric) -> Callable[[], bool] | None:
         """Return the stop callback, or None on all ranks if rank 0 has none."""
         if fabric.gather(self.stop is not None)[0]:
             return self.stop or (lambda: False)
         return None
 
-    def _save(
+    def _save_checkpoint(
         self,
         fabric: Fabric,
         shard: trace.ShardWriter,
-        ended: Ended,
+        result: TimedPhaseResult,
         offsets: tuple[tuple[float, float], tuple[float, float]],
     ) -> None:
         """Write this rank's part of a checkpoint, with one elapsed time for all."""
         origin = fabric.ledger.origin - (offsets[0][0] + offsets[1][0]) / 2
         origins, ends = zip(
-            *fabric.gather((origin, origin + ended.elapsed)), strict=True
+            *fabric.gather((origin, origin + result.elapsed)), strict=True
         )
         elapsed = max(ends) - min(origins)
         interruption = {
@@ -383,10 +405,10 @@ class Run(Struct, frozen=True):
             fabric.rank,
             shard.checkpoint(
                 {
-                    name: arrays.to_host(kept)
-                    for name, kept in ended.state.arrays.items()
+                    name: arrays.to_host(array)
+                    for name, array in result.state.arrays.items()
                 },
-                ended.snapshots.pack() if ended.snapshots else {},
+                result.snapshots.pack() if result.snapshots else {},
                 elapsed=elapsed,
                 origin=origin,
                 interruption=interruption,
@@ -395,7 +417,7 @@ class Run(Struct, frozen=True):
         )
 
     def _recorder(
-        self, x: Array, rank: int, before: Checkpoint | None
+        self, x: Array, rank: int, checkpoint: Checkpoint | None
     ) -> tuple[Snapshots | None, Recorder]:
         """Return this rank's snapshots, if it takes any, and its model recorder."""
         if self.together is not None and self.together.live:
@@ -404,27 +426,29 @@ class Run(Struct, frozen=True):
         by_time = budget == BudgetSpec(seconds=budget.seconds)
         snapshots = Snapshots(
             x,
-            capacity_for(measure, x.nbytes),
+            snapshot_capacity(measure, x.nbytes),
             target_loss=measure.target_loss,
             duration=budget.seconds if by_time else None,
         )
-        if before is not None:
-            columns = dict(zip(COLUMN_NAMES, before.rows.T, strict=True))
-            snapshots.unpack(before.copies, columns["start"] + columns["duration"] / 2)
+        if checkpoint is not None:
+            columns = dict(zip(COLUMN_NAMES, checkpoint.rows.T, strict=True))
+            snapshots.unpack(
+                checkpoint.copies, columns["start"] + columns["duration"] / 2
+            )
         return snapshots, snapshots.record
 
     def _budget(
         self,
         settings: BudgetSpec,
         board: TerminationCounters,
-        worker: Worker,
+        worker: TrialWorker,
         algorithm: Algorithm,
         *,
         stop: Callable[[], bool] | None = None,
-    ) -> Budget | Service:
+    ) -> Budget | ServerBudget:
         batch, epoch = self.trial.problem.batch, worker.problem.samples
         if worker.serves:
-            return Service(batch / epoch)
+            return ServerBudget(batch / epoch)
         return Budget(
             settings,
             board,

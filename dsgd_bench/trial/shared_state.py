@@ -7,14 +7,14 @@ from msgspec import Struct
 
 from dsgd_bench import trace
 from dsgd_bench.problems import Problem
+from dsgd_bench.trial.gradient_batching import GradientBatcher
 from dsgd_bench.trial.gradient_time import GradientTimes
-from dsgd_bench.trial.in_flight import InFlight
 
 if TYPE_CHECKING:
     from dsgd_bench.trial.live_evaluation import LiveEvaluation
 
 
-class Together(Struct, frozen=True):
+class SharedState(Struct, frozen=True):
     """State shared by the simulated ranks of one trial.
 
     Simulated ranks measure no real time, so they skip the warm-up.
@@ -30,7 +30,7 @@ class Together(Struct, frozen=True):
         Step records so far, one entry per rank.
     replayed : sequence of GradientTimes
         Gradient times of each worker, if a recorded run is being replayed.
-    in_flight : InFlight, optional
+    in_flight : GradientBatcher, optional
         Computes the gradients of several workers in one call.
     live : LiveEvaluation, optional
         Evaluates models during the trial; without it ranks take snapshots, as on MPI.
@@ -38,9 +38,9 @@ class Together(Struct, frozen=True):
 
     problem: Problem
     shards: dict[int, trace.Shard] = {}
-    rows: list[trace.Packed] = []
+    rows: list[trace.PackedRows] = []
     replayed: Sequence[GradientTimes] = ()
-    in_flight: InFlight | None = None
+    in_flight: GradientBatcher | None = None
     live: "LiveEvaluation | None" = None
 
     def times(self, rank: int) -> GradientTimes | None:

@@ -8,7 +8,8 @@ snapshot of the lowest priority is replaced. The priority is the product of thre
   the first after a grid time, so that all ranks keep nearly the same times;
 - the square root of its time, a compromise between constant relative and constant
   absolute resolution;
-- `BOOST` while the rank's smoothed mini-batch loss is near the target loss, which
+- `NEAR_TARGET_BOOST` while the rank's smoothed mini-batch loss is near the target loss,
+which
   concentrates snapshots around the crossing without any evaluation or communication.
 """
 
@@ -29,7 +30,7 @@ from dsgd_bench.trace import grid
 EXTRA_BYTES, EXTRA_COUNT = 32 * 2**20, 1024
 """Limits up to which a trial with a target keeps more than `measure.copies`."""
 
-BOOST = 8.0
+NEAR_TARGET_BOOST = 8.0
 """Priority multiplier for snapshots near the target."""
 
 NEAR_TARGET = (0.85, 1.3)
@@ -38,7 +39,7 @@ NEAR_TARGET = (0.85, 1.3)
 SMOOTHING = 10.0
 """The mini-batch loss is averaged over about the last 1/`SMOOTHING` of all steps."""
 
-REFRESH_SHARE = 0.0025
+REFRESH_FRACTION = 0.0025
 """Fraction of a rank's time that may be spent on refreshing the newest snapshot."""
 
 COARSEST_LEVEL = 12
@@ -55,7 +56,7 @@ class Snapshot:
     slot: int = field(compare=False)
 
 
-def capacity_for(measure: MeasureSpec, model_bytes: int) -> int:
+def snapshot_capacity(measure: MeasureSpec, model_bytes: int) -> int:
     """Return the maximum number of snapshots that a rank keeps."""
     if not measure.has_target:
         return measure.copies
@@ -97,7 +98,9 @@ class Snapshots:
         self._near = (NEAR_TARGET[0] * target, NEAR_TARGET[1] * target)
         # At least PER_OCTAVE sqrt(duration) / p snapshots have a priority above p, if
         # steps are short; an eighth of that leaves room for runs with few steps.
-        self._least = grid.PER_OCTAVE * math.sqrt(duration or 0.0) / capacity / 8
+        self._min_priority = (
+            grid.TIMES_PER_OCTAVE * math.sqrt(duration or 0.0) / capacity / 8
+        )
 
     def record(
         self, x: Array, steps: int, time: float, loss: float, spent: float
@@ -121,7 +124,7 @@ class Snapshots:
             self._loss += min(1.0, SMOOTHING / steps) * (loss - self._loss)
         if time > self._due:
             snapshot = self._newest = self._allocate(time)
-        elif spent <= REFRESH_SHARE * time:
+        elif spent <= REFRESH_FRACTION * time:
             snapshot = self._newest
         else:
             return False
@@ -133,9 +136,9 @@ class Snapshots:
 
     def _allocate(self, time: float) -> Snapshot | None:
         """Enter the grid interval of `time`; return its snapshot, if it gets one."""
-        priority = self._enter(time)
+        priority = self._enter_interval(time)
         heap = self._heap
-        if priority < self._least:
+        if priority < self._min_priority:
             return None
         if len(heap) < len(self._memory):
             slot = len(heap)
@@ -147,19 +150,19 @@ class Snapshots:
         heapq.heappush(heap, snapshot)
         return snapshot
 
-    def _enter(self, time: float) -> float:
+    def _enter_interval(self, time: float) -> float:
         """Advance to the grid interval of `time`; return its snapshot's priority."""
         if time <= 0.0:
             self._due = 0.0
             return math.inf
         index = grid.index_after(time)
         # the highest changed bit gives the coarsest subgrid that was crossed
-        passed = (index - 1) ^ (self._index - 1)
-        level = min(passed.bit_length() - 1, COARSEST_LEVEL)
-        level = COARSEST_LEVEL if passed < 0 else level
+        changed_bits = (index - 1) ^ (self._index - 1)
+        level = min(changed_bits.bit_length() - 1, COARSEST_LEVEL)
+        level = COARSEST_LEVEL if changed_bits < 0 else level
         self._index, self._due = index, grid.time_at(index)
         near = self._near[0] <= self._loss <= self._near[1]
-        return math.ldexp(math.sqrt(time), level) * (BOOST if near else 1.0)
+        return math.ldexp(math.sqrt(time), level) * (NEAR_TARGET_BOOST if near else 1.0)
 
     @property
     def taken(self) -> list[Snapshot]:
@@ -176,8 +179,10 @@ class Snapshots:
         taken = self.taken
         return {
             "models": self._memory[[snapshot.slot for snapshot in taken]],
-            "moments": np.array([(each.steps, each.time) for each in taken]),
-            "priorities": np.array([each.priority for each in taken]),
+            "moments": np.array(
+                [(snapshot.steps, snapshot.time) for snapshot in taken]
+            ),
+            "priorities": np.array([snapshot.priority for snapshot in taken]),
             "loss": np.array([self._loss]),
         }
 
@@ -199,7 +204,7 @@ class Snapshots:
         self._heap.clear()
         for slot, row in enumerate(np.argsort(times, kind="stable").tolist()):
             time = float(times[row])
-            priority = self._enter(time)
+            priority = self._enter_interval(time)
             if "priorities" in packed:
                 priority = float(packed["priorities"][row])
             steps = int(np.searchsorted(step_middles, time))

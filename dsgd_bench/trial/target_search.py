@@ -23,14 +23,14 @@ BLOCK_RATIO = 2 ** (1 / 4)
 WORKERS_RATIO = 2.0
 """The median worker is evaluated at least once whenever time grows by this factor."""
 
-NEAR_SWINGS = 1.5
+CLOSENESS_FACTOR = 1.5
 """A curve is close if its margin is at most this multiple of its recent changes."""
 
-HISTORY = 4
+HISTORY_BLOCKS = 4
 """Number of recent block ends over which the largest change is taken."""
 
 
-class Point(NamedTuple):
+class EvaluationPoint(NamedTuple):
     """A time in seconds at which models can be evaluated, and its serial number."""
 
     number: int
@@ -48,37 +48,37 @@ class Evaluator(Protocol):
 
     batch: int
 
-    def average_margins(self, points: Sequence[Point]) -> list[float]:
+    def average_margins(self, points: Sequence[EvaluationPoint]) -> list[float]:
         """Return the margins of the average model, or of the servers' model."""
 
-    def worker_margins(self, points: Sequence[Point]) -> list[float]:
+    def worker_margins(self, points: Sequence[EvaluationPoint]) -> list[float]:
         """Return the margins of the median worker's local model."""
 
 
-class _Curve:
+class _CurveSearch:
     """The target search on one curve.
 
     Attributes
     ----------
-    crossing : Point or None
+    crossing : EvaluationPoint or None
         The first point found to meet the target.
     """
 
     def __init__(
-        self, margins: Callable[[Sequence[Point]], list[float]], batch: int
+        self, margins: Callable[[Sequence[EvaluationPoint]], list[float]], batch: int
     ) -> None:
         self._margins, self._batch = margins, batch
         self._history: list[float] = []
-        self.crossing: Point | None = None
+        self.crossing: EvaluationPoint | None = None
 
-    def margin(self, point: Point) -> float:
+    def margin(self, point: EvaluationPoint) -> float:
         """Return the margin at a point."""
         return self._margins([point])[0]
 
-    def search(self, block: Sequence[Point], *, scan: bool) -> None:
+    def search(self, block: Sequence[EvaluationPoint], *, scan: bool) -> None:
         """Look for the crossing in a block; `scan` allows evaluating all its points."""
         margin = self.margin(block[-1])
-        self._history = [*self._history, margin][-HISTORY:]
+        self._history = [*self._history, margin][-HISTORY_BLOCKS:]
         if scan and self._is_close():
             self._scan(block)
         elif margin <= 0.0:
@@ -88,9 +88,9 @@ class _Curve:
     def _is_close(self) -> bool:
         finite = [margin for margin in self._history if math.isfinite(margin)]
         swing = max((abs(b - a) for a, b in pairwise(finite)), default=0.0)
-        return min(self._history[-2:]) <= NEAR_SWINGS * swing
+        return min(self._history[-2:]) <= CLOSENESS_FACTOR * swing
 
-    def _scan(self, block: Sequence[Point]) -> None:
+    def _scan(self, block: Sequence[EvaluationPoint]) -> None:
         for start in range(0, len(block), self._batch):
             points = block[start : start + self._batch]
             for point, margin in zip(points, self._margins(points), strict=True):
@@ -116,8 +116,8 @@ class TargetSearch:
     def __init__(
         self, evaluator: Evaluator, *, cheap: bool, all_reduce_seconds: float
     ) -> None:
-        self._average = _Curve(evaluator.average_margins, evaluator.batch)
-        self._workers = _Curve(evaluator.worker_margins, 1)
+        self._average = _CurveSearch(evaluator.average_margins, evaluator.batch)
+        self._workers = _CurveSearch(evaluator.worker_margins, 1)
         self._cheap, self._all_reduce_seconds = cheap, all_reduce_seconds
         self._block_start = self._workers_seen = -math.inf
         self._workers_lead = False
@@ -128,11 +128,11 @@ class TargetSearch:
         """Whether no later point can change the result."""
         return self._average.crossing is not None and not self._workers_open
 
-    def ends_block(self, point: Point) -> bool:
+    def ends_block(self, point: EvaluationPoint) -> bool:
         """Return whether a block must end at a point; any curve point ends one too."""
         return self._cheap and point.time >= BLOCK_RATIO * self._block_start
 
-    def advance(self, block: Sequence[Point]) -> None:
+    def advance(self, block: Sequence[EvaluationPoint]) -> None:
         """Search the next block, which starts at the last point of the previous one."""
         self._block_start = block[-1].time
         if self._average.crossing is None:
@@ -146,7 +146,7 @@ class TargetSearch:
         if self._workers.crossing is not None:
             self._workers_open = False
 
-    def _watch_workers(self, block: Sequence[Point]) -> None:
+    def _watch_workers(self, block: Sequence[EvaluationPoint]) -> None:
         """Follow the median worker, which is rarely better than the average model."""
         end = block[-1]
         if self._workers_lead or end.time >= WORKERS_RATIO * self._workers_seen:
@@ -154,7 +154,9 @@ class TargetSearch:
             self._workers_lead = self._workers.margin(end) < self._average.margin(end)
             self._workers.search(block, scan=self._cheap and self._workers_lead)
 
-    def _race_workers(self, block: Sequence[Point], crossing: Point) -> None:
+    def _race_workers(
+        self, block: Sequence[EvaluationPoint], crossing: EvaluationPoint
+    ) -> None:
         """Search the median worker until the final all-reduce would have ended."""
         if crossing in block:
             before = block[: block.index(crossing) + 1]

@@ -1,4 +1,4 @@
-"""The `Worker` interface that algorithms use, and the training loop."""
+"""The `TrialWorker` interface that algorithms use, and the training loop."""
 
 from collections.abc import Callable, Sequence
 from functools import cached_property
@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Steps
-from dsgd_bench.algorithms.facts import amount
+from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.arrays import Array, finish, rng
 from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
@@ -19,21 +19,21 @@ from dsgd_bench.problems.base import ReadyCallback
 from dsgd_bench.slowdowns import Slowdown, slow_ranks
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial import gradient_time
-from dsgd_bench.trial.budget import Budget, Service
+from dsgd_bench.trial.budget import Budget, ServerBudget
 from dsgd_bench.trial.optimizer import Optimizer
-from dsgd_bench.trial.shared_state import Together
+from dsgd_bench.trial.shared_state import SharedState
 
-STAGGER = 0.8
+STAGGER_FRACTION = 0.8
 """Fraction of the emulated time over which the ranks' real gradients are staggered."""
 
-FORWARD = 1 / 3
+FORWARD_FRACTION = 1 / 3
 """Fraction of a gradient's time before its first part is ready.
 
 The backward pass takes twice as many operations as the forward pass.
 """
 
 
-TIMELESS = 100_000
+MAX_ZERO_TIME_STEPS = 100_000
 """Maximum number of consecutive steps in which no time passes.
 
 The limit is high because, on an ideal network, a server may handle thousands of
@@ -48,7 +48,7 @@ class _InterruptedError(Exception):
     """Ends the emulated time of a gradient early."""
 
 
-class Worker:
+class TrialWorker:
     """An algorithm's interface to its rank: gradients, optimizer and communication.
 
     Parameters
@@ -61,12 +61,12 @@ class Worker:
         Communication with the other ranks.
     state : CheckpointState, optional
         State restored from a checkpoint, if the trial is resumed.
-    together : Together, optional
+    shared : SharedState, optional
         State shared by all ranks, if they are simulated in this process.
     """
 
     last_yielded: Array
-    """The array that the algorithm yielded last; set when `drive` returns."""
+    """The array that the algorithm yielded last; set when `run_steps` returns."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class Worker:
         problem: Problem,
         fabric: Fabric,
         state: CheckpointState | None = None,
-        together: Together | None = None,
+        shared: SharedState | None = None,
     ) -> None:
         algorithm = ALGORITHMS[trial.algorithm.kind]
         self.state = state = state or CheckpointState()
@@ -85,13 +85,13 @@ class Worker:
         self.serves = self.rank >= self.workers
         self.epochs = 0.0
         setup = algorithm.setup(trial.algorithm.settings, self.size)
-        self.lead = int(amount(algorithm.max_skew, setup))
+        self.lead = int(evaluate_amount(algorithm.max_skew, setup))
         self.problem = problem
         per_gradient = (
             "per-gradient-lr" in algorithm.traits and not trial.optimizer.raw_lr
         )
-        share = 1 / self.workers if per_gradient else 1.0
-        self.optimizer = Optimizer(trial.optimizer, problem.initial(), share, state)
+        lr_scale = 1 / self.workers if per_gradient else 1.0
+        self.optimizer = Optimizer(trial.optimizer, problem.initial(), lr_scale, state)
         self.updating = fabric.ledger.updating
         shards = trial.problem.shards
         self._batches = Batches(
@@ -105,26 +105,28 @@ class Worker:
         )
         self._seed = trial.seed
         self._gradients = state.keep("gradients", np.zeros(1, np.int64))
-        self._in_flight = together.in_flight if together else None
+        self._batcher = shared.in_flight if shared else None
         self.loss = float("nan")
         self.on_abandon: Callable[[], None] = lambda: None
-        self._set_pace(trial, together.times(self.rank) if together else None)
+        self._set_up_timing(trial, shared.times(self.rank) if shared else None)
 
-    def _set_pace(
+    def _set_up_timing(
         self, trial: Trial, replayed: gradient_time.GradientTimes | None
     ) -> None:
         """Set up the gradient times, from `replayed` if given, and the slowdown."""
-        times = replayed or gradient_time.of(
+        times = replayed or gradient_time.for_rank(
             trial.compute, seed=trial.seed, rank=self.rank
         )
         self._seconds = times.seconds
         self._replays = replayed is not None
         self._padded = trial.compute.mode != "measured"
         # simulated ranks do not compete for cores, so they need no staggering
-        self._stagger = STAGGER * self.rank / self.size * (self.fabric.kind == "mpi")
+        self._stagger = (
+            STAGGER_FRACTION * self.rank / self.size * (self.fabric.kind == "mpi")
+        )
         self._slowdown = Slowdown(trial.slowdown, seed=trial.seed, rank=self.rank)
         self._minimum = trial.slowdown.mode == "minimum"
-        self._as_it_is = not (
+        self._undelayed = not (
             self._padded or self._replays or slow_ranks(trial.slowdown, self.workers)
         )
 
@@ -144,14 +146,14 @@ class Worker:
 
         `ready` is called with each part of `out` once it is final. If compute is
         emulated or slowed down, these calls are spread over the whole time: see
-        `Parts`.
+        `ReadyNotifier`.
         """
         fabric, ledger = self.fabric, self.fabric.ledger
         step = self._gradients.item(0)
         self._gradients[0] = step + 1
         started = fabric.now()
         indices = self._batches.indices(step)
-        if ready is None and self._as_it_is:  # fast path, which saves microseconds
+        if ready is None and self._undelayed:  # fast path, which saves microseconds
             self.loss = self.problem.gradient(x, indices, out)
             ledger.training.compute += fabric.now() - started
             return self.loss
@@ -162,14 +164,16 @@ class Worker:
             fabric.pause(seconds * self._stagger)
         with ledger.computing:
             if ready is not None:
-                parts = Parts(fabric, ready, later=self._padded or factor != 1.0)
-                with parts:
-                    self.loss = self.problem.gradient(x, indices, out, parts.ready)
-                self._pad(started, began, seconds, factor, parts)
-            elif self._in_flight is not None:
-                pending = self._in_flight.start(x, indices, out)
+                notifier = ReadyNotifier(
+                    fabric, ready, deferred=self._padded or factor != 1.0
+                )
+                with notifier:
+                    self.loss = self.problem.gradient(x, indices, out, notifier.ready)
+                self._pad(started, began, seconds, factor, notifier)
+            elif self._batcher is not None:
+                pending = self._batcher.start(x, indices, out)
                 self._pad(started, began, seconds, factor, None)
-                self.loss = self._in_flight.finish(pending)
+                self.loss = self._batcher.finish(pending)
             else:
                 self.loss = self.problem.gradient(x, indices, out)
                 self._pad(started, began, seconds, factor, None)
@@ -238,7 +242,7 @@ class Worker:
         began: float,
         seconds: float,
         factor: float,
-        parts: "Parts | None" = None,
+        notifier: "ReadyNotifier | None" = None,
         *,
         pause: Callable[[float], None] | None = None,
     ) -> None:
@@ -253,20 +257,20 @@ class Worker:
             end = max(computed, began + seconds * factor)
         else:
             end = began + (unslowed - began) * factor
-        spent = 0.0
-        if parts is not None:
-            parts.pass_on(began, end)
-            spent = parts.spent
+        callback_seconds = 0.0
+        if notifier is not None:
+            notifier.notify_queued(began, end)
+            callback_seconds = notifier.spent
         if pause is not None:
             pause(max(0.0, end - fabric.now()))
         elif end > computed:
             fabric.pause(max(0.0, end - fabric.now()))
-        whole = fabric.now() - started - spent
-        injected = 0.0 if factor == 1.0 else whole - (unslowed - started)
-        ledger.training.compute += whole - injected
+        total = fabric.now() - started - callback_seconds
+        injected = 0.0 if factor == 1.0 else total - (unslowed - started)
+        ledger.training.compute += total - injected
         ledger.training.injected += injected
-        asked = seconds or computed - started
-        ledger.injected_asked += (factor - 1) * asked
+        nominal = seconds or computed - started
+        ledger.injected_asked += (factor - 1) * nominal
 
     def update(self, x: Array, g: Array) -> None:
         """Apply a timed optimizer step to `x`; call this on the training thread."""
@@ -301,19 +305,19 @@ class Worker:
 
     def neighbors(self, graph: str) -> "RandomNeighbors":
         """Return a sampler of this rank's neighbors in `graph`."""
-        near = graphs.make(graph, self.workers).neighbors[self.rank]
+        neighbors = graphs.make(graph, self.workers).neighbors[self.rank]
         draws = rng.StepDraws(self._seed, "neighbor", self.rank)
         count = self.state.keep("neighbors", np.zeros(1, np.int64))
-        return RandomNeighbors(near, draws, count)
+        return RandomNeighbors(neighbors, draws, count)
 
 
-class Parts:
+class ReadyNotifier:
     """Notifies an algorithm as parts of a gradient become ready, with emulated delays.
 
     A part of an emulated or slowed gradient becomes ready at the same fraction of the
     total time as in the real computation. In a simulation the real computation takes no
-    time, so the forward pass is assigned `FORWARD` of the total, and the rest is
-    divided among the parts in proportion to their size.
+    time, so the forward pass is assigned `FORWARD_FRACTION` of the total, and the rest
+    is divided among the parts in proportion to their size.
 
     Parameters
     ----------
@@ -321,8 +325,9 @@ class Parts:
         Provides the clock.
     ready : callable
         The algorithm's callback.
-    later : bool
-        Whether the callbacks are deferred until `pass_on` instead of made immediately.
+    deferred : bool
+        Whether the callbacks are deferred until `notify_queued` instead of made
+        immediately.
 
     Attributes
     ----------
@@ -330,9 +335,9 @@ class Parts:
         Seconds spent in the callbacks, which do not count as compute time.
     """
 
-    def __init__(self, fabric: Fabric, ready: ReadyCallback, *, later: bool) -> None:
-        self._fabric, self._ready, self._later = fabric, ready, later
-        self._noted: list[tuple[slice, float]] = []
+    def __init__(self, fabric: Fabric, ready: ReadyCallback, *, deferred: bool) -> None:
+        self._fabric, self._ready, self._deferred = fabric, ready, deferred
+        self._queued: list[tuple[slice, float]] = []
         self._span = (0.0, 0.0)
         self.spent = 0.0
 
@@ -344,25 +349,27 @@ class Parts:
 
     def ready(self, part: slice) -> None:
         """Queue a finished part, or pass it to the callback immediately."""
-        if self._later:
-            self._noted.append((part, self._fabric.now()))
+        if self._deferred:
+            self._queued.append((part, self._fabric.now()))
         else:
-            self._tell(part)
+            self._notify(part)
 
-    def pass_on(self, began: float, end: float) -> None:
+    def notify_queued(self, began: float, end: float) -> None:
         """Make the queued callbacks as if the computation ran from `began` to `end`."""
         fabric, (first, last) = self._fabric, self._span
-        size = self._noted[0][0].stop if self._noted else 0
-        for part, at in self._noted:
-            share = FORWARD + (1 - FORWARD) * (1 - part.start / max(size, 1))
+        size = self._queued[0][0].stop if self._queued else 0
+        for part, ready_time in self._queued:
+            fraction = FORWARD_FRACTION + (1 - FORWARD_FRACTION) * (
+                1 - part.start / max(size, 1)
+            )
             if last > first:
-                share = (at - first) / (last - first)
-            left = began + share * (end - began) - fabric.now()
-            if left > 0.0:
-                fabric.pause(left)
-            self._tell(part)
+                fraction = (ready_time - first) / (last - first)
+            remaining = began + fraction * (end - began) - fabric.now()
+            if remaining > 0.0:
+                fabric.pause(remaining)
+            self._notify(part)
 
-    def _tell(self, part: slice) -> None:
+    def _notify(self, part: slice) -> None:
         started = self._fabric.now()
         self._ready(part)
         self.spent += self._fabric.now() - started
@@ -372,9 +379,9 @@ class RandomNeighbors:
     """Uniformly random neighbors, a pure function of (seed, rank, draw)."""
 
     def __init__(
-        self, near: Sequence[int], draws: rng.StepDraws, count: NDArray[np.int64]
+        self, neighbors: Sequence[int], draws: rng.StepDraws, count: NDArray[np.int64]
     ) -> None:
-        self._near, self._degree = near, len(near)
+        self._neighbors, self._degree = neighbors, len(neighbors)
         self._draws = draws
         self._count = count
 
@@ -384,13 +391,13 @@ class RandomNeighbors:
             return None
         drawn = self._count.item(0)
         self._count[0] = drawn + 1
-        return self._near[int(self._draws[drawn] * self._degree)]
+        return self._neighbors[int(self._draws[drawn] * self._degree)]
 
 
-def drive(
+def run_steps(
     steps: Steps,
-    worker: Worker,
-    budget: Budget | Service,
+    worker: TrialWorker,
+    budget: Budget | ServerBudget,
     record: Recorder | None,
     batch: int,
 ) -> float:
@@ -410,34 +417,36 @@ def drive(
         If a worker's generator ends, or keeps yielding while no time passes.
     """
     fabric, ledger = worker.fabric, worker.fabric.ledger
-    before, elapsed = worker.state.step, worker.state.elapsed
-    timeless = 0
+    first_step, elapsed = worker.state.step, worker.state.elapsed
+    zero_time_steps = 0
     if isinstance(budget, Budget):
         worker.on_abandon = budget.announce_stop
-    x = _next(steps, worker)  # the algorithm allocates its buffers and windows here
+    x = _next_model(
+        steps, worker
+    )  # the algorithm allocates its buffers and windows here
     if getattr(x, "ndim", None) != 1:
         raise AlgorithmError(
             f"the algorithm yields an object of type {type(x).__name__} that is not a "
             "flat model vector: write `yield x`"
         )
     if record is not None:
-        record(x, before, elapsed, worker.loss, 0.0)
+        record(x, first_step, elapsed, worker.loss, 0.0)
     fabric.barrier()
-    ledger.open(before, elapsed)
+    ledger.open(first_step, elapsed)
     spans = ledger.training
     samples = 0 if worker.serves else batch
     while budget.lasts(ledger.steps, elapsed):
         worker.schedule(budget.epochs)
         try:
-            x = _next(steps, worker)
+            x = _next_model(steps, worker)
         except StopIteration:
             break
-        last = elapsed
+        previous = elapsed
         elapsed = ledger.close_step(loss=worker.loss, samples=samples)
-        timeless = timeless + 1 if elapsed == last else 0
-        if timeless > TIMELESS:
+        zero_time_steps = zero_time_steps + 1 if elapsed == previous else 0
+        if zero_time_steps > MAX_ZERO_TIME_STEPS:
             raise AlgorithmError(
-                f"{timeless} consecutive steps took no time, so the run would never "
+                f"{zero_time_steps} consecutive steps took no time, so the run would never "
                 "end: call worker.gradient in every step"
             )
         started = fabric.now()
@@ -447,7 +456,7 @@ def drive(
     return elapsed
 
 
-def _next(steps: Steps, worker: Worker) -> Array:
+def _next_model(steps: Steps, worker: TrialWorker) -> Array:
     """Return the model after the next step; only a server's generator may end."""
     x = next(steps, None)
     if x is None and worker.serves:

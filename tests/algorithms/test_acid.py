@@ -10,14 +10,19 @@ import numpy as np
 import pytest
 
 from dsgd_bench import graphs
-from dsgd_bench.algorithms.acid import constants
+from dsgd_bench.algorithms.acid import momentum_constants
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.accelerated_replicas import TALLY, TIME, AcceleratedReplicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from dsgd_bench.fabric.virtual.strict_window import StrictWordWindow
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.harness import bowl, flat, start_of, walk
+from dsgd_bench.testing.harness import (
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+    zero_gradient,
+)
 from dsgd_bench.trial.optimizer import Optimizer
 from tests.support.hostile import SCHEDULES, hostile
 from tests.support.worlds import Ranks
@@ -39,16 +44,16 @@ def test_constants_are_those_of_the_graph() -> None:
     """Compare with closed-form eigenvalues and resistances of rings and cliques."""
     for n in (2, 3, 4, 5, 8, 16):
         # every edge of the complete graph has rate 2/(n-1)
-        kappa, alpha = constants(graphs.make("complete", n))
+        kappa, alpha = momentum_constants(graphs.make("complete", n))
         np.testing.assert_allclose([kappa, alpha], [n / (n - 1), 0.5], rtol=1e-12)
     for n in (3, 4, 5, 8, 16):
         # every edge of the ring has rate 1
         chi1 = 1 / (2 - 2 * np.cos(2 * np.pi / n))
         chi2 = (n - 1) / n / 2
-        kappa, alpha = constants(graphs.make("ring", n))
+        kappa, alpha = momentum_constants(graphs.make("ring", n))
         expected = [0.5 / np.sqrt(chi1 * chi2), 0.5 * np.sqrt(chi1 / chi2)]
         np.testing.assert_allclose([kappa, alpha], expected, rtol=1e-12)
-    assert constants(graphs.make("ring", 1))[0] == 0.0
+    assert momentum_constants(graphs.make("ring", 1))[0] == 0.0
 
 
 # --- without mixing
@@ -63,8 +68,8 @@ def test_with_kappa_zero_it_is_adpsgd_bit_for_bit(
 
     def run(kind: str, **settings: Any) -> list[bytes]:
         def work(fabric: VirtualFabric) -> bytes:
-            x = start_of(fabric.rank, small_blocks)
-            hasty: Any = Hasty(fabric, x.size, bowl)
+            x = initial_model(fabric.rank, small_blocks)
+            hasty: Any = Hasty(fabric, x.size, quadratic_gradient)
             hasty.update = Optimizer(spec, x).update
             models = hasty.walk(kind, x, steps=12, graph="ring", **settings)
             return np.array([*models, x]).tobytes()
@@ -90,8 +95,8 @@ def test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
     """
 
     def work(fabric: VirtualFabric) -> tuple[Array, Array]:
-        x = start_of(fabric.rank, small_blocks)
-        hasty, g = Hasty(fabric, x.size, bowl), np.zeros(x.size)
+        x = initial_model(fabric.rank, small_blocks)
+        hasty, g = Hasty(fabric, x.size, quadratic_gradient), np.zeros(x.size)
         more: dict[str, Any] = {"kappa": 0.3, "alpha": 1.9}  # as on a ring of 16
         sums = []
         with noting_sums(fabric, x, hasty.update, sums, **more) as replicas:
@@ -100,10 +105,10 @@ def test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
                 replicas.average_with(hasty.draw())
                 replicas.apply(g, out=x)
         np.testing.assert_array_equal(x, sums[0][0])
-        return sums[0], hasty.spent
+        return sums[0], hasty.gradient_sum
 
     for seed, ranks in on_schedules(work, seeds):
-        starts = sum(start_of(rank, small_blocks) for rank in range(len(ranks)))
+        starts = sum(initial_model(rank, small_blocks) for rank in range(len(ranks)))
         expected = starts - 0.1 * sum(spent for _, spent in ranks)
         lost = np.abs(sum(both for both, _ in ranks) - expected).max()
         # rounding error of a few dozen exchanges and gradients on models of order one
@@ -161,7 +166,7 @@ def test_gradients_move_model_and_copy_alike(world: Ranks) -> None:
     """A single worker mixes with no neighbor, so model and copy stay equal."""
 
     def work(fabric: Fabric) -> Array:
-        x, found = start_of(0), []
+        x, found = initial_model(0), []
         with noting_sums(fabric, x, halve, found, kappa=0.7, alpha=1.5) as replicas:
             for _ in range(5):
                 replicas.apply(x, out=x)
@@ -171,7 +176,7 @@ def test_gradients_move_model_and_copy_alike(world: Ranks) -> None:
         x -= 0.5 * g
 
     [[model, copy]] = world.together(1, work)
-    np.testing.assert_allclose(model, start_of(0) / 32, rtol=1e-15)
+    np.testing.assert_allclose(model, initial_model(0) / 32, rtol=1e-15)
     # rounding error of five differences of numbers below one
     np.testing.assert_allclose(copy, model, rtol=0, atol=1e-15)
 
@@ -181,7 +186,7 @@ def test_an_exchange_moves_models_by_half_and_copies_by_alpha(world: Ranks) -> N
     alpha, size = 1.5, 40_000  # three blocks, with two sets of scratch buffers
 
     def work(fabric: Fabric) -> Array:
-        x, found = start_of(fabric.rank, size), []
+        x, found = initial_model(fabric.rank, size), []
         more: dict[str, Any] = {"kappa": 0.7, "alpha": alpha}
         with noting_sums(fabric, x, nothing, found, **more) as replicas:
             if fabric.rank == 1:
@@ -190,7 +195,7 @@ def test_an_exchange_moves_models_by_half_and_copies_by_alpha(world: Ranks) -> N
             found.append(copies_and_models(replicas))
         return found[0]
 
-    left, right = start_of(0, size), start_of(1, size)
+    left, right = initial_model(0, size), initial_model(1, size)
     (x0, y0), (x1, y1) = world.together(2, work)
     np.testing.assert_array_equal(x0, x1)
     # rounding error of numbers of order one
@@ -263,10 +268,10 @@ def test_time_is_the_mean_number_of_gradients_though_one_worker_is_slow() -> Non
 @pytest.mark.parametrize("graph", ["ring", "torus", "complete", "star"])
 def test_many_exchanges_end_and_conserve_the_sum(world: Ranks, graph: str) -> None:
     size, steps = world.most, 60
-    kappa, alpha = constants(graphs.make(graph, size))
+    kappa, alpha = momentum_constants(graphs.make(graph, size))
 
     def work(fabric: Fabric) -> Array:
-        x = start_of(fabric.rank)
+        x = initial_model(fabric.rank)
         near = graphs.make(graph, size).neighbors[fabric.rank]
         more: dict[str, Any] = {"kappa": kappa, "alpha": alpha}
         with AcceleratedReplicas(fabric, x, nothing, **more) as replicas:
@@ -277,7 +282,7 @@ def test_many_exchanges_end_and_conserve_the_sum(world: Ranks, graph: str) -> No
         return x
 
     results = world.together(size, work, jitter=1.0)
-    starts = sum(start_of(rank) for rank in range(size))
+    starts = sum(initial_model(rank) for rank in range(size))
     # rounding error of a few hundred exchanges
     np.testing.assert_allclose(sum(results), starts, rtol=0, atol=1e-12)
 
@@ -290,13 +295,15 @@ def distance(kind: str, size: int, seed: int, slope: Any, steps: int) -> float:
 
     def work(fabric: VirtualFabric) -> Array:
         uneven = SlowdownSpec("transient", factor=1.5, probability=0.5)
-        start = start_of(fabric.rank, 16)
+        start = initial_model(fabric.rank, 16)
         more: dict[str, Any] = {
             "settings": {"graph": "ring"},
             "slowdown": uneven,
             "seed": seed,
         }
-        return walk(fabric, kind, slope=slope, start=start, steps=steps, **more).final
+        return run_rank(
+            fabric, kind, slope=slope, start=start, steps=steps, **more
+        ).final
 
     models = np.array(World(size, seed=seed).run(work))
     return float(np.sqrt(np.mean((models - models.mean(axis=0)) ** 2)))
@@ -309,8 +316,8 @@ def test_on_a_ring_workers_agree_sooner_than_with_adpsgd(
 ) -> None:
     """The paper claims this without gradients; the gain grows with the ring size."""
     seeds, steps = range(3), 2 * size
-    plain = [distance("adpsgd", size, seed, flat, steps) for seed in seeds]
-    ours = [distance("acid", size, seed, flat, steps) for seed in seeds]
+    plain = [distance("adpsgd", size, seed, zero_gradient, steps) for seed in seeds]
+    ours = [distance("acid", size, seed, zero_gradient, steps) for seed in seeds]
     assert np.median(ours) < less * np.median(plain)
 
 
@@ -318,6 +325,6 @@ def test_on_a_ring_workers_agree_sooner_than_with_adpsgd(
 def test_on_a_ring_workers_with_different_data_stay_closer_than_with_adpsgd() -> None:
     """Each worker's quadratic has its own minimum, so gradients drive models apart."""
     seeds = range(3)
-    plain = [distance("adpsgd", 16, seed, bowl, 30) for seed in seeds]
-    ours = [distance("acid", 16, seed, bowl, 30) for seed in seeds]
+    plain = [distance("adpsgd", 16, seed, quadratic_gradient, 30) for seed in seeds]
+    ours = [distance("acid", 16, seed, quadratic_gradient, 30) for seed in seeds]
     assert np.median(ours) < 0.9 * np.median(plain)

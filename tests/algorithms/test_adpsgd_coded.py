@@ -14,7 +14,7 @@ from dsgd_bench.exchanges.replicas import Replicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import SlowdownSpec
-from dsgd_bench.testing.harness import Walk, start_of, walk
+from dsgd_bench.testing.harness import RankRecord, initial_model, run_rank
 from tests.support.worlds import Ranks
 
 short = pytest.mark.parametrize("word", ["int16", "int8"])
@@ -24,13 +24,13 @@ UNEVEN = SlowdownSpec("heavy-tailed", factor=2.0, alpha=1.5)
 """Uneven gradient times, so that the order of exchanges ignores their duration."""
 
 
-def run(size: int, kind: str, **settings: Any) -> list[Walk]:
+def run(size: int, kind: str, **settings: Any) -> list[RankRecord]:
     """Run the algorithm from different initial models."""
 
-    def work(fabric: Fabric) -> Walk:
-        start = start_of(fabric.rank)
+    def work(fabric: Fabric) -> RankRecord:
+        start = initial_model(fabric.rank)
         times: dict[str, Any] = {"compute": 1.0, "slowdown": UNEVEN}
-        return walk(fabric, kind, steps=9, start=start, settings=settings, **times)
+        return run_rank(fabric, kind, steps=9, start=start, settings=settings, **times)
 
     return World(size).run(work)
 
@@ -48,7 +48,9 @@ def test_a_word_is_what_is_sent(word: str) -> None:
     for one, other in zip(
         run(3, "adpsgd-coded", word=word, theta=4.0), run(3, "adpsgd"), strict=True
     ):
-        assert one.handed_over * 8 == other.handed_over * np.dtype(word).itemsize
+        assert (
+            one.bytes_submitted * 8 == other.bytes_submitted * np.dtype(word).itemsize
+        )
 
 
 def averaged(

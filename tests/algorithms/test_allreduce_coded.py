@@ -16,7 +16,7 @@ from dsgd_bench.exchanges.codecs import (
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
-from dsgd_bench.testing.harness import Walk, walk
+from dsgd_bench.testing.harness import RankRecord, run_rank
 from tests.support.worlds import Ranks
 
 SHARE = 0.1
@@ -127,9 +127,11 @@ def test_the_bytes_are_as_few_as_stated() -> None:
 # --- AllReduce-SGD with compression
 
 
-def run(world: Any, size: int, kind: str, steps: int = 9, **more: Any) -> list[Walk]:
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, kind, steps=steps, **more)
+def run(
+    world: Any, size: int, kind: str, steps: int = 9, **more: Any
+) -> list[RankRecord]:
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(fabric, kind, steps=steps, **more)
 
     return world.together(size, work)
 
@@ -137,9 +139,9 @@ def run(world: Any, size: int, kind: str, steps: int = 9, **more: Any) -> list[W
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 8])
 def test_sent_as_it_is_the_steps_are_those_of_allreduce_bit_by_bit(size: int) -> None:
     ours = World(size).run(
-        lambda fabric: walk(fabric, "allreduce-coded", settings={"codec": "whole"})
+        lambda fabric: run_rank(fabric, "allreduce-coded", settings={"codec": "whole"})
     )
-    theirs = World(size).run(lambda fabric: walk(fabric, "allreduce"))
+    theirs = World(size).run(lambda fabric: run_rank(fabric, "allreduce"))
     for one, other in zip(ours, theirs, strict=True):
         np.testing.assert_array_equal(one.models, other.models)
 
@@ -151,7 +153,7 @@ def test_the_model_is_where_all_gradients_led_but_for_what_is_kept(
     """x_T = x_0 - lr (sum of mean gradients - mean e_i - e)."""
     settings = {"codec": name, "share": 0.3}
     walks = run(world, size, "allreduce-coded", settings=settings)
-    spent = np.mean([w.spent for w in walks], axis=0)
+    spent = np.mean([w.gradient_sum for w in walks], axis=0)
     kept = [w.state.arrays for w in walks if w.state.arrays.get("lost") is not None]
     if size > 1:
         spent = spent - np.mean([arrays["lost"] for arrays in kept], axis=0)
@@ -172,8 +174,8 @@ def distance(feedback: bool) -> float:
     settings = {"codec": "top", "share": 0.15, "feedback": feedback}
     more: dict[str, Any] = {"slope": slope, "optimizer": OptimizerSpec(lr=0.02)}
 
-    def work(fabric: Fabric) -> Walk:
-        return walk(
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(
             fabric,
             "allreduce-coded",
             steps=1500,

@@ -9,23 +9,23 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import SlowdownSpec
-from dsgd_bench.testing.harness import Walk, walk
+from dsgd_bench.testing.harness import RankRecord, run_rank
 
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=3.0)
 LR = 0.1
 
 
-def run(kind: str, ranks: int, **settings: Any) -> list[Walk]:
+def run(kind: str, ranks: int, **settings: Any) -> list[RankRecord]:
     """Run the workers (the first is a straggler) and the servers (the last ranks)."""
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         more: dict[str, Any] = {"compute": 0.01, "slowdown": SLOW, "steps": 13}
-        return walk(fabric, kind, settings=settings, **more)
+        return run_rank(fabric, kind, settings=settings, **more)
 
     return World(ranks, AdversarialNetwork(jitter=0.3)).run(work)
 
 
-def arrivals(walks: list[Walk], every: int) -> list[Array]:
+def arrivals(walks: list[RankRecord], every: int) -> list[Array]:
     """Return the pseudo-gradient of each message, matched by the server's reply."""
     *workers, server = walks
     ways: dict[int, Array] = {}
@@ -90,9 +90,9 @@ def test_a_stop_loses_neither_steps_on_the_way_nor_momentum() -> None:
 
     def work(fabric: Fabric) -> tuple[Array, Array]:
         more: dict[str, Any] = {"settings": {"every": 2, "delay": 2}}
-        whole = walk(fabric, "async-localsgd", steps=14, **more)
-        first = walk(fabric, "async-localsgd", steps=7, **more)
-        rest = walk(fabric, "async-localsgd", steps=14, before=first, **more)
+        whole = run_rank(fabric, "async-localsgd", steps=14, **more)
+        first = run_rank(fabric, "async-localsgd", steps=7, **more)
+        rest = run_rank(fabric, "async-localsgd", steps=14, before=first, **more)
         return whole.final, rest.final
 
     for whole, resumed in World(2).run(work):

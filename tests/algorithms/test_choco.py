@@ -10,7 +10,12 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.codecs import CODECS, CodecName, allocate_encoded
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.testing.harness import Walk, flat, start_of, walk
+from dsgd_bench.testing.harness import (
+    RankRecord,
+    initial_model,
+    run_rank,
+    zero_gradient,
+)
 from tests.support.worlds import Ranks
 
 LR, SHARE, STEPS = 0.1, 0.3, 9
@@ -18,12 +23,14 @@ LR, SHARE, STEPS = 0.1, 0.3, 9
 every = pytest.mark.parametrize("codec", CODECS)
 
 
-def run(world: Ranks, size: int, kind: str = "choco", **settings: Any) -> list[Walk]:
+def run(
+    world: Ranks, size: int, kind: str = "choco", **settings: Any
+) -> list[RankRecord]:
     """Run the algorithm from different initial models."""
 
-    def work(fabric: Fabric) -> Walk:
-        start = start_of(fabric.rank)
-        return walk(fabric, kind, steps=STEPS, start=start, settings=settings)
+    def work(fabric: Fabric) -> RankRecord:
+        start = initial_model(fabric.rank)
+        return run_rank(fabric, kind, steps=STEPS, start=start, settings=settings)
 
     return world.together(size, work)
 
@@ -67,7 +74,7 @@ def test_both_ends_remember_the_same(world: Ranks, size: int, codec: CodecName) 
     expected = graphs.make("ring", size).weights() @ known
     np.testing.assert_allclose(around, expected, rtol=0, atol=1e-14)
     moved: Any = sum(w.models[-1] - w.models[0] for w in walks)
-    spent: Any = sum(w.spent for w in walks)
+    spent: Any = sum(w.gradient_sum for w in walks)
     np.testing.assert_allclose(moved, -LR * spent, rtol=0, atol=1e-13)
 
 
@@ -85,10 +92,10 @@ def test_sent_whole_it_is_adapt_then_combine(
 def disagreement(**settings: Any) -> float:
     """Return the fraction of the initial disagreement that is left after 100 steps."""
 
-    def work(fabric: Fabric) -> Walk:
-        start = start_of(fabric.rank, 50)
-        more: dict[str, Any] = {"slope": flat, "start": start, "compute": 0.0}
-        return walk(fabric, "choco", steps=100, settings=settings, **more)
+    def work(fabric: Fabric) -> RankRecord:
+        start = initial_model(fabric.rank, 50)
+        more: dict[str, Any] = {"slope": zero_gradient, "start": start, "compute": 0.0}
+        return run_rank(fabric, "choco", steps=100, settings=settings, **more)
 
     walks = World(5).run(work)
     first, last = (np.array([w.models[k] for w in walks]) for k in (0, -1))

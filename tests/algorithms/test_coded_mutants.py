@@ -16,7 +16,7 @@ from dsgd_bench.exchanges import compressed_push_sum
 from dsgd_bench.exchanges.codecs import CODECS, Codec, CodecName
 from dsgd_bench.exchanges.compressed_gossip import DifferenceGossip, PhaseEstimates
 from dsgd_bench.exchanges.quantized_replicas import QuantizedReplicas
-from dsgd_bench.testing.broken import ContractError
+from dsgd_bench.testing.violations import ContractError
 from tests.algorithms import test_adpsgd_coded, test_choco, test_sgp_coded
 from tests.support.worlds import VirtualRanks
 

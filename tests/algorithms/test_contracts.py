@@ -14,7 +14,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.testing import traits
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS, Contract
-from dsgd_bench.testing.harness import walk
+from dsgd_bench.testing.harness import run_rank
 from tests.support.worlds import Ranks
 
 every = pytest.mark.parametrize("kind", ALGORITHMS)
@@ -79,7 +79,7 @@ def test_unknown_settings_are_refused_by_name(kind: str) -> None:
 )
 def test_unknown_graphs_are_refused_by_name(kind: str) -> None:
     with pytest.raises(ConfigError, match="did you mean 'ring'"):
-        World(2).run(lambda fabric: walk(fabric, kind, settings={"graph": "rong"}))
+        World(2).run(lambda fabric: run_rank(fabric, kind, settings={"graph": "rong"}))
 
 
 @every

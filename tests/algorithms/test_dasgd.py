@@ -15,7 +15,13 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from dsgd_bench.fabric.virtual.strict_window import StrictWindow
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
-from dsgd_bench.testing.harness import DIMENSION, Walk, bowl, start_of, walk
+from dsgd_bench.testing.harness import (
+    DIMENSION,
+    RankRecord,
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+)
 from dsgd_bench.trace.staleness import staleness
 from tests.support.hostile import hostile
 from tests.support.worlds import Ranks
@@ -34,16 +40,16 @@ SLOW = SlowdownSpec("constant", ranks=(0,), factor=10.0)
 
 def drained(
     world: Ranks, size: int, every: int, **more: Any
-) -> tuple[list[Walk], Array]:
+) -> tuple[list[RankRecord], Array]:
     """Run all ranks; return their results and the expected final model."""
     walks = world.together(
         size,
-        lambda fabric: walk(
+        lambda fabric: run_rank(
             fabric, "dasgd", steps=STEPS, settings={"every": every}, **more
         ),
     )
-    total = sum(w.spent for w in walks)
-    return walks, start_of(0) - 0.1 / size * total
+    total = sum(w.gradient_sum for w in walks)
+    return walks, initial_model(0) - 0.1 / size * total
 
 
 # --- after the drain
@@ -84,7 +90,7 @@ def test_gradients_applied_at_every_worker_are_the_gradients_created(
 
 
 def test_one_worker_counts_its_own_gradients_as_delivered(world: Ranks) -> None:
-    [w] = world.together(1, lambda fabric: walk(fabric, "dasgd", steps=STEPS))
+    [w] = world.together(1, lambda fabric: run_rank(fabric, "dasgd", steps=STEPS))
     np.testing.assert_array_equal(w.column("included"), range(STEPS))
     assert not w.exchanges
     assert w.column("bytes_out").sum() == w.column("bytes_in").sum() == 0
@@ -96,13 +102,13 @@ def test_sums_are_conserved_under_a_thousand_hostile_schedules(
     every: int, seeds: range
 ) -> None:
     def work(fabric: VirtualFabric) -> tuple[Array, Array]:
-        x = start_of(0)
-        hasty = Hasty(fabric, x.size, bowl)
+        x = initial_model(0)
+        hasty = Hasty(fabric, x.size, quadratic_gradient)
         hasty.walk("dasgd", x, steps=3, every=every)
-        return x, hasty.spent
+        return x, hasty.gradient_sum
 
     for seed, ranks in on_schedules(work, seeds[: len(seeds) // 2]):
-        expected = start_of(0) - 0.1 * sum(spent for _, spent in ranks)
+        expected = initial_model(0) - 0.1 * sum(spent for _, spent in ranks)
         # rounding error of at most 15 sums on models of order one
         lost = max(np.abs(x - expected).max() for x, _ in ranks)
         assert lost < 1e-14, f"schedule {seed}"
@@ -122,7 +128,7 @@ def test_one_lost_message_separates_the_models_forever(
         accumulate(self, values, rank, part)
 
     monkeypatch.setattr(StrictWindow, "accumulate", lose_one)
-    walks = World(3).run(lambda fabric: walk(fabric, "dasgd", steps=STEPS))
+    walks = World(3).run(lambda fabric: run_rank(fabric, "dasgd", steps=STEPS))
     assert np.abs(walks[2].final - walks[0].final).max() > 1e-3
     np.testing.assert_allclose(walks[1].final, walks[0].final, rtol=0, atol=1e-14)
 
@@ -133,16 +139,18 @@ def test_one_lost_message_separates_the_models_forever(
 def test_what_has_arrived_is_in_the_model_of_the_next_gradient() -> None:
     """Rank 1 is 10x slower, so rank 0 finishes during rank 1's first gradient."""
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         slow = SlowdownSpec("constant", ranks=(1,), factor=10.0)
-        return walk(fabric, "dasgd", slope=bowl, steps=STEPS, slowdown=slow)
+        return run_rank(
+            fabric, "dasgd", slope=quadratic_gradient, steps=STEPS, slowdown=slow
+        )
 
     fast, slow = World(2).run(work)
     # rank 0 never sees a gradient of rank 1
     np.testing.assert_array_equal(fast.column("included"), range(STEPS))
     expected = [0.0, *(STEPS + np.arange(1.0, STEPS))]
     np.testing.assert_array_equal(slow.column("included"), expected)
-    whole = start_of(0) - 0.05 * (fast.spent + slow.gradients[0])
+    whole = initial_model(0) - 0.05 * (fast.gradient_sum + slow.gradients[0])
     np.testing.assert_allclose(slow.models[1], whole, rtol=0, atol=1e-14)
 
 
@@ -213,7 +221,7 @@ def test_only_the_gradients_of_a_slow_worker_lack_many() -> None:
     While the straggler computes one gradient, each of the other three computes ten.
     """
     walks = World(4).run(
-        lambda fabric: walk(
+        lambda fabric: run_rank(
             fabric, "dasgd", budget=BudgetSpec(seconds=1.0), slowdown=SLOW
         )
     )
@@ -238,7 +246,7 @@ def test_only_the_gradients_of_a_slow_worker_lack_many() -> None:
 @every_k
 def test_a_slow_worker_does_not_slow_the_others(every: int) -> None:
     slow, *others = World(4).run(
-        lambda fabric: walk(
+        lambda fabric: run_rank(
             fabric, "dasgd", steps=20, settings={"every": every}, slowdown=SLOW
         )
     )
@@ -252,9 +260,9 @@ def test_on_a_slow_network_sums_grow_and_computing_goes_on() -> None:
     """A message takes 100 gradient times, so few are sent, but no gradient is lost."""
     size, steps = 3, 1000
     walks = World(size, AdversarialNetwork(latency=100 * COMPUTE)).run(
-        lambda fabric: walk(fabric, "dasgd", steps=steps)
+        lambda fabric: run_rank(fabric, "dasgd", steps=steps)
     )
-    expected = start_of(0) - 0.1 / size * sum(w.spent for w in walks)
+    expected = initial_model(0) - 0.1 / size * sum(w.gradient_sum for w in walks)
     for w in walks:
         assert w.column("waiting").sum() == w.column("transfer").sum() == 0.0
         np.testing.assert_allclose(w.column("duration"), COMPUTE, rtol=1e-3)

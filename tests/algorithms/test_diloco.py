@@ -7,29 +7,33 @@ import pytest
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.testing.harness import Walk, walk
-from dsgd_bench.testing.ranks import Ranks, VirtualRanks
+from dsgd_bench.testing.harness import RankRecord, run_rank
+from dsgd_bench.testing.ranks import RankBackend, VirtualRanks
 
 PLAIN: dict[str, Any] = {"outer_lr": 1.0, "outer_momentum": 0.0}
 
 
-def run(world: Ranks, size: int, kind: str, steps: int = 13, **settings: Any) -> Array:
+def run(
+    world: RankBackend, size: int, kind: str, steps: int = 13, **settings: Any
+) -> Array:
     """Return the models of all ranks, shape (ranks, steps + 1, dim)."""
 
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, kind, steps=steps, settings=settings)
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(fabric, kind, steps=steps, settings=settings)
 
     return np.array([w.models for w in world.together(size, work)])
 
 
-def test_an_outer_step_of_one_is_local_sgd(world: Ranks, size: int) -> None:
+def test_an_outer_step_of_one_is_local_sgd(world: RankBackend, size: int) -> None:
     ours = run(world, size, "diloco", every=4, **PLAIN)
     theirs = run(world, size, "localsgd", every=4)
     # z - mean(z - x) instead of mean(x): rounding error
     np.testing.assert_allclose(ours, theirs, rtol=0, atol=1e-14)
 
 
-def test_an_outer_step_after_every_step_is_allreduce(world: Ranks, size: int) -> None:
+def test_an_outer_step_after_every_step_is_allreduce(
+    world: RankBackend, size: int
+) -> None:
     ours = run(world, size, "diloco", every=1, **PLAIN)
     theirs = run(world, size, "allreduce")
     np.testing.assert_allclose(ours, theirs, rtol=0, atol=1e-14)
@@ -37,7 +41,7 @@ def test_an_outer_step_after_every_step_is_allreduce(world: Ranks, size: int) ->
 
 @pytest.mark.parametrize("nesterov", [False, True])
 def test_the_outer_optimizer_is_that_of_the_textbook(
-    world: Ranks, size: int, nesterov: bool
+    world: RankBackend, size: int, nesterov: bool
 ) -> None:
     """Descend the mean pseudo-gradient; a published version had the wrong sign."""
     every, a, mu = 3, 0.7, 0.9
@@ -48,8 +52,10 @@ def test_the_outer_optimizer_is_that_of_the_textbook(
     }
     models = run(world, size, "diloco", every=every, **settings)
 
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, "diloco", steps=13, settings={"every": every, **settings})
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(
+            fabric, "diloco", steps=13, settings={"every": every, **settings}
+        )
 
     gradients = np.array([w.gradients for w in world.together(size, work)])
     z = models[0, 0]
@@ -64,7 +70,7 @@ def test_the_outer_optimizer_is_that_of_the_textbook(
 
 
 def test_fragments_take_turns_and_all_workers_agree_on_each(
-    world: Ranks, size: int
+    world: RankBackend, size: int
 ) -> None:
     """Seven elements form fragments of 2, 2 and 3; one is averaged every two steps."""
     models = run(world, size, "diloco", every=6, fragments=3, **PLAIN)
@@ -78,7 +84,7 @@ def test_fragments_take_turns_and_all_workers_agree_on_each(
 
 
 def test_a_mean_that_is_awaited_late_is_of_what_was_there_when_it_began(
-    world: Ranks, size: int
+    world: RankBackend, size: int
 ) -> None:
     """Each worker adopts z from `tau` steps ago, minus the steps it has taken since."""
     models = run(world, size, "diloco", every=4, tau=2, **PLAIN)

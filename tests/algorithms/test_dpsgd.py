@@ -10,7 +10,12 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
-from dsgd_bench.testing.harness import Walk, flat, start_of, walk
+from dsgd_bench.testing.harness import (
+    RankRecord,
+    initial_model,
+    run_rank,
+    zero_gradient,
+)
 from tests.support.worlds import Ranks
 
 LR, CURVATURE = 0.2, 0.7
@@ -28,22 +33,24 @@ def bowls(rank: int, step: int, x: Array) -> Array:
     return CURVATURE * (x - np.cos(np.arange(x.size) + rank))
 
 
-def run(world: Any, size: int, kind: str, *, graph: str, **more: Any) -> list[Walk]:
-    def work(fabric: Fabric) -> Walk:
+def run(
+    world: Any, size: int, kind: str, *, graph: str, **more: Any
+) -> list[RankRecord]:
+    def work(fabric: Fabric) -> RankRecord:
         options: dict[str, Any] = {"slope": bowls, "steps": 12} | more
-        return walk(
+        return run_rank(
             fabric,
             kind,
             settings={"graph": graph},
             optimizer=OptimizerSpec(lr=LR),
-            start=start_of(fabric.rank),
+            start=initial_model(fabric.rank),
             **options,
         )
 
     return world.together(size, work)
 
 
-def stacked(walks: list[Walk]) -> Array:
+def stacked(walks: list[RankRecord]) -> Array:
     """Return all models, shape (steps + 1, ranks, dim)."""
     return np.array([w.models for w in walks]).swapaxes(0, 1)
 
@@ -72,9 +79,11 @@ def test_models_follow_the_matrix_recursion(
 def test_adapt_then_combine_on_a_complete_graph_is_allreduce(
     world: Ranks, size: int
 ) -> None:
-    def work(fabric: Fabric) -> tuple[Walk, Walk]:
-        ours = walk(fabric, "dpsgd-atc", slope=bowls, settings={"graph": "complete"})
-        return ours, walk(fabric, "allreduce", slope=bowls)
+    def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
+        ours = run_rank(
+            fabric, "dpsgd-atc", slope=bowls, settings={"graph": "complete"}
+        )
+        return ours, run_rank(fabric, "allreduce", slope=bowls)
 
     for ours, theirs in world.together(size, work):
         # rounding error from averaging models instead of gradients
@@ -85,7 +94,7 @@ def test_adapt_then_combine_on_a_complete_graph_is_allreduce(
 def test_without_gradients_the_disagreement_shrinks_by_the_spectral_gap(
     world: Ranks, size: int, kind: str
 ) -> None:
-    found = stacked(run(world, size, kind, graph="ring", slope=flat))
+    found = stacked(run(world, size, kind, graph="ring", slope=zero_gradient))
     apart = ((found - found.mean(axis=1, keepdims=True)) ** 2).sum(axis=(1, 2))
     second = 1 - graphs.make("ring", size).spectral_gap()
     # allow for rounding error, even where one averaging reaches consensus
@@ -101,10 +110,10 @@ def test_fixed_points_on_quadratics_are_the_closed_forms(
 ) -> None:
     """The mean is exact; along every eigenvector of W the models differ by O(lr)."""
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         optimizer = OptimizerSpec(lr=LR)
         more: dict[str, Any] = {"optimizer": optimizer, "settings": {"graph": graph}}
-        return walk(fabric, kind, slope=bowls, steps=400, compute=0.0, **more)
+        return run_rank(fabric, kind, slope=bowls, steps=400, compute=0.0, **more)
 
     final = np.array([w.final for w in World(size).run(work)])
     eigenvalues, vectors = np.linalg.eigh(graphs.make(graph, size).weights())
@@ -132,12 +141,14 @@ def test_uneven_curvatures_bias_the_mean_by_about_the_learning_rate() -> None:
         return (0.3 + 0.2 * rank) * (x - np.cos(np.arange(x.size) + rank))
 
     def error(lr: float) -> float:
-        def work(fabric: Fabric) -> Walk:
+        def work(fabric: Fabric) -> RankRecord:
             more: dict[str, Any] = {
                 "optimizer": OptimizerSpec(lr=lr),
                 "settings": {"graph": "ring"},
             }
-            return walk(fabric, "dpsgd", slope=slope, steps=900, compute=0.0, **more)
+            return run_rank(
+                fabric, "dpsgd", slope=slope, steps=900, compute=0.0, **more
+            )
 
         final = np.mean([w.final for w in World(size).run(work)], axis=0)
         a = 0.3 + 0.2 * np.arange(size)
@@ -155,7 +166,9 @@ def test_the_exchange_of_the_paper_form_hides_behind_the_gradient() -> None:
     def step_of(kind: str) -> float:
         def work(fabric: Fabric) -> float:
             more: dict[str, Any] = {"compute": 0.02, "settings": {"graph": "ring"}}
-            return float(walk(fabric, kind, steps=5, **more).column("duration").mean())
+            return float(
+                run_rank(fabric, kind, steps=5, **more).column("duration").mean()
+            )
 
         from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork
 
@@ -167,7 +180,7 @@ def test_the_exchange_of_the_paper_form_hides_behind_the_gradient() -> None:
 
 @both
 def test_waiting_is_booked_for_the_neighbor_that_was_late(kind: str) -> None:
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         from dsgd_bench.spec.trial import SlowdownSpec
 
         slow = SlowdownSpec("constant", ranks=(1,), factor=4.0)
@@ -176,7 +189,7 @@ def test_waiting_is_booked_for_the_neighbor_that_was_late(kind: str) -> None:
             "compute": 0.01,
             "settings": {"graph": "ring"},
         }
-        return walk(fabric, kind, steps=6, **more)
+        return run_rank(fabric, kind, steps=6, **more)
 
     walks = World(4).run(work)
     for rank in (0, 2):

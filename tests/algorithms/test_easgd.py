@@ -9,24 +9,30 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.harness import Walk, bowl, flat, start_of, walk
+from dsgd_bench.testing.harness import (
+    RankRecord,
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+    zero_gradient,
+)
 
 BOTH = ("easgd", "eamsgd")
 
 both = pytest.mark.parametrize("kind", BOTH)
 
 
-def run(size: int, kind: str, seed: int = 0, **more: Any) -> list[Walk]:
+def run(size: int, kind: str, seed: int = 0, **more: Any) -> list[RankRecord]:
     network = more.pop("network", None)
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         options: dict[str, Any] = {"compute": 0.01, **more}
-        return walk(fabric, kind, **options)
+        return run_rank(fabric, kind, **options)
 
     return World(size, network, seed).run(work)
 
 
-def ends(walks: list[Walk]) -> tuple[Array, Array]:
+def ends(walks: list[RankRecord]) -> tuple[Array, Array]:
     """Return the final models of the workers, and the center."""
     models = np.array([w.final for w in walks if not w.serves])
     return models, np.sum([w.final for w in walks if w.serves], axis=0)
@@ -48,8 +54,8 @@ def test_an_exchange_conserves_the_sum_of_models_and_center(kind: str) -> None:
             settings={"servers": 1 + seed % 2, **({"mu": 0.0} if "m" in kind else {})},
         )
         models, center = ends(walks)
-        spent = sum(w.spent for w in walks)
-        total = (len(models) + 1) * start_of(0) - 0.1 * spent
+        spent = sum(w.gradient_sum for w in walks)
+        total = (len(models) + 1) * initial_model(0) - 0.1 * spent
         # rounding error of a few dozen exchanges
         np.testing.assert_allclose(
             models.sum(axis=0) + center, total, rtol=0, atol=1e-13, err_msg=f"{seed}"
@@ -60,12 +66,14 @@ def test_an_exchange_conserves_the_sum_of_models_and_center(kind: str) -> None:
 def test_without_gradients_all_come_to_the_common_mean(kind: str) -> None:
     """The limit is (sum x_i + c) / (n + 1), with c starting at the servers' model."""
 
-    def work(fabric: Fabric) -> Walk:
-        start = start_of(fabric.rank)
-        return walk(fabric, kind, slope=flat, steps=200, start=start, compute=0.01)
+    def work(fabric: Fabric) -> RankRecord:
+        start = initial_model(fabric.rank)
+        return run_rank(
+            fabric, kind, slope=zero_gradient, steps=200, start=start, compute=0.01
+        )
 
     models, center = ends(World(5).run(work))
-    expected = np.mean([start_of(rank) for rank in range(5)], axis=0)
+    expected = np.mean([initial_model(rank) for rank in range(5)], axis=0)
     # with alpha = 0.225, the slowest mode shrinks to at most 0.775 per exchange
     np.testing.assert_allclose(models, np.tile(expected, (4, 1)), rtol=0, atol=1e-9)
     np.testing.assert_allclose(center, expected, rtol=0, atol=1e-9)
@@ -76,10 +84,10 @@ def test_without_a_force_everybody_is_alone(kind: str) -> None:
     settings = {"beta": 0.0} | ({"mu": 0.5} if kind == "eamsgd" else {})
     walks = run(4, kind, steps=6, settings=settings)
     [alone] = World(1).run(
-        lambda fabric: walk(fabric, kind, steps=6, settings=settings)
+        lambda fabric: run_rank(fabric, kind, steps=6, settings=settings)
     )
     np.testing.assert_array_equal(walks[0].models, alone.models)
-    np.testing.assert_array_equal(ends(walks)[1], start_of(0))
+    np.testing.assert_array_equal(ends(walks)[1], initial_model(0))
 
 
 @pytest.mark.parametrize("every", [1, 3])
@@ -97,7 +105,7 @@ def test_the_fixed_point_on_quadratics(every: int) -> None:
         workers + 1,
         "easgd",
         steps=600,
-        slope=bowl,
+        slope=quadratic_gradient,
         compute=0.001,
         optimizer=OptimizerSpec(lr=lr),
         settings={"beta": beta, "every": every},
@@ -124,7 +132,7 @@ def test_the_fixed_point_of_two_workers_that_take_turns_is_exact() -> None:
     By the last equation, the mean of x_0 and x_1 equals the mean of c_0 and c_1.
     """
     lr, alpha = 0.2, 0.3
-    step = 0.5 * lr  # 0.5 is the curvature of `bowl`
+    step = 0.5 * lr  # 0.5 is the curvature of `quadratic_gradient`
 
     walks = run(
         3,
@@ -153,11 +161,16 @@ def test_the_fixed_point_of_two_workers_that_take_turns_is_exact() -> None:
 def test_the_elastic_force_uses_one_difference_for_both_ends() -> None:
     """Check one exchange of one worker: x = 3, c = 1, alpha = 0.5, no gradient."""
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         start = np.full(2, 1.0 if fabric.rank else 3.0)
         settings = {"beta": 0.5}
-        return walk(
-            fabric, "easgd", slope=flat, steps=1, start=start, settings=settings
+        return run_rank(
+            fabric,
+            "easgd",
+            slope=zero_gradient,
+            steps=1,
+            start=start,
+            settings=settings,
         )
 
     models, center = ends(World(2).run(work))
@@ -169,19 +182,21 @@ def test_the_model_that_is_sent_is_the_one_before_the_local_step() -> None:
     """x = c = 1 at the start: the first d is zero though a gradient is computed."""
     walks = run(2, "easgd", steps=1, slope=lambda *_: 1.0)
     models, center = ends(walks)
-    np.testing.assert_allclose(models[0], start_of(0) - 0.1, rtol=0, atol=1e-15)
-    np.testing.assert_array_equal(center, start_of(0))
+    np.testing.assert_allclose(models[0], initial_model(0) - 0.1, rtol=0, atol=1e-15)
+    np.testing.assert_array_equal(center, initial_model(0))
 
 
 def test_momentum_is_nesterovs_at_the_model_ahead() -> None:
     """Check three steps of v <- mu v - lr g(x + mu v), x <- x + v; no elastic force."""
     settings = {"beta": 0.0, "mu": 0.5}
     [found] = World(1).run(
-        lambda fabric: walk(fabric, "eamsgd", steps=3, slope=bowl, settings=settings)
+        lambda fabric: run_rank(
+            fabric, "eamsgd", steps=3, slope=quadratic_gradient, settings=settings
+        )
     )
-    x, v = start_of(0), np.zeros(7)
+    x, v = initial_model(0), np.zeros(7)
     for model in found.models[1:]:
-        v = 0.5 * v - 0.1 * bowl(0, 0, x + 0.5 * v)
+        v = 0.5 * v - 0.1 * quadratic_gradient(0, 0, x + 0.5 * v)
         x = x + v
         np.testing.assert_allclose(model, x, rtol=0, atol=1e-15)
 

@@ -11,7 +11,7 @@ from dsgd_bench.exchanges.codecs import CODECS, CodecName
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
-from dsgd_bench.testing.harness import Walk, walk
+from dsgd_bench.testing.harness import RankRecord, run_rank
 from tests.algorithms.test_choco import read
 from tests.support.worlds import Ranks
 
@@ -27,9 +27,9 @@ def test_models_follow_the_recursion_of_the_paper(
     The change of h is compressed again before it is sent to all ranks.
     """
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         settings = {"codec": codec, "share": SHARE}
-        return walk(fabric, "ef21", steps=STEPS, settings=settings)
+        return run_rank(fabric, "ef21", steps=STEPS, settings=settings)
 
     walks = world.together(size, work)
     x = walks[0].models[0]
@@ -58,10 +58,10 @@ def distance(kind: str) -> float:
     def slope(rank: int, step: int, x: Array) -> Array:
         return 0.5 * (x - centers[rank])
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         more: dict[str, Any] = {"slope": slope, "optimizer": OptimizerSpec(lr=0.2)}
         settings = {"codec": "top", "share": 0.4}
-        return walk(fabric, kind, steps=150, compute=0.0, settings=settings, **more)
+        return run_rank(fabric, kind, steps=150, compute=0.0, settings=settings, **more)
 
     final = World(3).run(work)[0].final
     return float(np.abs(final - np.mean(centers, axis=0)).max())

@@ -13,7 +13,13 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.harness import Slope, Walk, bowl, start_of, walk
+from dsgd_bench.testing.harness import (
+    GradientFunction,
+    RankRecord,
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+)
 
 WORKERS = 4
 
@@ -36,14 +42,16 @@ def centers() -> Array:
     return np.array([np.cos(np.arange(7) + rank) for rank in range(WORKERS)])
 
 
-def settle(kind: str, slope: Slope, lr: float, **more: Any) -> tuple[Array, list[int]]:
+def settle(
+    kind: str, slope: GradientFunction, lr: float, **more: Any
+) -> tuple[Array, list[int]]:
     """Return the final center (or mean model) and the workers' step counts."""
     ranks = WORKERS + ("center" in ALGORITHMS[kind].traits)
     more["settings"] = ALGORITHMS[kind].checked_with  # its contracts hold with these
     more["optimizer"] = OptimizerSpec(lr=lr)
 
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, kind, slope=slope, **more)
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(fabric, kind, slope=slope, **more)
 
     walks = World(ranks).run(work)
     workers = [w for w in walks if not w.serves]
@@ -77,7 +85,7 @@ def test_a_slow_worker_counts_by_its_rate_where_nobody_waits(kind: str) -> None:
     """
     slow = SlowdownSpec("constant", ranks=(0,), factor=5.0)
     budget = BudgetSpec(seconds=1.2)
-    final, steps = settle(kind, bowl, 0.05, budget=budget, slowdown=slow)
+    final, steps = settle(kind, quadratic_gradient, 0.05, budget=budget, slowdown=slow)
     rates = np.array(steps) / sum(steps)
     np.testing.assert_allclose(rates, np.array([1, 5, 5, 5]) / 16, rtol=0.05)
     weighted, plain = rates @ centers(), centers().mean(axis=0)
@@ -89,7 +97,7 @@ def test_a_slow_worker_counts_by_its_rate_where_nobody_waits(kind: str) -> None:
 
 def test_where_all_wait_a_slow_worker_counts_like_any_other() -> None:
     slow = SlowdownSpec("constant", ranks=(0,), factor=5.0)
-    final, _ = settle("allreduce", bowl, 0.05, steps=1200, slowdown=slow)
+    final, _ = settle("allreduce", quadratic_gradient, 0.05, steps=1200, slowdown=slow)
     # 0.975**1200 = 6e-14 of the initial error remains
     np.testing.assert_allclose(final, centers().mean(axis=0), rtol=0, atol=1e-12)
-    assert np.abs(final - start_of(0)).max() > 0.1
+    assert np.abs(final - initial_model(0)).max() > 0.1

@@ -4,7 +4,7 @@ import numpy as np
 
 from dsgd_bench import graphs
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.testing.harness import Walk, walk
+from dsgd_bench.testing.harness import RankRecord, run_rank
 from tests.support.worlds import Ranks
 
 
@@ -12,8 +12,8 @@ def test_models_follow_the_two_kinds_of_steps(world: Ranks, size: int) -> None:
     """X <- (X - lr G(X)) W, or the mean of X - lr G(X); a model per row here."""
     every, settings = 3, {"graph": "ring", "every": 3}
 
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, "gossip-pga", steps=8, settings=settings)
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(fabric, "gossip-pga", steps=8, settings=settings)
 
     walks = world.together(size, work)
     models = np.array([w.models for w in walks]).swapaxes(0, 1)
@@ -28,9 +28,9 @@ def test_models_follow_the_two_kinds_of_steps(world: Ranks, size: int) -> None:
 
 
 def test_a_mean_in_every_step_is_allreduce(world: Ranks, size: int) -> None:
-    def work(fabric: Fabric) -> tuple[Walk, Walk]:
-        ours = walk(fabric, "gossip-pga", steps=8, settings={"every": 1})
-        return ours, walk(fabric, "allreduce", steps=8)
+    def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
+        ours = run_rank(fabric, "gossip-pga", steps=8, settings={"every": 1})
+        return ours, run_rank(fabric, "allreduce", steps=8)
 
     for ours, theirs in world.together(size, work):
         # rounding error from averaging models instead of gradients

@@ -10,22 +10,22 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import SlowdownSpec
-from dsgd_bench.testing.harness import Walk, walk
+from dsgd_bench.testing.harness import RankRecord, run_rank
 
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=7.0)
 
 
-def run(kind: str, steps: int = 30, **settings: Any) -> list[Walk]:
+def run(kind: str, steps: int = 30, **settings: Any) -> list[RankRecord]:
     """Run four workers, one of them a straggler, and a server (the last rank)."""
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         more: dict[str, Any] = {"compute": 0.01, "slowdown": SLOW, "steps": steps}
-        return walk(fabric, kind, settings=settings, **more)
+        return run_rank(fabric, kind, settings=settings, **more)
 
     return World(5, AdversarialNetwork(jitter=0.3)).run(work)
 
 
-def models(walks: list[Walk]) -> Array:
+def models(walks: list[RankRecord]) -> Array:
     return np.array(walks[-1].models)
 
 

@@ -9,14 +9,14 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.harness import Walk, start_of, walk
+from dsgd_bench.testing.harness import RankRecord, initial_model, run_rank
 from tests.support.worlds import Ranks
 
 
 def test_averaging_in_every_step_is_allreduce(world: Ranks, size: int) -> None:
-    def work(fabric: Fabric) -> tuple[Walk, Walk]:
-        ours = walk(fabric, "localsgd", steps=8, settings={"every": 1})
-        return ours, walk(fabric, "allreduce", steps=8)
+    def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
+        ours = run_rank(fabric, "localsgd", steps=8, settings={"every": 1})
+        return ours, run_rank(fabric, "allreduce", steps=8)
 
     for ours, theirs in world.together(size, work):
         # rounding error from averaging models instead of gradients
@@ -26,9 +26,9 @@ def test_averaging_in_every_step_is_allreduce(world: Ranks, size: int) -> None:
 def test_sparse_averages_of_a_whole_model_are_those_of_every_step(
     world: Ranks, size: int
 ) -> None:
-    def work(fabric: Fabric) -> tuple[Walk, Walk]:
-        ours = walk(fabric, "sparta", steps=8, settings={"share": 1.0})
-        return ours, walk(fabric, "localsgd", steps=8, settings={"every": 1})
+    def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
+        ours = run_rank(fabric, "sparta", steps=8, settings={"share": 1.0})
+        return ours, run_rank(fabric, "localsgd", steps=8, settings={"every": 1})
 
     for ours, theirs in world.together(size, work):
         np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-15)
@@ -36,7 +36,8 @@ def test_sparse_averages_of_a_whole_model_are_those_of_every_step(
 
 def test_sparse_averages_come_to_every_element_in_turn(world: Ranks, size: int) -> None:
     walks = world.together(
-        size, lambda fabric: walk(fabric, "sparta", steps=9, settings={"share": 0.3})
+        size,
+        lambda fabric: run_rank(fabric, "sparta", steps=9, settings={"share": 0.3}),
     )
     models = np.array([w.models for w in walks])
     for step in range(1, 10):
@@ -53,7 +54,9 @@ def test_models_are_equal_after_every_averaging_and_alone_in_between(
 ) -> None:
     walks = world.together(
         size,
-        lambda fabric: walk(fabric, "localsgd", steps=11, settings={"every": every}),
+        lambda fabric: run_rank(
+            fabric, "localsgd", steps=11, settings={"every": every}
+        ),
     )
     models = np.array([w.models for w in walks])
     for step in range(12):
@@ -76,12 +79,12 @@ def final_error(curvatures: Array, every: int, lr: float) -> float:
     def slope(rank: int, step: int, x: Array) -> Array:
         return curvatures[rank] * (x - np.cos(np.arange(x.size) + rank))
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         more: dict[str, Any] = {
             "optimizer": OptimizerSpec(lr=lr),
             "settings": {"every": every},
         }
-        return walk(fabric, "localsgd", slope=slope, steps=900, compute=0.0, **more)
+        return run_rank(fabric, "localsgd", slope=slope, steps=900, compute=0.0, **more)
 
     final = World(len(curvatures)).run(work)[0].final
     centers = np.array([np.cos(np.arange(7) + r) for r in range(len(curvatures))])
@@ -111,16 +114,16 @@ def test_post_local_sgd_is_allreduce_first_and_local_afterwards(
 ) -> None:
     """With 1024 samples and batch size 1, the switch comes after 4 steps."""
 
-    def work(fabric: Fabric) -> tuple[Walk, Walk]:
+    def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
         after = 4 * fabric.size / 1024
         budget = BudgetSpec(steps=10)
-        ours = walk(
+        ours = run_rank(
             fabric,
             "postlocal",
             budget=budget,
             settings={"after": after, "every": 3},
         )
-        return ours, walk(fabric, "allreduce", budget=budget)
+        return ours, run_rank(fabric, "allreduce", budget=budget)
 
     results = world.together(size, work)
     for ours, theirs in results:
@@ -145,7 +148,7 @@ def test_jitter_averages_out_between_two_meetings() -> None:
                 "settings": {"every": every},
             }
             return float(
-                walk(fabric, "localsgd", steps=40, **more).column("duration").sum()
+                run_rank(fabric, "localsgd", steps=40, **more).column("duration").sum()
             )
 
         return max(World(4).run(work))
@@ -154,11 +157,11 @@ def test_jitter_averages_out_between_two_meetings() -> None:
 
 
 def test_the_start_may_differ_and_is_averaged_away() -> None:
-    def work(fabric: Fabric) -> Walk:
-        start = start_of(fabric.rank)
-        return walk(fabric, "localsgd", start=start, steps=4, settings={"every": 4})
+    def work(fabric: Fabric) -> RankRecord:
+        start = initial_model(fabric.rank)
+        return run_rank(fabric, "localsgd", start=start, steps=4, settings={"every": 4})
 
     walks = World(3).run(work)
-    spent = np.mean([w.spent for w in walks], axis=0)
-    expected = np.mean([start_of(rank) for rank in range(3)], axis=0) - 0.1 * spent
+    spent = np.mean([w.gradient_sum for w in walks], axis=0)
+    expected = np.mean([initial_model(rank) for rank in range(3)], axis=0) - 0.1 * spent
     np.testing.assert_allclose(walks[1].final, expected, rtol=0, atol=1e-14)

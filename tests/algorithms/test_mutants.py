@@ -23,9 +23,9 @@ from dsgd_bench.exchanges.wait_free_replicas import WaitFreeReplicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.strict_window import StrictWindow, StrictWordWindow
 from dsgd_bench.spec.ranges import GraphName
-from dsgd_bench.testing.broken import ContractError
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
+from dsgd_bench.testing.violations import ContractError
 from tests.support.hostile import SCHEDULES
 from tests.unit.exchanges import test_replicas as replica_contracts
 

@@ -8,23 +8,27 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.graphs import make
-from dsgd_bench.testing.harness import Walk, walk
-from dsgd_bench.testing.ranks import Ranks
+from dsgd_bench.testing.harness import RankRecord, run_rank
+from dsgd_bench.testing.ranks import RankBackend
 
 
-def walks(world: Ranks, size: int, kind: str, **settings: Any) -> list[Walk]:
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, kind, steps=13, settings=settings)
+def walks(
+    world: RankBackend, size: int, kind: str, **settings: Any
+) -> list[RankRecord]:
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(fabric, kind, steps=13, settings=settings)
 
     return list(world.together(size, work))
 
 
-def models(found: list[Walk]) -> Array:
+def models(found: list[RankRecord]) -> Array:
     """Return the models of all ranks, shape (ranks, steps + 1, dim)."""
     return np.array([w.models for w in found])
 
 
-def test_outer_steps_follow_the_rule_of_the_paper(world: Ranks, size: int) -> None:
+def test_outer_steps_follow_the_rule_of_the_paper(
+    world: RankBackend, size: int
+) -> None:
     every, a, mu = 2, 0.7, 0.5
     found = walks(world, size, "noloco", every=every, outer_lr=a, outer_momentum=mu)
     graph = make("one-peer-random", size)
@@ -43,7 +47,7 @@ def test_outer_steps_follow_the_rule_of_the_paper(world: Ranks, size: int) -> No
         np.testing.assert_allclose(models(found)[:, step], x, rtol=0, atol=1e-13)
 
 
-def test_on_a_complete_graph_it_is_diloco(world: Ranks, size: int) -> None:
+def test_on_a_complete_graph_it_is_diloco(world: RankBackend, size: int) -> None:
     same: dict[str, Any] = {"every": 3, "outer_lr": 0.7, "outer_momentum": 0.5}
     ours = models(walks(world, size, "noloco", graph="complete", **same))
     theirs = models(walks(world, size, "diloco", nesterov=False, **same))
@@ -60,7 +64,9 @@ def test_the_mean_moves_as_that_of_diloco_and_outer_models_stay_together() -> No
         settings = {"every": 2, "outer_lr": 0.7, "outer_momentum": 0.5, **more}
 
         def work(fabric: Fabric) -> Array:
-            return walk(fabric, kind, slope=slope, steps=steps, settings=settings).final
+            return run_rank(
+                fabric, kind, slope=slope, steps=steps, settings=settings
+            ).final
 
         return np.array(World(5).run(work))
 
@@ -73,9 +79,9 @@ def test_the_mean_moves_as_that_of_diloco_and_outer_models_stay_together() -> No
 def test_a_run_that_was_stopped_goes_on_with_the_next_pairs() -> None:
     def work(fabric: Fabric) -> tuple[Array, Array]:
         settings = {"every": 2}
-        whole = walk(fabric, "noloco", steps=12, settings=settings)
-        first = walk(fabric, "noloco", steps=6, settings=settings)
-        rest = walk(fabric, "noloco", steps=12, settings=settings, before=first)
+        whole = run_rank(fabric, "noloco", steps=12, settings=settings)
+        first = run_rank(fabric, "noloco", steps=6, settings=settings)
+        rest = run_rank(fabric, "noloco", steps=12, settings=settings, before=first)
         return whole.final, rest.final
 
     for whole, resumed in World(5).run(work):

@@ -9,7 +9,12 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.harness import Walk, bowl, start_of, walk
+from dsgd_bench.testing.harness import (
+    RankRecord,
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+)
 
 LR = 0.2
 PLAIN: dict[str, Any] = {"warmup": 0, "local": "none"}
@@ -19,8 +24,8 @@ def run(size: int, *, network: AdversarialNetwork | None = None, **more: Any) ->
     """Return the workers' results and every version of the global model."""
     more = {"compute": 0.01, "optimizer": OptimizerSpec(lr=LR), **more}
 
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, "odsgd", **more)
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(fabric, "odsgd", **more)
 
     walks = World(size, network).run(work)
     workers = [w for w in walks if not w.serves]
@@ -33,7 +38,7 @@ def test_one_worker_is_sequential_sgd_bit_for_bit() -> None:
     """Test with and without a server, during and after the warm-up."""
     optimizer = OptimizerSpec(lr=LR)
     [expected] = World(1).run(
-        lambda fabric: walk(fabric, "allreduce", steps=9, optimizer=optimizer)
+        lambda fabric: run_rank(fabric, "allreduce", steps=9, optimizer=optimizer)
     )
     for size in (1, 2):
         for warmup in (0, 4, 20):
@@ -47,7 +52,7 @@ def test_one_worker_is_sequential_sgd_bit_for_bit() -> None:
 def test_the_warm_up_is_ssgd(local: str) -> None:
     more: dict[str, Any] = {"steps": 6, "optimizer": OptimizerSpec(lr=LR, momentum=0.9)}
     ours, _ = run(4, settings={"warmup": 6, "local": local}, **more)
-    theirs = World(4).run(lambda fabric: walk(fabric, "ssgd", **more))
+    theirs = World(4).run(lambda fabric: run_rank(fabric, "ssgd", **more))
     for left, right in zip(ours, theirs[:3], strict=True):
         np.testing.assert_array_equal(left.models, right.models)
 
@@ -63,7 +68,9 @@ def test_every_version_comes_from_gradients_at_the_models_before_it() -> None:
     """x^k+1 = x^k - lr mean g(y_i^k), and y_i^k+1 = x^k - lr g_i^k: one step late."""
     workers, center = run(4, steps=8, settings=PLAIN)
     for k in range(7):
-        g = np.array([bowl(rank, k, w.models[k]) for rank, w in enumerate(workers)])
+        g = np.array(
+            [quadratic_gradient(rank, k, w.models[k]) for rank, w in enumerate(workers)]
+        )
         expected = center[k] - LR * g.mean(axis=0)
         # rounding error of one step
         np.testing.assert_allclose(center[k + 1], expected, rtol=0, atol=1e-15)
@@ -158,8 +165,8 @@ def test_communication_hides_behind_the_gradient() -> None:
     """Transfers of 5 ms each way overlap a 20 ms gradient; SSGD pays for both."""
 
     def step_of(kind: str, settings: dict[str, Any]) -> float:
-        def work(fabric: Fabric) -> Walk:
-            return walk(fabric, kind, steps=8, compute=0.02, settings=settings)
+        def work(fabric: Fabric) -> RankRecord:
+            return run_rank(fabric, kind, steps=8, compute=0.02, settings=settings)
 
         walks = World(4, AdversarialNetwork(latency=5e-3)).run(work)
         return float(np.median(walks[0].column("duration")))
@@ -185,17 +192,17 @@ def test_the_fixed_point_on_quadratics_is_the_optimum() -> None:
 def test_the_last_gradient_is_not_lost() -> None:
     """After closing, every worker's final model includes all gradients."""
     workers, _ = run(4, steps=5, settings=PLAIN)
-    spent = np.mean([w.spent for w in workers], axis=0)
+    spent = np.mean([w.gradient_sum for w in workers], axis=0)
     for w in workers:
         np.testing.assert_allclose(
-            w.final, start_of(0) - LR * spent, rtol=0, atol=1e-14
+            w.final, initial_model(0) - LR * spent, rtol=0, atol=1e-14
         )
 
 
 def test_the_server_has_the_momentum_and_the_local_update_none() -> None:
     optimizer = OptimizerSpec(lr=LR, momentum=0.5)
     workers, center = run(4, steps=4, settings=PLAIN, optimizer=optimizer)
-    x: Array = start_of(0)
+    x: Array = initial_model(0)
     velocity = np.zeros_like(x)
     for k in range(3):
         g = np.array([w.gradients[k] for w in workers])

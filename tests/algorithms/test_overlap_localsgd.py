@@ -9,17 +9,19 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.network import AdversarialNetwork
-from dsgd_bench.testing.harness import Walk, walk
-from dsgd_bench.testing.ranks import Ranks
+from dsgd_bench.testing.harness import RankRecord, run_rank
+from dsgd_bench.testing.ranks import RankBackend
 
 KIND = "overlap-localsgd"
 
 
-def test_models_follow_the_recursion_of_the_paper(world: Ranks, size: int) -> None:
+def test_models_follow_the_recursion_of_the_paper(
+    world: RankBackend, size: int
+) -> None:
     every, alpha, beta = 3, 0.6, 0.7
     settings = {"every": every, "alpha": alpha, "beta": beta}
     walks = world.together(
-        size, lambda fabric: walk(fabric, KIND, steps=13, settings=settings)
+        size, lambda fabric: run_rank(fabric, KIND, steps=13, settings=settings)
     )
     x = np.array([w.models[0] for w in walks])
     z, v = x[0].copy(), np.zeros_like(x[0])
@@ -45,9 +47,9 @@ def test_steps_are_shorter_by_what_the_anchor_takes_back(
     def slope(rank: int, _step: int, x: Array) -> Array:
         return np.full_like(x, 1.0 + rank)  # the mean over three ranks is 2
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         settings = {"every": every, "alpha": alpha, "beta": beta}
-        return walk(fabric, KIND, slope=slope, steps=steps, settings=settings)
+        return run_rank(fabric, KIND, slope=slope, steps=steps, settings=settings)
 
     models = np.array([w.models for w in World(3).run(work)])
     moved = models[:, steps - every].mean(axis=0) - models[:, steps].mean(axis=0)
@@ -61,7 +63,7 @@ def test_a_mean_that_takes_as_long_as_the_steps_in_between_costs_no_time() -> No
     def seconds(kind: str) -> float:
         def work(fabric: Fabric) -> float:
             more: dict[str, Any] = {"compute": 0.01, "settings": {"every": 4}}
-            rows = walk(fabric, kind, steps=40, **more)
+            rows = run_rank(fabric, kind, steps=40, **more)
             return float(rows.column("duration").sum())
 
         return max(World(4, AdversarialNetwork(latency=0.035)).run(work))

@@ -26,10 +26,10 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.graphs import Graph
 from dsgd_bench.spec.ranges import GraphName, Servers
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
-from dsgd_bench.testing.broken import ContractError
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import CONTRACTS
-from dsgd_bench.testing.harness import walk
+from dsgd_bench.testing.harness import run_rank
+from dsgd_bench.testing.violations import ContractError
 from tests.algorithms import (
     test_dpsgd,
     test_easgd,
@@ -389,7 +389,7 @@ def test_a_bound_on_running_ahead_that_is_too_small_is_caught(breed: Breed) -> N
         for milliseconds in range(50, 70):
             budget = BudgetSpec(seconds=milliseconds / 1000)
             walks = World(3).run(
-                partial(walk, algorithm="localsgd", budget=budget, slowdown=slow)
+                partial(run_rank, algorithm="localsgd", budget=budget, slowdown=slow)
             )
             counts.add(len({len(w.models) for w in walks}))
         return counts

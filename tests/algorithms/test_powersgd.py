@@ -15,22 +15,28 @@ from dsgd_bench.exchanges.low_rank_allreduce import LowRankAllReduce
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import Interconnect, World
 from dsgd_bench.spec.network import NetworkSpec
-from dsgd_bench.testing.harness import Sloped, Walk, bowl, start_of, walk
+from dsgd_bench.testing.harness import (
+    RankRecord,
+    ScriptedProblem,
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+)
 from tests.support.worlds import Ranks
 
 SHAPES = ((6, 5), (5,), (3, 4, 2), (2, 2), ())
 """A weight, a bias, a convolution, a weight too small to factorize, and a scalar."""
 
 
-def run(world: Ranks, size: int, r: int, steps: int = 9) -> list[Walk]:
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, "powersgd", steps=steps, settings={"r": r})
+def run(world: Ranks, size: int, r: int, steps: int = 9) -> list[RankRecord]:
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(fabric, "powersgd", steps=steps, settings={"r": r})
 
     return world.together(size, work)
 
 
 def test_at_full_rank_it_is_allreduce(world: Ranks, size: int) -> None:
-    theirs = world.together(size, lambda fabric: walk(fabric, "allreduce", steps=9))
+    theirs = world.together(size, lambda fabric: run_rank(fabric, "allreduce", steps=9))
     for ours, other in zip(run(world, size, 3), theirs, strict=True):
         # seven elements form a matrix with three rows; rounding error of products
         np.testing.assert_allclose(ours.models, other.models, rtol=0, atol=1e-13)
@@ -41,7 +47,7 @@ def test_the_model_is_where_all_gradients_led_but_for_what_is_kept(
 ) -> None:
     """x_T = x_0 - lr (sum of mean gradients - mean e_i), whatever the rank."""
     walks = run(world, size, 1)
-    spent = np.mean([w.spent for w in walks], axis=0)
+    spent = np.mean([w.gradient_sum for w in walks], axis=0)
     lost = np.mean([w.state.arrays["lost"][: spent.size] for w in walks], axis=0)
     assert np.abs(lost).max() > 1e-3
     for w in walks:
@@ -58,7 +64,9 @@ def test_what_is_lost_stays_small_on_uneven_shards() -> None:
 
     def lost(steps: int) -> float:
         def work(fabric: Fabric) -> float:
-            w = walk(fabric, "powersgd", slope=slope, steps=steps, settings={"r": 1})
+            w = run_rank(
+                fabric, "powersgd", slope=slope, steps=steps, settings={"r": 1}
+            )
             return float(np.abs(w.state.arrays["lost"]).max())
 
         return max(World(4).run(work))
@@ -69,15 +77,15 @@ def test_what_is_lost_stays_small_on_uneven_shards() -> None:
 # --- by layer
 
 
-def by_layer(world: Ranks, size: int, r: int) -> list[Walk]:
+def by_layer(world: Ranks, size: int, r: int) -> list[RankRecord]:
     """Run layer-wise PowerSGD on a model with `SHAPES`."""
 
-    def work(fabric: Fabric) -> Walk:
-        start = start_of(0, sum(map(prod, SHAPES)))
-        problem = Sloped(fabric.rank, start, bowl)
+    def work(fabric: Fabric) -> RankRecord:
+        start = initial_model(0, sum(map(prod, SHAPES)))
+        problem = ScriptedProblem(fabric.rank, start, quadratic_gradient)
         problem.shapes = SHAPES
         more: dict[str, Any] = {"problem": problem, "steps": 5}
-        return walk(fabric, "powersgd", settings={"r": r, "by_layer": True}, **more)
+        return run_rank(fabric, "powersgd", settings={"r": r, "by_layer": True}, **more)
 
     return world.together(size, work)
 

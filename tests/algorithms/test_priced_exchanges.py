@@ -17,7 +17,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.network import AdversarialNetwork, Interconnect
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import ProblemSpec, SlowdownSpec
-from dsgd_bench.testing.harness import walk
+from dsgd_bench.testing.harness import run_rank
 from dsgd_bench.trace.staleness import staleness
 
 MODEL = ProblemSpec("message", batch=1, settings={"dimension": 1000})
@@ -54,7 +54,7 @@ def gradients(
     """Return all gradients' staleness, sorted, and the mean step time in seconds."""
     problem = problems.make(MODEL, 0)
     walks = World(size, network).run(
-        lambda fabric: walk(
+        lambda fabric: run_rank(
             fabric,
             kind,
             problem=problem,

@@ -12,7 +12,7 @@ import pytest
 
 import dsgd_bench
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.bounds import bound
+from dsgd_bench.analysis.bounds import step_time_bound
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.expectations.checks import check_expectations
 from dsgd_bench.analysis.links import Links
@@ -31,7 +31,7 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
-from dsgd_bench.testing.harness import walk
+from dsgd_bench.testing.harness import run_rank
 from dsgd_bench.trace import Trace
 from tests.support.simulated import simulated
 from tests.support.worlds import Ranks
@@ -90,7 +90,7 @@ def told(kind: str, recorded: Callable[..., Trace], *, copy: bool) -> dict[str, 
     return {
         "verification": [verify_trace(trace).checks for trace in own],
         "expectations": check_expectations(lines),
-        "bounds": [bound(trace.trial, 1000, LINKS) for trace in own],
+        "bounds": [step_time_bound(trace.trial, 1000, LINKS) for trace in own],
         "counted": [nic_traffic_ratio(trace) for trace in own],
         "lines": [results.results(lines).cells, results.work(lines).cells],
     }
@@ -115,13 +115,13 @@ def test_a_copy_takes_the_same_steps_everywhere(
 
     def work(kind: str) -> Any:
         def both(fabric: Fabric) -> Any:
-            return walk(fabric, kind, steps=4)
+            return run_rank(fabric, kind, steps=4)
 
         return world.together(size, both)
 
     for one, other in zip(work("dpsgd"), work(COPY), strict=True):
         np.testing.assert_array_equal(one.models, other.models)
-        assert one.handed_over == other.handed_over
+        assert one.bytes_submitted == other.bytes_submitted
 
 
 @pytest.mark.slow

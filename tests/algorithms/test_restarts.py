@@ -6,9 +6,15 @@ import pytest
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
-from dsgd_bench.testing.harness import Sloped, a_trial, bowl, start_of, walk
+from dsgd_bench.testing.harness import (
+    ScriptedProblem,
+    initial_model,
+    make_trial,
+    quadratic_gradient,
+    run_rank,
+)
 from dsgd_bench.trial.budget import Budget
-from dsgd_bench.trial.worker import Worker
+from dsgd_bench.trial.worker import TrialWorker
 from tests.support.worlds import Ranks
 
 LR = 0.1
@@ -18,7 +24,7 @@ both = pytest.mark.parametrize("kind", ["rennala", "malenia"])
 
 def run(kind, ranks=5, network=None, seed=3, **more):
     return World(ranks, network or AdversarialNetwork(), seed).run(
-        lambda fabric: walk(fabric, kind, **more)
+        lambda fabric: run_rank(fabric, kind, **more)
     )
 
 
@@ -62,15 +68,15 @@ def test_an_abandoned_gradient_is_waiting_and_no_samples():
 
 
 def test_an_abandoned_mini_batch_is_used_again():
-    class Recording(Sloped):
+    class Recording(ScriptedProblem):
         def gradient(self, x, indices, out, ready=None):
             batches.append(indices.tolist())
             return super().gradient(x, indices, out, ready)
 
     def work(fabric, interruptions):
-        problem = Recording(0, start_of(0), bowl)
-        worker = Worker(a_trial(fabric, "rennala"), problem, fabric)
-        x, g = start_of(0), start_of(0)
+        problem = Recording(0, initial_model(0), quadratic_gradient)
+        worker = TrialWorker(make_trial(fabric, "rennala"), problem, fabric)
+        x, g = initial_model(0), initial_model(0)
         return [
             worker.interruptible_gradient(x, g, lambda _, i=i: i) for i in interruptions
         ]
@@ -106,9 +112,9 @@ def test_every_update_is_a_mean_of_gradients_of_the_newest_model(kind, servers, 
         part = server.models[0] != 0
         updates = len(update_times(server))
         assert updates > 1
-        expected = start_of(0)[part] * (1 - LR) ** updates
+        expected = initial_model(0)[part] * (1 - LR) ** updates
         np.testing.assert_allclose(server.final[part], expected, rtol=1e-12)
-    assert sum(w.handed_over for w in walks[4:]) == sum(
+    assert sum(w.bytes_submitted for w in walks[4:]) == sum(
         w.column("bytes_in").sum() for w in walks[:4]
     )
 
@@ -119,7 +125,7 @@ def test_a_straggler_is_interrupted_on_every_fabric(world: Ranks):
     def work(fabric):
         slow = SlowdownSpec("constant", ranks=(0,), factor=1000.0)
         more = {"compute": 0.002, "slowdown": slow, "settings": {"batch": 1}}
-        return walk(fabric, "rennala", steps=5 if fabric.rank else 1, **more)
+        return run_rank(fabric, "rennala", steps=5 if fabric.rank else 1, **more)
 
     slow, _, server = world.together(3, work)
     assert slow.counts["abandoned"] >= 1
@@ -136,7 +142,7 @@ def test_rank_0_announces_a_stop_although_it_completes_no_gradient(monkeypatch):
             spec, board, batch=1, epoch=1, workers=4, synchronous=False, stop=stop
         )
 
-    monkeypatch.setattr("dsgd_bench.testing.harness.a_budget", stoppable)
+    monkeypatch.setattr("dsgd_bench.testing.harness.make_budget", stoppable)
     more = {"compute": 1.0, "slowdown": SLOW, "budget": BudgetSpec(seconds=100.0)}
     slow, *others = run("rennala", **more)
     assert len(slow.rows) == 1

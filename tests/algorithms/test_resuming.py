@@ -32,17 +32,17 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.testing.harness import (
-    Walk,
-    bowl,
-    flat,
-    models_after,
-    own_start,
-    settled,
-    start_of,
-    walk,
-    workers,
+    RankRecord,
+    final_global_model,
+    global_model_after,
+    initial_model,
+    initial_model_for,
+    quadratic_gradient,
+    run_rank,
+    worker_records,
+    zero_gradient,
 )
-from dsgd_bench.trial.run import Run
+from dsgd_bench.trial.run import TrialRun
 from tests.support.worlds import Ranks
 
 STEPS = 30
@@ -127,7 +127,7 @@ def run(
 ) -> bool:
     """Simulate a trial until it stops or finishes; return whether it finished."""
     folder.mkdir(exist_ok=True)
-    work = Run(trial, folder, "resuming", "none", {}, stop, resumes)
+    work = TrialRun(trial, folder, "resuming", "none", {}, stop, resumes)
     finished = World(trial.ranks, NETWORK, seed).run(work)
     assert len(set(finished)) == 1
     return bool(finished[0])
@@ -254,16 +254,16 @@ def test_a_resumed_trial_that_misses_its_budget_is_invalid(seconds, check, tmp_p
 
 def stopped_and_resumed(
     world: Ranks, size: int, kind: str, slope: Any, **more: Any
-) -> tuple[list[Walk], list[Walk]]:
+) -> tuple[list[RankRecord], list[RankRecord]]:
     """Run every rank to step 5, stop, and resume until step 9."""
 
-    def first(fabric: Fabric) -> Walk:
-        start = own_start(kind, fabric.rank)
-        return walk(fabric, kind, slope=slope, start=start, steps=5, **more)
+    def first(fabric: Fabric) -> RankRecord:
+        start = initial_model_for(kind, fabric.rank)
+        return run_rank(fabric, kind, slope=slope, start=start, steps=5, **more)
 
-    def second(fabric: Fabric) -> Walk:
+    def second(fabric: Fabric) -> RankRecord:
         before = earlier[fabric.rank]
-        return walk(fabric, kind, slope=slope, steps=9, before=before, **more)
+        return run_rank(fabric, kind, slope=slope, steps=9, before=before, **more)
 
     earlier = world.together(size, first)
     return earlier, world.together(size, second, seed=1)
@@ -276,13 +276,17 @@ def test_the_mean_moves_by_the_gradients_of_both_parts(
 ) -> None:
     """Every message in flight at the stop is applied exactly once."""
     lr, settings = 0.1, ALGORITHMS[kind].checked_with  # its contracts hold with these
-    earlier, later = stopped_and_resumed(world, size, kind, bowl, settings=settings)
-    n = len(workers(later))
-    first = np.mean([own_start(kind, rank) for rank in range(size)], axis=0)
-    spent: Any = sum(w.spent for w in [*workers(earlier), *workers(later)])
+    earlier, later = stopped_and_resumed(
+        world, size, kind, quadratic_gradient, settings=settings
+    )
+    n = len(worker_records(later))
+    first = np.mean([initial_model_for(kind, rank) for rank in range(size)], axis=0)
+    spent: Any = sum(
+        w.gradient_sum for w in [*worker_records(earlier), *worker_records(later)]
+    )
     # rounding error of nine steps on models of order one
     np.testing.assert_allclose(
-        settled(later), first - lr / n * spent, rtol=0, atol=1e-13
+        final_global_model(later), first - lr / n * spent, rtol=0, atol=1e-13
     )
 
 
@@ -290,9 +294,9 @@ def test_the_mean_moves_by_the_gradients_of_both_parts(
 def test_push_sum_conserves_numerators_and_weights_over_a_stop(
     world: Ranks, size: int, kind: str
 ) -> None:
-    _, later = stopped_and_resumed(world, size, kind, flat)
+    _, later = stopped_and_resumed(world, size, kind, zero_gradient)
     mass: Any = sum(w.state.arrays["mass"] for w in later)
-    starts = sum(start_of(rank) for rank in range(size))
+    starts = sum(initial_model(rank) for rank in range(size))
     np.testing.assert_allclose(mass[:-1], starts, rtol=0, atol=1e-14 * size)
     assert mass[-1] == pytest.approx(size, abs=1e-14 * size)
 
@@ -301,14 +305,14 @@ def test_momentum_copies_of_acid_are_conserved_over_a_stop(
     world: Ranks, size: int
 ) -> None:
     """The sum of y starts as the sum of x, and nothing changes it."""
-    _, later = stopped_and_resumed(world, size, "acid", flat)
+    _, later = stopped_and_resumed(world, size, "acid", zero_gradient)
     copies = sum(w.state.arrays["copy"] for w in later)
-    starts = sum(start_of(rank) for rank in range(size))
+    starts = sum(initial_model(rank) for rank in range(size))
     np.testing.assert_allclose(copies, starts, rtol=0, atol=1e-13)
 
 
 def test_dasgd_drains_at_a_stop_and_counts_on(world: Ranks, size: int) -> None:
-    earlier, later = stopped_and_resumed(world, size, "dasgd", bowl)
+    earlier, later = stopped_and_resumed(world, size, "dasgd", quadratic_gradient)
     for w in earlier:
         np.testing.assert_allclose(w.final, earlier[0].final, rtol=0, atol=1e-14)
     for w in later:
@@ -322,8 +326,10 @@ def test_dasgd_drains_at_a_stop_and_counts_on(world: Ranks, size: int) -> None:
 def test_the_first_model_after_a_stop_is_the_last_before(
     world: Ranks, size: int, kind: str
 ) -> None:
-    earlier, later = stopped_and_resumed(world, size, kind, bowl)
-    np.testing.assert_array_equal(models_after(later, 0), models_after(earlier, 5))
+    earlier, later = stopped_and_resumed(world, size, kind, quadratic_gradient)
+    np.testing.assert_array_equal(
+        global_model_after(later, 0), global_model_after(earlier, 5)
+    )
 
 
 # --- failures

@@ -10,16 +10,16 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.harness import Walk, walk
+from dsgd_bench.testing.harness import RankRecord, run_rank
 
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=5.0)
 
 
-def run(kind: str, workers: int, **more: Any) -> list[Walk]:
+def run(kind: str, workers: int, **more: Any) -> list[RankRecord]:
     """Run the workers (the first is a straggler) and the server (the last rank)."""
 
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, kind, compute=0.01, slowdown=SLOW, **more)
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(fabric, kind, compute=0.01, slowdown=SLOW, **more)
 
     return World(workers + 1, AdversarialNetwork(jitter=0.3)).run(work)
 

@@ -22,7 +22,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.trace import Trace, open_trace
-from dsgd_bench.trial.run import Run
+from dsgd_bench.trial.run import TrialRun
 from tests.support.simulated import simulated
 
 SECONDS = 0.6
@@ -70,7 +70,7 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Trace]
     @functools.cache
     def once(kind: str) -> Trace:
         folder = tmp_path_factory.mktemp(kind)
-        World(4, NETWORK).run(Run(a_trial(kind), folder, "runs", "none", {}))
+        World(4, NETWORK).run(TrialRun(a_trial(kind), folder, "runs", "none", {}))
         return open_trace(folder / "trace.h5")
 
     return once

@@ -11,7 +11,14 @@ from dsgd_bench.exchanges.delay_compensation import DelayCompensation
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.harness import DIMENSION, Walk, bowl, flat, start_of, walk
+from dsgd_bench.testing.harness import (
+    DIMENSION,
+    RankRecord,
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+    zero_gradient,
+)
 from tests.support.worlds import Ranks
 
 SERVED = [name for name, a in ALGORITHMS.items() if "center" in a.traits]
@@ -22,9 +29,9 @@ def run(
 ) -> Any:
     """Return the workers' results and the server's model after each message."""
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         options: dict[str, Any] = {"compute": 0.01, **more}
-        return walk(fabric, kind, **options)
+        return run_rank(fabric, kind, **options)
 
     walks = World(size, network).run(work)
     servers = [w for w in walks if w.serves]
@@ -39,7 +46,7 @@ def run(
 @pytest.mark.parametrize("servers", [1, 2, 3])
 def test_the_synchronous_server_walks_as_allreduce_does(servers: int) -> None:
     workers, _ = run(3 + servers, "ssgd", steps=9, settings={"servers": servers})
-    expected = World(3).run(lambda fabric: walk(fabric, "allreduce", steps=9))
+    expected = World(3).run(lambda fabric: run_rank(fabric, "allreduce", steps=9))
     for ours, theirs in zip(workers, expected, strict=True):
         # dividing by n before or after the sum changes the rounding over nine steps
         np.testing.assert_allclose(ours.models, theirs.models, rtol=0, atol=1e-14)
@@ -51,7 +58,7 @@ def test_who_is_answered_first_sends_while_the_others_are_answered() -> None:
     more: dict[str, Any] = {
         "network": network,
         "compute": 0.0,
-        "slope": flat,
+        "slope": zero_gradient,
         "steps": 6,
     }
     workers, _ = run(4, "ssgd", **more)
@@ -67,12 +74,14 @@ def test_momentum_lives_at_the_server(world: Ranks, size: int) -> None:
     optimizer = OptimizerSpec(lr=0.1, momentum=0.9)
 
     def work(fabric: Fabric) -> list[Array]:
-        return walk(fabric, "ssgd", steps=9, optimizer=optimizer).models
+        return run_rank(fabric, "ssgd", steps=9, optimizer=optimizer).models
 
     models = world.together(size, work)[0]
     count = max(1, size - 1)
     expected = World(count).run(
-        lambda fabric: walk(fabric, "allreduce", steps=9, optimizer=optimizer).models
+        lambda fabric: (
+            run_rank(fabric, "allreduce", steps=9, optimizer=optimizer).models
+        )
     )[0]
     np.testing.assert_allclose(models, expected, rtol=0, atol=1e-13)
 
@@ -152,7 +161,7 @@ def test_every_gradient_is_applied_once_under_hostile_schedules(kind: str) -> No
     for seed in range(300):
         size, servers = 3 + seed % 4, 1 + seed % 2
 
-        def work(fabric: Fabric, servers: int = servers) -> Walk:
+        def work(fabric: Fabric, servers: int = servers) -> RankRecord:
             slow = SlowdownSpec("transient", factor=3.0, probability=0.5)
             settings: dict[str, Any] = {"servers": servers}
             if "warmup" in ALGORITHMS[kind].settings:
@@ -162,15 +171,19 @@ def test_every_gradient_is_applied_once_under_hostile_schedules(kind: str) -> No
                 "compute": 1e-5,
                 "settings": settings,
             }
-            return walk(fabric, kind, steps=4, **more)
+            return run_rank(fabric, kind, steps=4, **more)
 
         network = AdversarialNetwork(latency=2e-6, bandwidth=2e7, jitter=3.0)
         walks = World(size, network, seed).run(work)
-        spent = np.mean([w.spent for w in walks if not w.serves], axis=0)
+        spent = np.mean([w.gradient_sum for w in walks if not w.serves], axis=0)
         center = np.sum([w.final for w in walks if w.serves], axis=0)
         # rounding error of about twenty gradients
         np.testing.assert_allclose(
-            center, start_of(0) - 0.1 * spent, rtol=0, atol=1e-13, err_msg=f"{seed}"
+            center,
+            initial_model(0) - 0.1 * spent,
+            rtol=0,
+            atol=1e-13,
+            err_msg=f"{seed}",
         )
 
 
@@ -196,7 +209,7 @@ def test_a_slow_worker_holds_up_only_the_synchronous_server() -> None:
 def test_waiting_at_a_busy_server_is_booked_as_waiting() -> None:
     """Messages of 10 ms arrive simultaneously, so each queues behind earlier ones."""
     network = AdversarialNetwork(latency=0.0, bandwidth=DIMENSION * 8 / 0.01)
-    workers, _ = run(5, "asgd", steps=4, network=network, slope=flat)
+    workers, _ = run(5, "asgd", steps=4, network=network, slope=zero_gradient)
     for w in workers:
         assert (w.column("waiting") + w.column("transfer") > 0.019).all()
 
@@ -215,7 +228,7 @@ def test_without_compensation_it_is_asgd() -> None:
 @pytest.mark.parametrize("variant", ["constant", "adaptive"])
 def test_one_worker_has_nothing_to_compensate(variant: str) -> None:
     """The server's x equals the worker's, with or without a separate server rank."""
-    [expected] = World(1).run(lambda fabric: walk(fabric, "allreduce", steps=6))
+    [expected] = World(1).run(lambda fabric: run_rank(fabric, "allreduce", steps=6))
     for size in (1, 2):
         [found], _ = run(size, "dcasgd", steps=6, settings={"variant": variant})
         np.testing.assert_allclose(found.models, expected.models, rtol=0, atol=1e-14)
@@ -282,7 +295,7 @@ def test_a_bowl_is_left_less_late_with_compensation() -> None:
 
 def test_a_server_carries_a_model_each_way_per_gradient(world: Ranks) -> None:
     def work(fabric: Fabric) -> tuple[bool, float, float, int]:
-        w = walk(fabric, "asgd", steps=5, slope=bowl)
+        w = run_rank(fabric, "asgd", steps=5, slope=quadratic_gradient)
         out, into = w.column("bytes_out").sum(), w.column("bytes_in").sum()
         return w.serves, float(out), float(into), len(w.rows)
 

@@ -24,7 +24,14 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, VirtualFabric, World
 from dsgd_bench.graphs import Graph
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.harness import Slope, Walk, bowl, flat, start_of, walk
+from dsgd_bench.testing.harness import (
+    GradientFunction,
+    RankRecord,
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+    zero_gradient,
+)
 from tests.support.hostile import hostile
 from tests.support.worlds import Ranks
 
@@ -65,22 +72,27 @@ def changing(size: int) -> Graph:
 
 
 def walks(
-    world: Ranks, size: int, kind: str, *, slope: Slope = flat, **more: Any
-) -> list[Walk]:
+    world: Ranks,
+    size: int,
+    kind: str,
+    *,
+    slope: GradientFunction = zero_gradient,
+    **more: Any,
+) -> list[RankRecord]:
     """Run all ranks from different initial models."""
 
-    def work(fabric: Fabric) -> Walk:
-        start = start_of(fabric.rank)
-        return walk(fabric, kind, **{"start": start, "slope": slope, **more})
+    def work(fabric: Fabric) -> RankRecord:
+        start = initial_model(fabric.rank)
+        return run_rank(fabric, kind, **{"start": start, "slope": slope, **more})
 
     return world.together(size, work)
 
 
 def starts(size: int) -> Array:
-    return np.array([start_of(rank) for rank in range(size)])
+    return np.array([initial_model(rank) for rank in range(size)])
 
 
-def finals(ranks: list[Walk]) -> Array:
+def finals(ranks: list[RankRecord]) -> Array:
     return np.array([w.final for w in ranks])
 
 
@@ -104,7 +116,9 @@ def test_the_weights_add_up_to_the_workers_after_every_step(
     world: Ranks, size: int, folder: Path
 ) -> None:
     for settings in world.some([*all_settings("sgp", size), odd(folder, size)]):
-        ranks = walks(world, size, "sgp", slope=bowl, steps=8, settings=settings)
+        ranks = walks(
+            world, size, "sgp", slope=quadratic_gradient, steps=8, settings=settings
+        )
         weights = np.array([w.column("weight") for w in ranks])
         # rounding error of eight steps of sums of numbers of order one
         np.testing.assert_allclose(weights.sum(0), size, rtol=0, atol=1e-13)
@@ -132,8 +146,8 @@ def test_a_regular_graph_keeps_all_weights_at_one(world: Ranks, size: int) -> No
 def test_with_overlap_the_weight_is_below_one_although_the_graph_is_regular() -> None:
     """Mass is in flight between a send and the next arrival, so OSGP needs weights."""
 
-    def work(fabric: VirtualFabric) -> Walk:
-        return walk(
+    def work(fabric: VirtualFabric) -> RankRecord:
+        return run_rank(
             fabric, "osgp", steps=6, settings={"graph": "ring", "split_first": True}
         )
 
@@ -194,10 +208,10 @@ def test_weights_repair_a_graph_that_is_irregular_and_changes(
 def test_a_cycle_of_a_power_of_peers_averages_exactly(
     graph: str, size: int, steps: int
 ) -> None:
-    def work(fabric: Fabric) -> Walk:
-        start, settings = start_of(fabric.rank), {"graph": graph}
+    def work(fabric: Fabric) -> RankRecord:
+        start, settings = initial_model(fabric.rank), {"graph": graph}
         more: dict[str, Any] = {"start": start, "steps": steps, "settings": settings}
-        return walk(fabric, "sgp", slope=flat, **more)
+        return run_rank(fabric, "sgp", slope=zero_gradient, **more)
 
     final = finals(World(size).run(work))
     # rounding error of three halvings or two thirds
@@ -205,9 +219,9 @@ def test_a_cycle_of_a_power_of_peers_averages_exactly(
 
 
 def test_p_peers_get_equal_shares_and_p_messages_leave_in_every_step() -> None:
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         settings = {"graph": "one-peer-exponential:2"}
-        return walk(fabric, "sgp", steps=4, settings=settings)
+        return run_rank(fabric, "sgp", steps=4, settings=settings)
 
     for w in World(5).run(work):
         np.testing.assert_array_equal(w.column("messages_out"), 2.0)
@@ -218,7 +232,10 @@ def test_p_peers_get_equal_shares_and_p_messages_leave_in_every_step() -> None:
 
 
 def adapt_then_combine(
-    size: int, steps: int, mixing: Callable[[int], Array], slope: Slope = bowl
+    size: int,
+    steps: int,
+    mixing: Callable[[int], Array],
+    slope: GradientFunction = quadratic_gradient,
 ) -> Array:
     """Return Z after every step of X <- P (X - lr G(Z)); weights mix the same way."""
     x, w = starts(size), np.ones(size)
@@ -235,9 +252,13 @@ def test_on_a_symmetric_matrix_sgp_is_adapt_then_combine(
     world: Ranks, size: int, graph: str
 ) -> None:
     settings = {"graph": graph}
-    ranks = walks(world, size, "sgp", slope=bowl, steps=7, settings=settings)
+    ranks = walks(
+        world, size, "sgp", slope=quadratic_gradient, steps=7, settings=settings
+    )
     expected = adapt_then_combine(size, 7, graphs.make(graph, size).weights)
-    atc = walks(world, size, "dpsgd-atc", slope=bowl, steps=7, settings=settings)
+    atc = walks(
+        world, size, "dpsgd-atc", slope=quadratic_gradient, steps=7, settings=settings
+    )
     for rank, walked in enumerate(ranks):
         # the same sums in a different order: rounding error of seven steps
         for models in (expected[:, rank], atc[rank].models):
@@ -249,7 +270,9 @@ def test_sgp_is_its_matrix_recursion_on_an_irregular_digraph(
 ) -> None:
     name = irregular(folder, size)
     settings = {"graph": name}
-    ranks = walks(world, size, "sgp", slope=bowl, steps=7, settings=settings)
+    ranks = walks(
+        world, size, "sgp", slope=quadratic_gradient, steps=7, settings=settings
+    )
     expected = adapt_then_combine(size, 7, graphs.make(name, size).shares)
     for rank, walked in enumerate(ranks):
         np.testing.assert_allclose(walked.models, expected[:, rank], rtol=0, atol=1e-13)
@@ -270,7 +293,11 @@ def test_on_quadratics_and_an_irregular_digraph_the_mean_of_z_is_the_optimum(
     optimum = np.mean([np.cos(np.arange(7) + rank) for rank in range(size)], axis=0)
 
     def missed(settings: dict[str, Any]) -> Array:
-        more: dict[str, Any] = {"slope": bowl, "steps": steps, "settings": settings}
+        more: dict[str, Any] = {
+            "slope": quadratic_gradient,
+            "steps": steps,
+            "settings": settings,
+        }
         ranks = walks(world, size, kind, optimizer=OptimizerSpec(lr=0.05), **more)
         return np.array([w.models[-1] for w in ranks]) - optimum
 
@@ -307,15 +334,15 @@ def test_a_hybrid_switches_from_all_reduce_on_the_same_step_everywhere(
         world,
         size,
         "sgp",
-        slope=bowl,
-        start=start_of(0),
+        slope=quadratic_gradient,
+        start=initial_model(0),
         budget=budget,
         settings=settings,
     )
     w = graphs.make("ring", size).weights()
-    x = np.array([start_of(0)] * size)
+    x = np.array([initial_model(0)] * size)
     for k in range(steps):
-        g = np.array([bowl(rank, k, x[rank]) for rank in range(size)])
+        g = np.array([quadratic_gradient(rank, k, x[rank]) for rank in range(size)])
         x = x - LR * g.mean(0) if k < switch else w @ (x - LR * g)
         for rank, walked in enumerate(ranks):
             # sums in a different order: rounding error of eight steps
@@ -336,7 +363,9 @@ def test_a_hybrid_switches_from_two_peers_to_one_on_the_same_step(
         "early_epochs": epochs_after(switch, size),
     }
     budget = BudgetSpec(steps=steps)
-    ranks = walks(world, size, "sgp", slope=bowl, budget=budget, settings=settings)
+    ranks = walks(
+        world, size, "sgp", slope=quadratic_gradient, budget=budget, settings=settings
+    )
     expected = adapt_then_combine(
         size, steps, lambda k: (two if k < switch else one).shares(k)
     )
@@ -349,8 +378,8 @@ def test_early_all_reduce_with_momentum_is_all_reduce_sgd(
 ) -> None:
     settings = {"early_all_reduce": True, "early_epochs": 1.0}
     more: dict[str, Any] = {
-        "slope": bowl,
-        "start": start_of(0),
+        "slope": quadratic_gradient,
+        "start": initial_model(0),
         "budget": BudgetSpec(steps=6),
         "optimizer": OptimizerSpec(lr=LR, momentum=0.9),
     }
@@ -369,7 +398,11 @@ def test_osgp_with_tau_0_is_sgp_bit_for_bit(
     world: Ranks, size: int, optimizer: OptimizerSpec, folder: Path
 ) -> None:
     for settings in world.some([*all_settings("sgp", size), odd(folder, size)]):
-        more: dict[str, Any] = {"slope": bowl, "steps": 7, "optimizer": optimizer}
+        more: dict[str, Any] = {
+            "slope": quadratic_gradient,
+            "steps": 7,
+            "optimizer": optimizer,
+        }
         sgp = walks(world, size, "sgp", settings=settings, **more)
         osgp = walks(world, size, "osgp", settings=settings | {"tau": 0}, **more)
         for one, other in zip(sgp, osgp, strict=True):
@@ -379,10 +412,12 @@ def test_osgp_with_tau_0_is_sgp_bit_for_bit(
 
 @pytest.mark.parametrize("tau", [0, 1, 2, 5])
 def test_osgp_with_one_worker_is_sgd_with_weight_one(world: Ranks, tau: int) -> None:
-    [w] = walks(world, 1, "osgp", slope=bowl, steps=6, settings={"tau": tau})
-    x = start_of(0)
+    [w] = walks(
+        world, 1, "osgp", slope=quadratic_gradient, steps=6, settings={"tau": tau}
+    )
+    x = initial_model(0)
     for k in range(6):
-        x = x - LR * bowl(0, k, x)
+        x = x - LR * quadratic_gradient(0, k, x)
         # x / 1 is x; the step may round in a different order
         np.testing.assert_allclose(w.models[k + 1], x, rtol=0, atol=1e-15)
     np.testing.assert_array_equal(w.column("weight"), 1.0)
@@ -394,14 +429,21 @@ def test_osgp_adds_the_previous_messages_and_then_splits(
 ) -> None:
     """With tau = 1 the recursion holds whichever worker is ahead."""
     slow = SlowdownSpec("transient", factor=3.0, probability=0.4)
-    more = {"slope": bowl, "steps": 8, "slowdown": slow, "settings": {"graph": graph}}
+    more = {
+        "slope": quadratic_gradient,
+        "steps": 8,
+        "slowdown": slow,
+        "settings": {"graph": graph},
+    }
     walked = walks(world, size, "osgp", **more)
     topology = graphs.make(graph, size)
     z = starts(size)
     kept = np.column_stack([z, np.ones(size)])  # numerators, then weights
     in_flight = np.zeros_like(kept)
     for k in range(8):
-        kept[:, :-1] -= LR * np.array([bowl(r, k, z[r]) for r in range(size)])
+        kept[:, :-1] -= LR * np.array(
+            [quadratic_gradient(r, k, z[r]) for r in range(size)]
+        )
         whole = kept + in_flight
         z = whole[:, :-1] / whole[:, -1:]
         kept = np.diag(topology.shares(k))[:, None] * whole
@@ -415,7 +457,7 @@ def test_osgp_with_split_first_splits_and_then_adds() -> None:
 
     def work(fabric):
         settings = {"split_first": True}
-        return walk(fabric, "osgp", steps=4, compute=0.01, settings=settings)
+        return run_rank(fabric, "osgp", steps=4, compute=0.01, settings=settings)
 
     for w in World(2, AdversarialNetwork(latency=1e-3)).run(work):
         assert w.column("weight").tolist() == [0.5, 0.75, 0.625, 0.6875]
@@ -424,7 +466,7 @@ def test_osgp_with_split_first_splits_and_then_adds() -> None:
 class Hasty:
     """A minimal worker, so that many schedules run quickly."""
 
-    def __init__(self, fabric: Fabric, slope: Slope) -> None:
+    def __init__(self, fabric: Fabric, slope: GradientFunction) -> None:
         self.fabric, self.rank, self.size = fabric, fabric.rank, fabric.size
         self.epochs = 0.0
         self.state = CheckpointState()
@@ -451,7 +493,7 @@ GRAPHS = ("one-peer-exponential", "star", "exponential")
 
 
 def hurry(
-    fabric: VirtualFabric, seed: int, slope: Slope, start: Array
+    fabric: VirtualFabric, seed: int, slope: GradientFunction, start: Array
 ) -> tuple[list[Array], Array, Any, list[float]]:
     """Run one rank of OSGP; tau, graph and step count depend on the schedule's seed."""
     hasty, z = Hasty(fabric, slope), start.copy()
@@ -467,7 +509,7 @@ def hurry(
         stale.append(fabric.ledger.staleness - tau)
         fabric.ledger.close_step(loss=0.0, samples=1)
     walking.close()
-    return models, z, hasty.spent, [*stale, fabric.ledger.weight]
+    return models, z, hasty.gradient_sum, [*stale, fabric.ledger.weight]
 
 
 def on_schedules(work: Callable[..., Any], seeds: Iterable[int]) -> Any:
@@ -484,8 +526,8 @@ def test_osgp_conserves_mass_and_weights_under_a_thousand_hostile_schedules(
     """Check after the last message; workers exit after different numbers of steps."""
 
     def work(fabric: VirtualFabric, seed: int) -> Any:
-        start = start_of(fabric.rank)
-        _, z, spent, notes = hurry(fabric, seed, bowl, start)
+        start = initial_model(fabric.rank)
+        _, z, spent, notes = hurry(fabric, seed, quadratic_gradient, start)
         return start, z, spent, notes
 
     late = -9.0
@@ -509,7 +551,7 @@ def test_osgp_keeps_ones_bit_for_bit_under_a_thousand_hostile_schedules(
     """A torn, lost or duplicated message would make the ratio differ from 1."""
 
     def work(fabric: VirtualFabric, seed: int) -> Any:
-        models, z, _, _ = hurry(fabric, seed, flat, np.ones(5))
+        models, z, _, _ = hurry(fabric, seed, zero_gradient, np.ones(5))
         return np.array([*models, z])
 
     for seed, ranks in on_schedules(work, seeds):
@@ -542,7 +584,7 @@ def test_weights_held_and_in_flight_add_up_at_every_moment(
     sums = []
 
     def work(fabric: VirtualFabric) -> None:
-        hasty, z = Hasty(fabric, flat), start_of(fabric.rank)
+        hasty, z = Hasty(fabric, zero_gradient), initial_model(fabric.rank)
         walking: Any = ALGORITHMS["osgp"].steps(z, hasty, graph="exponential", tau=tau)
         for _ in range(12):
             next(walking)
@@ -571,13 +613,13 @@ def test_osgp_meets_the_mean_of_the_start_whatever_the_delays_biased_need_not(
     network: dict[str, Any] = {"latency": 2e-3, "jitter": 4.0, "pieces": 2}
     settings: dict[str, Any] = {"graph": "exponential", "tau": tau}
 
-    def run(**more: Any) -> list[Walk]:
-        def work(fabric: Fabric) -> Walk:
-            start, given = start_of(fabric.rank), settings | more
-            return walk(
+    def run(**more: Any) -> list[RankRecord]:
+        def work(fabric: Fabric) -> RankRecord:
+            start, given = initial_model(fabric.rank), settings | more
+            return run_rank(
                 fabric,
                 "osgp",
-                slope=flat,
+                slope=zero_gradient,
                 start=start,
                 steps=50 * tau,
                 settings=given,
@@ -605,9 +647,9 @@ def test_staleness_of_osgp_is_never_above_tau_and_reaches_it(tau: int) -> None:
     """A message takes 2.5 gradient times; workers block on overdue messages."""
     network = AdversarialNetwork(latency=2.5e-3)
 
-    def work(fabric: VirtualFabric) -> Walk:
+    def work(fabric: VirtualFabric) -> RankRecord:
         settings = {"tau": tau}
-        return walk(fabric, "osgp", steps=30, settings=settings, compute=1e-3)
+        return run_rank(fabric, "osgp", steps=30, settings=settings, compute=1e-3)
 
     for w in World(4, network).run(work):
         stale = w.column("staleness")
@@ -620,13 +662,13 @@ def test_a_message_hides_behind_a_gradient_with_tau_1_and_not_with_tau_0() -> No
     network = AdversarialNetwork(latency=1e-3)
 
     def durations(tau: int) -> Array:
-        def work(fabric: VirtualFabric) -> Walk:
+        def work(fabric: VirtualFabric) -> RankRecord:
             more: dict[str, Any] = {
                 "steps": 6,
                 "compute": 0.01,
                 "settings": {"tau": tau},
             }
-            return walk(fabric, "osgp", **more)
+            return run_rank(fabric, "osgp", **more)
 
         return np.array([w.column("duration")[2:] for w in World(4, network).run(work)])
 
@@ -660,7 +702,7 @@ def test_messages_leave_when_those_of_tau_steps_before_have_arrived(
 
     def work(fabric: VirtualFabric) -> None:
         slow = SlowdownSpec("constant", ranks=(0,), factor=4.0)
-        walk(fabric, "osgp", steps=12, compute=0.01, slowdown=slow)
+        run_rank(fabric, "osgp", steps=12, compute=0.01, slowdown=slow)
 
     World(4, AdversarialNetwork(latency=1e-3)).run(work)
     assert len(left) == 4 * 12
@@ -671,10 +713,10 @@ def test_messages_leave_when_those_of_tau_steps_before_have_arrived(
 def test_a_slow_worker_holds_everybody_up_but_not_for_jitter_below_tau() -> None:
     """Workers wait for the messages that were sent tau steps earlier."""
 
-    def work(fabric: VirtualFabric) -> Walk:
+    def work(fabric: VirtualFabric) -> RankRecord:
         slow = SlowdownSpec("constant", ranks=(0,), factor=4.0)
         more: dict[str, Any] = {"steps": 20, "compute": 0.01, "slowdown": slow}
-        return walk(fabric, "osgp", settings={"tau": 2}, **more)
+        return run_rank(fabric, "osgp", settings={"tau": 2}, **more)
 
     slow, *others = World(4).run(work)
     for w in others:
@@ -688,12 +730,17 @@ def test_a_slow_worker_holds_everybody_up_but_not_for_jitter_below_tau() -> None
 def test_whoever_ends_first_keeps_nobody_waiting_and_loses_no_mass(
     world: Ranks, size: int, tau: int
 ) -> None:
-    def work(fabric: Fabric) -> tuple[Walk, float]:
-        start = start_of(fabric.rank)
+    def work(fabric: Fabric) -> tuple[RankRecord, float]:
+        start = initial_model(fabric.rank)
         settings = {"graph": "complete", "tau": tau}
         steps = 4 + 3 * (fabric.rank % 3)
-        w = walk(
-            fabric, "osgp", start=start, slope=flat, steps=steps, settings=settings
+        w = run_rank(
+            fabric,
+            "osgp",
+            start=start,
+            slope=zero_gradient,
+            steps=steps,
+            settings=settings,
         )
         return w, fabric.ledger.weight
 

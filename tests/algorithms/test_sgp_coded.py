@@ -15,7 +15,14 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
-from dsgd_bench.testing.harness import Slope, Walk, bowl, flat, start_of, walk
+from dsgd_bench.testing.harness import (
+    GradientFunction,
+    RankRecord,
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+    zero_gradient,
+)
 from tests.algorithms.test_choco import SHARE, read
 from tests.support.worlds import Ranks
 
@@ -33,12 +40,12 @@ def run(
     kind: str = "sgp-coded",
     steps: int = STEPS,
     **settings: Any,
-) -> list[Walk]:
+) -> list[RankRecord]:
     """Run the algorithm from different initial models."""
 
-    def work(fabric: Fabric) -> Walk:
-        start = start_of(fabric.rank)
-        return walk(fabric, kind, steps=steps, start=start, settings=settings)
+    def work(fabric: Fabric) -> RankRecord:
+        start = initial_model(fabric.rank)
+        return run_rank(fabric, kind, steps=steps, start=start, settings=settings)
 
     return world.together(size, work)
 
@@ -76,7 +83,7 @@ def test_both_ends_remember_the_same(world: Ranks, size: int, codec: Codec) -> N
     np.testing.assert_allclose(around, expected, rtol=0, atol=1e-14)
     mass: Any = sum(each.state.arrays["mass"] for each in walks)
     moved = mass[:-1] - sum(each.models[0] for each in walks)
-    spent: Any = sum(each.spent for each in walks)
+    spent: Any = sum(each.gradient_sum for each in walks)
     np.testing.assert_allclose(moved, -LR * spent, rtol=0, atol=1e-13)
     np.testing.assert_allclose(mass[-1], size, rtol=0, atol=1e-13)
 
@@ -90,14 +97,14 @@ def test_sent_whole_it_is_sgp(world: Ranks, size: int, graph: str) -> None:
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
 
 
-def ends(codec: str, graph: str, slope: Slope, steps: int) -> Array:
+def ends(codec: str, graph: str, slope: GradientFunction, steps: int) -> Array:
     """Return five workers' models after `steps` steps from different initial models."""
     settings = {"codec": codec, "share": SHARE, "graph": graph}
     more: dict[str, Any] = {"compute": 0.0, "optimizer": OptimizerSpec(lr=0.05)}
 
-    def work(fabric: Fabric) -> Walk:
-        start = start_of(fabric.rank)
-        return walk(
+    def work(fabric: Fabric) -> RankRecord:
+        start = initial_model(fabric.rank)
+        return run_rank(
             fabric,
             "sgp-coded",
             slope=slope,
@@ -114,8 +121,8 @@ def ends(codec: str, graph: str, slope: Slope, steps: int) -> Array:
 @every
 @pytest.mark.slow
 def test_models_meet_at_the_true_mean(codec: str, graph: str) -> None:
-    mean = np.mean([start_of(rank) for rank in range(5)], axis=0)
-    away = ends(codec, graph, flat, 800) - mean
+    mean = np.mean([initial_model(rank) for rank in range(5)], axis=0)
+    away = ends(codec, graph, zero_gradient, 800) - mean
     # slowest case: an edge is used every 16th step, and carries an element every third
     # use
     assert np.abs(away).max() < 1e-3
@@ -126,5 +133,5 @@ def test_models_meet_at_the_true_mean(codec: str, graph: str) -> None:
 def test_on_uneven_shards_the_mean_model_is_the_optimum(codec: str) -> None:
     """f_i = 1/4 ||x - c_i||^2: the optimum is the mean of the c_i, for any lr."""
     optimum = np.mean([np.cos(np.arange(7) + rank) for rank in range(5)], axis=0)
-    missed = ends(codec, "star", bowl, 800).mean(axis=0) - optimum
+    missed = ends(codec, "star", quadratic_gradient, 800).mean(axis=0) - optimum
     assert np.abs(missed).max() < 1e-6

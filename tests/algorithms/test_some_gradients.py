@@ -10,24 +10,24 @@ from numpy.typing import NDArray
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.harness import Walk, walk
+from dsgd_bench.testing.harness import RankRecord, run_rank
 
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=4.0)
 LR = 0.1
 
 
-def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[Walk]:
+def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[RankRecord]:
     """Run the workers (the first is a straggler) and the servers (the last ranks)."""
     settings = {"servers": servers, **more.pop("settings", {})}
     more = {"compute": 0.01, "slowdown": SLOW, "steps": 24, **more}
 
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, kind, settings=settings, **more)
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(fabric, kind, settings=settings, **more)
 
     return World(workers + servers, AdversarialNetwork(jitter=0.3)).run(work)
 
 
-def moves(server: Walk) -> NDArray[np.bool_]:
+def moves(server: RankRecord) -> NDArray[np.bool_]:
     """Return, for each message that a server received, whether the model changed."""
     moved: NDArray[np.bool_] = np.abs(np.diff(server.models, axis=0)).max(axis=1) > 0
     return moved

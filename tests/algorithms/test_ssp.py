@@ -8,18 +8,18 @@ import pytest
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.harness import DIMENSION, Walk, walk
+from dsgd_bench.testing.harness import DIMENSION, RankRecord, run_rank
 
 COMPUTE = 0.01
 SLOW = SlowdownSpec("constant", ranks=(0,), factor=5.0)
 
 
-def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[Walk]:
+def run(kind: str, workers: int = 4, servers: int = 1, **more: Any) -> list[RankRecord]:
     """Run the workers and the servers (the last ranks); return the workers' results."""
     settings = {"servers": servers, **more.pop("settings", {})}
 
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, kind, settings=settings, compute=COMPUTE, **more)
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(fabric, kind, settings=settings, compute=COMPUTE, **more)
 
     return World(workers + servers, AdversarialNetwork(jitter=0.3)).run(work)[:workers]
 

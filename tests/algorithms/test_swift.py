@@ -11,18 +11,24 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec
-from dsgd_bench.testing.harness import Walk, bowl, settled, start_of, walk
+from dsgd_bench.testing.harness import (
+    RankRecord,
+    final_global_model,
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+)
 from tests.support.worlds import Ranks
 
 LR = 0.1
 
 
-def in_lock_step(size: int, steps: int, **settings: Any) -> list[Walk]:
+def in_lock_step(size: int, steps: int, **settings: Any) -> list[RankRecord]:
     """Run with 3 ms gradients and microsecond messages, which arrive within a step."""
 
-    def work(fabric: Fabric) -> Walk:
-        start, given = start_of(fabric.rank), {"send_first": True, **settings}
-        return walk(fabric, "swift", start=start, steps=steps, settings=given)
+    def work(fabric: Fabric) -> RankRecord:
+        start, given = initial_model(fabric.rank), {"send_first": True, **settings}
+        return run_rank(fabric, "swift", start=start, steps=steps, settings=given)
 
     return World(size).run(work)
 
@@ -32,10 +38,12 @@ def in_lock_step(size: int, steps: int, **settings: Any) -> list[Walk]:
 def test_in_lock_step_it_is_the_paper_form_of_dpsgd(size: int, graph: str) -> None:
     """X <- W X - lr G(X), with Metropolis-Hastings weights."""
     w = graphs.make(graph, size).weights()
-    x = np.array([start_of(rank) for rank in range(size)])
+    x = np.array([initial_model(rank) for rank in range(size)])
     walks = in_lock_step(size, 6, graph=graph)
     for k in range(6):
-        x = w @ x - LR * np.array([bowl(rank, k, x[rank]) for rank in range(size)])
+        x = w @ x - LR * np.array(
+            [quadratic_gradient(rank, k, x[rank]) for rank in range(size)]
+        )
         for rank, walked in enumerate(walks):
             # sums in a different order: rounding error of six steps
             np.testing.assert_allclose(
@@ -49,14 +57,14 @@ def test_by_default_the_model_is_sent_between_the_gradient_and_the_averaging():
     """In lock step a message just misses the averaging of its own step."""
 
     def work(fabric):
-        return walk(fabric, "swift", start=start_of(fabric.rank), steps=6)
+        return run_rank(fabric, "swift", start=initial_model(fabric.rank), steps=6)
 
     walks = World(5, AdversarialNetwork(latency=1e-5)).run(work)
     w = graphs.make("ring", 5).weights()
     own = np.diag(np.diag(w))
-    x = arrived = np.array([start_of(rank) for rank in range(5)])
+    x = arrived = np.array([initial_model(rank) for rank in range(5)])
     for k in range(6):
-        g = np.array([bowl(rank, k, x[rank]) for rank in range(5)])
+        g = np.array([quadratic_gradient(rank, k, x[rank]) for rank in range(5)])
         x, arrived = own @ x + (w - own) @ arrived - LR * g, x
         models = [walked.models[k + 1] for walked in walks]
         np.testing.assert_allclose(models, x, rtol=0, atol=1e-14)
@@ -75,7 +83,7 @@ def test_the_effective_learning_rate_depends_on_when_the_model_is_sent(
     settings, variation, expected
 ):
     def work(fabric):
-        return walk(
+        return run_rank(
             fabric,
             "swift",
             slope=lambda *_: 1.0,
@@ -87,13 +95,15 @@ def test_the_effective_learning_rate_depends_on_when_the_model_is_sent(
             settings=settings,
         )
 
-    moved = -settled(World(6, AdversarialNetwork(latency=1e-4), 3).run(work)).mean()
+    moved = -final_global_model(
+        World(6, AdversarialNetwork(latency=1e-4), 3).run(work)
+    ).mean()
     assert moved == pytest.approx(expected, rel=0.07)
 
 
 def test_in_lock_step_it_equals_the_algorithm_dpsgd() -> None:
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, "dpsgd", start=start_of(fabric.rank), steps=6)
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(fabric, "dpsgd", start=initial_model(fabric.rank), steps=6)
 
     for one, other in zip(in_lock_step(5, 6), World(5).run(work), strict=True):
         np.testing.assert_allclose(one.models, other.models, rtol=0, atol=1e-14)
@@ -101,10 +111,10 @@ def test_in_lock_step_it_equals_the_algorithm_dpsgd() -> None:
 
 def test_every_c_s_th_step_mixes_and_the_others_are_plain() -> None:
     w = graphs.make("ring", 4).weights()
-    x = np.array([start_of(rank) for rank in range(4)])
+    x = np.array([initial_model(rank) for rank in range(4)])
     walks = in_lock_step(4, 7, every=3)
     for k in range(7):
-        g = np.array([bowl(rank, k, x[rank]) for rank in range(4)])
+        g = np.array([quadratic_gradient(rank, k, x[rank]) for rank in range(4)])
         x = (w @ x if k in (2, 5) else x) - LR * g
         for rank, walked in enumerate(walks):
             np.testing.assert_allclose(
@@ -118,10 +128,10 @@ def test_every_c_s_th_step_mixes_and_the_others_are_plain() -> None:
 
 
 def test_a_worker_without_neighbors_runs_sgd(world: Ranks) -> None:
-    [walked] = world.together(1, lambda fabric: walk(fabric, "swift", steps=6))
-    x = start_of(0)
+    [walked] = world.together(1, lambda fabric: run_rank(fabric, "swift", steps=6))
+    x = initial_model(0)
     for k in range(6):
-        x = x - LR * bowl(0, k, x)
+        x = x - LR * quadratic_gradient(0, k, x)
         # 1 x is x; the step may round in a different order
         np.testing.assert_allclose(walked.models[k + 1], x, rtol=0, atol=1e-15)
     assert np.isnan(walked.column("staleness")).all()
@@ -137,9 +147,9 @@ def test_stamps_give_the_age_of_the_models_averaged() -> None:
     the previous one is still in flight.
     """
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         settings = {"send_first": True}
-        return walk(fabric, "swift", steps=13, compute=2e-3, settings=settings)
+        return run_rank(fabric, "swift", steps=13, compute=2e-3, settings=settings)
 
     for walked in World(2, AdversarialNetwork(latency=3e-3)).run(work):
         # in lockstep, models are sent in steps 0, 5 and 10, and arrive 9 ms later
@@ -156,10 +166,10 @@ def test_stamps_give_the_age_of_the_models_averaged() -> None:
 def test_a_slow_worker_slows_nobody_and_its_models_are_old(world: Ranks) -> None:
     size = min(4, world.most)
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         slow = SlowdownSpec("constant", ranks=(0,), factor=6.0)
         steps = 5 if fabric.rank == 0 else 30
-        return walk(fabric, "swift", steps=steps, slowdown=slow)
+        return run_rank(fabric, "swift", steps=steps, slowdown=slow)
 
     slow, *others = world.together(size, work)
     for walked in others:
@@ -177,14 +187,14 @@ def test_a_slow_worker_slows_nobody_and_its_models_are_old(world: Ranks) -> None
 def test_models_of_later_steps_are_whole(world: Ranks, size: int) -> None:
     """All models are constant vectors, so any average of intact models is constant."""
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         start = np.full(9, float(fabric.rank))
         more: dict[str, Any] = {
             "start": start,
             "steps": 25,
             "settings": {"graph": "complete"},
         }
-        return walk(fabric, "swift", slope=lambda r, k, x: 1.0 + r + k, **more)
+        return run_rank(fabric, "swift", slope=lambda r, k, x: 1.0 + r + k, **more)
 
     walks = world.together(size, work, jitter=3.0, pieces=2, bandwidth=1e5)
     for walked in walks:
@@ -194,8 +204,8 @@ def test_models_of_later_steps_are_whole(world: Ranks, size: int) -> None:
 
 @pytest.mark.parametrize("graph", ["exponential", "one-peer-exponential"])
 def test_a_directed_graph_is_refused_by_name(graph: str) -> None:
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, "swift", settings={"graph": graph})
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(fabric, "swift", settings={"graph": graph})
 
     with pytest.raises(ConfigError, match=f"'{graph}', which is directed"):
         World(5).run(work)
@@ -207,13 +217,13 @@ def test_the_mean_model_is_not_conserved_and_workers_still_agree(
     """Without gradients, the models converge to a point between the initial models."""
 
     def work(fabric: Fabric) -> Array:
-        start = start_of(fabric.rank)
+        start = initial_model(fabric.rank)
         slow = SlowdownSpec("transient", factor=3.0, probability=0.5)
         more: dict[str, Any] = {"start": start, "steps": 120, "slowdown": slow}
-        return walk(fabric, "swift", slope=lambda *_: 0.0, **more).final
+        return run_rank(fabric, "swift", slope=lambda *_: 0.0, **more).final
 
     final = np.array(world.together(size, work))
-    starts = np.array([start_of(rank) for rank in range(size)])
+    starts = np.array([initial_model(rank) for rank in range(size)])
     assert (final <= starts.max(0) + 1e-12).all()
     assert (final >= starts.min(0) - 1e-12).all()
     if world.kind == "virtual":

@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.algorithms.facts import amount
+from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.fabric.virtual.fabric import World, _VirtualAllReduce
 from dsgd_bench.testing import harness
-from dsgd_bench.testing.harness import walk
-from dsgd_bench.trial.worker import Worker
+from dsgd_bench.testing.harness import run_rank
+from dsgd_bench.trial.worker import TrialWorker
 from tests.support.worlds import Ranks
 
 ARITHMETIC = 1e-3
@@ -36,14 +36,14 @@ def slowed(arithmetic: Callable[..., None], fabric: Fabric, calls: Counter[int])
     return slow
 
 
-def slow_workers(calls: Counter[int]) -> type[Worker]:
+def slow_workers(calls: Counter[int]) -> type[TrialWorker]:
     """Return a worker factory whose optimizers are slowed down.
 
     Install it before any rank runs: simulated ranks share a process and would undo each
     other's patches in the wrong order.
     """
 
-    class SlowWorker(Worker):
+    class SlowWorker(TrialWorker):
         def __init__(self, *arguments: Any) -> None:
             super().__init__(*arguments)
             for name in ("update", "descend"):
@@ -62,7 +62,7 @@ def booked(
     left in `other`, in seconds.
     """
     settings = {"warmup": 2} if kind == "odsgd" else ALGORITHMS[kind].checked_with
-    walked = walk(fabric, kind, steps=6, settings=settings)
+    walked = run_rank(fabric, kind, steps=6, settings=settings)
     ledger = fabric.ledger
     spent = sum(walked.column(name) for name in TIME_CATEGORIES)
     other = walked.column("duration") - spent
@@ -76,7 +76,7 @@ def test_every_algorithm_books_its_updates_once(
     world: Ranks, size: int, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     calls = Counter[int]()
-    monkeypatch.setattr(harness, "Worker", slow_workers(calls))
+    monkeypatch.setattr(harness, "TrialWorker", slow_workers(calls))
     found = world.together(size, lambda fabric: booked(fabric, kind, calls))
     assert any(count for count, *_ in found)
     for count, seconds, overbooked, other in found:
@@ -100,11 +100,11 @@ def test_the_share_that_all_reduces_sum_is_what_the_algorithm_says(
         leave(self, *exception)
 
     def sent(fabric: Fabric) -> float:
-        walk(fabric, kind, steps=STEPS, settings=settings)
+        run_rank(fabric, kind, steps=STEPS, settings=settings)
         return float(fabric.ledger.traffic.bytes_out)
 
     monkeypatch.setattr(_VirtualAllReduce, "__exit__", counted)
     entry, settings = ALGORITHMS[kind], ALGORITHMS[kind].checked_with
     sent_by = World(4).run(sent)
-    share = amount(entry.all_reduced, entry.setup(settings, 4))
+    share = evaluate_amount(entry.all_reduced, entry.setup(settings, 4))
     assert sum(summed.values()) == pytest.approx(share * sum(sent_by))

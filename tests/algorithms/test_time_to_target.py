@@ -15,8 +15,8 @@ from dsgd_bench.spec.trial import BudgetSpec
 from dsgd_bench.study import simulation
 from dsgd_bench.trace import grid
 from dsgd_bench.trial.live_evaluation import LiveEvaluation
-from dsgd_bench.trial.run import Run
-from dsgd_bench.trial.shared_state import Together
+from dsgd_bench.trial.run import TrialRun
+from dsgd_bench.trial.shared_state import SharedState
 
 STEP = 0.01
 CORE = ("allreduce", "dpsgd")
@@ -58,8 +58,10 @@ def simulate(trial, folder, *, live=True):
     problem = problems.make(trial.problem, trial.seed)
     seconds = simulation.all_reduce_seconds(trial, problem)
     witness = Witness(trial, problem, seconds)
-    together = Together(problem, live=witness if live else None)
-    run = Run(trial, folder, "target", "none", {}, resumes=False, together=together)
+    together = SharedState(problem, live=witness if live else None)
+    run = TrialRun(
+        trial, folder, "target", "none", {}, resumes=False, together=together
+    )
     simulation.world_of(trial, problem).run(run)
     return trace.open_trace(trace.write_trace(folder, together.shards)), witness.yields
 

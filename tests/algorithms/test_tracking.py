@@ -10,7 +10,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.trial import OptimizerSpec
-from dsgd_bench.testing.harness import Walk, start_of, walk
+from dsgd_bench.testing.harness import RankRecord, initial_model, run_rank
 from tests.support.worlds import Ranks
 
 LR = 0.1
@@ -21,9 +21,9 @@ RING, PAIRS = "ring", "one-peer-random:5"
 def run(world: Ranks, size: int, kind: str, **settings: Any) -> tuple[Array, Array]:
     """Return models and gradients, shapes (steps + 1 and steps, ranks, dim)."""
 
-    def work(fabric: Fabric) -> Walk:
-        start = start_of(fabric.rank)
-        return walk(fabric, kind, steps=12, start=start, settings=settings)
+    def work(fabric: Fabric) -> RankRecord:
+        start = initial_model(fabric.rank)
+        return run_rank(fabric, kind, steps=12, start=start, settings=settings)
 
     walks = world.together(size, work)
     models = np.array([w.models for w in walks]).swapaxes(0, 1)
@@ -68,11 +68,11 @@ def test_quasi_global_nesterov_momentum_follows_its_recursion(
     mu = 0.8
 
     def work(fabric):
-        return walk(
+        return run_rank(
             fabric,
             "qgm",
             steps=12,
-            start=start_of(fabric.rank),
+            start=initial_model(fabric.rank),
             optimizer=OptimizerSpec(lr=LR, weight_decay=decay),
             settings={"mu": mu, "nesterov": True},
         )
@@ -103,9 +103,11 @@ def final(kind: str, size: int = 5) -> tuple[Array, Array]:
     def slope(rank: int, step: int, x: Array) -> Array:
         return curvatures[rank] * (x - centers[rank])
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         rate = OptimizerSpec(lr=LR)
-        return walk(fabric, kind, slope=slope, steps=900, compute=0.0, optimizer=rate)
+        return run_rank(
+            fabric, kind, slope=slope, steps=900, compute=0.0, optimizer=rate
+        )
 
     models = np.array([w.final for w in World(size).run(work)])
     return models, (curvatures @ centers) / curvatures.sum()

@@ -34,9 +34,9 @@ from dsgd_bench.study import runner
 from dsgd_bench.study.decision import FINISHED, STOPPED, Ended, failed
 from dsgd_bench.study.runner import run_study
 from dsgd_bench.trace import checkpoint, trials
-from dsgd_bench.trace.reading import MARK, TRAILER
+from dsgd_bench.trace.reading import SEAL_BYTES, SEAL_MARKER
 from dsgd_bench.trace.shard import Shard
-from dsgd_bench.trial.run import Run
+from dsgd_bench.trial.run import TrialRun
 from tests.fuzz import mutate, workers
 from tests.support.paths import ROOT
 
@@ -94,7 +94,9 @@ def virtual(
         for path in (fresh / folder.name).iterdir():
             shutil.copy(path, folder.path)
         return FINISHED
-    run = Run(job.trial, folder.path, job.study, "none", {"hosts": ["node"] * 2}, ends)
+    run = TrialRun(
+        job.trial, folder.path, job.study, "none", {"hosts": ["node"] * 2}, ends
+    )
     try:
         finished = all(World(job.trial.ranks).run(run))
     except DsgdError as error:
@@ -301,14 +303,16 @@ def piece(home: Path, seed: int, number: int) -> str:
         undamaged = path.read_bytes()
         sealed = chance.random() < 0.4
         if not sealed:
-            path.write_bytes(undamaged[:-TRAILER])
+            path.write_bytes(undamaged[:-SEAL_BYTES])
         mutate.damage(chance, path)
         workers.limited()
         try:
             after = _numbers(read())
         except TraceError:
             return ""
-        if not (sealed and path.is_file() and MARK in path.read_bytes()[-TRAILER:]):
+        if not (
+            sealed and path.is_file() and SEAL_MARKER in path.read_bytes()[-SEAL_BYTES:]
+        ):
             return ""
         path.write_bytes(undamaged)
         changed = after != _numbers(read())

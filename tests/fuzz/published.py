@@ -110,7 +110,7 @@ def _member(random: Random, members: Members, path: Path) -> str:
     original, scratch = members.pop(name), path.with_name(Path(name).name)
     scratch.write_bytes(original)
     if name.endswith(".h5") and random.random() < 0.7:
-        scratch.write_bytes(original[: -reading.TRAILER])
+        scratch.write_bytes(original[: -reading.SEAL_BYTES])
         random.choice((mutate.flip, mutate.edit))(random, scratch)
         reading.seal(scratch)
     else:

@@ -11,7 +11,7 @@ from dsgd_bench.algorithms.facts import STALENESS
 from dsgd_bench.report.tables.numbers import DASH
 from dsgd_bench.report.tables.results import TIME_COLUMNS
 from dsgd_bench.testing.contracts import CONTRACTS
-from dsgd_bench.trace.variables import FORMER, SCHEMA, VARIABLES
+from dsgd_bench.trace.variables import RENAMED_VARIABLES, SCHEMA, VARIABLES
 from tests.support.paths import ROOT
 
 ARITHMETIC = ("dsgd_bench.arrays", "dsgd_bench.arrays.updates")
@@ -37,8 +37,8 @@ def test_the_trace_format_has_the_tables_of_the_variables():
 
 def test_the_trace_format_tells_the_former_names():
     text = (ROOT / "docs" / "trace-format.md").read_text()
-    listed = ", ".join(f"`{name}`" for name in FORMER)
-    named = ", ".join(f"`{name}`" for name in FORMER.values())
+    listed = ", ".join(f"`{name}`" for name in RENAMED_VARIABLES)
+    named = ", ".join(f"`{name}`" for name in RENAMED_VARIABLES.values())
     assert f"| 3 | {listed} are the old names of {named}; " in text
 
 

@@ -7,10 +7,10 @@ from dsgd_bench import trace
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.problems import make
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.trial import in_flight
+from dsgd_bench.trial import gradient_batching
 from dsgd_bench.trial.live_evaluation import LiveEvaluation
-from dsgd_bench.trial.run import Run
-from dsgd_bench.trial.shared_state import Together
+from dsgd_bench.trial.run import TrialRun
+from dsgd_bench.trial.shared_state import SharedState
 
 
 def simulated(
@@ -21,11 +21,11 @@ def simulated(
 ) -> trace.Trace:
     """Simulate a trial, write its trace to an existing folder, and return the trace."""
     problem = make(trial.problem, trial.seed)
-    together = Together(
+    together = SharedState(
         problem,
-        in_flight=in_flight.of(problem, trial.problem.batch),
+        in_flight=gradient_batching.make_batcher(problem, trial.problem.batch),
         live=LiveEvaluation(trial, problem, all_reduce_seconds=0.0),
     )
-    work = Run(trial, folder, "toy", "auto", provenance or {}, together=together)
+    work = TrialRun(trial, folder, "toy", "auto", provenance or {}, together=together)
     (world or World(trial.ranks)).run(work)
     return trace.open_trace(trace.write_trace(folder, together.shards))

@@ -33,7 +33,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.trace.time_to_target import TimeToTarget
-from dsgd_bench.trace.variables import STEP
+from dsgd_bench.trace.variables import PER_STEP
 
 COMPUTE, MOVING, MIXING, OTHER = 0.02, 0.001, 0.0005, 0.0005
 BATCH, EPOCH, FALL = 32, 1440, 4000.0
@@ -199,7 +199,7 @@ def _fill(arrays: dict[str, Any], ranks: int, moments: int) -> None:
 
 
 def _is_step(name: str) -> bool:
-    return trace.VARIABLES[name][0] == STEP
+    return trace.VARIABLES[name][0] == PER_STEP
 
 
 def _models(algorithm: Algorithm, of: Trial, workers: int) -> float:

@@ -9,8 +9,8 @@ from typing import Any, Protocol, cast
 
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.testing import ranks
-from dsgd_bench.testing.ranks import Work
-from dsgd_bench.testing.search import SIZES
+from dsgd_bench.testing.ranks import RankFunction
+from dsgd_bench.testing.shrinking import SIZES
 
 NAP = 1e-3
 
@@ -20,7 +20,7 @@ such as ``stand-in:ipc`` or ``cuda:staged``. The default is the host.
 """
 
 
-class Ranks(ranks.Ranks, Protocol):
+class Ranks(ranks.RankBackend, Protocol):
     """The interface of the `world` fixture."""
 
     @property
@@ -54,7 +54,7 @@ class MpiRanks:
         return [cases[index] for index in chosen]
 
     def together(
-        self, size: int, work: Work, *, seed: int = 0, **network: Any
+        self, size: int, work: RankFunction, *, seed: int = 0, **network: Any
     ) -> list[Any]:
         from mpi4py import MPI
 
@@ -67,7 +67,7 @@ class MpiRanks:
             time.sleep(NAP)
         return everybody.bcast(results)
 
-    def _work(self, group: Any, work: Work) -> list[Any]:
+    def _work(self, group: Any, work: RankFunction) -> list[Any]:
         from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
         try:

@@ -6,7 +6,7 @@ Notation: n workers, m of which are s times slower.
 from collections.abc import Iterator, Sequence
 from math import inf
 
-from dsgd_bench.algorithms.facts import amount
+from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations.findings import (
     TOLERANCE,
@@ -47,7 +47,7 @@ def check_staleness_bound(
         if maximum == inf:
             continue
         # The lower bound applies only after the warm-up and one step with no message.
-        warm_up = amount(algorithm.warm_up, setup)
+        warm_up = evaluate_amount(algorithm.warm_up, setup)
         past_warm_up = warm_up + 1 < min(row.times.steps_per_rank, default=0)
         low = minimum if minimum and past_warm_up and row.trial.workers > 1 else None
         yield check_range(
@@ -172,7 +172,7 @@ def check_push_sum_weights(
         algorithm, row = facts_of(summary), summary.group.first
         if not algorithm or "push-sum" not in algorithm.traits:
             continue
-        if not amount(
+        if not evaluate_amount(
             algorithm.weighted, algorithm.setup(row.trial.settings, row.trial.ranks)
         ):
             continue
@@ -211,7 +211,7 @@ def _mean_staleness_range(summary: ConfigSummary) -> tuple[float, float]:
     others = row.trial.workers - 1.0
     if algorithm is None:
         return others, others
-    gradients_per_message = amount(
+    gradients_per_message = evaluate_amount(
         algorithm.summed, algorithm.setup(row.trial.settings, row.trial.ranks)
     )
     return others, others * (gradients_per_message + 1) / 2

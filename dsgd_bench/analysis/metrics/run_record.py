@@ -103,7 +103,7 @@ class TargetMetrics:
     resolution : float or None
         Resolution of `seconds`: the width of the interval that contains the crossing.
     rule : str or None
-        The `trace.time_to_target.Rule` that selected the model; None if `legacy`.
+        The `trace.time_to_target.TargetRule` that selected the model; None if `legacy`.
     free_average : float or None
         Seconds until the average model met the target, excluding the time to form it.
     all_reduce : float or None

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dsgd_bench.algorithms.base import Algorithm
-from dsgd_bench.algorithms.facts import amount
+from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm, algorithm_facts
 from dsgd_bench.analysis.links import Links, payload
 from dsgd_bench.analysis.metrics.run_record import StepTimeBounds
@@ -67,7 +67,9 @@ def _warm_up_steps(trial: "Trial") -> int:
     if facts is None:
         return 0
     return int(
-        amount(facts.warm_up, facts.setup(trial.algorithm.settings, trial.ranks))
+        evaluate_amount(
+            facts.warm_up, facts.setup(trial.algorithm.settings, trial.ranks)
+        )
     )
 
 
@@ -88,7 +90,7 @@ def nic_traffic_ratio(trace: "Trace") -> float | None:
     if facts.one_sided:
         received = np.nansum(trace["bytes_in"]) + np.nansum(trace["drain_bytes_in"])
         sent += float(received)
-    all_reduce_fraction = amount(
+    all_reduce_fraction = evaluate_amount(
         facts.all_reduced, facts.setup(trial.algorithm.settings, n)
     )
     sent *= (1 - all_reduce_fraction) + all_reduce_fraction * 2 * (n - 1) / n

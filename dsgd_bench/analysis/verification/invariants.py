@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dsgd_bench.algorithms.base import Algorithm, silent
+from dsgd_bench.algorithms.base import Algorithm, placeholder_algorithm
 from dsgd_bench.algorithms.facts import Floats
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.algorithm_facts import algorithm_facts
@@ -73,7 +73,7 @@ class _CheckContext:
     def __init__(self, trace: "Trace", algorithm: Algorithm | None) -> None:
         self.trace, self.trial = trace, trace.trial
         self.has_facts = algorithm is not None
-        self.algorithm = algorithm or silent(trace.trial.algorithm.kind)
+        self.algorithm = algorithm or placeholder_algorithm(trace.trial.algorithm.kind)
         self.is_worker = np.asarray(trace["serves"] == 0.0)
         self.workers = int(self.is_worker.sum())
         self.steps = trace["steps_done"][self.is_worker]
@@ -422,7 +422,7 @@ def _check_causality(context: _CheckContext) -> Iterator[CheckResult]:
         "all trials are evaluated at times of the same grid, and at their end",
     )
     arrays = {name: trace[name] for name in VARIABLES}
-    expected = time_to_target.read(arrays, context.trial)
+    expected = time_to_target.compute(arrays, context.trial)
     yield CheckResult(
         "time to target",
         passed=stored == expected,

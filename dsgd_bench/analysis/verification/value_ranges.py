@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.analysis.metrics.trace_metrics import MAX_EXACT_COUNT
 from dsgd_bench.errors import TraceError
-from dsgd_bench.trace.variables import STEP, VARIABLES
+from dsgd_bench.trace.variables import PER_STEP, VARIABLES
 
 if TYPE_CHECKING:
     from dsgd_bench.trace import Trace
@@ -169,7 +169,7 @@ def find_invalid_values(trace: "Trace") -> Iterator[tuple[str, str, str]]:
             yield name, "missing", "present in every trace"
             continue
         invalid = _first_violation(
-            values, RULES[name], taken if dimensions == STEP else None
+            values, RULES[name], taken if dimensions == PER_STEP else None
         )
         if invalid:
             yield name, invalid, str(RULES[name])

@@ -61,23 +61,25 @@ def check(arguments: argparse.Namespace) -> int:
     from dsgd_bench.cli.commands.check_display import CheckDisplay
     from dsgd_bench.spec.machine import Machine
     from dsgd_bench.testing import check as checking
-    from dsgd_bench.testing.case import known
+    from dsgd_bench.testing.case import resolve_algorithm
 
     named = arguments.machine
     machine = config.read_machine(named) if named else Machine()
-    asked = checking.Asked(
-        contracts=checking.contracts(arguments.contract),
+    asked = checking.CheckOptions(
+        contracts=checking.select_contracts(arguments.contract),
         ranks=arguments.ranks,
         seed=arguments.seed,
         machine=None if arguments.no_mpi or arguments.seed is not None else machine,
     )
-    kinds = [known(name) for name in arguments.names]  # reject unknown names early
+    kinds = [
+        resolve_algorithm(name) for name in arguments.names
+    ]  # reject unknown names early
     held = True
     for name, kind in zip(arguments.names, kinds, strict=True):
         if len(kinds) > 1:
             printing.line(f"{name}:")
         display = CheckDisplay(f"dsgd-bench check {shlex.quote(name)}")
-        for finding in checking.check(kind, asked):
+        for finding in checking.check_algorithm(kind, asked):
             display.show(finding)
         display.conclude()
         held = held and not display.broken

@@ -3,7 +3,7 @@
 from rich.text import Text
 
 from dsgd_bench.cli.console import console
-from dsgd_bench.testing.check import Finding
+from dsgd_bench.testing.check import ContractResult
 from dsgd_bench.testing.contracts import CONTRACTS
 
 HELD, BROKEN = ("passed", "green"), ("failed", "bold red")
@@ -21,18 +21,18 @@ class CheckDisplay:
 
     Attributes
     ----------
-    broken : list of Finding
+    broken : list of ContractResult
         Results of the violated contracts.
     """
 
     def __init__(self, command: str) -> None:
-        self.broken: list[Finding] = []
+        self.broken: list[ContractResult] = []
         self._command = command
         self._console = console()
         self._on_mpi = 0
         self._unclaimed: list[str] = []
 
-    def show(self, finding: Finding) -> None:
+    def show(self, finding: ContractResult) -> None:
         """Print a result, except for an MPI pass that repeats a simulated pass."""
         contract = finding.contract
         if finding.broken:

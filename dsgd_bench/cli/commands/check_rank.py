@@ -27,5 +27,5 @@ def check_rank(arguments: argparse.Namespace) -> int:
     """Run this process as one rank of the contract checks on MPI."""
     from dsgd_bench.testing import on_mpi
 
-    on_mpi.on_rank(arguments.name, arguments.ranks, arguments.contracts)
+    on_mpi.run_check_rank(arguments.name, arguments.ranks, arguments.contracts)
     return 0

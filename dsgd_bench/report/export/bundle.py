@@ -153,7 +153,7 @@ def check_bundle(bundle: Path, max_bytes: int | None = None) -> BundleCheck:
         count = bundle_unpacking.unpack(bundle, root, max_bytes)
         for trial in trials.find(root / RESULTS):
             if trial.trace.is_file():
-                rewriting.distrust_seal(trial.trace)
+                rewriting.unseal_if_damaged(trial.trace)
         try:
             with _published_report(root) as report:
                 comparison = _compare(report, root)
@@ -251,5 +251,5 @@ def _recorded_digest(root: Path) -> object:
 
 
 def _has_plugins(root: Path) -> bool:
-    stored = map(trials.trial_in, trials.find(root / RESULTS))
+    stored = map(trials.read_trial, trials.find(root / RESULTS))
     return any(trial is not None and trial.sources for trial in stored)

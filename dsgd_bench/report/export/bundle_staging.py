@@ -83,7 +83,7 @@ class StagingFolder:
 
     def _folder_name(self, source: TrialFolder) -> str:
         """Return the name of a trial's copy: a new id if a setting is redacted."""
-        trial = trials.trial_in(source)
+        trial = trials.read_trial(source)
         if trial is None:
             return plain(source.name)
         self.plugins |= {Path(each.place).name for each in trial.sources.values()}

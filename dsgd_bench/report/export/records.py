@@ -26,7 +26,7 @@ from dsgd_bench.report.export.metrics import (
     ExportedMetric,
 )
 from dsgd_bench.report.study import Study
-from dsgd_bench.trace.variables import FORMER
+from dsgd_bench.trace.variables import RENAMED_VARIABLES
 
 
 class FieldHeading(NamedTuple):
@@ -63,7 +63,7 @@ def records_to_csv(records: Iterable[Record]) -> str:
 
 def with_former_columns(record: Record) -> Record:
     """Return a record with its renamed columns repeated under their former names."""
-    former = {name: old for old, name in FORMER.items()}
+    former = {name: old for old, name in RENAMED_VARIABLES.items()}
     return record | {
         heading._replace(name=former[heading.name]): value
         for heading, value in record.items()

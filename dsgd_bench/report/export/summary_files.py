@@ -28,7 +28,7 @@ from dsgd_bench.report.tables import (
     supplementary,
     verification,
 )
-from dsgd_bench.trace.variables import FORMER
+from dsgd_bench.trace.variables import RENAMED_VARIABLES
 
 JSON_SCHEMA_VERSION = 1
 JSON_VERDICTS = {
@@ -92,7 +92,9 @@ def to_csv(studies: Sequence[Study]) -> str:
 
 def _with_former_keys(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return `values` with every renamed key also under its former name."""
-    former = {old: values[name] for old, name in FORMER.items() if name in values}
+    former = {
+        old: values[name] for old, name in RENAMED_VARIABLES.items() if name in values
+    }
     return {**values, **former}
 
 

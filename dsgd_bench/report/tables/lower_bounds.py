@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from dsgd_bench.algorithms.bounds import SYMBOLS
+from dsgd_bench.algorithms.bounds import FORMULA_LEGEND
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import Metric, RunMetrics, per_step
 from dsgd_bench.analysis.stats.medians import ratio_of_medians
@@ -13,7 +13,7 @@ from dsgd_bench.report.tables.results import Column, Table
 
 TITLE = "Time per step vs. its lower bound"
 NOTES = (
-    f"{SYMBOLS}.",
+    f"{FORMULA_LEGEND}.",
     "lower bound: the time per step if only compute and the links took time; for"
     " asynchronous algorithms, n divided by the total gradients per second.",
     "raw MPI: the lower bound at the bandwidth that raw MPI calls achieved for the same"

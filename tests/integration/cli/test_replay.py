@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench.trace import fabric_of
+from dsgd_bench.trace import read_fabric
 from tests.support.small_study import small_study
 
 SLOW = """
@@ -28,7 +28,7 @@ def trace_of(dsgd_bench, verb: str) -> Path:
 @pytest.mark.slow
 def test_a_measured_run_is_replayed_and_its_slow_rank_named(dsgd_bench):
     trace = trace_of(dsgd_bench, "run")
-    assert fabric_of(trace) == "mpi"
+    assert read_fabric(trace) == "mpi"
     before = sorted(trace.parent.rglob("*"))
     done = dsgd_bench("replay", trace, "--without-slow", "2", "--faster-network", "2")
     assert done.returncode == 0, done.stderr

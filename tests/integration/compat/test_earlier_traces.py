@@ -13,7 +13,7 @@ from dsgd_bench.cli import main
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.trace import SCHEMA, VARIABLES, Trace, open_trace
-from dsgd_bench.trace.variables import FORMER
+from dsgd_bench.trace.variables import RENAMED_VARIABLES
 from tests.support.paths import DATA
 
 EARLIER = DATA / "traces"
@@ -49,8 +49,8 @@ def trace(name: str, tmp_path: Path) -> Trace:
 def test_it_is_of_the_schema_that_its_name_says(schema, name, tmp_path):
     with h5py.File(unpacked(name, tmp_path)) as file:
         assert file.attrs["dsgd_schema_version"] == schema
-        names = set(FORMER) if schema in RENAMED else set()
-        assert set(file) & set(FORMER) == names, "with the names of its time"
+        names = set(RENAMED_VARIABLES) if schema in RENAMED else set()
+        assert set(file) & set(RENAMED_VARIABLES) == names, "with the names of its time"
 
 
 @each
@@ -70,7 +70,7 @@ def test_values_are_those_under_the_former_names(schema, name, tmp_path):
     path = unpacked(name, tmp_path)
     trace = open_trace(path)
     with h5py.File(path) as file:
-        for former, today in FORMER.items():
+        for former, today in RENAMED_VARIABLES.items():
             name = former if schema in RENAMED else today
             np.testing.assert_array_equal(trace[today], file[name][()])
     assert np.nansum(trace["update"]) > 0.0

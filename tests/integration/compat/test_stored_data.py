@@ -17,9 +17,9 @@ from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.config import read_study
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.host import environment
-from dsgd_bench.trace.legacy import CAUSAL
-from dsgd_bench.trace.trials import Places
-from dsgd_bench.trial.run import Run
+from dsgd_bench.trace.legacy import FIRST_CAUSAL_SCHEMA
+from dsgd_bench.trace.trials import TrialLocator
+from dsgd_bench.trial.run import TrialRun
 from tests.integration.compat.released_data import (
     CHECKPOINT_FORMATS,
     DATA,
@@ -114,7 +114,7 @@ def test_finished_trials_are_skipped_and_give_the_same_numbers(version, study, c
     added = [path for path in traces(folder) if path not in before]
     kinds = {dsgd_bench.open_trace(path).trial.algorithm.kind for path in added}
     assert kinds <= RAISED_RULES.keys()  # another method, so another trial
-    if version in RELEASES or TRACE_FORMATS[version] >= CAUSAL:
+    if version in RELEASES or TRACE_FORMATS[version] >= FIRST_CAUSAL_SCHEMA:
         printed = figures_of_merit(capsys.readouterr().out)
         assert released.keys() <= printed.keys()
         kept = [name for name in released if not any(f"[{k}," in name for k in kinds)]
@@ -153,12 +153,12 @@ def check_resumed(study, folder):
 def test_a_checkpoint_is_resumed(version, kind):
     study = f"stopped-{kind}"
     (trial,) = read_study(f"{study}.toml").trials
-    folder = Places(Path("results", study)).of(trial).path
+    folder = TrialLocator(Path("results", study)).of(trial).path
     with h5py.File(folder / "checkpoint/rank-0000.h5") as file:
         assert json.loads(file.attrs["facts"])["schema"] == CHECKPOINT_FORMATS[version]
     for shard in folder.glob("rank-*.h5"):
         shard.unlink()
-    assert all(World(trial.ranks).run(Run(trial, folder, study, "none", {})))
+    assert all(World(trial.ranks).run(TrialRun(trial, folder, study, "none", {})))
     check_resumed(study, folder)
 
 

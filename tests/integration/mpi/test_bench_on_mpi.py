@@ -132,7 +132,7 @@ def test_average_refuses_any_number_of_ranks_but_two():
 def test_recording_prints_the_documented_lines(pair, capsys, tmp_path, monkeypatch):
     if pair is None:
         return
-    monkeypatch.setattr("dsgd_bench.trace.shard.FLUSH_PERIOD", 0.02)
+    monkeypatch.setattr("dsgd_bench.trace.shard.FLUSH_PERIOD_SECONDS", 0.02)
     options = RecordingOptions(
         ranks=2, iterations=1, warm_up=0, steps=120, folder=tmp_path
     )

@@ -16,7 +16,7 @@ import pytest
 from mpi4py import MPI
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.bounds import bound
+from dsgd_bench.analysis.bounds import step_time_bound
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.expectations.checks import check_expectations
 from dsgd_bench.analysis.links import Links
@@ -36,7 +36,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.trace import Trace, open_trace
-from dsgd_bench.trial.run import Run
+from dsgd_bench.trial.run import TrialRun
 
 pytestmark = [pytest.mark.mpi(min_size=4), pytest.mark.timeout(100)]
 
@@ -80,7 +80,7 @@ def recorded(kind: str, warm_up: int | None, folder: Path) -> Trace | None:
         measure=MeasureSpec(target_loss=1e-3, copies=4),
     )
     fabric = MpiFabric(world)
-    Run(trial, folder, "renamed", "none", {})(fabric)
+    TrialRun(trial, folder, "renamed", "none", {})(fabric)
     fabric.close()
     return open_trace(folder / "trace.h5") if world.rank == 0 else None
 
@@ -98,7 +98,7 @@ def described(trace: Trace) -> dict[str, str]:
             (answer.expectation.name, [f.subject for f in answer.findings])
             for answer in check_expectations(lines)
         ],
-        "bound": bound(trace.trial, 1000, Links(hosts, 1e6, {})),
+        "bound": step_time_bound(trace.trial, 1000, Links(hosts, 1e6, {})),
         "workers": int((trace["serves"] == 0).sum()),
         "columns": [column.name for table in tabled for column in table.columns],
         "filled": [

@@ -8,7 +8,7 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.bounds import bound
+from dsgd_bench.analysis.bounds import step_time_bound
 from dsgd_bench.analysis.links import Links
 from dsgd_bench.analysis.metrics import step_time
 from dsgd_bench.config import read_machine
@@ -51,7 +51,7 @@ def trial(kind, *, t=1.0, ranks=4, slowdown=None, mode="emulated", **settings):
 
 
 def seconds(kind, links=EVEN, **how):
-    found = bound(trial(kind, **how), M, links)
+    found = step_time_bound(trial(kind, **how), M, links)
     assert found is not None
     return found.seconds
 
@@ -139,7 +139,7 @@ def test_pairs_that_hold_a_slow_replica_keep_it_from_the_others():
     # The other three workers thus complete at most 3 gradients in 10 s, and each
     # gradient of c itself would cost as much as three of theirs.
     assert seconds("adpsgd", UNEVEN) == pytest.approx(4 / 0.3)
-    assert bound(trial("adpsgd-delta"), M, UNEVEN) is None, "not derived"
+    assert step_time_bound(trial("adpsgd-delta"), M, UNEVEN) is None, "not derived"
 
 
 def test_ranks_of_one_host_share_its_link_and_need_none_among_themselves():
@@ -161,11 +161,11 @@ def test_a_slow_worker_sets_the_pace_of_those_who_wait_for_it():
 
 
 def test_there_is_no_bound_where_none_can_be_known():
-    assert bound(trial("allreduce", mode="measured"), M, EVEN) is None
-    assert bound(trial("allreduce", t=0.0), M, EVEN) is None
-    assert bound(trial("allreduce"), 0, EVEN) is None, "model of unknown size"
-    assert bound(trial("allreduce", ranks=3), M, EVEN) is None, "other hosts"
-    assert bound(trial("sgp", early_epochs=1.0), M, EVEN) is None
+    assert step_time_bound(trial("allreduce", mode="measured"), M, EVEN) is None
+    assert step_time_bound(trial("allreduce", t=0.0), M, EVEN) is None
+    assert step_time_bound(trial("allreduce"), 0, EVEN) is None, "model of unknown size"
+    assert step_time_bound(trial("allreduce", ranks=3), M, EVEN) is None, "other hosts"
+    assert step_time_bound(trial("sgp", early_epochs=1.0), M, EVEN) is None
 
 
 def test_every_algorithm_of_ours_says_all_that_is_asked_of_it():

@@ -13,7 +13,7 @@ import pytest
 from dsgd_bench import report
 from dsgd_bench.analysis.metrics import servers
 from dsgd_bench.report.figures import servers as server_figure
-from dsgd_bench.trace.variables import STEP, VARIABLES
+from dsgd_bench.trace.variables import PER_STEP, VARIABLES
 from tests.support import synthetic
 from tests.support.synthetic import COMPUTE, MESSAGE
 
@@ -51,7 +51,7 @@ def served(kind="asgd", *, workers, servers=1, repeat=0):
     toy = synthetic.run(of)
     taken = np.arange(steps.max()) < steps[:, None]
     for name, (dimensions, _, _) in VARIABLES.items():
-        if dimensions == STEP:
+        if dimensions == PER_STEP:
             each = spans.get(name, np.full(ranks, np.nan))
             toy.arrays[name] = np.where(taken, each[:, None], np.nan)
     toy.arrays["serves"] = np.where(works, 0.0, 1.0)

@@ -11,7 +11,7 @@ from dsgd_bench.analysis.verification import value_ranges
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.analysis.verification.value_ranges import RULES
 from dsgd_bench.errors import TraceError
-from dsgd_bench.trace.variables import STEP, VARIABLES
+from dsgd_bench.trace.variables import PER_STEP, VARIABLES
 from tests.unit.analysis import test_verify
 
 each = pytest.mark.parametrize("name", VARIABLES)
@@ -102,7 +102,7 @@ def test_a_variable_that_is_missing_is_named(tmp_path, path, name):
     assert name in " ".join(found)
 
 
-@pytest.mark.parametrize("name", [n for n, v in VARIABLES.items() if v[0] == STEP])
+@pytest.mark.parametrize("name", [n for n, v in VARIABLES.items() if v[0] == PER_STEP])
 def test_a_number_after_the_last_step_of_a_rank_is_named(path, name):
     found = trace.open_trace(path)
     found._arrays["steps_done"][1] -= 1

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.testing import search
+from dsgd_bench.testing import shrinking
 
 MINE = """
 import numpy as np
@@ -96,7 +96,7 @@ def test_what_is_broken_is_shown_in_its_smallest_case(
 
 
 def test_an_endless_loop_is_ended_and_its_line_named(check, monkeypatch):
-    monkeypatch.setattr(search, "LIMIT_SECONDS", 0.5)
+    monkeypatch.setattr(shrinking, "TIMEOUT_SECONDS", 0.5)
     status, said = check(line="while step == 3: pass")
     assert status == 1
     assert "loop or wait (mine.py, line " in said

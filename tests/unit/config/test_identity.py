@@ -210,7 +210,7 @@ def test_without_a_job_the_trace_tells_whose_folder_it_is(tmp_path):
         (folder / JOB).unlink()
         with h5py.File(folder / TRACE, "w") as file:
             file.attrs["dsgd_trial"] = job.trial.to_json()
-    places = trials.Places(tmp_path / "tiny")
+    places = trials.TrialLocator(tmp_path / "tiny")
     assert sorted(places.of(each).path for each in tiny(tmp_path).trials) == folders
 
 
@@ -219,17 +219,17 @@ def test_a_folder_of_todays_name_comes_before_an_earlier_one(tmp_path):
     for each in tiny(tmp_path).trials:
         folder = tmp_path / "tiny" / trial_id(each)
         folder.mkdir()
-        assert trials.Places(folder.parent).of(each).path != folder, (
+        assert trials.TrialLocator(folder.parent).of(each).path != folder, (
             "nothing is in it yet"
         )
         (folder / READY).touch()
-        assert trials.Places(folder.parent).of(each).path == folder
+        assert trials.TrialLocator(folder.parent).of(each).path == folder
 
 
 def test_a_folder_that_somebody_has_copied_is_nobodys_place(tmp_path):
     folder = earlier(tmp_path)[0]
     folder.rename(folder.parent / "kept")
-    places = trials.Places(folder.parent)
+    places = trials.TrialLocator(folder.parent)
     others = {places.of(each).path for each in tiny(tmp_path).trials}
     assert folder.parent / "kept" not in others
 

@@ -12,7 +12,7 @@ from dsgd_bench.config import read_machine, read_study, shipped
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.testing.case import known
+from dsgd_bench.testing.case import resolve_algorithm
 from tests.support.paths import ROOT
 
 
@@ -113,7 +113,7 @@ def test_new_code_works_before_it_is_changed(capsys):
 def test_an_algorithm_of_ours_is_copied_to_be_changed(capsys):
     assert cli.main(["new", "algorithm", "mine.py", "--from", "dpsgd-atc"]) == 0
     assert "dsgd-bench check mine.py:dpsgd_atc" in capsys.readouterr().out
-    copy = ALGORITHMS[known("mine.py:dpsgd_atc")]
+    copy = ALGORITHMS[resolve_algorithm("mine.py:dpsgd_atc")]
     assert copy.traits == ALGORITHMS["dpsgd-atc"].traits
     assert cli.main(["new", "algorithm", "--from", "dpsdg"]) == 2
     assert "did you mean 'dpsgd'?" in capsys.readouterr().err

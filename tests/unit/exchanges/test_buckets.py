@@ -13,7 +13,7 @@ from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.spec.trial import SlowdownSpec, SlowLinksSpec
-from dsgd_bench.testing.harness import Walk, bowl, walk
+from dsgd_bench.testing.harness import RankRecord, quadratic_gradient, run_rank
 from tests.support.worlds import Ranks
 
 COMPUTE = 0.03
@@ -34,11 +34,11 @@ def network() -> MLP:
 
 @pytest.mark.parametrize("nbytes", [1, 400, 10**9])
 def test_the_steps_are_those_of_one_piece(world: Ranks, size: int, nbytes: int) -> None:
-    def work(fabric: Fabric) -> tuple[Walk, Walk]:
+    def work(fabric: Fabric) -> tuple[RankRecord, RankRecord]:
         problem: Problem = network()
-        one = walk(fabric, "allreduce", problem=problem)
+        one = run_rank(fabric, "allreduce", problem=problem)
         settings = {"bucket_bytes": nbytes}
-        return one, walk(
+        return one, run_rank(
             fabric, "allreduce-bucketed", problem=problem, settings=settings
         )
 
@@ -56,12 +56,14 @@ def test_the_steps_are_those_of_one_piece(world: Ranks, size: int, nbytes: int) 
 def buckets_of(nbytes: int) -> float:
     """Return the messages of a step with one hidden layer: 9 x 8 + 8, 8 x 10 + 10."""
 
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         problem: Problem = MLP(
             data="generated", samples=1024, features=9, hidden=(8,), dtype="float64"
         )
         settings = {"bucket_bytes": nbytes}
-        return walk(fabric, "allreduce-bucketed", problem=problem, settings=settings)
+        return run_rank(
+            fabric, "allreduce-bucketed", problem=problem, settings=settings
+        )
 
     return float(World(2, AdversarialNetwork()).run(work)[0].column("messages_out")[0])
 
@@ -76,8 +78,8 @@ def step_times(kind: str, transfer: float, **more: Any) -> np.ndarray:
     bandwidth = 8 * ELEMENTS / transfer
     settings = {"bucket_bytes": 1} if kind == "allreduce-bucketed" else {}
 
-    def work(fabric: Fabric) -> Walk:
-        return walk(
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(
             fabric, kind, start=start(), settings=settings, compute=COMPUTE, **more
         )
 
@@ -143,9 +145,11 @@ def test_parts_out_of_order_are_refused() -> None:
 
 
 def test_computing_is_booked_without_what_the_buckets_take() -> None:
-    def work(fabric: Fabric) -> Walk:
+    def work(fabric: Fabric) -> RankRecord:
         settings = {"bucket_bytes": 1}
-        return walk(fabric, "allreduce-bucketed", settings=settings, slope=bowl)
+        return run_rank(
+            fabric, "allreduce-bucketed", settings=settings, slope=quadratic_gradient
+        )
 
     for walked in World(3, AdversarialNetwork(latency=1e-4)).run(work):
         spans = walked.column("compute") + walked.column("transfer")

@@ -12,7 +12,7 @@ from dsgd_bench.arrays import BLOCK_BYTES, Array
 from dsgd_bench.exchanges.shared_memory_sum import SharedMemorySum, all_share_memory
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
-from dsgd_bench.testing.harness import bowl, start_of
+from dsgd_bench.testing.harness import initial_model, quadratic_gradient
 from tests.support.worlds import Ranks
 from tests.unit.exchanges.test_replicas import Hasty
 
@@ -82,8 +82,8 @@ def test_steps_in_memory_are_those_by_messages_under_hostile_schedules(
     monkeypatch.setattr(SharedMemorySum, "_sum_blocks", later)
 
     def work(fabric: Fabric) -> list[Array]:
-        x = start_of(fabric.rank, 6)
-        return [*InStep(fabric, x.size, bowl).walk(kind, x, steps=5), x]
+        x = initial_model(fabric.rank, 6)
+        return [*InStep(fabric, x.size, quadratic_gradient).walk(kind, x, steps=5), x]
 
     for seed in range(SCHEDULES):
         size = 2 + seed % 4

@@ -29,7 +29,13 @@ from dsgd_bench.fabric.virtual.network import Interconnect
 from dsgd_bench.graphs import EXAMPLES
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
-from dsgd_bench.testing.harness import Slope, Walk, bowl, start_of, walk
+from dsgd_bench.testing.harness import (
+    GradientFunction,
+    RankRecord,
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+)
 from tests.support.hostile import hostile
 from tests.support.worlds import Ranks
 
@@ -72,7 +78,7 @@ class Hasty:
     epochs = 0.0
     lr = 0.1
 
-    def __init__(self, fabric: Fabric, dimension: int, slope: Slope) -> None:
+    def __init__(self, fabric: Fabric, dimension: int, slope: GradientFunction) -> None:
         self.fabric, self.rank, self.size = fabric, fabric.rank, fabric.size
         self.workers = fabric.size
         self.optimizer, self.updating = self, fabric.ledger.updating
@@ -134,13 +140,13 @@ def test_no_mass_is_lost_under_a_thousand_hostile_schedules(
         seeds = seeds[: len(seeds) // 2]
 
     def work(fabric: VirtualFabric) -> tuple[Array, Array]:
-        x = start_of(fabric.rank, small_blocks)
-        hasty = Hasty(fabric, x.size, bowl)
+        x = initial_model(fabric.rank, small_blocks)
+        hasty = Hasty(fabric, x.size, quadratic_gradient)
         hasty.walk(kind, x, steps=2)
         return x, hasty.spent
 
     for seed, ranks in on_schedules(work, seeds):
-        starts = sum(start_of(rank, small_blocks) for rank in range(len(ranks)))
+        starts = sum(initial_model(rank, small_blocks) for rank in range(len(ranks)))
         lost = starts - sum(x + 0.1 * spent for x, spent in ranks)
         # rounding error of a dozen averagings and gradients on models of order one
         assert np.abs(lost).max() < 1e-13, f"schedule {seed}"
@@ -202,7 +208,7 @@ def test_both_ends_are_equal_right_after_an_exchange(
     world: Ranks, kind: type[Replicas]
 ) -> None:
     def work(fabric: Fabric) -> Array:
-        x = start_of(fabric.rank, 40_000)  # two blocks
+        x = initial_model(fabric.rank, 40_000)  # two blocks
         with kind(fabric, x, nothing) as replicas:
             if fabric.rank == 1:
                 replicas.average_with(0)
@@ -212,7 +218,7 @@ def test_both_ends_are_equal_right_after_an_exchange(
     # with half differences, each end rounds separately
     rounding = 0.0 if kind is Replicas else 2e-16
     np.testing.assert_allclose(left, right, rtol=0, atol=rounding)
-    mean = (start_of(0, 40_000) + start_of(1, 40_000)) / 2
+    mean = (initial_model(0, 40_000) + initial_model(1, 40_000)) / 2
     # one rounding of a number below one, two for half differences
     np.testing.assert_allclose(left, mean, rtol=0, atol=4e-16)
 
@@ -268,7 +274,7 @@ def test_many_exchanges_end_on_every_graph(
     near = graphs.make(graph, size).neighbors
 
     def work(fabric: Fabric) -> tuple[int, Array, float]:
-        x = start_of(fabric.rank)
+        x = initial_model(fabric.rank)
         replica, largest = np.empty_like(x), 1.0
         draws = StepDraws(5, "neighbor", fabric.rank)
         choice = near[fabric.rank]
@@ -281,7 +287,7 @@ def test_many_exchanges_end_on_every_graph(
 
     results = world.together(size, work, jitter=1.0)
     assert [done for done, _, _ in results] == [exchanges] * size
-    starts = sum(start_of(rank) for rank in range(size))
+    starts = sum(initial_model(rank) for rank in range(size))
     # Rounding error of a few thousand averagings, relative to the largest value
     # reached: overlapping half differences can double the distance between a star's hub
     # and a leaf (see `..._drive_it_apart` above).
@@ -297,7 +303,7 @@ def test_a_hundred_thousand_exchanges_at_random_moments_end(graph: str) -> None:
     near = graphs.make(graph, size).neighbors
 
     def work(fabric: Fabric) -> Array:
-        x = start_of(fabric.rank, 3)
+        x = initial_model(fabric.rank, 3)
         choice = near[fabric.rank]
         draws, delays = (
             StepDraws(5, name, fabric.rank) for name in ("neighbor", "pause")
@@ -309,7 +315,7 @@ def test_a_hundred_thousand_exchanges_at_random_moments_end(graph: str) -> None:
         return x
 
     ends = World(size, AdversarialNetwork(jitter=1.0)).run(work)
-    starts = sum(start_of(rank, 3) for rank in range(size))
+    starts = sum(initial_model(rank, 3) for rank in range(size))
     # rounding error of a hundred thousand averagings of numbers below one
     np.testing.assert_allclose(sum(ends), starts, rtol=0, atol=1e-10)
 
@@ -433,9 +439,9 @@ def test_ages_are_in_the_trace_of_every_step_that_averaged(kind: str) -> None:
     The wait-free form averages whenever it can, so only some of its steps lack an age.
     """
 
-    def work(fabric: VirtualFabric) -> Walk:
+    def work(fabric: VirtualFabric) -> RankRecord:
         slow = SlowdownSpec("constant", ranks=(2,), factor=10.0)
-        return walk(fabric, kind, budget=BudgetSpec(seconds=0.2), slowdown=slow)
+        return run_rank(fabric, kind, budget=BudgetSpec(seconds=0.2), slowdown=slow)
 
     for rank, walked in enumerate(World(3).run(work)):
         ages = walked.column("age")
@@ -455,9 +461,9 @@ SLOW = AdversarialNetwork(latency=1.0)
 COMPUTE = 0.01
 
 
-def blocked_on_a_slow_network(kind: str, size: int = 3) -> list[Walk]:
+def blocked_on_a_slow_network(kind: str, size: int = 3) -> list[RankRecord]:
     return World(size, SLOW).run(
-        lambda fabric: walk(fabric, kind, steps=400, compute=COMPUTE)
+        lambda fabric: run_rank(fabric, kind, steps=400, compute=COMPUTE)
     )
 
 
@@ -472,7 +478,7 @@ def test_wait_free_computing_never_waits_for_the_network() -> None:
 
 def test_overlapped_computing_waits_for_its_exchange() -> None:
     w = World(2, SLOW).run(
-        lambda fabric: walk(fabric, "adpsgd-overlapped", steps=3, compute=COMPUTE)
+        lambda fabric: run_rank(fabric, "adpsgd-overlapped", steps=3, compute=COMPUTE)
     )[0]
     # Lock, get, put and release take one second each and overlap the gradient. Exposed
     # time counts as waiting if it is spent on locks, and otherwise as transfer.
@@ -484,7 +490,7 @@ def test_overlapped_computing_waits_for_its_exchange() -> None:
 
 def test_inline_computing_moves_for_as_long_as_its_exchange() -> None:
     w = World(2, SLOW).run(
-        lambda fabric: walk(fabric, "adpsgd", steps=3, compute=COMPUTE)
+        lambda fabric: run_rank(fabric, "adpsgd", steps=3, compute=COMPUTE)
     )[0]
     # a get, a put and a release, a second each
     assert (w.column("transfer") >= 3.0).all()

@@ -35,8 +35,14 @@ from dsgd_bench.spec.network import (
     UpdateSpec,
 )
 from dsgd_bench.spec.trial import SlowLinksSpec
-from dsgd_bench.testing.harness import Walk, own_start, settled, walk, workers
-from tests.support.worlds import Work
+from dsgd_bench.testing.harness import (
+    RankRecord,
+    final_global_model,
+    initial_model_for,
+    run_rank,
+    worker_records,
+)
+from tests.support.worlds import RankFunction
 
 LATENCY, OVERHEAD, RATE = 1e-3, 1e-4, 8e6  # a byte takes a microsecond
 FAR = LinkSpec(latency=LATENCY, overhead=OVERHEAD, rate=RATE)
@@ -51,7 +57,7 @@ def network(size: int, **more: Any) -> Interconnect:
     return Interconnect(NetworkSpec(far=FAR, near=NEAR, **more), size)
 
 
-def together(size: int, work: Work, **more: Any) -> list[Any]:
+def together(size: int, work: RankFunction, **more: Any) -> list[Any]:
     return World(size, network(size, **more)).run(work)
 
 
@@ -656,9 +662,11 @@ NETWORKS: dict[str, dict[str, Any]] = {
 }
 
 
-def walks(size: int, kind: str, seed: int = 0, **more: Any) -> list[Walk]:
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, kind, start=own_start(kind, fabric.rank), steps=6)
+def walks(size: int, kind: str, seed: int = 0, **more: Any) -> list[RankRecord]:
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(
+            fabric, kind, start=initial_model_for(kind, fabric.rank), steps=6
+        )
 
     spec = NetworkSpec(far=FAR, near=NEAR, **more)
     world = World(size, create_interconnect(spec, size, model_bytes=56), seed)
@@ -684,7 +692,7 @@ def test_all_that_a_codec_writes_and_reads_takes_time(
             super().decode(coded, out, turn)
 
     def work(fabric: Fabric) -> float:
-        walk(fabric, kind, start=np.ones(1000), steps=3, settings={"codec": "sign"})
+        run_rank(fabric, kind, start=np.ones(1000), steps=3, settings={"codec": "sign"})
         return fabric.ledger.training.update
 
     def booked(codec: str) -> float:
@@ -724,8 +732,10 @@ def test_the_mean_of_equal_models_is_that_model() -> None:
 def test_a_network_changes_no_model_of_a_synchronous_algorithm(
     kind: str, name: str
 ) -> None:
-    def work(fabric: Fabric) -> Walk:
-        return walk(fabric, kind, start=own_start(kind, fabric.rank), steps=6)
+    def work(fabric: Fabric) -> RankRecord:
+        return run_rank(
+            fabric, kind, start=initial_model_for(kind, fabric.rank), steps=6
+        )
 
     for one, other in zip(
         walks(4, kind, **NETWORKS[name]),
@@ -750,9 +760,11 @@ def test_no_network_loses_what_an_asynchronous_algorithm_conserves(
     kind: str, name: str, seed: int
 ) -> None:
     found = walks(4, kind, seed, **NETWORKS[name])
-    start = np.mean([own_start(kind, rank) for rank in range(4)], axis=0)
-    moved = -0.1 * np.mean([w.spent for w in workers(found)], axis=0)
-    np.testing.assert_allclose(settled(found), start + moved, rtol=0, atol=1e-12)
+    start = np.mean([initial_model_for(kind, rank) for rank in range(4)], axis=0)
+    moved = -0.1 * np.mean([w.spent for w in worker_records(found)], axis=0)
+    np.testing.assert_allclose(
+        final_global_model(found), start + moved, rtol=0, atol=1e-12
+    )
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)

@@ -14,7 +14,7 @@ from dsgd_bench.spec.trial import (
     ProblemSpec,
     Trial,
 )
-from dsgd_bench.trial.worker import Worker
+from dsgd_bench.trial.worker import TrialWorker
 
 RATE = 8e6
 
@@ -42,7 +42,9 @@ def gradients(transfer: float, share: float, per_node: int = 1) -> list[float]:
     def work(fabric: Fabric) -> float:
         if fabric.rank == 0:
             network.message(0, per_node, transfer * RATE / 8, 0.0)
-        Worker(trial, problem, fabric).gradient(problem.initial(), problem.initial())
+        TrialWorker(trial, problem, fabric).gradient(
+            problem.initial(), problem.initial()
+        )
         assert fabric.ledger.training.compute == pytest.approx(fabric.now())
         return fabric.now()
 

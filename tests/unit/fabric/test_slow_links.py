@@ -13,7 +13,13 @@ from dsgd_bench.fabric.slow_links import with_slow_links
 from dsgd_bench.fabric.slow_ports import SlowPorts
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import SlowLinksSpec
-from dsgd_bench.testing.harness import Walk, own_start, settled, walk, workers
+from dsgd_bench.testing.harness import (
+    RankRecord,
+    final_global_model,
+    initial_model_for,
+    run_rank,
+    worker_records,
+)
 from tests.support.worlds import Ranks
 
 RATE = 8e6
@@ -352,11 +358,11 @@ def test_sending_parts_to_all_takes_half_of_an_average(size: int) -> None:
 ALL_SLOW = SlowLinksSpec(seconds=1e-4, rate=RATE)
 
 
-def walks(kind: str, links: SlowLinksSpec, **more: Any) -> list[Walk]:
+def walks(kind: str, links: SlowLinksSpec, **more: Any) -> list[RankRecord]:
     """Run an algorithm on four ranks whose links are slow."""
     settings = ALGORITHMS[kind].checked_with
     return together(
-        lambda fabric: walk(fabric, kind, settings=settings, **more), links, size=4
+        lambda fabric: run_rank(fabric, kind, settings=settings, **more), links, size=4
     )
 
 
@@ -365,7 +371,7 @@ def test_slow_links_change_no_model_of_a_synchronous_algorithm(kind: str) -> Non
     slow, quick = walks(kind, ALL_SLOW), walks(kind, SlowLinksSpec())
     for one, other in zip(slow, quick, strict=True):
         np.testing.assert_array_equal(one.final, other.final)
-        assert one.handed_over == other.handed_over
+        assert one.bytes_submitted == other.bytes_submitted
 
 
 @pytest.mark.parametrize("kind", ["dpsgd-atc", "sgp"])
@@ -373,7 +379,7 @@ def test_ranks_of_one_node_exchange_alike_where_one_pair_is_slow(kind: str) -> N
     """Ranks 2 and 3 have no slow link and could use shared memory for all peers."""
     node = World(4, replace(QUICK, one_node=True))
     links = SlowLinksSpec(pairs=("0-1",), seconds=LATER)
-    slow = node.run(lambda fabric: walk(with_slow_links(fabric, links), kind))
+    slow = node.run(lambda fabric: run_rank(with_slow_links(fabric, links), kind))
     for one, other in zip(slow, walks(kind, SlowLinksSpec()), strict=True):
         np.testing.assert_array_equal(one.final, other.final)
     assert max(walked.column("transfer").sum() for walked in slow) > LATER
@@ -392,9 +398,9 @@ def test_the_mean_model_moves_by_the_gradients_of_all_over_slow_links(
     # otherwise a stale gradient on a busy machine may be scaled down
     settings = ALGORITHMS[kind].checked_with
 
-    def work(fabric: Fabric) -> Walk:
-        start = own_start(kind, fabric.rank)
-        return walk(
+    def work(fabric: Fabric) -> RankRecord:
+        start = initial_model_for(kind, fabric.rank)
+        return run_rank(
             with_slow_links(fabric, links),
             kind,
             settings=settings,
@@ -403,13 +409,15 @@ def test_the_mean_model_moves_by_the_gradients_of_all_over_slow_links(
         )
 
     found = world.together(size, work, seed=seed, jitter=2.0, pieces=3)
-    start = np.mean([own_start(kind, rank) for rank in range(size)], axis=0)
-    moved = -0.1 * np.mean([w.spent for w in workers(found)], axis=0)
+    start = np.mean([initial_model_for(kind, rank) for rank in range(size)], axis=0)
+    moved = -0.1 * np.mean([w.spent for w in worker_records(found)], axis=0)
     # every gradient and every averaging adds rounding error to models of order one
-    np.testing.assert_allclose(settled(found), start + moved, rtol=0, atol=1e-12)
+    np.testing.assert_allclose(
+        final_global_model(found), start + moved, rtol=0, atol=1e-12
+    )
 
 
-def spent(found: list[Walk], *names: str) -> float:
+def spent(found: list[RankRecord], *names: str) -> float:
     """Return the total seconds in the given columns over all ranks."""
     return float(sum(w.column(name).sum() for w in found for name in names))
 

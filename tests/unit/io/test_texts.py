@@ -148,7 +148,7 @@ def test_what_is_no_file_is_named_and_not_waited_for(tmp_path, kind):
         make(f"file:{path}", 4)
     spec = ComputeSpec(mode="resampled", trace=str(path))
     with pytest.raises(TraceError, match="gradient times cannot be sampled"):
-        gradient_time.mean(spec)
+        gradient_time.mean_seconds(spec)
 
 
 def test_a_name_that_no_file_can_have_is_refused(tmp_path):

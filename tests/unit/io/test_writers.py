@@ -16,7 +16,7 @@ from dsgd_bench.replay import tables as replays
 from dsgd_bench.report.names import BEGINNINGS
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.trial.run import Run
+from dsgd_bench.trial.run import TrialRun
 from tests.support import synthetic
 from tests.unit.analysis.test_validation import foretold, ran
 from tests.unit.spec.test_profile import a_profile
@@ -27,7 +27,7 @@ def finished(tmp_path_factory):
     """Return the folder of one trial, its shards and its trace."""
     folder = tmp_path_factory.mktemp("finished")
     of = synthetic.trial("adpsgd", seconds=0.2, target=None)
-    World(4).run(Run(of, folder, "toy", "auto", {}))
+    World(4).run(TrialRun(of, folder, "toy", "auto", {}))
     return folder
 
 

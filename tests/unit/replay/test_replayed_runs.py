@@ -28,7 +28,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study import simulation
-from dsgd_bench.trial.gradient_time import Replayed
+from dsgd_bench.trial.gradient_time import ReplayedTimes
 
 KINDS = [
     *("allreduce", "adpsgd", "asgd"),
@@ -131,7 +131,7 @@ def test_a_network_is_fitted_to_what_moving_took(tmp_path: Path) -> None:
 
 
 def test_more_steps_than_were_measured_begin_again() -> None:
-    times = Replayed(np.array([1.0, 2.0, 3.0]))
+    times = ReplayedTimes(np.array([1.0, 2.0, 3.0]))
     assert [times.seconds(k) for k in range(5)] == [1.0, 2.0, 3.0, 1.0, 2.0]
 
 

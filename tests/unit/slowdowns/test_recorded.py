@@ -13,7 +13,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.problems import make
 from dsgd_bench.slowdowns import Slowdown, slow_ranks
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
-from dsgd_bench.trial.worker import Worker
+from dsgd_bench.trial.worker import TrialWorker
 
 SPEEDS = """seconds,rank,factor
 0,1,2
@@ -63,7 +63,7 @@ def test_gradients_take_as_long_as_the_file_says(trial: Trial) -> None:
     problem = make(trial.problem, trial.seed)
 
     def work(fabric: Fabric) -> list[float]:
-        worker, x, ended = Worker(trial, problem, fabric), problem.initial(), []
+        worker, x, ended = TrialWorker(trial, problem, fabric), problem.initial(), []
         fabric.ledger.open()
         for _ in range(6):
             worker.gradient(x, out=x.copy())

@@ -13,7 +13,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.dry_run import dry_run
 from dsgd_bench.study import plan, plugin_checks
-from dsgd_bench.trial.run import Run
+from dsgd_bench.trial.run import TrialRun
 
 BASE = """
 import random
@@ -66,7 +66,7 @@ def build(study, seed=0):
 def run_on_separate_problems(study, folder):
     """Run the trial as MPI ranks do: each builds the problem itself."""
     folder.mkdir()
-    return World(4).run(Run(study.trials[0], folder, "toy", "none", {}))
+    return World(4).run(TrialRun(study.trials[0], folder, "toy", "none", {}))
 
 
 @pytest.mark.parametrize(

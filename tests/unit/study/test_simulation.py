@@ -31,8 +31,8 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.study import plan, simulation
 from dsgd_bench.trace import Trace, open_trace, write_trace
-from dsgd_bench.trial.run import Run
-from dsgd_bench.trial.shared_state import Together
+from dsgd_bench.trial.run import TrialRun
+from dsgd_bench.trial.shared_state import SharedState
 
 LOGNORMAL = ComputeSpec("emulated", 0.01, "lognormal", 0.3)
 
@@ -201,8 +201,8 @@ def test_the_announced_memory_suffices_and_is_not_far_too_much(
     simulate(tmp_path, trial(kind))  # exclude one-time imports and caches
     asked = trial(kind, ranks=ranks, budget=budget, network=network)
     problem = problems.make(asked.problem, asked.seed)
-    together = Together(problem)
-    work = Run(
+    together = SharedState(problem)
+    work = TrialRun(
         asked,
         tmp_path,
         "",

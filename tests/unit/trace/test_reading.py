@@ -13,7 +13,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.trace import inspector, reading
 from dsgd_bench.trace.shard import Shard
-from dsgd_bench.trial.run import Run
+from dsgd_bench.trial.run import TrialRun
 from tests.unit.analysis import test_verify
 
 TRIES = 60
@@ -23,7 +23,7 @@ def run(kind, folder):
     """Run a two-rank trial that keeps its shards next to the trace."""
     folder.mkdir()
     trial = test_verify.a_trial(kind, ranks=2)
-    World(2).run(Run(trial, folder, "toy", "auto", {}))
+    World(2).run(TrialRun(trial, folder, "toy", "auto", {}))
     return folder
 
 
@@ -52,7 +52,7 @@ def test_what_is_complete_has_a_seal_and_no_flipped_bit_gets_past_it(
     made, tmp_path, name
 ):
     content = (made / name).read_bytes()
-    assert content[-reading.TRAILER :].startswith(reading.MARK)
+    assert content[-reading.SEAL_BYTES :].startswith(reading.SEAL_MARKER)
     path = tmp_path / name
     for number in range(TRIES):
         path.write_bytes(flipped(content, number))
@@ -63,7 +63,7 @@ def test_what_is_complete_has_a_seal_and_no_flipped_bit_gets_past_it(
 @pytest.mark.parametrize("name", READERS)
 @pytest.mark.slow
 def test_flipped_bits_of_a_file_without_a_seal_end_in_a_sentence(made, tmp_path, name):
-    content = (made / name).read_bytes()[: -reading.TRAILER]
+    content = (made / name).read_bytes()[: -reading.SEAL_BYTES]
     path, refused = tmp_path / name, 0
     for number in range(TRIES):
         path.write_bytes(flipped(content, number))
@@ -103,7 +103,7 @@ def test_what_is_no_file_is_not_opened(tmp_path, kind):
         path.symlink_to("/dev/zero" if kind == "device" else "trace.h5")
     with pytest.raises(TraceError):
         trace.open_trace(path)
-    assert trace.fabric_of(path) == ""
+    assert trace.read_fabric(path) == ""
 
 
 def test_a_process_that_crashes_while_it_reads_is_not_ours(monkeypatch, tmp_path):
@@ -116,10 +116,10 @@ def test_a_process_that_crashes_while_it_reads_is_not_ours(monkeypatch, tmp_path
     changed = source.replace("    import resource\n", crash)
     program.write_text(changed, encoding="utf-8")
     monkeypatch.setattr(inspector, "__file__", str(program))
-    monkeypatch.setattr(inspector, "_known", [])
+    monkeypatch.setattr(inspector, "_inspectors", [])
     with pytest.raises(TraceError, match="crashes the HDF5 library"):
         trace.open_trace(path)
-    inspector._known[0].close()
+    inspector._inspectors[0].close()
 
 
 def test_shards_of_two_trials_are_not_merged(made, tmp_path):

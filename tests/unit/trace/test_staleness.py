@@ -3,7 +3,11 @@
 import numpy as np
 import pytest
 
-from dsgd_bench.trace.staleness import applied_meanwhile, missing, staleness
+from dsgd_bench.trace.staleness import (
+    concurrent_gradients,
+    missing_gradients,
+    staleness,
+)
 
 NAN = np.nan
 
@@ -11,7 +15,7 @@ NAN = np.nan
 def test_alone_nothing_happens_between_reading_and_updating():
     start = np.array([[0.0, 1.0, 2.0]])
     np.testing.assert_array_equal(
-        applied_meanwhile(start, np.ones_like(start)), [[0, 0, 0]]
+        concurrent_gradients(start, np.ones_like(start)), [[0, 0, 0]]
     )
 
 
@@ -20,7 +24,7 @@ def test_staggered_workers_meet_one_gradient_of_every_other_one(size):
     """Round robin: while one worker computes, each other one applies a gradient."""
     offsets = np.arange(size)[:, None] / 8  # exact in binary
     start = offsets + np.arange(6.0)
-    tau = applied_meanwhile(start, np.ones_like(start))
+    tau = concurrent_gradients(start, np.ones_like(start))
     assert (tau[:, 1:-1] == size - 1).all()
 
 
@@ -28,7 +32,7 @@ def test_a_slow_worker_meets_many_and_the_others_hardly_one():
     fast, slow = np.arange(10.0), np.array([0.5, *[NAN] * 9])
     start = np.array([fast, slow])
     duration = np.array([np.ones(10), [8.0, *[NAN] * 9]])
-    tau = applied_meanwhile(start, duration)
+    tau = concurrent_gradients(start, duration)
     # the fast worker's steps end at 1, 2, ... 8, all between 0.5 and 8.5
     assert tau[1, 0] == 8
     assert np.isnan(tau[1, 1:]).all()
@@ -39,14 +43,18 @@ def test_in_lock_step_the_gradients_of_a_round_lack_those_before_them():
     """S_t is in 0 .. n-1: all workers read at once and create gradients in turn."""
     created = np.array([[1.0, 2.0], [1.1, 2.1], [1.2, 2.2]])
     included = np.array([[0.0, 3.0]] * 3)
-    np.testing.assert_array_equal(missing(created, included), [[0, 0], [1, 1], [2, 2]])
+    np.testing.assert_array_equal(
+        missing_gradients(created, included), [[0, 0], [1, 1], [2, 2]]
+    )
 
 
 def test_gradients_that_were_never_sent_count_as_missing():
     """Two workers send nothing, so each misses all gradients of the other."""
     created = np.array([[1.0, 2.0, 3.0], [1.5, 2.5, 3.5]])
     included = np.array([[0.0, 1.0, 2.0]] * 2)
-    np.testing.assert_array_equal(missing(created, included), [[0, 1, 2], [1, 2, 3]])
+    np.testing.assert_array_equal(
+        missing_gradients(created, included), [[0, 1, 2], [1, 2, 3]]
+    )
 
 
 def arrays(**changed):

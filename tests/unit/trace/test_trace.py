@@ -24,8 +24,8 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
-from dsgd_bench.trial.run import Run
-from dsgd_bench.trial.shared_state import Together
+from dsgd_bench.trial.run import TrialRun
+from dsgd_bench.trial.shared_state import SharedState
 
 STEP = 0.01
 
@@ -41,7 +41,7 @@ def folder(tmp_path):
         slowdown=SlowdownSpec("constant", (1,), 3.0),
         budget=BudgetSpec(steps=5),
     )
-    World(2).run(Run(trial, tmp_path, "toy", "auto", {"host": "here"}))
+    World(2).run(TrialRun(trial, tmp_path, "toy", "auto", {"host": "here"}))
     return tmp_path
 
 
@@ -70,8 +70,8 @@ def test_a_trace_can_be_read_whatever_bytes_the_variables_have(tmp_path, in_memo
         problem=ProblemSpec("quadratic"),
         budget=BudgetSpec(steps=2),
     )
-    together = Together(make(trial.problem, trial.seed)) if in_memory else None
-    World(2).run(Run(trial, tmp_path, "toy", "auto", HALF, together=together))
+    together = SharedState(make(trial.problem, trial.seed)) if in_memory else None
+    World(2).run(TrialRun(trial, tmp_path, "toy", "auto", HALF, together=together))
     if together is not None:
         trace.write_trace(tmp_path, together.shards)
     found = trace.open_trace(tmp_path / "trace.h5")
@@ -93,7 +93,7 @@ def test_every_variable_has_its_dimensions_unit_and_meaning(tmp_path, steps):
         problem=ProblemSpec("quadratic"),
         budget=BudgetSpec(steps=steps),
     )
-    World(2).run(Run(trial, tmp_path, "toy", "none", {}))
+    World(2).run(TrialRun(trial, tmp_path, "toy", "none", {}))
     found = trace.open_trace(tmp_path / "trace.h5")
     with xarray.open_dataset(tmp_path / "trace.h5", engine="h5netcdf") as data:
         assert set(data.dims) == {"rank", "pair", "step", "moment"}
@@ -149,7 +149,7 @@ def test_rows_of_the_warm_up_are_not_recorded_however_long_windows_take(
     tmp_path, monkeypatch
 ):
     """On a loaded machine, the first flush can occur before the clock starts."""
-    monkeypatch.setattr("dsgd_bench.trace.shard.FLUSH_PERIOD", 0.001)
+    monkeypatch.setattr("dsgd_bench.trace.shard.FLUSH_PERIOD_SECONDS", 0.001)
     trial = Trial(
         ranks=1,
         algorithm=AlgorithmSpec("allreduce"),
@@ -160,7 +160,7 @@ def test_rows_of_the_warm_up_are_not_recorded_however_long_windows_take(
     ledger.open()
     ledger.close_step(loss=1.0, samples=32)  # the warm-up step
     rank = SimpleNamespace(rank=0, kind="mpi", ledger=ledger)
-    facts = trace.Facts(
+    facts = trace.TrialMetadata(
         trial,
         "toy",
         {},

@@ -10,7 +10,7 @@ from dsgd_bench.algorithms.base import algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.errors import AlgorithmError, FabricError
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.testing.harness import walk
+from dsgd_bench.testing.harness import run_rank
 
 
 def ends(x: Any, worker: Any) -> Iterator[Any]:
@@ -53,5 +53,5 @@ def test_it_is_one_sentence(
     bad = algorithm("bad", Facts())(steps)
     monkeypatch.setitem(ALGORITHMS, "bad", bad)
     with pytest.raises(kind, match=said) as refused:
-        World(2).run(lambda fabric: walk(fabric, "bad", steps=10**9))
+        World(2).run(lambda fabric: run_rank(fabric, "bad", steps=10**9))
     assert "\n" not in str(refused.value)

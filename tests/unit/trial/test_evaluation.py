@@ -11,10 +11,10 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.problems import Evaluation
 from dsgd_bench.problems.sampling import draw_subsample, summarize_losses
 from dsgd_bench.spec.trial import MeasureSpec
-from dsgd_bench.testing.harness import Sloped, flat
+from dsgd_bench.testing.harness import ScriptedProblem, zero_gradient
 from dsgd_bench.trace import grid
-from dsgd_bench.trial.evaluation import Model, Scope, evaluate
-from dsgd_bench.trial.extent import LEAST, Extent, extent
+from dsgd_bench.trial.evaluation import EvaluationSettings, TimedModel, evaluate
+from dsgd_bench.trial.extent import MIN_CURVE_POINTS, EvaluationLimits, choose_limits
 from dsgd_bench.trial.snapshots import Snapshots
 from tests.support.worlds import Ranks
 
@@ -26,13 +26,19 @@ def evaluated(fabric, problem, models, times, scope):
     snapshots = Snapshots(models[0], 1024)
     for steps, (x, time) in enumerate(zip(models, times, strict=True)):
         snapshots.record(x, steps, float(time), np.nan, 0.0)
-    final = Model(models[-1], len(models) - 1, float(times[-1]))
+    final = TimedModel(models[-1], len(models) - 1, float(times[-1]))
     return evaluate(problem, fabric, snapshots, final, scope)
 
 
 def by_squared_norm(fabric, models, times, scope):
     models = np.array(models, float)
-    return evaluated(fabric, Sloped(fabric.rank, models[0], flat), models, times, scope)
+    return evaluated(
+        fabric,
+        ScriptedProblem(fabric.rank, models[0], zero_gradient),
+        models,
+        times,
+        scope,
+    )
 
 
 def test_the_mean_is_evaluated_once_and_the_distance_is_to_the_mean(
@@ -42,7 +48,7 @@ def test_the_mean_is_evaluated_once_and_the_distance_is_to_the_mean(
 
     def work(fabric: Fabric):
         models = [(time, fabric.rank) for time in times]
-        return by_squared_norm(fabric, models, times, Scope(MeasureSpec()))
+        return by_squared_norm(fabric, models, times, EvaluationSettings(MeasureSpec()))
 
     middle = (size - 1) / 2
     for rank, result in enumerate(world.together(size, work)):
@@ -62,7 +68,9 @@ def test_every_rank_contributes_its_latest_model_to_a_limited_number_of_points(
     def work(fabric: Fabric):
         times = np.arange(13) * 0.02 * (1 + fabric.rank)
         models = times[:, None]
-        return by_squared_norm(fabric, models, times, Scope(MeasureSpec(copies=10)))
+        return by_squared_norm(
+            fabric, models, times, EvaluationSettings(MeasureSpec(copies=10))
+        )
 
     for rank, result in enumerate(world.together(size, work)):
         assert 8 <= len(result.time) <= 11
@@ -76,7 +84,7 @@ def test_identical_workers_are_evaluated_at_a_step_that_all_have_reached() -> No
 
     def work(fabric: Fabric):
         times = [0.0, 1.5, between + (fabric.rank - 0.5) * 1e-3, 3.0]
-        scope = Scope(MeasureSpec(), identical=True)
+        scope = EvaluationSettings(MeasureSpec(), identical=True)
         return by_squared_norm(fabric, np.arange(4)[:, None], times, scope)
 
     for result in World(2).run(work):
@@ -90,7 +98,7 @@ def test_snapshot_times_rise_although_the_clocks_of_identical_workers_differ() -
 
     def work(fabric: Fabric):
         times = [0.0, *(np.arange(1, 9) + 1.5 * fabric.rank)]
-        scope = Scope(MeasureSpec(), identical=True)
+        scope = EvaluationSettings(MeasureSpec(), identical=True)
         return by_squared_norm(fabric, np.arange(9)[:, None], times, scope)
 
     for result in World(2).run(work):
@@ -105,7 +113,9 @@ def test_with_servers_their_model_is_evaluated() -> None:
 
     def work(fabric: Fabric):
         x = parts.get(fabric.rank, [3.0 + fabric.rank, 4.0])
-        return by_squared_norm(fabric, [x, x], [0, 2], Scope(MeasureSpec(), servers=2))
+        return by_squared_norm(
+            fabric, [x, x], [0, 2], EvaluationSettings(MeasureSpec(), servers=2)
+        )
 
     results = World(5).run(work)
     for point in range(2):
@@ -167,7 +177,9 @@ class Course:
 def first_step_at_target(losses, extent, target):
     """Return the first step at the target, and the problem with its evaluation log."""
     problem, steps = Course(losses), np.arange(len(losses), dtype=float)
-    scope = Scope(MeasureSpec(target_loss=target, copies=10), extent, identical=True)
+    scope = EvaluationSettings(
+        MeasureSpec(target_loss=target, copies=10), extent, identical=True
+    )
     (result,) = World(1).run(
         lambda fabric: evaluated(fabric, problem, steps[:, None], steps, scope)
     )
@@ -179,7 +191,9 @@ def first_step_at_target(losses, extent, target):
 @pytest.mark.parametrize("target", [3.0, 2.0, 1.99, 1.0, 0.62, 0.5, 0.0])
 def test_bisection_finds_the_first_step_at_the_target(target: float) -> None:
     losses = 0.5 + 1.5 * np.exp(-np.arange(81) / 16)
-    step, problem = first_step_at_target(losses, Extent(50, points=11, own=2), target)
+    step, problem = first_step_at_target(
+        losses, EvaluationLimits(50, points=11, local_points=2), target
+    )
     assert step == np.flatnonzero(losses <= target)[:1].tolist()
     assert len(problem.evaluated) <= 11 + 4
 
@@ -188,7 +202,7 @@ def test_bisection_finds_the_first_step_at_the_target(target: float) -> None:
 def test_a_single_dip_below_the_target_counts(dip: int) -> None:
     losses = 1 + 8 / (8 + np.arange(81))
     losses[dip] = 1.1
-    assert first_step_at_target(losses, Extent(), 1.11)[0] == [dip]
+    assert first_step_at_target(losses, EvaluationLimits(), 1.11)[0] == [dip]
 
 
 @pytest.mark.parametrize("epochs", [1, 10, 100])
@@ -196,17 +210,17 @@ def test_a_fifth_of_a_trials_passes_is_left_to_evaluation(epochs: int) -> None:
     problem: Any = Course(np.zeros(0))
     problem.samples, problem.held = 60_000, 10_000
     measure = MeasureSpec(sample=5000)
-    found = extent(measure, problem, epochs * 60_000)
-    assert (found.sample, found.own, found.workers) == (5000, 2, 8)
+    found = choose_limits(measure, problem, epochs * 60_000)
+    assert (found.sample, found.local_points, found.workers) == (5000, 2, 8)
     evaluation, training = found.points * 15_000, 3 * epochs * 60_000
     fifth = evaluation <= 0.2 * (evaluation + training) * (1 + 1e-12)
-    assert fifth or found.points == LEAST
+    assert fifth or found.points == MIN_CURVE_POINTS
 
 
 def test_what_is_small_or_known_by_a_formula_or_asked_for_is_exact() -> None:
     problem: Any = Course(np.zeros(0))
-    assert extent(MeasureSpec(sample=100), problem, 1e9) == Extent()
-    assert extent(MeasureSpec(sample=99), problem, 1e9) != Extent()
-    assert extent(MeasureSpec(sample=0), problem, 1e9) == Extent()
+    assert choose_limits(MeasureSpec(sample=100), problem, 1e9) == EvaluationLimits()
+    assert choose_limits(MeasureSpec(sample=99), problem, 1e9) != EvaluationLimits()
+    assert choose_limits(MeasureSpec(sample=0), problem, 1e9) == EvaluationLimits()
     problem.held = None
-    assert extent(MeasureSpec(sample=99), problem, 1e9) == Extent()
+    assert choose_limits(MeasureSpec(sample=99), problem, 1e9) == EvaluationLimits()

@@ -13,7 +13,7 @@ from dsgd_bench.spec.trial import (
     ProblemSpec,
     Trial,
 )
-from dsgd_bench.trial import in_flight
+from dsgd_bench.trial import gradient_batching
 from tests.support.simulated import simulated
 
 STACKED: dict[str, tuple[str, dict[str, object]]] = {
@@ -54,7 +54,7 @@ def test_models_are_read_at_the_start_and_computed_in_few_calls(monkeypatch):
         return compute(models, batches, out)
 
     monkeypatch.setattr(problem, "gradients", counted)
-    flight = in_flight.InFlight(problem, batch=1, capacity=4)
+    flight = gradient_batching.GradientBatcher(problem, batch=1, capacity=4)
     x, (found, expected) = problem.initial(), np.zeros((2, 7, 37), np.float32)
     started, losses = [], []
     for k in range(7):
@@ -78,7 +78,7 @@ def test_models_are_read_at_the_start_and_computed_in_few_calls(monkeypatch):
 )
 def test_large_models_and_other_problems_come_one_by_one(kind, settings, together):
     problem = problems.PROBLEMS[kind](**settings)
-    assert (in_flight.of(problem, 16) is not None) == together
+    assert (gradient_batching.make_batcher(problem, 16) is not None) == together
 
 
 @pytest.mark.parametrize("kind", ALGORITHMS)
@@ -93,7 +93,7 @@ def test_a_trial_is_the_same_either_way(kind, tmp_path, monkeypatch):
     )
     together = simulated(trial, tmp_path)
     found = {name: together[name] for name in ("loss", "duration", "loss_of_mean")}
-    monkeypatch.setattr(in_flight, "STACK_BYTES", 0)
+    monkeypatch.setattr(gradient_batching, "STACK_BYTES", 0)
     (tmp_path / "alone").mkdir()
     alone = simulated(trial, tmp_path / "alone")
     for name, values in found.items():

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from dsgd_bench.trial.known_verdict import SAME, known
+from dsgd_bench.trial.preflight_reuse import MATCHING_KEYS, reuse_preflight
 from tests.support.synthetic import run, save, trial
 
 PLACES = {"mpi_library": "MPICH 5", "transport": "shared", "placement": [{"cpus": "0"}]}
@@ -30,20 +30,20 @@ def alone() -> Any:
 
 def test_the_same_places_take_over_verdict_and_thread(earlier):
     fabric, here = alone(), {"placement": ({"cpus": "0"},), "time_utc": "later"}
-    found = known(fabric, earlier, run(trial()).provenance | PLACES | here)
+    found = reuse_preflight(fabric, earlier, run(trial()).provenance | PLACES | here)
     assert found is not None
     assert (found.thread, found.trial) == (True, earlier.parent.name)
     assert fabric.running
 
 
-@pytest.mark.parametrize("name", SAME)
+@pytest.mark.parametrize("name", MATCHING_KEYS)
 def test_another_library_core_or_transport_is_measured_again(earlier, name):
     here = run(trial()).provenance | PLACES | {name: "another"}
-    assert known(alone(), earlier, here) is None
+    assert reuse_preflight(alone(), earlier, here) is None
 
 
 def test_without_a_trace_that_can_be_read_it_is_measured_again(earlier):
     here = run(trial()).provenance | PLACES
-    assert known(alone(), None, here) is None
+    assert reuse_preflight(alone(), None, here) is None
     earlier.write_bytes(b"")
-    assert known(alone(), earlier, here) is None
+    assert reuse_preflight(alone(), earlier, here) is None

@@ -10,7 +10,7 @@ import pytest
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.spec.trial import OptimizerSpec, ScheduleSpec
-from dsgd_bench.trial.optimizer import Optimizer, scale
+from dsgd_bench.trial.optimizer import Optimizer, lr_multiplier
 
 SETTINGS = [
     OptimizerSpec(lr=0.3),
@@ -164,29 +164,37 @@ def test_an_update_allocates_nothing_of_the_models_size() -> None:
 
 
 def test_a_constant_schedule_never_changes_the_rate() -> None:
-    assert [scale(ScheduleSpec(), epochs) for epochs in (0, 1, 1e6)] == [1.0] * 3
+    assert [lr_multiplier(ScheduleSpec(), epochs) for epochs in (0, 1, 1e6)] == [
+        1.0
+    ] * 3
 
 
 def test_a_step_schedule_falls_at_each_boundary() -> None:
     spec = ScheduleSpec("step", at=(80.0, 120.0), factor=0.1)
     epochs = (0, 79.99, 80, 119, 120, 500)
     expected = [1.0, 1.0, 0.1, 0.1, 0.01, 0.01]
-    assert [scale(spec, e) for e in epochs] == pytest.approx(expected, rel=1e-15)
+    assert [lr_multiplier(spec, e) for e in epochs] == pytest.approx(
+        expected, rel=1e-15
+    )
 
 
 def test_a_cosine_falls_from_one_to_zero_and_stays_there() -> None:
     spec = ScheduleSpec("cosine", length=200.0)
     epochs = (0, 200 / 3, 100, 400 / 3, 200, 300)
     expected = [1.0, 0.75, 0.5, 0.25, 0.0, 0.0]
-    assert [scale(spec, e) for e in epochs] == pytest.approx(expected, abs=1e-15)
+    assert [lr_multiplier(spec, e) for e in epochs] == pytest.approx(
+        expected, abs=1e-15
+    )
 
 
 def test_a_warm_up_rises_linearly_and_then_falls_in_steps() -> None:
     spec = ScheduleSpec("warmup-step", at=(30.0,), factor=0.1, warmup=5.0)
     epochs = (1, 2.5, 4, 5, 29, 30)
     expected = [0.2, 0.5, 0.8, 1.0, 1.0, 0.1]
-    assert [scale(spec, e) for e in epochs] == pytest.approx(expected, rel=1e-15)
-    assert 0 < scale(spec, 0.0) <= 0.01  # the first step is small but nonzero
+    assert [lr_multiplier(spec, e) for e in epochs] == pytest.approx(
+        expected, rel=1e-15
+    )
+    assert 0 < lr_multiplier(spec, 0.0) <= 0.01  # the first step is small but nonzero
 
 
 def test_the_rate_follows_the_schedule() -> None:

@@ -15,7 +15,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.testing import CONTRACTS, Case, ContractError
-from dsgd_bench.trial.run import Run
+from dsgd_bench.trial.run import TrialRun
 
 PLUGINS = """
 from itertools import count
@@ -128,7 +128,7 @@ def run(place, tmp_path):
         folder.mkdir()
         for step in (*stops, 1000):
             is_due = iter([False] * step + [True] * 1000).__next__
-            World(ranks).run(Run(trial, folder, "toy", "none", {}, is_due))
+            World(ranks).run(TrialRun(trial, folder, "toy", "none", {}, is_due))
         return trace.open_trace(folder / "trace.h5")
 
     return run_with_stops

@@ -7,7 +7,7 @@ import pytest
 
 from dsgd_bench.spec.trial import MeasureSpec
 from dsgd_bench.trace import grid
-from dsgd_bench.trial.snapshots import EXTRA_BYTES, Snapshots, capacity_for
+from dsgd_bench.trial.snapshots import EXTRA_BYTES, Snapshots, snapshot_capacity
 
 STEP = 0.003
 
@@ -115,6 +115,6 @@ def test_a_snapshot_does_not_change_with_the_model():
 
 def test_only_small_models_with_a_target_get_more_snapshots_than_asked_for():
     aimed = MeasureSpec(target_loss=1.0, copies=10)
-    assert capacity_for(MeasureSpec(copies=10), 8) == 10
-    assert capacity_for(aimed, EXTRA_BYTES) == 10
-    assert capacity_for(aimed, EXTRA_BYTES // 100) == 100
+    assert snapshot_capacity(MeasureSpec(copies=10), 8) == 10
+    assert snapshot_capacity(aimed, EXTRA_BYTES) == 10
+    assert snapshot_capacity(aimed, EXTRA_BYTES // 100) == 100

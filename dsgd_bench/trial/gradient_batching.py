@@ -17,19 +17,19 @@ from dsgd_bench.problems.shards import Indices
 STACK_BYTES = 512 * 1024
 """Memory limit for the gradients of one call, chosen to fit in the CPU cache."""
 
-FEWEST = 4
+MIN_GRADIENTS_PER_CALL = 4
 """Minimum gradients per call; for larger models, copying outweighs the saved calls."""
 
 
 @dataclass(slots=True)
-class Started:
+class PendingGradient:
     """A pending gradient: its output array, and its loss once it has been computed."""
 
     out: Array
     loss: float | None = None
 
 
-class InFlight:
+class GradientBatcher:
     """Queue of the gradients that the workers of one process have started.
 
     Parameters
@@ -47,37 +47,41 @@ class InFlight:
         self._models = np.empty((capacity, problem.dimension), problem.dtype)
         self._gradients = np.empty_like(self._models)
         self._batches = np.empty((capacity, batch), np.intp)
-        self._started: list[Started] = []
+        self._pending: list[PendingGradient] = []
 
-    def start(self, x: Array, indices: Indices, out: Array) -> Started:
+    def start(self, x: Array, indices: Indices, out: Array) -> PendingGradient:
         """Queue a gradient at a copy of `x`; `out` is written by `finish` at latest."""
-        row, started = len(self._started), Started(out)
+        row, pending = len(self._pending), PendingGradient(out)
         self._models[row], self._batches[row] = x, indices
-        self._started.append(started)
+        self._pending.append(pending)
         if row + 1 == self._capacity:
             self._compute()
-        return started
+        return pending
 
-    def finish(self, started: Started) -> float:
+    def finish(self, pending: PendingGradient) -> float:
         """Complete a gradient; return its loss."""
-        while started.loss is None:
+        while pending.loss is None:
             self._compute()
-        return started.loss
+        return pending.loss
 
     def _compute(self) -> None:
-        rows = slice(len(self._started))
+        rows = slice(len(self._pending))
         out = self._gradients[rows]
         losses = self._problem.gradients(self._models[rows], self._batches[rows], out)
-        for started, g, loss in zip(self._started, out, losses.tolist(), strict=True):
-            started.out[...] = g
-            started.loss = loss
-        self._started.clear()
+        for pending, g, loss in zip(self._pending, out, losses.tolist(), strict=True):
+            pending.out[...] = g
+            pending.loss = loss
+        self._pending.clear()
 
 
-def of(problem: Problem, batch: int) -> InFlight | None:
+def make_batcher(problem: Problem, batch: int) -> GradientBatcher | None:
     """Return a queue that batches gradients, or None if batching does not apply."""
     if not isinstance(problem, Stackable):
         return None
-    model = problem.dimension * problem.dtype.itemsize
-    capacity = STACK_BYTES // (2 * model + problem.work_bytes(batch))
-    return InFlight(problem, batch, capacity) if capacity >= FEWEST else None
+    model_bytes = problem.dimension * problem.dtype.itemsize
+    capacity = STACK_BYTES // (2 * model_bytes + problem.work_bytes(batch))
+    return (
+        GradientBatcher(problem, batch, capacity)
+        if capacity >= MIN_GRADIENTS_PER_CALL
+        else None
+    )

@@ -11,9 +11,9 @@ from dataclasses import dataclass, replace
 from types import FrameType
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.testing.broken import ContractError, EndlessError
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.contracts import Contract
+from dsgd_bench.testing.violations import ContractError, ContractTimeoutError
 
 SIZES = (1, 2, 3, 4, 5, 8)
 """Rank counts to test: small counts, powers of two, and one that is neither."""
@@ -21,19 +21,19 @@ SIZES = (1, 2, 3, 4, 5, 8)
 SEEDS = range(5)
 """Scheduler seeds for each rank count: 0 is uniform, the others are adversarial."""
 
-LIMIT_SECONDS = 20.0
+TIMEOUT_SECONDS = 20.0
 """Timeout that catches infinite loops. A normal case takes less than a second."""
 
 
 @dataclass(frozen=True)
-class Broken:
+class Violation:
     """A failing case and its contract violation."""
 
     case: Case
     error: ContractError
 
 
-def possible(kind: str, sizes: Sequence[int]) -> list[int]:
+def supported_sizes(kind: str, sizes: Sequence[int]) -> list[int]:
     """Return the rank counts in `sizes` that the algorithm supports.
 
     Raises
@@ -41,74 +41,74 @@ def possible(kind: str, sizes: Sequence[int]) -> list[int]:
     ConfigError
         If it supports none. The error is the one for the last rank count.
     """
-    found, refusal = [], None
+    supported, last_error = [], None
     for size in sizes:
         algorithm = Case(kind, size).algorithm
         try:
             algorithm.setup(algorithm.checked_with, size)
         except ConfigError as error:
-            refusal = error
+            last_error = error
         else:
-            found.append(size)
-    if not found and refusal is not None:
-        raise refusal
-    return found
+            supported.append(size)
+    if not supported and last_error is not None:
+        raise last_error
+    return supported
 
 
-def smallest(
+def find_smallest_violation(
     contract: Contract, kind: str, sizes: Sequence[int], seeds: Sequence[int]
-) -> Broken | None:
+) -> Violation | None:
     """Return the smallest case that violates a contract, or None if it holds."""
     for size in sizes:
         if not contract.means_something(size, "virtual"):
             continue
-        found = []
+        violations = []
         for seed in seeds:
-            broken = try_out(contract, Case(kind, size, seed))
-            if broken and isinstance(broken.error, EndlessError):
-                return broken
-            if broken:
-                found.append(_shortest(contract, broken))
-        if found:
-            return min(found, key=lambda broken: broken.error.step or 0)
+            violation = check_case(contract, Case(kind, size, seed))
+            if violation and isinstance(violation.error, ContractTimeoutError):
+                return violation
+            if violation:
+                violations.append(_shrink_steps(contract, violation))
+        if violations:
+            return min(violations, key=lambda violation: violation.error.step or 0)
     return None
 
 
-def try_out(contract: Contract, case: Case) -> Broken | None:
+def check_case(contract: Contract, case: Case) -> Violation | None:
     """Check one case and return the violation, or None if the contract holds."""
     try:
-        with _limited(LIMIT_SECONDS):
+        with _timeout(TIMEOUT_SECONDS):
             contract.holds(case)
     except ContractError as error:
-        return Broken(case, error)
+        return Violation(case, error)
     return None
 
 
-def _shortest(contract: Contract, broken: Broken) -> Broken:
+def _shrink_steps(contract: Contract, violation: Violation) -> Violation:
     """Shrink a failing case to the fewest steps that still fail."""
-    for longest in range(1, broken.error.step or 1):
-        shorter = try_out(contract, replace(broken.case, longest=longest))
+    for longest in range(1, violation.error.step or 1):
+        shorter = check_case(contract, replace(violation.case, longest=longest))
         if shorter is not None:
             return shorter
-    return broken
+    return violation
 
 
 @contextmanager
-def _limited(seconds: float) -> Iterator[None]:
+def _timeout(seconds: float) -> Iterator[None]:
     """Time out a block with SIGALRM; this has no effect outside the main thread."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
 
-    def end(_number: int, _frame: FrameType | None) -> None:
-        raise EndlessError(
+    def on_alarm(_number: int, _frame: FrameType | None) -> None:
+        raise ContractTimeoutError(
             f"timed out after {seconds:g} s, in an infinite loop or wait"
         )
 
-    before = signal.signal(signal.SIGALRM, end)
+    previous_handler = signal.signal(signal.SIGALRM, on_alarm)
     signal.setitimer(signal.ITIMER_REAL, seconds)
     try:
         yield
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, before)
+        signal.signal(signal.SIGALRM, previous_handler)

@@ -10,14 +10,14 @@ from dsgd_bench.spec.trial import Trial
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
-SAMPLES = 5
+REPETITIONS = 5
 """Number of timed repetitions, which follow one warm-up repetition."""
 
-ENOUGH_SECONDS = 3.0
+TIME_LIMIT_SECONDS = 3.0
 """Time limit for all repetitions together; at least one is always timed."""
 
 
-def timed(
+def time_baseline(
     fabric: Fabric, trial: Trial, nbytes: int, provenance: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Time a trial's communication pattern with raw MPI calls; collective.
@@ -38,20 +38,20 @@ def timed(
         Description of the environment; on every rank it must include the machine file's
         ``[links]``.
     """
-    form = ALGORITHMS[trial.algorithm.kind].traffic
+    pattern = ALGORITHMS[trial.algorithm.kind].traffic
     compute = trial.compute
-    bounded = provenance.get("links", {}).get("rate") and compute.mode == "emulated"
+    has_bound = provenance.get("links", {}).get("rate") and compute.mode == "emulated"
     if fabric.kind != "mpi" or len(fabric.near) == fabric.size:  # no inter-node link
         return {}
-    if not (form and bounded) or compute.device != "cpu":
+    if not (pattern and has_bound) or compute.device != "cpu":
         return {}
     from dsgd_bench.fabric.mpi.raw_traffic import time_patterns
 
     seconds = time_patterns(
         cast("MpiFabric", fabric),
-        [form],
+        [pattern],
         nbytes,
-        iterations=SAMPLES,
-        budget_seconds=ENOUGH_SECONDS,
+        iterations=REPETITIONS,
+        budget_seconds=TIME_LIMIT_SECONDS,
     )
-    return {"bare_traffic": {"form": form, "seconds": seconds[form]}}
+    return {"bare_traffic": {"form": pattern, "seconds": seconds[pattern]}}

@@ -10,30 +10,32 @@ from dsgd_bench.spec.machine import GpuSpec
 from dsgd_bench.spec.trial import ComputeSpec
 
 
-def device(fabric: Fabric, compute: ComputeSpec, gpu: GpuSpec) -> Device:
+def select_device(fabric: Fabric, compute: ComputeSpec, gpu: GpuSpec) -> Device:
     """Return this rank's device; the ranks of a host share its GPUs evenly."""
     if compute.device == "cpu":
         return arrays.HOST
     nodes = fabric.nodes()
-    mine = [rank for rank, node in enumerate(nodes) if node == nodes[fabric.rank]]
-    place = arrays.get_device(
-        compute.device, mine.index(fabric.rank), compute.precision
+    node_ranks = [rank for rank, node in enumerate(nodes) if node == nodes[fabric.rank]]
+    selected = arrays.get_device(
+        compute.device, node_ranks.index(fabric.rank), compute.precision
     )
-    places = fabric.gather((nodes[fabric.rank], place.place))
-    place.divide(places.count(places[fabric.rank]), gpu.memory)
-    return place
+    assignments = fabric.gather((nodes[fabric.rank], selected.place))
+    selected.divide(assignments.count(assignments[fabric.rank]), gpu.memory)
+    return selected
 
 
-def reaching(fabric: Fabric, place: Device, asked: str, model_bytes: int) -> Fabric:
-    """Return a fabric that can transfer vectors stored on `place`; collective.
+def with_transport(
+    fabric: Fabric, device: Device, transport: str, model_bytes: int
+) -> Fabric:
+    """Return a fabric that can transfer vectors stored on `select_device`; collective.
 
     Parameters
     ----------
     fabric : Fabric
         The base fabric of all ranks; a simulated one is returned unchanged.
-    place : Device
-        The result of `device`.
-    asked : str
+    device : Device
+        The result of `select_device`.
+    transport : str
         The machine file's transport for host or GPU vectors, whichever applies.
     model_bytes : int
         Size of the model in bytes.
@@ -45,23 +47,23 @@ def reaching(fabric: Fabric, place: Device, asked: str, model_bytes: int) -> Fab
     """
     if fabric.kind == "virtual":
         return fabric
-    mpi, way = cast(Any, fabric), cast(Any, asked)
-    if place.kind == "cpu":
+    mpi, requested = cast(Any, fabric), cast(Any, transport)
+    if device.kind == "cpu":
         from dsgd_bench.fabric.mpi.shared_memory_fabric import create_host_fabric
 
-        return create_host_fabric(mpi, way, model_bytes)
+        return create_host_fabric(mpi, requested, model_bytes)
     from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
-    return create_gpu_fabric(mpi, cast(Any, place), way)
+    return create_gpu_fabric(mpi, cast(Any, device), requested)
 
 
-def describe(fabric: Fabric, place: Device) -> dict[str, Any]:
+def describe(fabric: Fabric, device: Device) -> dict[str, Any]:
     """Return the provenance entries for the transport and the GPUs; collective."""
-    gpus = fabric.gather(place.describe())
+    gpus = fabric.gather(device.describe())
     if fabric.kind == "virtual":
         return {}
     transport = asdict(cast(Any, fabric).transport)
-    if place.kind == "cpu":
+    if device.kind == "cpu":
         return {"transport": transport["vectors"], "transport_why": transport["why"]}
     kinds = {f"{g['name']}, CuPy {g['cupy']}, CUDA {g['runtime']}" for g in gpus}
     return {"gpu": sorted(kinds), "gpus": gpus, "gpu_transport": transport}

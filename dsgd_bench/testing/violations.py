@@ -34,12 +34,12 @@ class ContractError(DsgdError):
     step: int | None = None
 
     def __str__(self) -> str:
-        said = self.what
+        message = self.what
         if self.expected:
-            said += f" is {self.came}, expected {self.expected}"
+            message += f" is {self.came}, expected {self.expected}"
         if self.difference:
-            said += f", off by {self.difference:.3g}"
-        return f"{self.where}: {said}" if self.where else said
+            message += f", off by {self.difference:.3g}"
+        return f"{self.where}: {message}" if self.where else message
 
     @property
     def where(self) -> str:
@@ -54,50 +54,50 @@ class ContractError(DsgdError):
         return type(self), (*fields, self.rank, self.step)
 
 
-class EndlessError(ContractError):
+class ContractTimeoutError(ContractError):
     """A test case timed out; the search stops rather than wait for more timeouts."""
 
 
-def equal(
-    what: str,
-    came: Array | float,
+def assert_close(
+    quantity: str,
+    actual: Array | float,
     expected: Array | float,
-    within: float = 0.0,
+    tolerance: float = 0.0,
     *,
     rank: int | None = None,
     step: int | None = None,
 ) -> None:
-    """Assert that `came` equals `expected` within an absolute tolerance.
+    """Assert that `actual` equals `expected` within an absolute tolerance.
 
     Raises
     ------
     ContractError
-        If the shapes differ, or an element is NaN or differs by more than `within`.
+        If the shapes differ, or an element is NaN or differs by more than `tolerance`.
     """
-    found, wanted = np.atleast_1d(came), np.atleast_1d(expected)
-    if found.shape != wanted.shape:
-        sizes = str(wanted.size), str(found.size)
-        raise ContractError(f"the length of {what}", *sizes, rank=rank, step=step)
-    off = np.abs(found - wanted)
-    if (off <= within).all():  # false for NaN
+    actual_array, expected_array = np.atleast_1d(actual), np.atleast_1d(expected)
+    if actual_array.shape != expected_array.shape:
+        sizes = str(expected_array.size), str(actual_array.size)
+        raise ContractError(f"the length of {quantity}", *sizes, rank=rank, step=step)
+    errors = np.abs(actual_array - expected_array)
+    if (errors <= tolerance).all():  # false for NaN
         return
-    worst = int(np.argmax(np.where(np.isnan(off), np.inf, off)))
-    of = f" in element {worst}" if found.size > 1 else ""
+    worst = int(np.argmax(np.where(np.isnan(errors), np.inf, errors)))
+    element = f" in element {worst}" if actual_array.size > 1 else ""
     raise ContractError(
-        what + of,
-        f"{wanted[worst]:.6g}",
-        f"{found[worst]:.6g}",
-        float(off[worst]),
+        quantity + element,
+        f"{expected_array[worst]:.6g}",
+        f"{actual_array[worst]:.6g}",
+        float(errors[worst]),
         rank,
         step,
     )
 
 
-def equal_steps(
-    what: str,
-    came: list[Array],
+def assert_steps_close(
+    quantity: str,
+    actual: list[Array],
     expected: list[Array],
-    within: float = 0.0,
+    tolerance: float = 0.0,
     *,
     rank: int | None = None,
 ) -> None:
@@ -106,14 +106,22 @@ def equal_steps(
     Raises
     ------
     ContractError
-        At the first step that differs (see `equal`), or if the lengths differ.
+        At the first step that differs (see `assert_close`), or if the lengths differ.
     """
-    for step, (one, other) in enumerate(zip(came, expected, strict=False)):
-        equal(what, one, other, within, rank=rank, step=step)
-    equal(f"the number of records of {what}", len(came), len(expected), rank=rank)
+    for step, (actual_step, expected_step) in enumerate(
+        zip(actual, expected, strict=False)
+    ):
+        assert_close(
+            quantity, actual_step, expected_step, tolerance, rank=rank, step=step
+        )
+    assert_close(
+        f"the number of records of {quantity}", len(actual), len(expected), rank=rank
+    )
 
 
-def raised(error: Exception, source: str, rank: int, step: int) -> ContractError:
+def to_contract_error(
+    error: Exception, source: str, rank: int, step: int
+) -> ContractError:
     """Convert an exception raised by an algorithm into a `ContractError`.
 
     Parameters
@@ -133,6 +141,6 @@ def raised(error: Exception, source: str, rank: int, step: int) -> ContractError
     line = f" ({Path(source).name}, line {lines[-1]})" if lines else ""
     if isinstance(error, ContractError):
         return type(error)(error.what + line, rank=rank, step=step)
-    said = " ".join(str(error).split())
-    kind = "" if isinstance(error, DsgdError) else f"raises {type(error).__name__}: "
-    return ContractError(f"{kind}{said}{line}", rank=rank, step=step)
+    message = " ".join(str(error).split())
+    prefix = "" if isinstance(error, DsgdError) else f"raises {type(error).__name__}: "
+    return ContractError(f"{prefix}{message}{line}", rank=rank, step=step)

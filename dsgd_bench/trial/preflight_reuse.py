@@ -16,15 +16,22 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.preflight import PreflightResult
 from dsgd_bench.io.escape import utf8
 
-SAME = ("mpi_library", "thread_level", "placement", "gpu", "transport", "gpu_transport")
+MATCHING_KEYS = (
+    "mpi_library",
+    "thread_level",
+    "placement",
+    "gpu",
+    "transport",
+    "gpu_transport",
+)
 """Provenance keys that must match; `placement` has the host and cores of every rank.
 
 The machine file is not compared, since it is the same for all trials of one run.
 """
 
 
-def known(
-    fabric: Fabric, earlier: Path | None, here: dict[str, Any]
+def reuse_preflight(
+    fabric: Fabric, earlier_trace: Path | None, provenance: dict[str, Any]
 ) -> PreflightResult | None:
     """Return the preflight result of an earlier trial of the same run; collective.
 
@@ -34,10 +41,10 @@ def known(
     ----------
     fabric : Fabric
         This rank's fabric.
-    earlier : Path or None
+    earlier_trace : Path or None
         Trace of an earlier trial with the same number of ranks, if any. Only rank 0's
         value is used.
-    here : dict
+    provenance : dict
         Provenance of the current trial. Only rank 0's value is used.
 
     Returns
@@ -47,20 +54,26 @@ def known(
     """
     if fabric.kind == "virtual":
         return None
-    read = _read(earlier, here) if fabric.rank == 0 and earlier else None
-    found: PreflightResult | None = fabric.gather(read)[0]
-    if found is not None and found.thread:
+    local = (
+        _read_if_matching(earlier_trace, provenance)
+        if fabric.rank == 0 and earlier_trace
+        else None
+    )
+    verdict: PreflightResult | None = fabric.gather(local)[0]
+    if verdict is not None and verdict.thread:
         fabric.start_progress()
-    return found
+    return verdict
 
 
-def _read(earlier: Path, here: dict[str, Any]) -> PreflightResult | None:
+def _read_if_matching(
+    earlier_trace: Path, provenance: dict[str, Any]
+) -> PreflightResult | None:
     try:
-        before, progress = trace.origin_of(earlier)
+        stored, progress = trace.read_provenance(earlier_trace)
         verdict = msgspec.convert(progress, PreflightResult)
     except (TraceError, msgspec.ValidationError):
         return None  # the preflight is then run again
-    now = utf8(here)
-    if any(before.get(name) != now.get(name) for name in SAME):
+    current = utf8(provenance)
+    if any(stored.get(name) != current.get(name) for name in MATCHING_KEYS):
         return None
-    return structs.replace(verdict, trial=verdict.trial or earlier.parent.name)
+    return structs.replace(verdict, trial=verdict.trial or earlier_trace.parent.name)

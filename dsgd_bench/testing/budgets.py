@@ -2,14 +2,14 @@
 
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.testing.broken import ContractError
+from dsgd_bench.testing.violations import ContractError
 from dsgd_bench.trial.budget import Budget
 
-PATIENCE = 60.0
+THREAD_TIMEOUT_SECONDS = 60.0
 """Seconds within which even a loaded machine is expected to schedule a thread."""
 
 
-class Exactly:
+class FixedSteps:
     """`Budget` of a fixed number of steps per rank, for asynchronous ranks too."""
 
     def __init__(self, steps: int) -> None:
@@ -22,7 +22,7 @@ class Exactly:
         return steps < self._steps
 
 
-class InTurn(Exactly):
+class LockstepBudget(FixedSteps):
     """Fixed step budget with a barrier and at least one averaging per step.
 
     When ranks share cores, the OS scheduler could otherwise let one rank take all its
@@ -42,7 +42,7 @@ class InTurn(Exactly):
         return super().lasts(steps, elapsed)
 
 
-class KeepingPace:
+class ThreadPacedBudget:
     """Budget wrapper that waits until the communication thread applies all gradients.
 
     A single worker matches sequential SGD only while that thread keeps up, which the OS
@@ -51,7 +51,7 @@ class KeepingPace:
 
     def __init__(self, budget: Budget, fabric: Fabric) -> None:
         self._budget, self._fabric = budget, fabric
-        self._begun = False
+        self._started = False
 
     @property
     def epochs(self) -> float:
@@ -60,18 +60,18 @@ class KeepingPace:
 
     def lasts(self, steps: int, elapsed: float) -> bool:
         """Return whether this rank takes another step."""
-        if self._begun:  # the first step starts the thread
+        if self._started:  # the first step starts the thread
             self._await_pass()
             self._await_pass()  # the first pass may have started before the gradient
-        self._begun = True
+        self._started = True
         return self._budget.lasts(steps, elapsed)
 
     def _await_pass(self) -> None:
-        account, started = self._fabric.ledger.overlapped, self._fabric.now()
-        booked = account.update
-        while account.update == booked:
-            if self._fabric.now() - started > PATIENCE:
+        timers, started = self._fabric.ledger.overlapped, self._fabric.now()
+        update_seconds = timers.update
+        while timers.update == update_seconds:
+            if self._fabric.now() - started > THREAD_TIMEOUT_SECONDS:
                 raise ContractError(
-                    f"its communication thread updated no model for {PATIENCE:g} s"
+                    f"its communication thread updated no model for {THREAD_TIMEOUT_SECONDS:g} s"
                 )
             self._fabric.pause(1e-4)

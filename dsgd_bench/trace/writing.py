@@ -1,9 +1,10 @@
 """HDF5 output that tolerates a full disk.
 
 HDF5 1.14 cannot close a file whose final write fails, and then crashes the process at
-exit. It therefore writes through `Disk`, a file object that reports every write as
-successful and records the first error. Later writes are discarded, which keeps the
-previously flushed data intact. `Disk.check` raises the error where it can be handled.
+exit. It therefore writes through `DeferredErrorFile`, a file object that reports every
+write as successful and records the first error. Later writes are discarded, which keeps
+the previously flushed data intact. `DeferredErrorFile.check` raises the error where it
+can be handled.
 """
 
 import errno
@@ -16,11 +17,11 @@ from typing import Any
 
 import h5py
 
-FAILURES = (OSError, RuntimeError, ValueError)
+WRITE_ERRORS = (OSError, RuntimeError, ValueError)
 """Exceptions that h5py raises when HDF5 fails to write."""
 
 
-class Disk(io.FileIO):
+class DeferredErrorFile(io.FileIO):
     """A new file that records its first write error instead of raising it.
 
     Parameters
@@ -45,11 +46,11 @@ class Disk(io.FileIO):
 
     def write(self, data: Any) -> int:
         """Write all of `data`, or discard it if an error has occurred."""
-        left = memoryview(data).cast("B")
-        count = len(left)
+        remaining = memoryview(data).cast("B")
+        count = len(remaining)
         try:
-            while left and self.error is None:
-                left = left[super().write(left) or 0 :]
+            while remaining and self.error is None:
+                remaining = remaining[super().write(remaining) or 0 :]
         except OSError as error:
             self.error = error
         return count
@@ -75,7 +76,7 @@ class Disk(io.FileIO):
 
 
 @contextmanager
-def written(path: Path) -> Iterator[h5py.File]:
+def create_hdf5(path: Path) -> Iterator[h5py.File]:
     """Write an HDF5 file in a ``with`` block.
 
     Raises
@@ -83,17 +84,17 @@ def written(path: Path) -> Iterator[h5py.File]:
     OSError
         If the file cannot be written. The partial file is not removed.
     """
-    with Disk(path) as disk:
+    with DeferredErrorFile(path) as output:
         try:
-            with h5py.File(disk, "w") as file:
+            with h5py.File(output, "w") as file:
                 yield file
-        except FAILURES as error:
-            disk.check()
+        except WRITE_ERRORS as error:
+            output.check()
             raise OSError(errno.EIO, " ".join(str(error).split())) from error
-        disk.check()
+        output.check()
 
 
-def why(error: OSError) -> str:
+def error_message(error: OSError) -> str:
     """Return the message of an error, without HDF5's internal diagnostics."""
     if error.filename is not None and error.strerror:  # HDF5 never sets `filename`
         return error.strerror
