@@ -72,6 +72,7 @@ class ThreadPacedBudget:
         while timers.update == update_seconds:
             if self._fabric.now() - started > THREAD_TIMEOUT_SECONDS:
                 raise ContractError(
-                    f"its communication thread updated no model for {THREAD_TIMEOUT_SECONDS:g} s"
+                    "its communication thread updated no model for "
+                    f"{THREAD_TIMEOUT_SECONDS:g} s"
                 )
             self._fabric.pause(1e-4)

@@ -192,7 +192,10 @@ class AbortParser:
         where = [
             f"{rank} is at line {line}" for rank, line in sorted(self._lines.items())
         ]
-        return f"no step completed in {WATCHDOG_SECONDS:g} s: {', '.join(where)} of {self._name}"
+        return (
+            f"no step completed in {WATCHDOG_SECONDS:g} s: "
+            f"{', '.join(where)} of {self._name}"
+        )
 
 
 def run_check_rank(algorithm: str, size: int, names: Sequence[str]) -> None:

@@ -39,7 +39,7 @@ class RankBackend(Protocol):
 
 
 class VirtualRanks:
-    """`RankBackend` in the simulator, for any rank count and with one schedule per seed."""
+    """Simulated `RankBackend`, for any rank count and with one schedule per seed."""
 
     kind = "virtual"
 

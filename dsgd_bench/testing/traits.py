@@ -136,7 +136,10 @@ def consensus(case: Case) -> None:
             if distance <= tolerance:
                 break
         else:
-            quantity = f"the distance of the models from their mean after {steps} steps{suffix}"
+            quantity = (
+                "the distance of the models from their mean "
+                f"after {steps} steps{suffix}"
+            )
             raise ContractError(quantity, f"at most {tolerance:.3g}", f"{distance:.3g}")
 
 

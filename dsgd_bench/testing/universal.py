@@ -147,7 +147,7 @@ def one_worker(case: Case) -> None:
 
 
 def sequential_sgd(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
-    """Return the iterates of a reference implementation of SGD on `quadratic_gradient`."""
+    """Return the iterates of a reference SGD on `quadratic_gradient`."""
     if spec.kind != "sgd":
         return sequential_adam(x, spec, steps)
     models, velocity = [x], np.zeros_like(x)
@@ -164,7 +164,7 @@ def sequential_sgd(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
 
 
 def sequential_adam(x: Array, spec: OptimizerSpec, steps: int) -> list[Array]:
-    """Return the iterates of a reference implementation of Adam or AdamW on `quadratic_gradient`."""
+    """Return the iterates of a reference Adam or AdamW on `quadratic_gradient`."""
     models, m, v = [x], np.zeros_like(x), np.zeros_like(x)
     for step in range(steps):
         decay = spec.weight_decay * x

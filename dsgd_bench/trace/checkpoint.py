@@ -120,8 +120,9 @@ def write(folder: Path, rank: int, checkpoint: Checkpoint, *, trial: str) -> Non
         with suppress(OSError):
             path.unlink()  # free the space, which error reports may need
         raise TraceError(
-            f"rank {rank} cannot write its checkpoint to {path} ({writing.error_message(error)}): "
-            'free some space there, or set when_stopped = "rerun" in the machine file'
+            f"rank {rank} cannot write its checkpoint to {path} "
+            f"({writing.error_message(error)}): free some space there, or set "
+            'when_stopped = "rerun" in the machine file'
         ) from None
 
 

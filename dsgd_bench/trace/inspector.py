@@ -75,7 +75,7 @@ def _name(item: Any) -> str:
 def inspect_file(path: Path) -> str:
     """Return the reason why an HDF5 file cannot be read, or "" if it can."""
     with _lock:
-        return _get_inspector().ask(path)
+        return _get_inspector().inspect(path)
 
 
 class _Inspector:

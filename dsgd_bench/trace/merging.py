@@ -28,8 +28,8 @@ from dsgd_bench.trace.variables import PER_RANK, SCHEMA, VARIABLES
 ADVICE = "rerun the trial"
 
 LARGE_TRACE_VALUES, MAX_RANKS_PER_SHARD = 2**24, 8
-"""Limits against a corrupt rank count: a trace of more than `LARGE_TRACE_VALUES` values is rejected
-if it has more than `MAX_RANKS_PER_SHARD` ranks per readable shard."""
+"""Limits against a corrupt rank count: a trace of more than `LARGE_TRACE_VALUES`
+values is rejected if it has more than `MAX_RANKS_PER_SHARD` ranks per readable shard."""
 
 Arrays = dict[str, NDArray[np.float64]]
 """Variables by name, as they will be stored."""
@@ -116,8 +116,8 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
             reading.seal(scratch)
     except OSError as error:
         raise TraceError(
-            f"cannot write {path} ({writing.error_message(error)}): free some space there, or "
-            "choose another --results folder"
+            f"cannot write {path} ({writing.error_message(error)}): free some space "
+            "there, or choose another --results folder"
         ) from None
     return path
 

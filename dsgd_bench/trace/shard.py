@@ -271,7 +271,8 @@ class ShardWriter:
     def _error_message(self, error: OSError) -> str:
         return (
             f"rank {self._rank} cannot write its trace to {self._path} "
-            f"({error_message(error)}): free some space there, or choose another --results folder"
+            f"({error_message(error)}): free some space there, or choose another "
+            "--results folder"
         )
 
 

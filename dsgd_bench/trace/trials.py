@@ -213,6 +213,6 @@ def _reject_foreign_files(folder: TrialFolder, run_files: list[Path]) -> None:
     if folder.path.is_symlink() and run_files and not folder.job.exists():
         raise TraceError(
             f"{folder} is a link to {folder.path.resolve()}, which contains "
-            f"{run_files[0].name} but no {JOB} and so is not a trial folder: remove the "
-            "link, or rename that file"
+            f"{run_files[0].name} but no {JOB} and so is not a trial folder: remove "
+            "the link, or rename that file"
         )

@@ -309,7 +309,7 @@ class _SnapshotEvaluator:
         self._workers.update(zip(numbers, medians.tolist(), strict=True))
 
     def _evaluate_models(self, models: Sequence[Array]) -> list[Evaluation]:
-        """Evaluate host models, `MODELS_PER_PASS` at a time, on the problem's device."""
+        """Evaluate host models in batches, on the problem's device."""
         results: list[Evaluation] = []
         for start in range(0, len(models), MODELS_PER_PASS):
             batch = models[start : start + MODELS_PER_PASS]

@@ -1,7 +1,7 @@
-"""The extent of evaluation: sample size, points of the loss curve, workers evaluated.
+"""Limits on evaluation: sample size, points of the loss curve, workers evaluated.
 
-The extent depends only on the study and on sample counts, never on measured evaluation
-time, so it is the same on every rank and for every algorithm.
+The limits depend only on the study and on sample counts, never on measured evaluation
+time, so they are the same on every rank and for every algorithm.
 """
 
 import math
@@ -12,7 +12,7 @@ from dsgd_bench.problems import Problem
 from dsgd_bench.spec.trial import MeasureSpec
 
 EVALUATION_FRACTION = 0.2
-"""Fraction of a trial's work allowed for evaluation, subject to `MIN_CURVE_POINTS` points."""
+"""Fraction of a trial's work allowed for evaluation; `MIN_CURVE_POINTS` overrides."""
 
 PASSES_PER_GRADIENT = 3
 """Cost of a sample's gradient, in forward passes."""
@@ -64,7 +64,7 @@ class EvaluationLimits(Struct, frozen=True):
 def choose_limits(
     measure: MeasureSpec, problem: Problem, training_samples: float
 ) -> EvaluationLimits:
-    """Return the extent of evaluation for a trial.
+    """Return the evaluation limits of a trial.
 
     Evaluation is unrestricted if the study requests that, if the loss has a closed
     form, or if the training set is no larger than the evaluation sample.

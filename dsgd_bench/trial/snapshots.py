@@ -96,7 +96,7 @@ class Snapshots:
         self._loss = 0.0
         target = math.nan if target_loss is None else target_loss
         self._near = (NEAR_TARGET[0] * target, NEAR_TARGET[1] * target)
-        # At least PER_OCTAVE sqrt(duration) / p snapshots have a priority above p, if
+        # At least TIMES_PER_OCTAVE sqrt(duration) / p snapshots have priority > p, if
         # steps are short; an eighth of that leaves room for runs with few steps.
         self._min_priority = (
             grid.TIMES_PER_OCTAVE * math.sqrt(duration or 0.0) / capacity / 8

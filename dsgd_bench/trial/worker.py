@@ -446,8 +446,8 @@ def run_steps(
         zero_time_steps = zero_time_steps + 1 if elapsed == previous else 0
         if zero_time_steps > MAX_ZERO_TIME_STEPS:
             raise AlgorithmError(
-                f"{zero_time_steps} consecutive steps took no time, so the run would never "
-                "end: call worker.gradient in every step"
+                f"{zero_time_steps} consecutive steps took no time, so the run would "
+                "never end: call worker.gradient in every step"
             )
         started = fabric.now()
         if record and record(x, ledger.steps, elapsed, worker.loss, spans.snapshot):

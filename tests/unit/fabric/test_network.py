@@ -761,7 +761,7 @@ def test_no_network_loses_what_an_asynchronous_algorithm_conserves(
 ) -> None:
     found = walks(4, kind, seed, **NETWORKS[name])
     start = np.mean([initial_model_for(kind, rank) for rank in range(4)], axis=0)
-    moved = -0.1 * np.mean([w.spent for w in worker_records(found)], axis=0)
+    moved = -0.1 * np.mean([w.gradient_sum for w in worker_records(found)], axis=0)
     np.testing.assert_allclose(
         final_global_model(found), start + moved, rtol=0, atol=1e-12
     )

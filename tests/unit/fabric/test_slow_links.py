@@ -410,7 +410,7 @@ def test_the_mean_model_moves_by_the_gradients_of_all_over_slow_links(
 
     found = world.together(size, work, seed=seed, jitter=2.0, pieces=3)
     start = np.mean([initial_model_for(kind, rank) for rank in range(size)], axis=0)
-    moved = -0.1 * np.mean([w.spent for w in worker_records(found)], axis=0)
+    moved = -0.1 * np.mean([w.gradient_sum for w in worker_records(found)], axis=0)
     # every gradient and every averaging adds rounding error to models of order one
     np.testing.assert_allclose(
         final_global_model(found), start + moved, rtol=0, atol=1e-12
