@@ -29,7 +29,7 @@ ADVICE = "rerun the trial"
 
 LARGE_TRACE_VALUES, MAX_RANKS_PER_SHARD = 2**24, 8
 """Limits against a corrupt rank count: a trace of more than `LARGE_TRACE_VALUES`
-values is rejected if it has more than `MAX_RANKS_PER_SHARD` ranks per readable shard."""
+values is rejected if it has over `MAX_RANKS_PER_SHARD` ranks per readable shard."""
 
 Arrays = dict[str, NDArray[np.float64]]
 """Variables by name, as they will be stored."""

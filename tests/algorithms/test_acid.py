@@ -105,7 +105,7 @@ def test_the_sums_of_models_and_of_copies_are_conserved_under_hostile_schedules(
                 replicas.average_with(hasty.draw())
                 replicas.apply(g, out=x)
         np.testing.assert_array_equal(x, sums[0][0])
-        return sums[0], hasty.gradient_sum
+        return sums[0], hasty.spent
 
     for seed, ranks in on_schedules(work, seeds):
         starts = sum(initial_model(rank, small_blocks) for rank in range(len(ranks)))

@@ -105,7 +105,7 @@ def test_sums_are_conserved_under_a_thousand_hostile_schedules(
         x = initial_model(0)
         hasty = Hasty(fabric, x.size, quadratic_gradient)
         hasty.walk("dasgd", x, steps=3, every=every)
-        return x, hasty.gradient_sum
+        return x, hasty.spent
 
     for seed, ranks in on_schedules(work, seeds[: len(seeds) // 2]):
         expected = initial_model(0) - 0.1 * sum(spent for _, spent in ranks)

@@ -509,7 +509,7 @@ def hurry(
         stale.append(fabric.ledger.staleness - tau)
         fabric.ledger.close_step(loss=0.0, samples=1)
     walking.close()
-    return models, z, hasty.gradient_sum, [*stale, fabric.ledger.weight]
+    return models, z, hasty.spent, [*stale, fabric.ledger.weight]
 
 
 def on_schedules(work: Callable[..., Any], seeds: Iterable[int]) -> Any:
