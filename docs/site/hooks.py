@@ -21,7 +21,7 @@ from dsgd_bench import testing
 from dsgd_bench.algorithms import ALGORITHMS, bounds, kit
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import STALENESS, TRAITS, WAITS_FOR, BoundInputs
-from dsgd_bench.analysis.links import Links
+from dsgd_bench.host.links import Links
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -12,6 +12,11 @@ from typing import Any
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.aggregation import (
+    RunGroup,
+    censored_time_to_target,
+    seconds_per_epoch,
+)
 from dsgd_bench.analysis.metrics import straggler
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import (
@@ -19,11 +24,6 @@ from dsgd_bench.analysis.stats.paired import (
     Significance,
     holm_significance,
     pairs_needed,
-)
-from dsgd_bench.analysis.summary import (
-    RunGroup,
-    censored_time_to_target,
-    seconds_per_epoch,
 )
 
 REFERENCE = next(name for name, each in ALGORITHMS.items() if each.reference)

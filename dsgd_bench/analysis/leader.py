@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
 
+from dsgd_bench.analysis.aggregation import censored_time_to_target, seconds_per_epoch
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.stats.alpha_spending import ALPHA
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import PairedComparison, Significance
-from dsgd_bench.analysis.summary import censored_time_to_target, seconds_per_epoch
 from dsgd_bench.analysis.winners import median_seconds, sort_by_time
 
 

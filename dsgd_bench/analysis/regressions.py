@@ -7,6 +7,13 @@ configurations are tested as one family of comparisons; see `pairs`.
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
+from dsgd_bench.analysis.aggregation import (
+    RunGroup,
+    censored_time_to_target,
+    missed_target,
+    pair_by_repeat,
+    seconds_per_epoch,
+)
 from dsgd_bench.analysis.labels import fact
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, seconds_to_target
 from dsgd_bench.analysis.stats.paired import (
@@ -16,13 +23,6 @@ from dsgd_bench.analysis.stats.paired import (
     compare_pairs,
     holm_significance,
     pairs_needed,
-)
-from dsgd_bench.analysis.summary import (
-    RunGroup,
-    censored_time_to_target,
-    missed_target,
-    pair_by_repeat,
-    seconds_per_epoch,
 )
 
 ConfigKey = tuple[str, str, str]

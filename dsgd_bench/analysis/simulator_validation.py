@@ -12,10 +12,10 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
-from dsgd_bench.analysis.summary import RunGroup
 
 RESAMPLED = "resampled"
 
@@ -110,11 +110,11 @@ def match_pairs(
             (folder, *_match_key(summary, ignore_compute=resampled)), []
         )
         if len(measured) > 1:  # possibly one configuration under both definitions
-            legacy = definitions.has_legacy(summary.group.rows)
+            legacy = legacy_runs.has_legacy(summary.group.rows)
             measured = [
                 candidate
                 for candidate in measured
-                if definitions.has_legacy(candidate.group.rows) == legacy
+                if legacy_runs.has_legacy(candidate.group.rows) == legacy
             ]
         if len(measured) == 1:  # otherwise the match is missing or ambiguous
             matched.append(ValidationPair(measured[0], summary))
@@ -172,6 +172,6 @@ def _match_key(summary: ConfigSummary, *, ignore_compute: bool) -> tuple[object,
     kept = sorted(
         (name, value)
         for name, value in factors
-        if name.partition(".")[0] not in ignored and name != definitions.DEFINITION_KEY
+        if name.partition(".")[0] not in ignored and name != legacy_runs.DEFINITION_KEY
     )
     return ignore_compute, *kept

@@ -12,18 +12,15 @@ from msgspec import structs
 from threadpoolctl import threadpool_limits
 
 from dsgd_bench import config
+from dsgd_bench.api.execution import results_of, simulate_with_progress
 from dsgd_bench.api.results import Results
 from dsgd_bench.config import from_dict, networks
 from dsgd_bench.config.conditions import Conditions
 from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.host import environment
-from dsgd_bench.recommender.engine import (
-    Recommendation,
-    results_of,
-    simulate_with_progress,
-)
-from dsgd_bench.recommender.engine import recommend as _recommend
+from dsgd_bench.recommender.engine import Recommendation
+from dsgd_bench.recommender.engine import rank_algorithms as _recommend
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.ranges import Few
 from dsgd_bench.spec.strict import read_value, show

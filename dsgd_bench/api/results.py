@@ -15,7 +15,7 @@ from dsgd_bench.spec.strict import nearest
 from dsgd_bench.trace import Trace, open_trace, trials
 
 if TYPE_CHECKING:
-    from dsgd_bench.report.figures.single_figure import LazyFigure
+    from dsgd_bench.api.figures import LazyFigure
 
 Item = TypeVar("Item")
 
@@ -128,11 +128,9 @@ class Results:
         ConfigError
             If matplotlib is not installed.
         """
-        from dsgd_bench.report.figures import single_figure
+        from dsgd_bench.api import figures
 
-        return LazyMapping(
-            "figure", single_figure.figure_factories(self.report.studies)
-        )
+        return LazyMapping("figure", figures.figure_factories(self.report.studies))
 
     @property
     def verdicts(self) -> list[Verdict]:

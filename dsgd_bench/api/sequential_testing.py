@@ -1,16 +1,14 @@
 """The ``--until-told`` option: extra repeats until comparisons are significant."""
 
-import argparse
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 
 from msgspec import structs
 
+from dsgd_bench.analysis.aggregation import RunGroup, group_runs
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.analysis.summary import RunGroup, group_runs
-from dsgd_bench.bench import flags
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import printing
 from dsgd_bench.spec.trial import Study, Trial
@@ -19,18 +17,6 @@ from dsgd_bench.study.runner import StudyOutcome
 UNCAPPED_REPEATS = 10
 """Number of repeats up to which the estimated need is added in full. Beyond it, a round
 at most doubles the repeats, because an estimate from few runs is unreliable."""
-
-
-def add_until_told(verb: argparse.ArgumentParser) -> None:
-    """Add the option to a command that runs a study."""
-    verb.add_argument(
-        "--until-told",
-        type=flags.count,
-        metavar="N",
-        help="add repeats, up to N per configuration, until the differences from "
-        "AllReduce-SGD are statistically significant (default: only the "
-        "study's repeats)",
-    )
 
 
 def run_until_significant(

@@ -6,12 +6,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from dsgd_bench import config
-from dsgd_bench.analysis.links import BITS, Links
 from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.bench.flags import MIB, Options, Parser, short
 from dsgd_bench.bench.output import Row, command, fom, header, spread, table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
+from dsgd_bench.host.links import BITS, Links
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import LinksSpec, Machine
 

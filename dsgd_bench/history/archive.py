@@ -15,7 +15,8 @@ from typing import Any
 
 import msgspec
 
-from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis.aggregation import trial_info
 from dsgd_bench.analysis.metrics.run_record import (
     QualityMetrics,
     RunMetrics,
@@ -23,7 +24,6 @@ from dsgd_bench.analysis.metrics.run_record import (
     TimingMetrics,
 )
 from dsgd_bench.analysis.regressions import start_time
-from dsgd_bench.analysis.summary import trial_info
 from dsgd_bench.config import identity
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.history.run_set import RunSet
@@ -70,7 +70,7 @@ COLUMNS = {
 """Type and meaning of the columns of the table ``run``."""
 
 ADDED_IN_2 = {
-    "target_definition": f"'{definitions.LEGACY}'",
+    "target_definition": f"'{legacy_runs.LEGACY}'",
     "target_rule": "''",
     "target_gap": "NULL",
     "free_average_time": "NULL",
@@ -267,7 +267,7 @@ def _records(runs: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]
 
 def _target_columns(row: RunMetrics) -> dict[str, Any]:
     return {
-        "target_definition": definitions.target_definition(row) or "",
+        "target_definition": legacy_runs.target_definition(row) or "",
         "target_rule": row.target.rule or "",
         "target_gap": row.target.resolution,
         "free_average_time": row.target.free_average,
@@ -317,7 +317,7 @@ def _to_run_metrics(record: sqlite3.Row) -> RunMetrics:
             free_average=record["free_average_time"],
             all_reduce=record["final_all_reduce"],
             legacy=trial.measure.has_target
-            and record["target_definition"] != definitions.CAUSAL,
+            and record["target_definition"] != legacy_runs.CAUSAL,
         ),
         times=TimingMetrics(per_epoch=record["time_per_epoch"]),
         quality=QualityMetrics(

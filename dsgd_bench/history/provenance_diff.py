@@ -5,9 +5,9 @@ from collections.abc import Iterator, Sequence
 from itertools import product
 
 from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import start_time
-from dsgd_bench.analysis.summary import RunGroup
 from dsgd_bench.host.provenance import UNSET
 from dsgd_bench.io.redaction import WITHHELD
 from dsgd_bench.report.export.publishing import DEFAULT_POLICY

@@ -8,7 +8,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import (
     ConfigKey,
@@ -18,7 +19,6 @@ from dsgd_bench.analysis.regressions import (
     group_by_config,
 )
 from dsgd_bench.analysis.stats.paired import Significance, min_pairs
-from dsgd_bench.analysis.summary import RunGroup
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.history import provenance_diff, regression_table
 from dsgd_bench.history.regression_table import ChangeRow
@@ -95,15 +95,19 @@ class RunComparison:
         for change in (row.change for _, study in self._studies for row in study):
             if change.comparison:
                 name, ratio = self._name(change.after), change.comparison.ratio
-                yield fom.line(f"after_over_before[{name}]", ratio.value, "1")
-                yield fom.line(f"after_over_before_low[{name}]", ratio.low, "1")
-                yield fom.line(f"after_over_before_high[{name}]", ratio.high, "1")
+                yield fom.format_fom(f"after_over_before[{name}]", ratio.value, "1")
+                yield fom.format_fom(f"after_over_before_low[{name}]", ratio.low, "1")
+                yield fom.format_fom(f"after_over_before_high[{name}]", ratio.high, "1")
         results = [change.significance for change in self.changes]
-        yield fom.line("points", len(results), "count")
-        yield fom.line("points_faster", results.count(Significance.FASTER), "count")
-        yield fom.line("points_slower", results.count(Significance.SLOWER), "count")
+        yield fom.format_fom("points", len(results), "count")
+        yield fom.format_fom(
+            "points_faster", results.count(Significance.FASTER), "count"
+        )
+        yield fom.format_fom(
+            "points_slower", results.count(Significance.SLOWER), "count"
+        )
         if self.allowed is not None:
-            yield fom.line("points_beyond", len(self.regressions), "count")
+            yield fom.format_fom("points_beyond", len(self.regressions), "count")
 
     def terminal(self, *, columns: int | None = None) -> str:
         """Return the time changes, environment differences and omitted runs as text.
@@ -147,7 +151,7 @@ class RunComparison:
     def _legacy_warnings(self) -> Iterator[str]:
         """Yield a warning if any compared run uses the legacy time to target."""
         groups = [g for change in self.changes for g in (change.before, change.after)]
-        if not any(definitions.has_legacy(group.rows) for group in groups):
+        if not any(legacy_runs.has_legacy(group.rows) for group in groups):
             return
         yield f"Warning: some runs use {legacy_warning.CAUSE}."
         mixed = _mixed_configs(self.before, self.after)
@@ -209,7 +213,7 @@ def _mixed_configs(before: RunSet, after: RunSet) -> set[ConfigKey]:
     return {
         name
         for name in earlier.keys() & later.keys()
-        if definitions.is_mixed(earlier[name].rows + later[name].rows)
+        if legacy_runs.is_mixed(earlier[name].rows + later[name].rows)
     }
 
 

@@ -3,11 +3,11 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.regressions import TimeChange
 from dsgd_bench.analysis.stats.paired import Significance
-from dsgd_bench.analysis.summary import RunGroup
 from dsgd_bench.report.tables.numbers import NONE, estimated, number
 from dsgd_bench.report.tables.results import Column, Table
 
@@ -86,7 +86,7 @@ def format_verdict(row: ChangeRow) -> str:
 def _unit(row: ChangeRow) -> str:
     if not row.change.to_target:
         return "s per epoch"
-    return definitions.mark_if_legacy("s to target", row.change.after.rows)
+    return legacy_runs.mark_if_legacy("s to target", row.change.after.rows)
 
 
 def _format_time(change: TimeChange, group: RunGroup) -> str:

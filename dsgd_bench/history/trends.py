@@ -4,7 +4,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from dsgd_bench.analysis import definitions, labels
+from dsgd_bench.analysis import labels, legacy_runs
+from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import (
     ConfigKey,
@@ -15,7 +16,6 @@ from dsgd_bench.analysis.regressions import (
 )
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import Significance
-from dsgd_bench.analysis.summary import RunGroup
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.history import provenance_diff
 from dsgd_bench.history.archive import commit_hash
@@ -164,7 +164,7 @@ def _build_history(name: str, rows: Sequence[RunMetrics]) -> ConfigHistory:
     pairs = {
         index: (old, new)
         for index, (old, new) in enumerate(pairwise(groups), 1)
-        if not (reached and definitions.is_mixed(old.rows + new.rows))
+        if not (reached and legacy_runs.is_mixed(old.rows + new.rows))
     }
     changes = dict(zip(pairs, compare_groups(list(pairs.values())), strict=True))
     entries = tuple(
@@ -181,10 +181,10 @@ def legacy_warnings(histories: Iterable[ConfigHistory]) -> list[str]:
         if history.unit == TO_TARGET_UNIT
         for entry in history.entries
     )
-    if not any(definitions.has_legacy(entry.group.rows) for entry in shown):
+    if not any(legacy_runs.has_legacy(entry.group.rows) for entry in shown):
         return []
     return [
-        f"Warning: times marked {definitions.LEGACY_SUFFIX} use "
+        f"Warning: times marked {legacy_runs.LEGACY_SUFFIX} use "
         f"{legacy_warning.CAUSE}. They are not compared with other times.",
         legacy_warning.REMEDY,
     ]
@@ -215,7 +215,7 @@ def history_table(history: ConfigHistory) -> Table:
 def _format_time(entry: HistoryEntry, unit: str) -> str:
     text = estimated(entry.time)
     return (
-        definitions.mark_if_legacy(text, entry.group.rows)
+        legacy_runs.mark_if_legacy(text, entry.group.rows)
         if unit == TO_TARGET_UNIT
         else text
     )

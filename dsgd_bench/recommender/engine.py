@@ -3,7 +3,6 @@
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
-from pathlib import Path
 from typing import TypeAlias
 
 from msgspec import structs
@@ -11,10 +10,10 @@ from msgspec import structs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.winners import median_seconds, run_seconds, sort_by_time
+from dsgd_bench.api.execution import results_of
 from dsgd_bench.api.results import Results
 from dsgd_bench.config import conditions, naming
 from dsgd_bench.config.conditions import Conditions
-from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.recommender import ranking
 from dsgd_bench.report import legacy_warning, verdict, warnings
@@ -76,7 +75,9 @@ class Recommendation:
         return "\n".join(filter(None, parts))
 
 
-def recommend(asked: Conditions, repeats: int, simulate: Simulator) -> Recommendation:
+def rank_algorithms(
+    asked: Conditions, repeats: int, simulate: Simulator
+) -> Recommendation:
     """Rank the algorithms by simulation, and test the winner under nearby conditions.
 
     Parameters
@@ -113,35 +114,6 @@ def recommend(asked: Conditions, repeats: int, simulate: Simulator) -> Recommend
         results,
         failure_messages(outcome) + failed_variations,
     )
-
-
-def simulate_with_progress(
-    study: Study, results: Path, jobs: int, *, silent: bool = False
-) -> StudyOutcome:
-    """Simulate the unfinished trials, `jobs` at a time, with a progress display.
-
-    Raises
-    ------
-    ConfigError
-        If there is not enough memory.
-    TraceError
-        If the results folder cannot be written.
-    """
-    from dsgd_bench.cli.progress import study_display
-    from dsgd_bench.study import plan, simulation, unhashed_results
-
-    plan.check_memory(plan.costs(study), jobs)
-    study = unhashed_results.adopt(study, results)
-    with study_display(study, silent=silent) as display:
-        return simulation.simulate_study(study, results, display, jobs)
-
-
-def results_of(outcome: StudyOutcome, study: Study) -> Results:
-    """Return the available results of a study's trials."""
-    from dsgd_bench.study import unhashed_results
-
-    study = unhashed_results.match(study, outcome.folder)
-    return Results(outcome.folder, ids={trial_id(trial) for trial in study.trials})
 
 
 def failure_messages(outcome: StudyOutcome) -> tuple[str, ...]:

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis.aggregation import row_without_trace, summarize
 from dsgd_bench.analysis.metrics import servers
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.servers import ServerLoad
-from dsgd_bench.analysis.summary import row_without_trace, summarize
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config.identity import trial_id
@@ -114,7 +114,7 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[Collected]
     if not any(ended & set(each.states.values()) for each in studies.values()):
         raise TraceError(_nothing(folder, list(studies.values())))
     for collected in studies.values():
-        collected.rows = definitions.separate_legacy_runs(collected.rows)
+        collected.rows = legacy_runs.separate_legacy_runs(collected.rows)
     return list(studies.values())
 
 

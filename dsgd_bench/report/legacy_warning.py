@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis import legacy_runs as definitions
 from dsgd_bench.report.evidence import Evidence
 
 KIND = "legacy-definition"

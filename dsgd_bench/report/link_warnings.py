@@ -3,8 +3,12 @@
 from collections import Counter
 from collections.abc import Iterator
 
-from dsgd_bench.analysis.links import Links
-from dsgd_bench.analysis.recordings import RecordedSeries, ending_before, starting_after
+from dsgd_bench.analysis.recorded_series import (
+    RecordedSeries,
+    ending_before,
+    starting_after,
+)
+from dsgd_bench.host.links import Links
 from dsgd_bench.io.escape import plain
 from dsgd_bench.report.evidence import Evidence
 from dsgd_bench.report.tables.numbers import number

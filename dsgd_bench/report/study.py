@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.aggregation import RunGroup, group_runs
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.expectations.checks import check_expectations
 from dsgd_bench.analysis.expectations.findings import ExpectationResult
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.servers import ServerLoad
-from dsgd_bench.analysis.summary import RunGroup, group_runs
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.host import placement
 from dsgd_bench.io.trial_folder import Outcome, TrialFolder

@@ -10,8 +10,8 @@ from enum import StrEnum
 from math import inf, isclose
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.definitions import has_legacy
 from dsgd_bench.analysis.leader import find_leader
+from dsgd_bench.analysis.legacy_runs import has_legacy
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.tables.numbers import TIMES, number
 from dsgd_bench.report.verdict_reason import explain

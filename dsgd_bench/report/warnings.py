@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from dsgd_bench.analysis.aggregation import missed_target
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.stats.medians import MIN_RUNS
-from dsgd_bench.analysis.summary import missed_target
 from dsgd_bench.io.trial_folder import JOB, LOG
 from dsgd_bench.report import legacy_warning, no_traffic_warning
 from dsgd_bench.report.divergence import divergence_advice

@@ -12,15 +12,14 @@ import pytest
 
 import dsgd_bench
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.bounds import step_time_bound
+from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.expectations.checks import check_expectations
-from dsgd_bench.analysis.links import Links
 from dsgd_bench.analysis.metrics.step_time import nic_traffic_ratio
-from dsgd_bench.analysis.summary import group_runs, summarize
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
+from dsgd_bench.host.links import Links
 from dsgd_bench.report.tables import results
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -33,6 +32,7 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.testing.harness import run_rank
 from dsgd_bench.trace import Trace
+from dsgd_bench.trace.bounds import step_time_bound
 from tests.support.simulated import simulated
 from tests.support.worlds import Ranks
 

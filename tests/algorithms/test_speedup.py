@@ -19,8 +19,8 @@ import pytest
 from msgspec.structs import replace
 
 from dsgd_bench import graphs
+from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,

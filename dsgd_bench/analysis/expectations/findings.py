@@ -4,10 +4,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from dsgd_bench.algorithms.base import Algorithm
+from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.stats.medians import Estimate, median
-from dsgd_bench.analysis.summary import RunGroup
 
 HOLDS, FAILS = "holds", "does not hold"
 INCONCLUSIVE = "inconclusive (too few runs)"

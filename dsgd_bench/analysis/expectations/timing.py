@@ -6,6 +6,7 @@ seconds per exchange.
 
 from collections.abc import Iterator, Sequence
 
+from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations.findings import (
     HOLDS,
@@ -24,7 +25,6 @@ from dsgd_bench.analysis.expectations.findings import (
     straggler_configs,
 )
 from dsgd_bench.analysis.metrics import straggler
-from dsgd_bench.analysis.summary import RunGroup
 
 MAX_WAITING_FRACTION = 0.05
 """Largest fraction of time spent waiting that still counts as not waiting."""

@@ -13,7 +13,7 @@ from typing import Any
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import Bound
 from dsgd_bench.analysis.metrics.blocked_time import BlockedMap
-from dsgd_bench.analysis.origin import RunEnvironment
+from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 
 SPANS = ("compute", "injected", "waiting", "transfer", "update", "snapshot", "other")
 """Time categories (spans) of a step; they sum to the step's duration."""

@@ -11,9 +11,9 @@ import numpy as np
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm, algorithm_facts
-from dsgd_bench.analysis.links import Links, payload
+from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.run_record import StepTimeBounds
-from dsgd_bench.analysis.origin import RunEnvironment
+from dsgd_bench.host.links import Links, payload
 from dsgd_bench.plugins import loader
 
 if TYPE_CHECKING:

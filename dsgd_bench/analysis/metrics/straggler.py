@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.analysis.aggregation import RunGroup, seconds_per_epoch
 from dsgd_bench.analysis.metrics.run_record import per_epoch
 from dsgd_bench.analysis.stats.medians import Estimate
-from dsgd_bench.analysis.summary import RunGroup, seconds_per_epoch
 
 PAPER = "Lian et al., Asynchronous Decentralized Parallel SGD, ICML 2018"
 PAPER_SETTING = "ResNet-20 on CIFAR-10, 16 workers, one of them slowed"

@@ -6,7 +6,7 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from dsgd_bench.analysis import labels, recordings
+from dsgd_bench.analysis import labels, recorded_series
 from dsgd_bench.cli.console import console, duration, print_whole, size
 from dsgd_bench.config import naming
 from dsgd_bench.host import environment
@@ -126,12 +126,12 @@ def _short_recordings(cost: plan.Cost) -> list[str]:
     late = [
         f"{each.key}: has no effect before {each.first:g} s, and a trial takes about "
         f"{seconds:.4g} s; write times as seconds since the start of the run"
-        for each in recordings.starting_after(seconds, factors)
+        for each in recorded_series.starting_after(seconds, factors)
     ]
     return late + [
         f"{each.key}: the recording ends at {each.last:g} s, but a trial takes about "
         f"{seconds:.4g} s; {each.afterwards}"
-        for each in recordings.ending_before(seconds, factors)
+        for each in recorded_series.ending_before(seconds, factors)
     ]
 
 

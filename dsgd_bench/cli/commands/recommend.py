@@ -254,17 +254,18 @@ def _add_job(verb: argparse.ArgumentParser) -> None:
 def recommend(arguments: argparse.Namespace) -> int:
     """Simulate the algorithms, and print which reaches the target first and why."""
     environment.limit_threads()
+    from dsgd_bench.api import execution
     from dsgd_bench.recommender import engine
 
     asked = _conditions(arguments)
 
     def simulate(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)
-        return engine.simulate_with_progress(study, arguments.results, arguments.j)
+        return execution.simulate_with_progress(study, arguments.results, arguments.j)
 
     if arguments.map:
         return _draw_map(asked, arguments, simulate)
-    found = engine.recommend(asked, arguments.repeats or 3, simulate)
+    found = engine.rank_algorithms(asked, arguments.repeats or 3, simulate)
     return _print(found.failed, repr(found).split("\n"))
 
 
@@ -272,13 +273,14 @@ def _draw_map(
     asked: "Conditions", arguments: argparse.Namespace, simulate: "Simulator"
 ) -> int:
     """Simulate the algorithms on a grid of two conditions and plot the winners."""
+    from dsgd_bench.api import execution
     from dsgd_bench.config import conditions
     from dsgd_bench.recommender import engine
 
     asked = conditions.on_map(asked, arguments.map)
     study = conditions.map_of(asked, arguments.map, arguments.repeats or 1)
     outcome = simulate(study)
-    found = engine.results_of(outcome, study)
+    found = execution.results_of(outcome, study)
     engine.check_target(found)
     own = conditions.study(asked, 1).trials[0].flat()
     lines = [*filter(None, [engine.control_warning(found)])]

@@ -5,9 +5,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from dsgd_bench.api.sequential_testing import add_until_told, run_until_significant
+from dsgd_bench.api.sequential_testing import run_until_significant
 from dsgd_bench.bench import flags
 from dsgd_bench.cli.output_options import Output, add_output_options
+from dsgd_bench.cli.repeat_option import add_until_told
 from dsgd_bench.cli.rerun import add_rerun_legacy, set_aside_legacy
 from dsgd_bench.cli.verb_parts import (
     Verbs,

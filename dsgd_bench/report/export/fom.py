@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
-from dsgd_bench.analysis import definitions, labels
+from dsgd_bench.analysis import labels, legacy_runs
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config import former_settings, naming
@@ -72,19 +72,21 @@ def fom_lines(
         key = row.trial.study, row.trial.id
         for label in dict.fromkeys(spelled[key] for spelled in spellings):
             for metric, value, unit in _metrics(row):
-                yield line(f"{metric}[{label}]", value, unit)
+                yield format_fom(f"{metric}[{label}]", value, unit)
     with_target = [row for row in ran if row.trial.target]
-    yield line("trials", len(states), "count")
+    yield format_fom("trials", len(states), "count")
     for state, outcomes in COUNTED_OUTCOMES.items():
         count = sum(outcome in outcomes for outcome in states)
-        yield line(f"trials_{state}", count, "count")
+        yield format_fom(f"trials_{state}", count, "count")
     invalid = sum(bool(trial.failed) for trial in verified)
-    yield line("trials_invalid", invalid, "count")
+    yield format_fom("trials_invalid", invalid, "count")
     if with_target:
-        yield line("trials_at_target", sum(row.reached for row in with_target), "count")
+        yield format_fom(
+            "trials_at_target", sum(row.reached for row in with_target), "count"
+        )
 
 
-def line(name: str, value: float, unit: str) -> str:
+def format_fom(name: str, value: float, unit: str) -> str:
     """Return one FOM line; `name` and `unit` must not contain spaces."""
     return f"FOM {name} {value:.6g} {unit}"
 
@@ -185,5 +187,5 @@ def _varying_settings(rows: Sequence[RunMetrics]) -> list[str]:
     """Return the settings that differ between rows, except ranks and the definition."""
     differing = labels.varying_keys([row.trial.factors for row in rows])
     return [
-        name for name in differing if name not in ("ranks", definitions.DEFINITION_KEY)
+        name for name in differing if name not in ("ranks", legacy_runs.DEFINITION_KEY)
     ]

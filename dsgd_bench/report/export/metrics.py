@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from dsgd_bench.analysis.definitions import target_definition
+from dsgd_bench.analysis.legacy_runs import target_definition
 from dsgd_bench.analysis.metrics.run_record import SPANS, RunMetrics
 
 

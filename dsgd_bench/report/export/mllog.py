@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.trace_metrics import target_met_mask
-from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 

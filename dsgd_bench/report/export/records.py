@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import SPANS, RunMetrics
 from dsgd_bench.analysis.stats.medians import Estimate, estimate
-from dsgd_bench.analysis.summary import RunGroup
 from dsgd_bench.io.escape import cell
 from dsgd_bench.report.export.metrics import (
     ACCURACY,

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis import legacy_runs
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, StalenessMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
@@ -117,7 +117,7 @@ def _outcome(row: RunMetrics) -> str:
     outcome = ": ".join(filter(None, (row.status, row.reason)))
     if row.reached:
         outcome = f"reached the target after {number(row.target.seconds)} s"
-    return definitions.mark_if_legacy(outcome, [row])
+    return legacy_runs.mark_if_legacy(outcome, [row])
 
 
 def _timing(row: RunMetrics) -> tuple[tuple[str, str], ...]:

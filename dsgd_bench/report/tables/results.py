@@ -6,11 +6,11 @@ from math import inf
 from typing import Any
 
 from dsgd_bench.algorithms.facts import STALENESS
-from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import Metric
 from dsgd_bench.analysis.stats.paired import Significance
-from dsgd_bench.analysis.summary import RunGroup
 from dsgd_bench.report.tables.numbers import (
     DASH,
     NONE,
@@ -211,12 +211,12 @@ def time_to_target(line: ConfigSummary) -> str:
     if not line.group.first.trial.target:
         return "no target"
     text = estimated(line.group.time_to_target) if line.group.reached else "not reached"
-    return definitions.mark_if_legacy(text, line.group.rows)
+    return legacy_runs.mark_if_legacy(text, line.group.rows)
 
 
 def _free_average(line: ConfigSummary) -> str:
     """Return the median time to target by the papers' convention."""
-    if definitions.has_legacy(line.group.rows):
+    if legacy_runs.has_legacy(line.group.rows):
         return NONE
     return _cost(lambda row: row.target.free_average)(line)
 

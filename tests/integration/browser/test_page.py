@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from dsgd_bench import report
-from dsgd_bench.analysis.summary import summarize
+from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.report.collect import Collected
 from dsgd_bench.report.html import page
 from dsgd_bench.report.study import Study

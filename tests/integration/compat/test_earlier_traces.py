@@ -7,7 +7,7 @@ import h5py
 import numpy as np
 import pytest
 
-from dsgd_bench.analysis.summary import summarize
+from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.cli import main
 from dsgd_bench.errors import TraceError

@@ -13,9 +13,9 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench import cli, report
-from dsgd_bench.analysis import definitions
+from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis.aggregation import row_without_trace
 from dsgd_bench.analysis.metrics import trace_metrics
-from dsgd_bench.analysis.summary import row_without_trace
 from dsgd_bench.config import networks
 from dsgd_bench.errors import TraceError
 from dsgd_bench.history import archive, run_set, trends
@@ -117,7 +117,7 @@ def test_legacy_runs_keep_their_times_and_are_marked(old):
     assert set(results.trials["target_definition"]) == {"legacy"}
     assert set(results.points["target_definition"]) == {"legacy"}
     assert all(
-        definitions.LEGACY_SUFFIX in " ".join(row) for row in study.results.cells
+        legacy_runs.LEGACY_SUFFIX in " ".join(row) for row in study.results.cells
     )
     assert any("6 of 6 runs" in text and OPTION in text for text in results.warnings)
 
@@ -148,11 +148,11 @@ def test_a_mixed_folder_pools_and_compares_nothing_across_definitions(mixed):
     (study,) = report.read_report(mixed).studies
     assert [len(group.rows) for group in study.groups] == [1, 4, 3, 3]
     for line in study.lines:
-        assert not definitions.is_mixed(line.group.rows + line.reference.rows)
+        assert not legacy_runs.is_mixed(line.group.rows + line.reference.rows)
         assert ("legacy" in line.case) == line.group.first.target.legacy
     for verdict in study.verdicts:
         rows = [row for line in verdict.lines for row in line.group.rows]
-        assert not definitions.is_mixed(rows)
+        assert not legacy_runs.is_mixed(rows)
     assert any("not comparable" in c.text and OPTION in c.text for c in study.cautions)
 
 
@@ -176,7 +176,7 @@ def test_a_crashed_run_stays_with_the_legacy_runs_of_its_configuration(old, new)
     ]
     trial = db.load(old).traces[legacy[0].trial.id].trial
     crashed = row_without_trace(trial, study="aimed", status="crashed", reason="")
-    rows = definitions.separate_legacy_runs([crashed, *legacy, *causal])
+    rows = legacy_runs.separate_legacy_runs([crashed, *legacy, *causal])
     assert rows[0].trial.factors == rows[1].trial.factors
 
 
@@ -207,7 +207,7 @@ def test_history_does_not_judge_a_change_of_definition(old, new, tmp_path, capsy
     assert [entry.change for entry in allreduce.entries] == [None, None]
     assert cli.main(["history", "allreduce", "--of", str(path)]) == 0
     table, _, warning = capsys.readouterr().out.partition("Warning")
-    assert table.count(definitions.LEGACY_SUFFIX) == 1
+    assert table.count(legacy_runs.LEGACY_SUFFIX) == 1
     assert OPTION in warning
 
 
@@ -237,7 +237,7 @@ def test_runs_of_a_schema_1_archive_are_legacy_before_and_after_adding(
     after = archive.read_archive(path).rows
     kept = {(row.trial.id, row.target) for row in after}
     assert all((row.trial.id, row.target) in kept for row in before)
-    assert [definitions.target_definition(row) for row in after].count("causal") == 8
+    assert [legacy_runs.target_definition(row) for row in after].count("causal") == 8
 
 
 @pytest.mark.slow

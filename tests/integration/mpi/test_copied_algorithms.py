@@ -16,14 +16,13 @@ import pytest
 from mpi4py import MPI
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.bounds import step_time_bound
+from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.expectations.checks import check_expectations
-from dsgd_bench.analysis.links import Links
-from dsgd_bench.analysis.summary import group_runs, summarize
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
+from dsgd_bench.host.links import Links
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.numbers import NONE
 from dsgd_bench.spec.trial import (
@@ -36,6 +35,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.trace import Trace, open_trace
+from dsgd_bench.trace.bounds import step_time_bound
 from dsgd_bench.trial.run import TrialRun
 
 pytestmark = [pytest.mark.mpi(min_size=4), pytest.mark.timeout(100)]

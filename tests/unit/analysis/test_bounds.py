@@ -8,11 +8,10 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.bounds import step_time_bound
-from dsgd_bench.analysis.links import Links
 from dsgd_bench.analysis.metrics import step_time
 from dsgd_bench.config import read_machine
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.host.links import Links
 from dsgd_bench.report.figures import lower_bounds
 from dsgd_bench.report.tables import lower_bounds as link_table
 from dsgd_bench.report.tables.numbers import NONE, TIMES
@@ -24,6 +23,7 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
+from dsgd_bench.trace.bounds import step_time_bound
 from tests.support import synthetic
 
 pytestmark = pytest.mark.usefixtures("few_figures")

@@ -11,6 +11,7 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs, keeps_step
 from dsgd_bench.analysis.expectations.checks import EXPECTATIONS, check_expectations
 from dsgd_bench.analysis.expectations.findings import (
@@ -20,7 +21,6 @@ from dsgd_bench.analysis.expectations.findings import (
     NOT_CHECKED,
 )
 from dsgd_bench.analysis.stats.medians import MIN_RUNS
-from dsgd_bench.analysis.summary import group_runs, summarize
 from dsgd_bench.report.tables import expectations
 from dsgd_bench.spec.trial import SlowdownSpec
 from tests.support import synthetic

@@ -11,7 +11,7 @@ from matplotlib.text import Text
 
 from dsgd_bench import config
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.summary import group_runs, row_without_trace
+from dsgd_bench.analysis.aggregation import group_runs, row_without_trace
 from dsgd_bench.cli.commands import plan_table
 from dsgd_bench.report import write_report
 from dsgd_bench.report.export import fom
@@ -148,7 +148,7 @@ def test_points_are_told_apart_by_values_even_if_the_text_were_the_same(monkeypa
 
 
 def test_links_whose_rates_differ_are_two_points():
-    from dsgd_bench.analysis.links import Links
+    from dsgd_bench.host.links import Links
 
     links = [Links(("a", "b"), rate, {}).label for rate in (12345678.0, 12345679.0)]
     rows = [

@@ -12,8 +12,8 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench import report
+from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics import scaling
-from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.report.figures import scaling as scaling_figure
 from dsgd_bench.report.tables import scaling as scaling_table
 from dsgd_bench.report.tables.numbers import NONE

@@ -12,6 +12,7 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.analysis import winners
+from dsgd_bench.analysis.aggregation import group_runs, trial_info
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.leader import find_leader
 from dsgd_bench.analysis.metrics.run_record import (
@@ -28,7 +29,6 @@ from dsgd_bench.analysis.stats.paired import (
     holm_significance,
     min_pairs,
 )
-from dsgd_bench.analysis.summary import group_runs, trial_info
 from dsgd_bench.api import sequential_testing
 from dsgd_bench.history import trend_chart, trends
 from dsgd_bench.report.export import summary_files

@@ -4,11 +4,11 @@ import msgspec
 import numpy as np
 import pytest
 
+from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.metrics import straggler
 from dsgd_bench.analysis.metrics.staleness import loose_set_staleness
 from dsgd_bench.analysis.stats.paired import Significance
-from dsgd_bench.analysis.summary import group_runs, summarize
 from dsgd_bench.report.tables import results
 from dsgd_bench.spec.trial import MeasureSpec, OptimizerSpec
 from tests.support import synthetic

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from dsgd_bench import report
-from dsgd_bench.analysis import summary, winners
+from dsgd_bench.analysis import aggregation, winners
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.recommender import ranking
 from dsgd_bench.report.figures import winners as winners_figure
@@ -25,7 +25,7 @@ def lines(*kinds, ranks=RANKS, factors=FACTORS, target=0.5):
         for n in ranks
         for factor in factors
     ]
-    return compare_configs(summary.group_runs(map(summary.summarize, runs)))
+    return compare_configs(aggregation.group_runs(map(aggregation.summarize, runs)))
 
 
 @pytest.mark.parametrize("target", [0.5, None])

@@ -5,8 +5,8 @@ import shutil
 import pytest
 from msgspec import structs
 
+from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
-from dsgd_bench.analysis.summary import group_runs, summarize
 from dsgd_bench.api.sequential_testing import (
     UNCAPPED_REPEATS,
     additional_trials,

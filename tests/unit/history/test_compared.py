@@ -9,10 +9,10 @@ import numpy as np
 import pytest
 
 from dsgd_bench import cli
+from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.run_record import TargetMetrics
 from dsgd_bench.analysis.regressions import compare_runs
 from dsgd_bench.analysis.stats.paired import Significance
-from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.history.regression_report import RunComparison
 from dsgd_bench.history.run_set import RunSet, read_runs

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from dsgd_bench import cli
+from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.run_record import TargetMetrics
-from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.history import archive, trends
 from dsgd_bench.history.run_set import RunSet

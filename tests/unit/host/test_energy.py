@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from dsgd_bench.analysis.summary import summarize
+from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.fabric.step_timers import StepTimers
 from dsgd_bench.host import energy
 from tests.support import synthetic

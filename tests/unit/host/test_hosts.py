@@ -4,10 +4,10 @@ import os
 
 import pytest
 
-from dsgd_bench.analysis.links import Links
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import identity
 from dsgd_bench.host.identity import Host
+from dsgd_bench.host.links import Links
 from dsgd_bench.host.placement import Place, arrange
 from dsgd_bench.io import trial_folder
 from dsgd_bench.spec.machine import LinksSpec, Machine

@@ -16,10 +16,10 @@ import dsgd_bench as db
 from dsgd_bench import cli
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import comparison
+from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.expectations import checks
 from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.analysis.metrics import step_time
-from dsgd_bench.analysis.summary import group_runs, summarize
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.config import networks
 from dsgd_bench.errors import ConfigError

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
+from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
-from dsgd_bench.analysis.summary import group_runs, summarize
 from dsgd_bench.report.figures import loss, performance_profile, scaling
 from dsgd_bench.report.study import Study
 from dsgd_bench.report.tables import results

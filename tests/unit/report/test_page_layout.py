@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS
-from dsgd_bench.analysis.summary import summarize
 from dsgd_bench.report.collect import Collected
 from dsgd_bench.report.export.bundle_comparison import ReportComparison
 from dsgd_bench.report.figures.drawing import Drawing

@@ -5,8 +5,9 @@ from dataclasses import replace
 
 import pytest
 
+from dsgd_bench.analysis.aggregation import group_runs, trial_info
 from dsgd_bench.analysis.comparison import compare_configs
-from dsgd_bench.analysis.definitions import separate_legacy_runs
+from dsgd_bench.analysis.legacy_runs import separate_legacy_runs
 from dsgd_bench.analysis.metrics.run_record import (
     SPANS,
     QualityMetrics,
@@ -14,7 +15,6 @@ from dsgd_bench.analysis.metrics.run_record import (
     TargetMetrics,
     TimingMetrics,
 )
-from dsgd_bench.analysis.summary import group_runs, trial_info
 from dsgd_bench.report import verdict
 from dsgd_bench.report.verdict import Certainty
 from tests.support import synthetic

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.algorithm_facts import algorithm_facts
 from dsgd_bench.analysis.metrics import step_time, trace_metrics
+from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.run_record import (
     Metric,
     RunMetrics,
@@ -24,7 +25,6 @@ from dsgd_bench.analysis.metrics.run_record import (
     seconds_to_target,
     span_fractions,
 )
-from dsgd_bench.analysis.origin import RunEnvironment
 from dsgd_bench.analysis.stats.medians import (
     Estimate,
     censored_estimate,

@@ -1,0 +1,37 @@
+"""Simulation of a study and loading of its results, shared by the API and commands."""
+
+from pathlib import Path
+
+from dsgd_bench.api.results import Results
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.spec.trial import Study
+from dsgd_bench.study.runner import StudyOutcome
+
+
+def simulate_with_progress(
+    study: Study, results: Path, jobs: int, *, silent: bool = False
+) -> StudyOutcome:
+    """Simulate the unfinished trials, `jobs` at a time, with a progress display.
+
+    Raises
+    ------
+    ConfigError
+        If there is not enough memory.
+    TraceError
+        If the results folder cannot be written.
+    """
+    from dsgd_bench.cli.progress import study_display
+    from dsgd_bench.study import plan, simulation, unhashed_results
+
+    plan.check_memory(plan.costs(study), jobs)
+    study = unhashed_results.adopt(study, results)
+    with study_display(study, silent=silent) as display:
+        return simulation.simulate_study(study, results, display, jobs)
+
+
+def results_of(outcome: StudyOutcome, study: Study) -> Results:
+    """Return the available results of a study's trials."""
+    from dsgd_bench.study import unhashed_results
+
+    study = unhashed_results.match(study, outcome.folder)
+    return Results(outcome.folder, ids={trial_id(trial) for trial in study.trials})

@@ -1,0 +1,17 @@
+"""The command-line option that adds repeats until comparisons are significant."""
+
+import argparse
+
+from dsgd_bench.bench import flags
+
+
+def add_until_told(verb: argparse.ArgumentParser) -> None:
+    """Add the option to a command that runs a study."""
+    verb.add_argument(
+        "--until-told",
+        type=flags.count,
+        metavar="N",
+        help="add repeats, up to N per configuration, until the differences from "
+        "AllReduce-SGD are statistically significant (default: only the "
+        "study's repeats)",
+    )
