@@ -119,7 +119,7 @@ def few_figures() -> Iterator[None]:
     from dsgd_bench.report.figures import registry
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(registry, "OF_CASE", ())
+        patch.setattr(registry, "CASE_FIGURES", ())
         yield
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.report.figures import style
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.study import StudyReport
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -33,17 +33,17 @@ class LazyFigure:
     @cached_property
     def figure(self) -> "Figure":
         """The matplotlib figure, which can be modified before it is shown or saved."""
-        with style.paper():
+        with style.figure_style():
             return self._draw()
 
     def save(self, path: str | Path, **options: object) -> None:
         """Save the figure as .png, .svg or .pdf; `options` is passed to ``savefig``."""
-        with style.paper():
+        with style.figure_style():
             self.figure.savefig(path, **options)  # type: ignore[arg-type]
 
     def _repr_png_(self) -> bytes:
         content = io.BytesIO()
-        with style.paper():
+        with style.figure_style():
             self.figure.savefig(content, format="png", dpi=NOTEBOOK_DPI)
         return content.getvalue()
 
@@ -55,7 +55,9 @@ NOTEBOOK_DPI = 90
 """Resolution of figures displayed in a notebook, in dots per inch."""
 
 
-def figure_factories(studies: Sequence[Study]) -> dict[str, Callable[[], LazyFigure]]:
+def figure_factories(
+    studies: Sequence[StudyReport],
+) -> dict[str, Callable[[], LazyFigure]]:
     """Return a `LazyFigure` factory for each figure that the studies have data for.
 
     The key is the figure's kind, such as ``"loss"``, or its file name without the
@@ -72,7 +74,7 @@ def figure_factories(studies: Sequence[Study]) -> dict[str, Callable[[], LazyFig
         raise ConfigError(
             "matplotlib is not installed: pip install 'dsgd-bench[report]'"
         ) from None
-    plans = list(registry.planned(studies, Path()))
+    plans = list(registry.plan_figures(studies, Path()))
     kinds = Counter(plan.kind for plan in plans)
     return {
         plan.kind if kinds[plan.kind] == 1 else plan.path.stem: partial(

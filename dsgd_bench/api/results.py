@@ -141,7 +141,7 @@ class Results:
     def warnings(self) -> list[str]:
         """The warnings of all studies, which should be read before using the data."""
         return [
-            warning.text for study in self.report.studies for warning in study.cautions
+            warning.text for study in self.report.studies for warning in study.warnings
         ]
 
     if not TYPE_CHECKING:  # otherwise type checkers would accept misspelled attributes
@@ -157,4 +157,4 @@ class Results:
         return self.report.summary()
 
     def _repr_html_(self) -> str:
-        return page.summary(self.report.studies)
+        return page.render_summary(self.report.studies)

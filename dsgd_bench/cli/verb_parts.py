@@ -13,7 +13,7 @@ from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec.machine import Machine
 
 if TYPE_CHECKING:
-    from dsgd_bench.report import Standing
+    from dsgd_bench.report import StudyStatus
     from dsgd_bench.report.export.fom import Spelling
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.study.runner import StudyOutcome
@@ -151,7 +151,7 @@ def conclude(
     ended = bool(outcome.finished or outcome.skipped)
     found = report.read_report(outcome.folder) if ended else report.Report((), "")
     failed = {trial_id(trial) for trial, _ in outcome.failed}
-    standing = found.standing(ids, failed, outcome.folder)
+    standing = found.status(ids, failed, outcome.folder)
     printing.lines(skipped_trials.sentences(outcome, standing.rows, len(ids)))
     spelling: Spelling = (
         "former" if former_settings.are_used(study.tables) else "current"
@@ -205,7 +205,7 @@ def foresee_bugs(study: "Study", machine: Machine, nodes: int = 1) -> None:
 
 
 def print_for_machines(
-    standing: "Standing",
+    standing: "StudyStatus",
     spelling: "Spelling" = "both",
     *,
     mllog: bool,
@@ -248,7 +248,7 @@ def check_target(option: str, path: Path | None, *, folder: bool = False) -> Non
         ) from None
 
 
-def _status(outcome: "StudyOutcome", standing: "Standing") -> int:
+def _status(outcome: "StudyOutcome", standing: "StudyStatus") -> int:
     """Return the exit status of a study (see `cli.main`)."""
     if outcome.stopped:
         return STOPPED

@@ -31,7 +31,7 @@ from dsgd_bench.io import files, user_text
 from dsgd_bench.io.escape import plain
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.export.publishing import DEFAULT_POLICY, PublishingPolicy
-from dsgd_bench.report.provenance_warnings import facts
+from dsgd_bench.report.provenance_warnings import flatten_provenance
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import trials
 
@@ -216,7 +216,7 @@ def split_selectors(text: str) -> tuple[Path, list[str]]:
 
 def commit_hash(row: RunMetrics) -> str:
     """Return the dsgd_bench commit that produced a run, or ``""`` if unknown."""
-    return facts(row.provenance).get("commit.hash", "")
+    return flatten_provenance(row.provenance).get("commit.hash", "")
 
 
 def _matches_prefix(values: Sequence[str], selector: str) -> bool:
@@ -232,7 +232,7 @@ def _records(runs: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]
             continue  # deleted since the results were read
         settings = policy.trial(json.loads(trial.to_json()))
         published = Trial.from_json(json.dumps(settings))
-        provenance = policy.provenance_facts(facts(row.provenance))
+        provenance = policy.provenance_facts(flatten_provenance(row.provenance))
         labels = row.trial
         if identity.trial_id(published) != identity.trial_id(trial):
             provenance[ORIGINAL_CONFIG_KEY] = row.trial.config_id
@@ -243,7 +243,7 @@ def _records(runs: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]
         record = {
             "id": row.trial.id,
             "began": start_time(row),
-            "host": facts(row.provenance).get("host.name", ""),
+            "host": flatten_provenance(row.provenance).get("host.name", ""),
             "revision": commit_hash(row),
             "study": row.trial.study,
             "algorithm": labels.label,

@@ -11,9 +11,9 @@ from dsgd_bench.analysis.regressions import start_time
 from dsgd_bench.host.provenance import UNSET
 from dsgd_bench.io.redaction import WITHHELD
 from dsgd_bench.report.export.publishing import DEFAULT_POLICY
-from dsgd_bench.report.provenance_warnings import facts, settings
-from dsgd_bench.report.tables.numbers import NONE
-from dsgd_bench.report.tables.results import Column, Table
+from dsgd_bench.report.provenance_warnings import flatten_provenance, machine_settings
+from dsgd_bench.report.tables.numbers import MISSING
+from dsgd_bench.report.tables.results import ReportColumn, ReportTable
 from dsgd_bench.spec.input_file import INPUT_KEYS
 
 IGNORED_PATH_KEYS = ("libmpi_path", "software.libmpi")
@@ -37,7 +37,7 @@ ValueSets = tuple[set[str], set[str]]
 
 def differences_table(
     names: tuple[str, str], before: Sequence[RunMetrics], after: Sequence[RunMetrics]
-) -> Table:
+) -> ReportTable:
     """Return a table of when both sets were run and how their environments differ.
 
     A cell lists several values if the runs of that set differ among themselves.
@@ -56,11 +56,11 @@ def differences_table(
     differences = find_differences(before, after)
     cells += [(name, *_format_cells(sides)) for name, sides in differences.items()]
     columns = (
-        Column("environment", "", str, left=True),
-        Column("before", "", str, left=True),
-        Column("after", "", str, left=True),
+        ReportColumn("environment", "", str, left=True),
+        ReportColumn("before", "", str, left=True),
+        ReportColumn("after", "", str, left=True),
     )
-    return Table(columns, tuple(cells))
+    return ReportTable(columns, tuple(cells))
 
 
 def find_differences(
@@ -120,7 +120,7 @@ def _provenance_differences(
     )
     for side, rows in enumerate((before, after)):
         for row in rows:
-            for name, value in facts(row.provenance).items():
+            for name, value in flatten_provenance(row.provenance).items():
                 by_rank_count[name, row.trial.ranks][side].add(" ".join(value.split()))
     merged: dict[str, ValueSets] = defaultdict(lambda: (set(), set()))
     for (name, _), sides in by_rank_count.items():
@@ -138,7 +138,7 @@ def _machine_differences(
     before_count = sum(bool(row.machine) for row in before)
     comparable = {
         key: _comparable_settings(key, values)
-        for key, values in settings([*before, *after]).items()
+        for key, values in machine_settings([*before, *after]).items()
     }
     return {
         f"machine file: {key}": (set(values[:before_count]), set(values[before_count:]))
@@ -185,7 +185,7 @@ def _comparable_settings(key: str, values: list[str]) -> list[str]:
 
 def _format_cells(sides: ValueSets) -> list[str]:
     """Return both cells, truncated unless that would make them identical."""
-    full = [" and ".join(sorted(values)) or NONE for values in sides]
+    full = [" and ".join(sorted(values)) or MISSING for values in sides]
     truncated = [
         text if len(text) <= MAX_CELL_LENGTH else f"{text[:MAX_CELL_LENGTH]}..."
         for text in full
@@ -196,4 +196,4 @@ def _format_cells(sides: ValueSets) -> list[str]:
 def _time_range(rows: Sequence[RunMetrics]) -> str:
     """Return the range of start times: "2026-12-23T18:28 to 2026-12-23T18:30"."""
     times = sorted({start_time(row)[:TIMESTAMP_LENGTH] for row in rows} - {""})
-    return " to ".join(dict.fromkeys((times[0], times[-1]))) if times else NONE
+    return " to ".join(dict.fromkeys((times[0], times[-1]))) if times else MISSING

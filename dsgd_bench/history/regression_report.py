@@ -117,17 +117,19 @@ class RunComparison:
         columns : int, optional
             Line width in characters; by default the terminal's width.
         """
-        limit = renderers.width() if columns is None else columns
+        limit = renderers.terminal_width() if columns is None else columns
         parts = []
         for name, changed in self._studies:
             table = regression_table.comparison_table(changed)
-            parts += [plain(f"{name}:"), renderers.text(table, limit)]
+            parts += [plain(f"{name}:"), renderers.render_text(table, limit)]
             parts += [*results.notes(table, []), ""]
         old = [row for change in self.changes for row in change.before.rows]
         new = [row for change in self.changes for row in change.after.rows]
         names = (self.before.name, self.after.name)
         parts += [
-            renderers.text(provenance_diff.differences_table(names, old, new), limit),
+            renderers.render_text(
+                provenance_diff.differences_table(names, old, new), limit
+            ),
             "",
         ]
         return "\n".join([*parts, *map(plain, self._messages())])
@@ -153,7 +155,7 @@ class RunComparison:
         groups = [g for change in self.changes for g in (change.before, change.after)]
         if not any(legacy_runs.has_legacy(group.rows) for group in groups):
             return
-        yield f"Warning: some runs use {legacy_warning.CAUSE}."
+        yield f"Warning: some runs use {legacy_warning.LEGACY_CAUSE}."
         mixed = _mixed_configs(self.before, self.after)
         if affected := [
             c.after for c in self.changes if config_key(c.after.first) in mixed
@@ -162,7 +164,7 @@ class RunComparison:
                 "Other runs use the current definition, so only the time per epoch is "
                 f"compared for: {self._list_configs(affected)}."
             )
-        yield legacy_warning.REMEDY
+        yield legacy_warning.LEGACY_REMEDY
 
     def _exclusion_messages(
         self,

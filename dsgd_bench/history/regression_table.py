@@ -8,8 +8,8 @@ from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.regressions import TimeChange
 from dsgd_bench.analysis.stats.paired import Significance
-from dsgd_bench.report.tables.numbers import NONE, estimated, number
-from dsgd_bench.report.tables.results import Column, Table
+from dsgd_bench.report.tables.numbers import MISSING, format_estimate, format_number
+from dsgd_bench.report.tables.results import ReportColumn, ReportTable
 
 
 class ChangeRow(NamedTuple):
@@ -38,23 +38,29 @@ def group_by_study(
         )
 
 
-def comparison_table(rows: Sequence[ChangeRow]) -> Table:
+def comparison_table(rows: Sequence[ChangeRow]) -> ReportTable:
     """Return the table of times before and after, their ratio and its significance."""
     units = {_unit(row) for row in rows}
     unit = units.pop() if len(units) == 1 else ""
     columns = [
-        Column("case", "", lambda row: row.line.case, left=True),
-        Column("algorithm", "", lambda row: row.line.algorithm, left=True),
-        Column(
+        ReportColumn("case", "", lambda row: row.line.case, left=True),
+        ReportColumn("algorithm", "", lambda row: row.line.algorithm, left=True),
+        ReportColumn(
             "slowdown", "", lambda row: row.line.group.first.trial.slowdown, left=True
         ),
-        Column("time", "", _unit, left=True),
-        Column("before", unit, lambda row: _format_time(row.change, row.change.before)),
-        Column("after", unit, lambda row: _format_time(row.change, row.change.after)),
-        Column("after / before", "1", _format_ratio),
-        Column("verdict", "", format_verdict),
-        Column(
-            "more repeats", "needed", lambda row: str(row.change.more_repeats or NONE)
+        ReportColumn("time", "", _unit, left=True),
+        ReportColumn(
+            "before", unit, lambda row: _format_time(row.change, row.change.before)
+        ),
+        ReportColumn(
+            "after", unit, lambda row: _format_time(row.change, row.change.after)
+        ),
+        ReportColumn("after / before", "1", _format_ratio),
+        ReportColumn("verdict", "", format_verdict),
+        ReportColumn(
+            "more repeats",
+            "needed",
+            lambda row: str(row.change.more_repeats or MISSING),
         ),
     ]
     hidden = {
@@ -64,7 +70,7 @@ def comparison_table(rows: Sequence[ChangeRow]) -> Table:
     }
     columns = [column for column in columns if not hidden.get(column.name)]
     cells = tuple(tuple(column.cell(row) for column in columns) for row in rows)
-    return Table(tuple(columns), cells)
+    return ReportTable(tuple(columns), cells)
 
 
 def format_verdict(row: ChangeRow) -> str:
@@ -92,13 +98,17 @@ def _unit(row: ChangeRow) -> str:
 def _format_time(change: TimeChange, group: RunGroup) -> str:
     """Return the median time, with the count of runs at the target if any missed."""
     time = group.time_to_target if change.to_target else group.time_per_epoch
-    text = number(time.value if time else None)
+    text = format_number(time.value if time else None)
     if time is not None and time.bound is not None:
-        text = estimated(time)
+        text = format_estimate(time)
     if not change.to_target or group.reached == len(group.rows):
         return text
     return f"{text} ({group.reached}/{len(group.rows)})"
 
 
 def _format_ratio(row: ChangeRow) -> str:
-    return estimated(row.change.comparison.ratio) if row.change.comparison else NONE
+    return (
+        format_estimate(row.change.comparison.ratio)
+        if row.change.comparison
+        else MISSING
+    )

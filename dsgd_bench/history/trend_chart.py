@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from dsgd_bench.history.trends import ConfigHistory, HistoryEntry
 from dsgd_bench.report.figures import style
-from dsgd_bench.report.tables.numbers import TIMES, estimated, number
+from dsgd_bench.report.tables.numbers import TIMES, format_estimate, format_number
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -59,12 +59,14 @@ def _draw_panel(axes: "Axes", entries: Sequence[HistoryEntry]) -> None:
     top = 1.2 * max(finite) if finite else 1.0
     # Missed targets can make an interval unbounded; clip it at the top of the panel.
     above = [min(time.high, top) - time.value for time in times]
-    blue, orange = style.SPAN_COLORS["transfer"], style.SPAN_COLORS["waiting"]
+    blue, orange = style.CATEGORY_COLORS["transfer"], style.CATEGORY_COLORS["waiting"]
     axes.errorbar(days, medians, yerr=(below, above), fmt="o-", color=blue, capsize=3)
     for day, value, entry in zip(days, medians, entries, strict=True):
         if entry.is_significant and entry.change and entry.change.comparison:
             change = entry.change.comparison.ratio
-            label = estimated(change) if change.bound else number(change.value)
+            label = (
+                format_estimate(change) if change.bound else format_number(change.value)
+            )
             ratio = f"{TIMES} {label}"
             axes.plot([day], [value], "D", color=orange, markersize=9, zorder=3)
             axes.annotate(

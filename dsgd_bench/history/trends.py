@@ -23,8 +23,8 @@ from dsgd_bench.history.run_set import RunSet
 from dsgd_bench.io.escape import token
 from dsgd_bench.report import legacy_warning
 from dsgd_bench.report.export import fom
-from dsgd_bench.report.tables.numbers import NONE, estimated
-from dsgd_bench.report.tables.results import Column, Table
+from dsgd_bench.report.tables.numbers import MISSING, format_estimate
+from dsgd_bench.report.tables.results import ReportColumn, ReportTable
 
 COMMIT_KEY, COMMIT_DIGITS = "commit.hash", 12
 """Provenance key of the commit hash, and the number of its digits that are shown."""
@@ -185,35 +185,37 @@ def legacy_warnings(histories: Iterable[ConfigHistory]) -> list[str]:
         return []
     return [
         f"Warning: times marked {legacy_runs.LEGACY_SUFFIX} use "
-        f"{legacy_warning.CAUSE}. They are not compared with other times.",
-        legacy_warning.REMEDY,
+        f"{legacy_warning.LEGACY_CAUSE}. They are not compared with other times.",
+        legacy_warning.LEGACY_REMEDY,
     ]
 
 
-def history_table(history: ConfigHistory) -> Table:
+def history_table(history: ConfigHistory) -> ReportTable:
     """Return a table with one row per measurement of the configuration."""
     columns = (
-        Column(
+        ReportColumn(
             "started",
             "UTC",
             lambda entry: entry.started[: provenance_diff.TIMESTAMP_LENGTH],
             left=True,
         ),
-        Column("commit", "", _format_commit, left=True),
-        Column("runs", "", lambda entry: str(len(entry.group.rows))),
-        Column("time", history.unit, lambda entry: _format_time(entry, history.unit)),
-        Column("ratio to previous", "1", _format_ratio),
-        Column("verdict", "", _format_verdict),
-        Column("other changes", "", _format_other_changes),
+        ReportColumn("commit", "", _format_commit, left=True),
+        ReportColumn("runs", "", lambda entry: str(len(entry.group.rows))),
+        ReportColumn(
+            "time", history.unit, lambda entry: _format_time(entry, history.unit)
+        ),
+        ReportColumn("ratio to previous", "1", _format_ratio),
+        ReportColumn("verdict", "", _format_verdict),
+        ReportColumn("other changes", "", _format_other_changes),
     )
     cells = tuple(
         tuple(column.cell(entry) for column in columns) for entry in history.entries
     )
-    return Table(columns, cells)
+    return ReportTable(columns, cells)
 
 
 def _format_time(entry: HistoryEntry, unit: str) -> str:
-    text = estimated(entry.time)
+    text = format_estimate(entry.time)
     return (
         legacy_runs.mark_if_legacy(text, entry.group.rows)
         if unit == TO_TARGET_UNIT
@@ -222,16 +224,16 @@ def _format_time(entry: HistoryEntry, unit: str) -> str:
 
 
 def _format_commit(entry: HistoryEntry) -> str:
-    return commit_hash(entry.group.first)[:COMMIT_DIGITS] or NONE
+    return commit_hash(entry.group.first)[:COMMIT_DIGITS] or MISSING
 
 
 def _format_ratio(entry: HistoryEntry) -> str:
     comparison = entry.change and entry.change.comparison
-    return estimated(comparison.ratio) if comparison else NONE
+    return format_estimate(comparison.ratio) if comparison else MISSING
 
 
 def _format_verdict(entry: HistoryEntry) -> str:
-    return entry.change.significance.label if entry.change else NONE
+    return entry.change.significance.label if entry.change else MISSING
 
 
 def _format_other_changes(entry: HistoryEntry) -> str:
@@ -248,4 +250,4 @@ def _format_other_changes(entry: HistoryEntry) -> str:
         if len(names) > MAX_LISTED_DIFFERENCES
         else []
     )
-    return ", ".join([*names[:MAX_LISTED_DIFFERENCES], *omitted]) or NONE
+    return ", ".join([*names[:MAX_LISTED_DIFFERENCES], *omitted]) or MISSING

@@ -18,7 +18,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.recommender import ranking
 from dsgd_bench.report import legacy_warning, verdict, warnings
 from dsgd_bench.report.tables import renderers
-from dsgd_bench.report.tables.numbers import scaled
+from dsgd_bench.report.tables.numbers import format_si
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.runner import StudyOutcome
 
@@ -65,7 +65,9 @@ class Recommendation:
         parts = (
             control_warning(self.results),
             describe_conditions(self.asked),
-            renderers.text(ranking.ranking_table(summaries), renderers.width()),
+            renderers.render_text(
+                ranking.ranking_table(summaries), renderers.terminal_width()
+            ),
             ranking.describe_misses(summaries),
             *input_warnings(self.results),
             f"Not simulated: {', '.join(self.left_out)}." if self.left_out else "",
@@ -149,20 +151,20 @@ def control_warning(results: Results) -> str:
 def input_warnings(results: Results) -> list[str]:
     """Return the report's warnings on short speed recordings and legacy traces."""
     reported = (
-        warning for study in results.report.studies for warning in study.cautions
+        warning for study in results.report.studies for warning in study.warnings
     )
-    kinds = warnings.SHORT_RECORDINGS, legacy_warning.KIND
+    kinds = warnings.SHORT_RECORDINGS, legacy_warning.LEGACY_DEFINITION
     return [warning.text for warning in reported if warning.kind in kinds]
 
 
 def describe_conditions(asked: Conditions) -> str:
     """Describe the requested conditions in one line."""
     overrides = (asked.latency, "s"), (asked.rate, "bit/s")
-    links = " and ".join(scaled(value, unit) for value, unit in overrides if value)
+    links = " and ".join(format_si(value, unit) for value, unit in overrides if value)
     network = f"{asked.profile} with {links}" if links else asked.profile
     machine = [f"{asked.ranks} ranks over {network}", _describe_stragglers(asked)]
     if asked.link_rate:
-        bandwidth = scaled(asked.link_rate, "bit/s")
+        bandwidth = format_si(asked.link_rate, "bit/s")
         machine.append(f"{asked.slow_links} with a link of {bandwidth}")
     workload = (
         asked.study,
@@ -244,5 +246,5 @@ def _simulate_together(
 def _describe_variation(asked: Conditions, other: Conditions) -> str:
     """Describe how the variation `other` differs from the requested conditions."""
     if other.gradient != asked.gradient:
-        return f"a gradient time of {scaled(other.gradient, 's')}"
+        return f"a gradient time of {format_si(other.gradient, 's')}"
     return f"one worker {other.slow:g} times slower" if other.slows else "no straggler"

@@ -6,8 +6,8 @@ from math import inf
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.winners import leads_every_repeat, median_seconds, sort_by_time
 from dsgd_bench.report.tables import results
-from dsgd_bench.report.tables.numbers import TIMES, number, percent
-from dsgd_bench.report.tables.results import Column, Table
+from dsgd_bench.report.tables.numbers import TIMES, format_number, format_percent
+from dsgd_bench.report.tables.results import ReportColumn, ReportTable
 
 COST_DESCRIPTIONS = {
     "compute": "computes {} % of the time",
@@ -30,7 +30,7 @@ def candidates(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]:
     return [summary for summary in summaries if not summary.is_control]
 
 
-def ranking_table(summaries: Sequence[ConfigSummary]) -> Table:
+def ranking_table(summaries: Sequence[ConfigSummary]) -> ReportTable:
     """Return the ranking table, with each algorithm's times, traffic and main cost.
 
     The control comes last and is not numbered.
@@ -39,19 +39,21 @@ def ranking_table(summaries: Sequence[ConfigSummary]) -> Table:
     places = {id(summary): str(place) for place, summary in enumerate(order, 1)}
     order += [summary for summary in summaries if summary.is_control]
     columns = (
-        Column("", "", lambda summary: places.get(id(summary), ""), left=True),
-        Column("algorithm", "", _name, left=True),
-        Column("main cost", "", describe_main_cost, left=True, wide=True),
-        Column("time to target", "s", results.time_to_target),
-        Column(results.AGAINST, "time to target", results.against),
-        Column("epoch", "s", lambda summary: _format_median(summary, "time_per_epoch")),
-        Column("staleness", "mean/max", results.staleness),
-        Column("sent", "MB/grad.", _format_megabytes),
+        ReportColumn("", "", lambda summary: places.get(id(summary), ""), left=True),
+        ReportColumn("algorithm", "", _name, left=True),
+        ReportColumn("main cost", "", describe_main_cost, left=True, wide=True),
+        ReportColumn("time to target", "s", results.time_to_target_cell),
+        ReportColumn(results.SPEEDUP_HEADER, "time to target", results.speedup_cell),
+        ReportColumn(
+            "epoch", "s", lambda summary: _format_median(summary, "time_per_epoch")
+        ),
+        ReportColumn("staleness", "mean/max", results.staleness_cell),
+        ReportColumn("sent", "MB/grad.", _format_megabytes),
     )
     cells = tuple(
         tuple(column.cell(summary) for column in columns) for summary in order
     )
-    return Table(columns, cells)
+    return ReportTable(columns, cells)
 
 
 def _name(summary: ConfigSummary) -> str:
@@ -60,12 +62,12 @@ def _name(summary: ConfigSummary) -> str:
 
 def _format_median(summary: ConfigSummary, name: str) -> str:
     estimate = getattr(summary.group, name)
-    return number(estimate.value if estimate else None)
+    return format_number(estimate.value if estimate else None)
 
 
 def _format_megabytes(summary: ConfigSummary) -> str:
     sent_bytes = summary.group.median(lambda row: row.traffic.bytes_out)
-    return number(None if sent_bytes is None else sent_bytes / 1e6)
+    return format_number(None if sent_bytes is None else sent_bytes / 1e6)
 
 
 def describe_main_cost(summary: ConfigSummary) -> str:
@@ -78,7 +80,7 @@ def describe_main_cost(summary: ConfigSummary) -> str:
         largest = max(
             (span for span in shares if span != "compute"), key=shares.__getitem__
         )
-    return COST_DESCRIPTIONS[largest].format(percent(shares[largest]))
+    return COST_DESCRIPTIONS[largest].format(format_percent(shares[largest]))
 
 
 def describe_misses(summaries: Sequence[ConfigSummary]) -> str:
@@ -130,7 +132,7 @@ def describe_winner(summaries: Sequence[ConfigSummary]) -> str:
         len(first.group.rows),
         median_seconds(others[0]) / median_seconds(first),
     )
-    gain = f"{number(speedup)} {TIMES} faster than {others[0].algorithm}"
+    gain = f"{format_number(speedup)} {TIMES} faster than {others[0].algorithm}"
     return f"{opening}, in {runs} of {runs} repeats, {gain}."
 
 

@@ -7,7 +7,7 @@ from dsgd_bench.config import naming
 from dsgd_bench.replay.tables import epochs
 from dsgd_bench.replay.whatif import Answers
 from dsgd_bench.report.figures import output_file, style
-from dsgd_bench.report.tables.numbers import number
+from dsgd_bench.report.tables.numbers import format_number
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -31,11 +31,11 @@ def _bars(answers: Answers) -> "Figure":
     figure = Figure(figsize=(7.0, 0.36 * len(names) + 1.0), layout="constrained")
     axes = figure.subplots()
     colors = [
-        style.SPAN_COLORS["update"],
-        *[style.SPAN_COLORS["transfer"]] * (len(names) - 1),
+        style.CATEGORY_COLORS["update"],
+        *[style.CATEGORY_COLORS["transfer"]] * (len(names) - 1),
     ]
     bars = axes.barh(names, seconds, color=colors, height=0.7)
-    axes.bar_label(bars, [number(value) for value in seconds], padding=4)
+    axes.bar_label(bars, [format_number(value) for value in seconds], padding=4)
     axes.invert_yaxis()
     axes.margins(x=0.1)
     axes.grid(visible=False, axis="y")

@@ -10,7 +10,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.files import write_text
 from dsgd_bench.replay.whatif import Answers
-from dsgd_bench.report.tables.numbers import number
+from dsgd_bench.report.tables.numbers import format_number
 
 TRUSTED = 0.15
 """Relative error of the unchanged replay above which the output warns the user."""
@@ -32,7 +32,7 @@ def lines(answers: Answers) -> list[str]:
     rows = [
         {
             "Scenario": name,
-            "s per epoch": number(seconds),
+            "s per epoch": format_number(seconds),
             "Relative to replay": _share(seconds / answers.replayed),
         }
         for name, seconds in epochs(answers)
@@ -68,7 +68,7 @@ def _culprits(answers: Answers) -> list[dict[str, str]]:
     return [
         {
             "Cause": culprit.name,
-            "s per epoch": number(culprit.seconds),
+            "s per epoch": format_number(culprit.seconds),
             "Share of replay": _share(culprit.seconds / answers.replayed),
         }
         for culprit in answers.culprits
@@ -80,7 +80,7 @@ def _waited(answers: Answers) -> list[dict[str, str]]:
         {
             "Rank": str(worker),
             "Slowdown": f"{slower:.3g}x",
-            "Waiting caused, rank-s per epoch": number(waited),
+            "Waiting caused, rank-s per epoch": format_number(waited),
         }
         for worker, (slower, waited) in enumerate(
             zip(answers.record.slowness, answers.waited, strict=True)

@@ -21,8 +21,7 @@ from dsgd_bench.report.collect import collect
 from dsgd_bench.report.export import fom, mllog, summary_files
 from dsgd_bench.report.export.fom import sentinel
 from dsgd_bench.report.figures import style
-from dsgd_bench.report.html import page
-from dsgd_bench.report.names import (
+from dsgd_bench.report.file_names import (
     CSV,
     FIGURES,
     JSON,
@@ -30,9 +29,10 @@ from dsgd_bench.report.names import (
     PAGE,
     SERVERS,
     VALIDATION,
-    is_foreign,
+    is_unrelated_file,
 )
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.html import page
+from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
     expectations,
     renderers,
@@ -44,11 +44,11 @@ from dsgd_bench.report.tables import (
 from dsgd_bench.trace import open_trace
 
 if TYPE_CHECKING:
-    from dsgd_bench.report.figures.drawing import Drawing
+    from dsgd_bench.report.figures.drawing import RenderedFigure
 
-__all__ = ["Report", "Standing", "read_report", "sentinel", "write_report"]
+__all__ = ["Report", "StudyStatus", "read_report", "sentinel", "write_report"]
 
-FOREIGN = "an existing file with that name is not from a report"
+UNRELATED_FILE = "an existing file with that name is not from a report"
 
 _ANY_NUMBER = np.errstate(all="ignore")
 """Silences floating-point warnings, because damaged traces can contain infinities."""
@@ -60,7 +60,7 @@ class Report:
 
     Attributes
     ----------
-    studies : tuple of Study
+    studies : tuple of StudyReport
         The studies, sorted by name.
     command : str
         Command line that regenerates the report.
@@ -68,15 +68,15 @@ class Report:
         Messages about parts that could not be drawn or written; usually empty.
     files : tuple of Path
         Files that were written; empty for a report that was only read.
-    whole : bool
+    complete : bool
         Whether all text files were written. Figures are optional and do not count.
     """
 
-    studies: tuple[Study, ...]
+    studies: tuple[StudyReport, ...]
     command: str
     files: tuple[Path, ...] = ()
     remarks: tuple[str, ...] = ()
-    whole: bool = True
+    complete: bool = True
 
     def terminal(self, *, columns: int | None = None) -> str:
         """Return one table per study, its warnings, checks and verdicts, as plain text.
@@ -86,20 +86,20 @@ class Report:
         columns : int, optional
             Line width in characters; by default the terminal's width.
         """
-        limit = renderers.width() if columns is None else columns
+        width = renderers.terminal_width() if columns is None else columns
         parts = []
         for study in self.studies:
-            parts += [*_table(study, limit), ""]
-            parts += [*verification.terminal(study.verified, limit)]
-            parts += [*expectations.terminal(study.answers, limit), ""]
-        for title, compared, notes in supplementary.sections(self.studies):
-            parts += [plain(f"{title}:"), renderers.text(compared, limit)]
-            parts += [*(_wrapped(note, limit, "  ") for note in notes), ""]
+            parts += [*_format_results(study, width), ""]
+            parts += [*verification.render_text(study.verified, width)]
+            parts += [*expectations.render_text(study.answers, width), ""]
+        for title, table, notes in supplementary.sections(self.studies):
+            parts += [plain(f"{title}:"), renderers.render_text(table, width)]
+            parts += [*(_wrap_warning(note, width, "  ") for note in notes), ""]
         for study in self.studies:
             if len(self.studies) > 1 and study.verdicts:
                 parts.append(plain(f"{study.name}:"))
-            parts += brief.verdicts(study, limit)
-        return "\n".join([*parts, *self._closing(limit), plain(self.command)])
+            parts += brief.format_verdicts(study, width)
+        return "\n".join([*parts, *self._closing_lines(width), plain(self.command)])
 
     def brief(self, *, columns: int | None = None) -> str:
         """Return the short report: sorted tables, warnings, verdicts, the page's path.
@@ -109,22 +109,28 @@ class Report:
         columns : int, optional
             Line width in characters, at most 100; by default the terminal's width.
         """
-        limit = renderers.width() if columns is None else columns
-        parts = [*brief.render(self.studies, limit), *self._closing(limit)]
+        width = renderers.terminal_width() if columns is None else columns
+        parts = [*brief.render(self.studies, width), *self._closing_lines(width)]
         return "\n".join([*parts, plain(f"details: {self.command} --verbose")])
 
     def summary(self, *, columns: int | None = None) -> str:
         """Return only the tables of `terminal`, their warnings and the verdicts."""
-        limit = renderers.width() if columns is None else columns
+        width = renderers.terminal_width() if columns is None else columns
         studies = (
-            "\n".join([*_table(study, limit), "", *brief.verdicts(study, limit)])
+            "\n".join(
+                [
+                    *_format_results(study, width),
+                    "",
+                    *brief.format_verdicts(study, width),
+                ]
+            )
             for study in self.studies
         )
         return "\n".join(studies).rstrip("\n")
 
-    def _closing(self, limit: int) -> list[str]:
+    def _closing_lines(self, width: int) -> list[str]:
         """Return the remarks, and the path of the page if it was written."""
-        remarks = [_wrapped(remark, limit) for remark in self.remarks]
+        remarks = [_wrap_warning(remark, width) for remark in self.remarks]
         pages = [plain(f"report: {file}") for file in self.files if file.name == PAGE]
         return [*remarks, "", *pages] if remarks else pages
 
@@ -151,14 +157,14 @@ class Report:
             Whether to also draw the figures that are omitted by default.
         """
         out = Path(out)
-        drawings, remarks = _draw(
+        drawings, remarks = _draw_figures(
             self.studies, out / FIGURES, formats=formats, every=every_figure
         )
-        figures = [path for each in drawings for path in (each.path, *each.others)]
+        figures = [path for each in drawings for path in (each.path, *each.extra_files)]
         files, failed = [], {}
-        for name, text in _texts(self, drawings, out).items():
-            if is_foreign(out / name):
-                failed[name] = FOREIGN
+        for name, text in _render_text_files(self, drawings, out).items():
+            if is_unrelated_file(out / name):
+                failed[name] = UNRELATED_FILE
                 continue
             try:
                 out.mkdir(parents=True, exist_ok=True)
@@ -167,16 +173,16 @@ class Report:
             except OSError as error:
                 failed[name] = error.strerror or str(error)
         if failed:
-            why = "; ".join(dict.fromkeys(failed.values()))
+            reasons = "; ".join(dict.fromkeys(failed.values()))
             remarks.append(
-                f"{', '.join(failed)} cannot be written to {out} ({why}): fix this,"
+                f"{', '.join(failed)} cannot be written to {out} ({reasons}): fix this,"
                 " or choose another folder with --out."
             )
         return replace(
             self,
             files=(*files, *figures),
             remarks=tuple(dict.fromkeys(remarks)),
-            whole=not failed,
+            complete=not failed,
         )
 
     def draw(self, out: Path, kind: str) -> list[str]:
@@ -194,15 +200,15 @@ class Report:
         list of str
             Lines to print: the path of each figure, then any drawing problems.
         """
-        drawings, remarks = _draw(self.studies, out / FIGURES, kind=kind)
+        drawings, remarks = _draw_figures(self.studies, out / FIGURES, kind=kind)
         return [*(f"figure: {drawing.path}" for drawing in drawings), *remarks]
 
-    def standing(
+    def status(
         self,
         ids: Collection[str] | None = None,
         failed: Collection[str] = (),
-        home: Path | None = None,
-    ) -> "Standing":
+        study_folder: Path | None = None,
+    ) -> "StudyStatus":
         """Return the status of the selected trials, by default of all trials.
 
         Parameters
@@ -211,32 +217,35 @@ class Report:
             Ids of the trials to include. An id without results counts as missing.
         failed : collection of str
             Ids of trials known to have failed, even if their folders do not record it.
-        home : Path, optional
+        study_folder : Path, optional
             Include only trials directly in this study folder, not in its subfolders.
         """
-        studies = [study for study in self.studies if home in (None, study.folder)]
-        found = [
+        studies = [
+            study for study in self.studies if study_folder in (None, study.folder)
+        ]
+        outcomes = [
             (study.ids[folder], state)
             for study in studies
             for folder, state in study.states.items()
         ]
-        rows = [row for study in studies for row in study.rows]
+        runs = [run for study in studies for run in study.rows]
         verified = [each for study in studies for each in study.verified]
         if ids is not None:
-            rows = [row for row in rows if row.trial.id in ids]
+            runs = [run for run in runs if run.trial.id in ids]
             verified = [each for each in verified if each.trial_id in ids]
-            found = [(trial, state) for trial, state in found if trial in ids]
-            found += [
-                (trial, Outcome.MISSING) for trial in ids if trial not in dict(found)
+            outcomes = [(trial, state) for trial, state in outcomes if trial in ids]
+            outcomes += [
+                (trial, Outcome.MISSING) for trial in ids if trial not in dict(outcomes)
             ]
-        found = [
-            (trial, Outcome.FAILED if trial in failed else was) for trial, was in found
+        outcomes = [
+            (trial, Outcome.FAILED if trial in failed else outcome)
+            for trial, outcome in outcomes
         ]
-        return Standing(self, tuple(rows), tuple(verified), tuple(found))
+        return StudyStatus(self, tuple(runs), tuple(verified), tuple(outcomes))
 
 
 @dataclass(frozen=True)
-class Standing:
+class StudyStatus:
     """The status of a set of trials, for exit codes and machine-readable output.
 
     Attributes
@@ -248,7 +257,7 @@ class Standing:
     verified : tuple of TrialVerification
         Verification result of each finished trial.
     states : tuple of (str, str)
-        Id and outcome of each trial; `Collected` lists the outcomes.
+        Id and outcome of each trial; `CollectedTrials` lists the outcomes.
     """
 
     report: Report
@@ -271,12 +280,12 @@ class Standing:
     def missed(self) -> bool:
         """Whether any trial other than a control did not reach its target."""
         return any(
-            row.trial.target and not row.reached
-            for row in self.rows
-            if not (row.trial.facts and row.trial.facts.control)
+            run.trial.target and not run.reached
+            for run in self.rows
+            if not (run.trial.facts and run.trial.facts.control)
         )
 
-    def lines(self, spelling: fom.Spelling = "both") -> Iterator[str]:
+    def fom_lines(self, spelling: fom.Spelling = "both") -> Iterator[str]:
         """Yield the figures of merit, see `fom.fom_lines`."""
         states = [state for _, state in self.states]
         return fom.fom_lines(self.rows, self.verified, states, spelling)
@@ -285,9 +294,9 @@ class Standing:
         """Yield the MLPerf log lines of every trial that passes verification."""
         valid = {trial.trial_id for trial in self.verified if not trial.failed}
         for study in self.report.studies:
-            for row in study.rows:
-                if row.trial.id in valid:
-                    yield from mllog.mllog_lines(open_trace(study.traces[row.trial.id]))
+            for run in study.rows:
+                if run.trial.id in valid:
+                    yield from mllog.mllog_lines(open_trace(study.traces[run.trial.id]))
 
     def sentinel(self) -> str:
         """Return the final status line: FAIL if any trial crashed or is invalid."""
@@ -311,45 +320,50 @@ def read_report(*folders: Path, ids: Collection[str] | None = None) -> Report:
     TraceError
         If a folder has no finished or failed trial.
     """
-    outermost = _outermost(folders)
-    found = [Study.of(each) for folder in outermost for each in collect(folder, ids)]
-    studies = sorted(found, key=lambda study: study.name)
+    outermost = _outermost_folders(folders)
+    unsorted = [
+        StudyReport.of(each) for folder in outermost for each in collect(folder, ids)
+    ]
+    studies = sorted(unsorted, key=lambda study: study.name)
     command = shlex.join(["dsgd-bench", "report", *map(str, folders)])
-    return Report(tuple(_told_apart(studies)), command)
+    return Report(tuple(_disambiguate_names(studies)), command)
 
 
-def _outermost(folders: Sequence[Path]) -> list[Path]:
+def _outermost_folders(folders: Sequence[Path]) -> list[Path]:
     """Return the folders without duplicates and without nested folders."""
     kept: dict[Path, Path] = {}
-    for place, folder in sorted((folder.resolve(), folder) for folder in folders):
-        if not any(place.is_relative_to(other) for other in kept):
-            kept[place] = folder
+    for resolved, folder in sorted((folder.resolve(), folder) for folder in folders):
+        if not any(resolved.is_relative_to(other) for other in kept):
+            kept[resolved] = folder
     return list(kept.values())
 
 
-def _table(study: Study, limit: int) -> list[str]:
+def _format_results(study: StudyReport, width: int) -> list[str]:
     """Return a study's results table as text, with its notes and warnings."""
-    cautions = [
-        each for each in study.cautions if each.kind != verdict.NO_COMMUNICATION
+    warnings = [
+        each for each in study.warnings if each.kind != verdict.NO_COMMUNICATION
     ]
     return [
-        *brief.control_warning(study, limit),
+        *brief.format_control_warning(study, width),
         plain(study.heading),
-        renderers.text(study.results, limit),
-        *(plain(n) if len(n) <= limit else _wrapped(n, limit, "") for n in study.notes),
-        *(_wrapped(caution.text, limit) for caution in cautions),
+        renderers.render_text(study.results, width),
+        *(
+            plain(n) if len(n) <= width else _wrap_warning(n, width, "")
+            for n in study.notes
+        ),
+        *(_wrap_warning(warning.text, width) for warning in warnings),
     ]
 
 
-def _told_apart(studies: Sequence[Study]) -> Iterator[Study]:
+def _disambiguate_names(studies: Sequence[StudyReport]) -> Iterator[StudyReport]:
     """Yield the studies, disambiguating equal names by their parent folders."""
     names = [study.name for study in studies]
     for study in studies:
         if names.count(study.name) == 1:
             yield study
         else:
-            home = study.folder.resolve().parent.name
-            yield replace(study, name=f"{study.name} in {home}")
+            parent = study.folder.resolve().parent.name
+            yield replace(study, name=f"{study.name} in {parent}")
 
 
 def write_report(*folders: Path, out: Path | None = None) -> Report:
@@ -378,27 +392,29 @@ def write_report(*folders: Path, out: Path | None = None) -> Report:
     return report
 
 
-def _texts(report: Report, drawings: Sequence["Drawing"], out: Path) -> dict[str, str]:
+def _render_text_files(
+    report: Report, drawings: Sequence["RenderedFigure"], out: Path
+) -> dict[str, str]:
     """Return the contents of the report's text files, keyed by file name."""
-    pictures = [drawing.path.relative_to(out).as_posix() for drawing in drawings]
+    figure_paths = [drawing.path.relative_to(out).as_posix() for drawing in drawings]
     studies, command = report.studies, report.command
     texts = {
-        MARKDOWN: summary_files.to_markdown(studies, command, pictures),
+        MARKDOWN: summary_files.to_markdown(studies, command, figure_paths),
         CSV: summary_files.to_csv(studies),
         JSON: summary_files.to_json(studies, command),
         PAGE: page.render(studies, command, drawings),
     }
     loads = {study.name: study.loads for study in studies if study.loads}
     if loads:
-        texts[SERVERS] = servers.comma_separated(loads)
-    if simulator_validation.pairs(studies):
-        texts[VALIDATION] = simulator_validation.comma_separated(studies)
+        texts[SERVERS] = servers.to_csv(loads)
+    if simulator_validation.validation_pairs(studies):
+        texts[VALIDATION] = simulator_validation.to_csv(studies)
     return texts
 
 
-def _draw(
-    studies: Sequence[Study], folder: Path, **asked: Any
-) -> tuple[list["Drawing"], list[str]]:
+def _draw_figures(
+    studies: Sequence[StudyReport], folder: Path, **options: Any
+) -> tuple[list["RenderedFigure"], list[str]]:
     """Call `registry.draw`, turning any failure into a remark instead of an error."""
     if find_spec("matplotlib") is None:
         return [], [
@@ -407,13 +423,13 @@ def _draw(
         ]
     try:
         # Imported here because matplotlib loads slowly and tables do not need it.
-        with style.own_settings():
+        with style.agg_backend():
             from dsgd_bench.report.figures import registry
-        return registry.draw(studies, folder, **asked)
+        return registry.draw(studies, folder, **options)
     except Exception as error:  # noqa: BLE001 (a matplotlib or disk error must not prevent the tables)
-        return [], [f"The report has no figures: {style.said(error)}."]
+        return [], [f"The report has no figures: {style.describe_error(error)}."]
 
 
-def _wrapped(text: str, limit: int, mark: str = "! ") -> str:
+def _wrap_warning(text: str, width: int, mark: str = "! ") -> str:
     """Return a warning as a list item of at most 100 characters per line."""
-    return renderers.paragraph(text, limit, mark)
+    return renderers.wrap_paragraph(text, width, mark)

@@ -26,7 +26,7 @@ VIRTUAL = "virtual"
 
 
 @dataclass
-class Collected:
+class CollectedTrials:
     """The trials in one study folder that ran on one fabric (measured or simulated).
 
     Attributes
@@ -45,7 +45,7 @@ class Collected:
         Missing or damaged traces, each with a description of the problem.
     unfinished : list of TrialFolder
         Folders of trials that neither finished nor failed.
-    nameless : list of (TrialFolder, str)
+    unidentified : list of (TrialFolder, str)
         Folder and failure reason of each failed trial whose settings cannot be read.
         These trials have no entry in `rows`.
     states : dict of TrialFolder to Outcome
@@ -55,7 +55,7 @@ class Collected:
         Trial id of each folder in `states`.
     traces : dict of str to Path
         Trace path of each finished trial, keyed by trial id.
-    copies : list of TrialFolder
+    duplicates : list of TrialFolder
         Duplicates: folders whose trial is also in a sibling folder named after its id.
     """
 
@@ -66,11 +66,11 @@ class Collected:
     verified: list[TrialVerification] = field(default_factory=list)
     unreadable: list[tuple[Path, str]] = field(default_factory=list)
     unfinished: list[TrialFolder] = field(default_factory=list)
-    nameless: list[tuple[TrialFolder, str]] = field(default_factory=list)
+    unidentified: list[tuple[TrialFolder, str]] = field(default_factory=list)
     states: dict[TrialFolder, Outcome] = field(default_factory=dict)
     ids: dict[TrialFolder, str] = field(default_factory=dict)
     traces: dict[str, Path] = field(default_factory=dict)
-    copies: list[TrialFolder] = field(default_factory=list)
+    duplicates: list[TrialFolder] = field(default_factory=list)
 
     @property
     def name(self) -> str:
@@ -79,7 +79,7 @@ class Collected:
         return self.folder.absolute().name + mark
 
 
-def collect(folder: Path, ids: Collection[str] | None = None) -> list[Collected]:
+def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedTrials]:
     """Read every trial under `folder` and group the results by study and fabric.
 
     Parameters
@@ -94,31 +94,33 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[Collected]
     TraceError
         If there is no finished or failed trial at all.
     """
-    studies: dict[tuple[Path, str], Collected] = {}
+    studies: dict[tuple[Path, str], CollectedTrials] = {}
     for trial in trials.find(folder):
-        state, name = trial.outcome, trials.stored_trial_id(trial)
-        if ids is not None and name not in ids:
+        state, identifier = trial.outcome, trials.stored_trial_id(trial)
+        if ids is not None and identifier not in ids:
             continue
-        trace = _opened(trial)
-        home, fabric = trial.path.parent, _fabric(trial, trace)
-        collected = studies.setdefault((home, fabric), Collected(home, fabric))
+        trace = _try_open_trace(trial)
+        study_folder, fabric = trial.path.parent, _detect_fabric(trial, trace)
+        collected = studies.setdefault(
+            (study_folder, fabric), CollectedTrials(study_folder, fabric)
+        )
         collected.states[trial] = state
-        collected.ids[trial] = name
+        collected.ids[trial] = identifier
         if state == Outcome.FINISHED:
-            _add_ready(collected, trial, trace)
+            _add_finished(collected, trial, trace)
         elif state == Outcome.FAILED:
-            _add_crash(collected, trial, trace)
+            _add_crashed(collected, trial, trace)
         else:
             collected.unfinished.append(trial)
     ended = {Outcome.FINISHED, Outcome.FAILED, Outcome.UNREADABLE}
-    if not any(ended & set(each.states.values()) for each in studies.values()):
-        raise TraceError(_nothing(folder, list(studies.values())))
+    if not any(ended & set(study.states.values()) for study in studies.values()):
+        raise TraceError(_no_results_message(folder, list(studies.values())))
     for collected in studies.values():
         collected.rows = legacy_runs.separate_legacy_runs(collected.rows)
     return list(studies.values())
 
 
-def _fabric(folder: TrialFolder, trace: Trace | DsgdError) -> str:
+def _detect_fabric(folder: TrialFolder, trace: Trace | DsgdError) -> str:
     """Return a trial's fabric from its trace, falling back on its job file."""
     if isinstance(trace, Trace):
         return trace.fabric
@@ -130,48 +132,50 @@ def _fabric(folder: TrialFolder, trace: Trace | DsgdError) -> str:
         return "mpi"
 
 
-def _add_ready(
-    collected: Collected, folder: TrialFolder, trace: Trace | DsgdError
+def _add_finished(
+    collected: CollectedTrials, folder: TrialFolder, trace: Trace | DsgdError
 ) -> None:
     path = folder.trace
     try:
         if isinstance(trace, DsgdError):
             raise trace
-        _check_owner(trace, folder, collected.ids[folder])
+        _check_trial_id(trace, folder, collected.ids[folder])
         # A damaged trace can break summarizing, whether or not it passes verification.
         with translate_errors(path), np.errstate(all="ignore"):
             verified = verify_trace(trace)
-            row, load = summarize(trace), servers.server_load(trace)
+            run, load = summarize(trace), servers.server_load(trace)
     except DsgdError as error:
         problem = " ".join(str(error).split())
         collected.unreadable.append((path, problem))
         collected.states[folder] = Outcome.UNREADABLE
-        _add_label(collected, folder, status="unreadable", reason=problem)
+        _add_from_job_file(collected, folder, status="unreadable", reason=problem)
         return
-    if _is_copy(collected, folder, row.trial.id):
+    if _exclude_if_duplicate(collected, folder, run.trial.id):
         return
-    if row.status == "crashed":  # the trace overrides the folder's marker file
+    if run.status == "crashed":  # the trace overrides the folder's marker file
         collected.states[folder] = Outcome.FAILED
     with suppress(DsgdError):  # job file of another version; the trace is sufficient
-        row = replace(row, machine=provenance.texts(Job.read(folder.job).machine))
-    collected.rows.append(row)
-    collected.traces[row.trial.id] = path
+        run = replace(run, machine=provenance.texts(Job.read(folder.job).machine))
+    collected.rows.append(run)
+    collected.traces[run.trial.id] = path
     collected.verified.append(verified)
     if load is not None:
         collected.loads.append(load)
 
 
-def _is_copy(collected: Collected, folder: TrialFolder, trial: str) -> bool:
+def _exclude_if_duplicate(
+    collected: CollectedTrials, folder: TrialFolder, trial: str
+) -> bool:
     """Return whether a folder is a duplicate; if so, exclude it from the counts."""
-    copied = folder.name != trial and (folder.path.parent / trial).is_dir()
-    if copied:
-        collected.copies.append(folder)
+    is_duplicate = folder.name != trial and (folder.path.parent / trial).is_dir()
+    if is_duplicate:
+        collected.duplicates.append(folder)
         del collected.states[folder]
-    return copied
+    return is_duplicate
 
 
-def _add_crash(
-    collected: Collected, folder: TrialFolder, trace: Trace | DsgdError
+def _add_crashed(
+    collected: CollectedTrials, folder: TrialFolder, trace: Trace | DsgdError
 ) -> None:
     """Add a failed trial from its merged trace, or else from its job file."""
     reason = folder.reason
@@ -179,33 +183,33 @@ def _add_crash(
         if isinstance(trace, DsgdError):
             raise trace
         with translate_errors(folder.trace), np.errstate(all="ignore"):
-            row = summarize(trace)
+            run = summarize(trace)
     except DsgdError:
-        _add_label(collected, folder, status="crashed", reason=reason)
+        _add_from_job_file(collected, folder, status="crashed", reason=reason)
         return
-    if _is_copy(collected, folder, row.trial.id):
+    if _exclude_if_duplicate(collected, folder, run.trial.id):
         return
     collected.rows.append(
         replace(
-            row,
+            run,
             status="crashed",
             reason=reason,
-            target=replace(row.target, seconds=None),
+            target=replace(run.target, seconds=None),
         )
     )
 
 
-def _add_label(
-    collected: Collected, folder: TrialFolder, *, status: str, reason: str
+def _add_from_job_file(
+    collected: CollectedTrials, folder: TrialFolder, *, status: str, reason: str
 ) -> None:
     """Add a run that has no usable trace, using only the settings in its job file."""
     try:
         job = Job.read(folder.job)
     except DsgdError:
         if status == "crashed":  # unreadable trials are already recorded
-            collected.nameless.append((folder, reason))
+            collected.unidentified.append((folder, reason))
         return
-    if _is_copy(collected, folder, trial_id(job.trial)):
+    if _exclude_if_duplicate(collected, folder, trial_id(job.trial)):
         return
     collected.rows.append(
         row_without_trace(
@@ -218,7 +222,7 @@ def _add_label(
     )
 
 
-def _opened(folder: TrialFolder) -> Trace | DsgdError:
+def _try_open_trace(folder: TrialFolder) -> Trace | DsgdError:
     """Return a trial's trace, or the error that prevented opening it."""
     try:
         if not folder.trace.exists():
@@ -228,20 +232,20 @@ def _opened(folder: TrialFolder) -> Trace | DsgdError:
         return error
 
 
-def _check_owner(trace: Trace, folder: TrialFolder, name: str) -> None:
+def _check_trial_id(trace: Trace, folder: TrialFolder, expected_id: str) -> None:
     """Reject a trace that belongs to a different trial than the folder's job file."""
-    if trial_id(trace.trial) != name:
+    if trial_id(trace.trial) != expected_id:
         raise TraceError(f"it does not belong to the trial defined in {folder.job}")
 
 
-def _nothing(folder: Path, studies: list[Collected]) -> str:
-    another = "specify a results folder written by dsgd-bench run"
+def _no_results_message(folder: Path, studies: list[CollectedTrials]) -> str:
+    remedy = "specify a results folder written by dsgd-bench run"
     if not folder.exists():
-        return f"{folder} does not exist: {another}"
+        return f"{folder} does not exist: {remedy}"
     unfinished = sum(len(study.unfinished) for study in studies)
     if unfinished:
         return (
             f"no trial in {folder} has finished ({unfinished} started): wait for the"
             " study to finish, or run it again to resume"
         )
-    return f"{folder} has no trials: {another}"
+    return f"{folder} has no trials: {remedy}"

@@ -5,7 +5,7 @@ from typing import Any
 
 LOWER_LR = "optimizer.lr for all algorithms."
 
-SPARSE_OR_SIGN = ("sign", "top", "stride")
+SPARSE_OR_SIGN_CODECS = ("sign", "top", "stride")
 
 
 def divergence_advice(settings: Mapping[str, Any]) -> str:
@@ -23,7 +23,7 @@ def _compression_cause(settings: Mapping[str, Any]) -> str:
             "The codec half (fp16) overflows above 65,504, whatever the learning rate:"
             ' set algorithm.codec = "bfloat16", or normalize the data.'
         )
-    if "gamma" in settings and codec in SPARSE_OR_SIGN:
+    if "gamma" in settings and codec in SPARSE_OR_SIGN_CODECS:
         return (
             "Compressed gossip is unstable if its consensus step size is too large:"
             " lower algorithm.gamma."
@@ -33,7 +33,7 @@ def _compression_cause(settings: Mapping[str, Any]) -> str:
             "Models that differ by more than algorithm.theta drift further apart:"
             " increase algorithm.theta."
         )
-    if settings.get("feedback") is False and codec in SPARSE_OR_SIGN:
+    if settings.get("feedback") is False and codec in SPARSE_OR_SIGN_CODECS:
         return (
             f"The codec {codec} may not converge without error feedback: set"
             " algorithm.feedback = true."

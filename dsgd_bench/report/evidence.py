@@ -5,25 +5,25 @@ from dataclasses import dataclass
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.report.collect import Collected
+from dsgd_bench.report.collect import CollectedTrials
 
 
 @dataclass(frozen=True)
-class Evidence:
+class WarningContext:
     """The data of one study that the warning checks inspect.
 
     Attributes
     ----------
     lines : sequence of ConfigSummary
         The configurations in the study's results table.
-    collected : Collected
+    collected : CollectedTrials
         The contents of the study folder, including unreadable and unfinished trials.
     """
 
     lines: Sequence[ConfigSummary]
-    collected: Collected
+    collected: CollectedTrials
 
     @property
     def rows(self) -> list[RunMetrics]:
         """Every run of the study."""
-        return [row for line in self.lines for row in line.group.rows]
+        return [run for config in self.lines for run in config.group.rows]

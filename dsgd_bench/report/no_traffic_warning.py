@@ -6,33 +6,34 @@ from math import inf
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report import verdict
-from dsgd_bench.report.evidence import Evidence
+from dsgd_bench.report.evidence import WarningContext
 
-KIND = "no-traffic"
+NO_TRAFFIC = "no-traffic"
 
 
-def no_traffic(evidence: Evidence) -> Iterator[str]:
+def check_no_traffic(context: WarningContext) -> Iterator[str]:
     """Warn about algorithms that send nothing yet come close to the best time."""
     names = [
-        line.algorithm
-        for result in verdict.decide(evidence.lines)
+        config.algorithm
+        for result in verdict.decide(context.lines)
         if result.winner and result.measure == verdict.TO_TARGET
-        for line in result.lines
-        if _sent_nothing(line)
-        and median_seconds(line)
-        <= verdict.CONTROL_FACTOR * median_seconds(result.winner)
+        for config in result.lines
+        if _sent_nothing(config)
+        and median_seconds(config)
+        <= verdict.MAX_CONTROL_RATIO * median_seconds(result.winner)
         < inf
     ]
     for name in dict.fromkeys(names):
         yield (
             f"The workers of {name} never communicate during training, yet they reach"
-            f" the target within {verdict.CONTROL_FACTOR:g} times the best time,"
+            f" the target within {verdict.MAX_CONTROL_RATIO:g} times the best time,"
             " with their local models or one final average. This workload does not need"
             " communication; set a tighter target or use a harder problem."
         )
 
 
-def _sent_nothing(line: ConfigSummary) -> bool:
-    return not line.is_control and all(
-        row.trial.workers > 1 and row.traffic.bytes_out == 0 for row in line.group.rows
+def _sent_nothing(config: ConfigSummary) -> bool:
+    return not config.is_control and all(
+        run.trial.workers > 1 and run.traffic.bytes_out == 0
+        for run in config.group.rows
     )

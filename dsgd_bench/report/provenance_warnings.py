@@ -5,9 +5,9 @@ from typing import Any
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.host import provenance
-from dsgd_bench.report.evidence import Evidence
+from dsgd_bench.report.evidence import WarningContext
 
-VOLATILE = (
+VOLATILE_KEYS = (
     "environment",
     "time_utc",
     "load_average",
@@ -25,68 +25,81 @@ VOLATILE = (
 )
 """Provenance keys that may differ between the runs of one table."""
 
-IDLE = ("watchdog", "stop_margin", "when_stopped", "slurm.", "local.", "links.")
+IGNORED_MACHINE_KEYS = (
+    "watchdog",
+    "stop_margin",
+    "when_stopped",
+    "slurm.",
+    "local.",
+    "links.",
+)
 """Prefixes of machine file keys that are not compared. They do not affect the results
 of an uninterrupted run, except for links, which define separate configurations."""
 
 
-def mixed_provenance(evidence: Evidence) -> Iterator[str]:
+def check_mixed_provenance(context: WarningContext) -> Iterator[str]:
     """Warn if the runs of one table differ in their hosts or software."""
     # Compare each rank count separately, because more ranks may need more hosts.
-    found: dict[tuple[str, int], set[str]] = {}
-    for row in evidence.rows:
-        for name, value in facts(row.provenance).items():
-            found.setdefault((name, row.trial.ranks), set()).add(value)
-    mixed = {name: values for (name, _), values in found.items() if len(values) > 1}
+    seen: dict[tuple[str, int], set[str]] = {}
+    for run in context.rows:
+        for name, value in flatten_provenance(run.provenance).items():
+            seen.setdefault((name, run.trial.ranks), set()).add(value)
+    mixed = {name: values for (name, _), values in seen.items() if len(values) > 1}
     if mixed:
-        words = "; ".join(
+        details = "; ".join(
             f"{name}: {' and '.join(sorted(values))}"
             for name, values in sorted(mixed.items())[:4]
         )
         yield (
-            f"The runs differ in hardware or software ({words}). Their times are not"
+            f"The runs differ in hardware or software ({details}). Their times are not"
             " comparable. Run the whole study on one machine with one MPI library, and"
             " use a separate results folder for each setup."
         )
 
 
-def mixed_machines(evidence: Evidence) -> Iterator[str]:
+def check_mixed_machines(context: WarningContext) -> Iterator[str]:
     """Warn if the runs of one table used different machine file settings."""
-    each = settings(evidence.rows)
-    found = {key: set(values) for key, values in each.items() if len(set(values)) > 1}
-    if found:
-        words = "; ".join(
+    values_by_key = machine_settings(context.rows)
+    mixed = {
+        key: set(values)
+        for key, values in values_by_key.items()
+        if len(set(values)) > 1
+    }
+    if mixed:
+        details = "; ".join(
             f"{key}: {' and '.join(sorted(values))}"
-            for key, values in list(found.items())[:4]
+            for key, values in list(mixed.items())[:4]
         )
         yield (
-            f"The runs were started with different machine files ({words}). Their times"
+            f"The runs were started with different machine files ({details}). Their times"
             " are not comparable. Run the whole study with one machine file, and use a"
             " separate results folder for each machine file."
         )
 
 
-def settings(rows: Sequence[RunMetrics]) -> dict[str, list[str]]:
+def machine_settings(runs: Sequence[RunMetrics]) -> dict[str, list[str]]:
     """Return, for each machine file key, its value in each run with a known file.
 
-    Keys that match `IDLE` are omitted.
+    Keys that match `IGNORED_MACHINE_KEYS` are omitted.
     """
-    files = [row.machine for row in rows if row.machine]
+    machines = [run.machine for run in runs if run.machine]
     return {
-        key: [each.get(key, provenance.UNSET) for each in files]
-        for key in sorted({key for each in files for key in each})
-        if not key.startswith(IDLE)
+        key: [machine.get(key, provenance.UNSET) for machine in machines]
+        for key in sorted({key for machine in machines for key in machine})
+        if not key.startswith(IGNORED_MACHINE_KEYS)
     }
 
 
-def facts(provenance: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
-    """Flatten the provenance, omitting `VOLATILE` keys: ``{"host.cpu": ..., ...}``."""
+def flatten_provenance(
+    provenance: Mapping[str, Any], prefix: str = ""
+) -> dict[str, str]:
+    """Flatten the provenance, omitting `VOLATILE_KEYS` keys: ``{"host.cpu": ..., ...}``."""
     flat: dict[str, str] = {}
     for name, value in provenance.items():
-        if name in VOLATILE or value is None:
+        if name in VOLATILE_KEYS or value is None:
             continue
         if isinstance(value, Mapping):
-            flat |= facts(value, f"{prefix}{name}.")
+            flat |= flatten_provenance(value, f"{prefix}{name}.")
         elif isinstance(value, list):
             flat[prefix + name] = ", ".join(sorted({str(item) for item in value}))
         else:

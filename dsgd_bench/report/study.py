@@ -16,16 +16,16 @@ from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.host import placement
 from dsgd_bench.io.trial_folder import Outcome, TrialFolder
 from dsgd_bench.report import provenance_warnings, verdict, warnings
-from dsgd_bench.report.collect import Collected
-from dsgd_bench.report.evidence import Evidence
+from dsgd_bench.report.collect import CollectedTrials
+from dsgd_bench.report.evidence import WarningContext
 from dsgd_bench.report.tables import results as tables
-from dsgd_bench.report.tables.results import Table
+from dsgd_bench.report.tables.results import ReportTable
 from dsgd_bench.report.verdict import Verdict
-from dsgd_bench.report.warnings import Caution
+from dsgd_bench.report.warnings import ReportWarning
 
 
 @dataclass(frozen=True)
-class Study:
+class StudyReport:
     """The analyzed results of one study, ready for rendering.
 
     Attributes
@@ -34,9 +34,9 @@ class Study:
         Name of the study.
     lines : tuple of ConfigSummary
         One summary per configuration, in the order of the table.
-    results, work : Table
+    results, work : ReportTable
         The main results table, and the secondary table of quality, work and traffic.
-    cautions : tuple of Caution
+    warnings : tuple of ReportWarning
         The warnings that apply.
     loads : tuple of ServerLoad
         Server load of each trial that has parameter servers.
@@ -47,7 +47,7 @@ class Study:
     folder : Path
         The study's results folder.
     states : mapping of TrialFolder to Outcome
-        Outcome of each trial; see `Collected`.
+        Outcome of each trial; see `CollectedTrials`.
     ids : mapping of TrialFolder to str
         Trial id of each folder in `states`.
     traces : mapping of str to Path
@@ -58,9 +58,9 @@ class Study:
 
     name: str
     lines: tuple[ConfigSummary, ...]
-    results: Table
-    work: Table
-    cautions: tuple[Caution, ...]
+    results: ReportTable
+    work: ReportTable
+    warnings: tuple[ReportWarning, ...]
     loads: tuple[ServerLoad, ...] = ()
     answers: tuple[ExpectationResult, ...] = ()
     verified: tuple[TrialVerification, ...] = ()
@@ -71,22 +71,27 @@ class Study:
     verdicts: tuple[Verdict, ...] = ()
 
     @classmethod
-    def of(cls, collected: Collected) -> "Study":
+    def of(cls, collected: CollectedTrials) -> "StudyReport":
         """Analyze the trials collected from one study folder."""
-        lines = tuple(compare_configs(group_runs(collected.rows)))
-        cautions = tuple(warnings.cautions(Evidence(lines, collected)))
+        configs = tuple(compare_configs(group_runs(collected.rows)))
+        report_warnings = tuple(
+            warnings.collect_warnings(WarningContext(configs, collected))
+        )
         invalid = {trial.trial_id for trial in collected.verified if trial.failed}
-        verdicts = tuple(verdict.decide(lines, invalid))
+        verdicts = tuple(verdict.decide(configs, invalid))
         if warning := verdict.control_warning(verdicts):
-            cautions = (Caution(verdict.NO_COMMUNICATION, warning), *cautions)
-        results, work = tables.results(lines), tables.work(lines)
-        loads, answers = tuple(collected.loads), tuple(check_expectations(lines))
+            report_warnings = (
+                ReportWarning(verdict.NO_COMMUNICATION, warning),
+                *report_warnings,
+            )
+        results, details = tables.results_table(configs), tables.details_table(configs)
+        loads, answers = tuple(collected.loads), tuple(check_expectations(configs))
         return cls(
             collected.name,
-            lines,
+            configs,
             results,
-            work,
-            cautions,
+            details,
+            report_warnings,
             loads,
             answers,
             tuple(collected.verified),
@@ -105,71 +110,80 @@ class Study:
     @property
     def verdict_note(self) -> str:
         """The caveats that apply to all verdicts, such as no tuning, or ``""``."""
-        return verdict.note(self.verdicts)
+        return verdict.shared_caveats(self.verdicts)
 
     @property
     def notes(self) -> list[str]:
         """Notes on how to read the results table, and on the intra-node transport."""
-        found = [row.provenance for row in self.rows if "transport" in row.provenance]
-        ways = dict.fromkeys(
-            (each["transport"], each.get("transport_why", "reason not recorded"))
-            for each in found
+        recorded = [
+            run.provenance for run in self.rows if "transport" in run.provenance
+        ]
+        transports = dict.fromkeys(
+            (
+                provenance["transport"],
+                provenance.get("transport_why", "reason not recorded"),
+            )
+            for provenance in recorded
         )
-        told = [TRANSPORTS[way].format(why) for way, why in ways if way in TRANSPORTS]
-        return [*tables.notes(self.results, self.lines), *told]
+        transport_notes = [
+            TRANSPORT_NOTES[transport].format(reason)
+            for transport, reason in transports
+            if transport in TRANSPORT_NOTES
+        ]
+        return [*tables.notes(self.results, self.lines), *transport_notes]
 
     @property
     def groups(self) -> list[RunGroup]:
         """The runs of the study, as one group per configuration."""
-        return [line.group for line in self.lines]
+        return [config.group for config in self.lines]
 
     @property
     def rows(self) -> list[RunMetrics]:
         """All runs of the study, ordered by configuration."""
-        return [row for group in self.groups for row in group.rows]
+        return [run for group in self.groups for run in group.rows]
 
     @property
     def simulated(self) -> bool:
-        """Whether the trials were simulated; a `Study` never mixes fabrics."""
-        return any(row.fabric == "virtual" for row in self.rows)
+        """Whether the trials were simulated; a `StudyReport` never mixes fabrics."""
+        return any(run.fabric == "virtual" for run in self.rows)
 
     @property
     def heading(self) -> str:
         """The name and the shared settings: "smoke: digits, 4 ranks, batch 32, ..."."""
-        words = []
-        for name, say in _COMMON.items():
+        parts = []
+        for name, template in _HEADING_FORMATS.items():
             values = {group.first.trial.factors.get(name) for group in self.groups}
             if len(values) == 1 and (value := values.pop()) is not None:
-                words.append(say.format(labels.format_value(value)))
+                parts.append(template.format(labels.format_value(value)))
         targets = {group.first.trial.target for group in self.groups}
         target = targets.pop() if len(targets) == 1 else None
         if target:
-            words.append(f"target {target}")
+            parts.append(f"target {target}")
         if self.simulated:
-            words.append("in virtual time")
-        return f"{self.name}: {', '.join(words)}"
+            parts.append("in virtual time")
+        return f"{self.name}: {', '.join(parts)}"
 
     @property
     def provenance(self) -> dict[str, str]:
         """The provenance of the runs; values that differ are joined by ``|``."""
-        found: dict[str, Counter[str]] = {}
+        values: dict[str, Counter[str]] = {}
         for group in self.groups:
-            for row in group.rows:
-                facts = provenance_warnings.facts(row.provenance)
-                places = placement.lines(row.origin.placement)
-                facts |= {f"node {host}": text for host, text in places.items()}
+            for run in group.rows:
+                facts = provenance_warnings.flatten_provenance(run.provenance)
+                placements = placement.lines(run.origin.placement)
+                facts |= {f"node {host}": text for host, text in placements.items()}
                 for name, value in facts.items():
-                    found.setdefault(name, Counter())[value] += 1
-        return {name: " | ".join(found[name]) for name in found}
+                    values.setdefault(name, Counter())[value] += 1
+        return {name: " | ".join(values[name]) for name in values}
 
 
-TRANSPORTS = {
+TRANSPORT_NOTES = {
     "shared": "Ranks on the same node exchanged vectors through shared memory.",
     "mpi": "All vectors were sent through MPI, even within a node: {}.",
 }
 """Table note for each intra-node transport."""
 
-_COMMON = {
+_HEADING_FORMATS = {
     "problem.kind": "{}",
     "ranks": "{} ranks",
     "problem.batch": "batch {} per rank",

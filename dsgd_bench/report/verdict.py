@@ -13,13 +13,13 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.leader import find_leader
 from dsgd_bench.analysis.legacy_runs import has_legacy
 from dsgd_bench.analysis.winners import median_seconds
-from dsgd_bench.report.tables.numbers import TIMES, number
-from dsgd_bench.report.verdict_reason import explain
+from dsgd_bench.report.tables.numbers import TIMES, format_number
+from dsgd_bench.report.verdict_reason import explain_difference
 
 NO_COMMUNICATION = "no-communication"
 """Kind of the warning that the control does about as well as the winner."""
 
-CONTROL_FACTOR = 1.5
+MAX_CONTROL_RATIO = 1.5
 """Largest ratio of the control's time to the winner's that causes the warning."""
 
 MAX_NAMES = 3
@@ -85,15 +85,17 @@ class Verdict:
 
     @property
     def competitive_control(self) -> ConfigSummary | None:
-        """The control, if it reaches the target within `CONTROL_FACTOR` of the best."""
-        controls = [line for line in self.lines if line.is_control]
-        others = [line for line in self.lines if not line.is_control]
+        """The control, if it reaches the target within `MAX_CONTROL_RATIO` of the best."""
+        controls = [config for config in self.lines if config.is_control]
+        others = [config for config in self.lines if not config.is_control]
         if not controls or not any(map(_has_result, others)):
             return None
         if self.measure != TO_TARGET:
             return None
         time = median_seconds(controls[0])
-        close = 0.0 < time < inf and time <= CONTROL_FACTOR * median_seconds(others[0])
+        close = 0.0 < time < inf and time <= MAX_CONTROL_RATIO * median_seconds(
+            others[0]
+        )
         return controls[0] if close else None
 
     def record(self) -> dict[str, object]:
@@ -105,7 +107,7 @@ class Verdict:
             "winner": self.winner.algorithm if self.winner else None,
             "seconds": self.seconds,
             "certainty": self.certainty.value,
-            "tied": [line.algorithm for line in self.tied],
+            "tied": [config.algorithm for config in self.tied],
             "control_is_competitive": self.competitive_control is not None,
             "sentence": self.sentence,
         }
@@ -115,21 +117,21 @@ class Verdict:
 
 
 def decide(
-    lines: Sequence[ConfigSummary], invalid: Collection[str] = ()
+    configs: Sequence[ConfigSummary], invalid: Collection[str] = ()
 ) -> list[Verdict]:
     """Return one verdict per condition of a study, in the order of its table.
 
     Parameters
     ----------
-    lines : sequence of ConfigSummary
+    configs : sequence of ConfigSummary
         All configurations of the study.
     invalid : collection of str
         Ids of the trials that fail verification.
     """
     conditions: dict[tuple[str, str], list[ConfigSummary]] = {}
-    for line in lines:
-        key = (line.case, line.group.first.trial.slowdown)
-        conditions.setdefault(key, []).append(line)
+    for config in configs:
+        key = (config.case, config.group.first.trial.slowdown)
+        conditions.setdefault(key, []).append(config)
     any_slowdown = any(slowdown != "none" for _, slowdown in conditions)
     verdicts = []
     for (case, slowdown), members in conditions.items():
@@ -137,14 +139,14 @@ def decide(
         condition = ", ".join(filter(None, (case, label if any_slowdown else "")))
         ranking = tuple(sorted(members, key=_rank_key))
         verdicts.append(
-            _flag_invalid(_flag_legacy(_decide(condition, ranking)), invalid)
+            _flag_invalid(_flag_legacy(_decide_condition(condition, ranking)), invalid)
         )
     return verdicts
 
 
 def control_warning(verdicts: Sequence[Verdict]) -> str:
     """Return the warning that the workload needs no communication, or ``""``."""
-    affected = [(v, line) for v in verdicts if (line := v.competitive_control)]
+    affected = [(v, config) for v in verdicts if (config := v.competitive_control)]
     if not affected:
         return ""
     first, control = affected[0]
@@ -155,21 +157,21 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
         example = f" ({first.condition})"
     others = "no other algorithm does"
     if first.winner:
-        others = f"{first.winner.algorithm} in {number(first.seconds)} s"
+        others = f"{first.winner.algorithm} in {format_number(first.seconds)} s"
     return (
         f"This workload does not need communication{where}: workers that never"
         f" communicate ({control.algorithm}) reach the target in"
-        f" {number(median_seconds(control))} s, and {others}{example}."
+        f" {format_number(median_seconds(control))} s, and {others}{example}."
         " The ranking does not"
         " show which algorithm communicates best; set a tighter target or use a harder"
         " problem."
     )
 
 
-def note(verdicts: Sequence[Verdict]) -> str:
+def shared_caveats(verdicts: Sequence[Verdict]) -> str:
     """Return the caveats that apply to all rankings of a study, or ``""``."""
     decided = [v for v in verdicts if v.winner]
-    rows = [row for v in decided for line in v.lines for row in line.group.rows]
+    all_runs = [run for v in decided for config in v.lines for run in config.group.rows]
     parts = []
     ranked = [
         v for v in decided if v.measure == TO_TARGET and len(_contenders(v.lines)) > 1
@@ -181,52 +183,52 @@ def note(verdicts: Sequence[Verdict]) -> str:
             if shared
             else "The ranking is untuned: only the study's learning rates were tried."
         )
-    if any(row.fabric == "virtual" for row in rows):
+    if any(run.fabric == "virtual" for run in all_runs):
         parts.append("Times are simulated, not measured.")
-    if any(row.target.rule == "free-average" for row in rows):
+    if any(run.target.rule == "free-average" for run in all_runs):
         parts.append("As in the papers, the times exclude forming the average model.")
     return " ".join(parts)
 
 
-def _decide(condition: str, lines: tuple[ConfigSummary, ...]) -> Verdict:
+def _decide_condition(condition: str, configs: tuple[ConfigSummary, ...]) -> Verdict:
     """Return the verdict of one condition, whose lines are sorted by result."""
-    if obstacle := _obstacle(lines):
-        return Verdict(condition, lines, obstacle)
-    winner, *others = _contenders(lines)
-    rivals = [line for line in others if _has_result(line)]
-    failed = [line.algorithm for line in others if not _has_result(line)]
+    if no_winner := _no_winner_reason(configs):
+        return Verdict(condition, configs, no_winner)
+    winner, *others = _contenders(configs)
+    rivals = [config for config in others if _has_result(config)]
+    failed = [config.algorithm for config in others if not _has_result(config)]
     missing = (
         f"; not ranked because of failed trials: {_list_names(failed)}"
         if failed
         else ""
     )
     if not rivals:
-        does = "reaches the target in" if _has_target(winner) else "takes"
+        predicate = "reaches the target in" if _has_target(winner) else "takes"
         unit = "" if _has_target(winner) else " per epoch"
         sentence = (
-            f"{winner.algorithm} {does} {_time(winner)}{unit}, with no other algorithm"
+            f"{winner.algorithm} {predicate} {_describe_time(winner)}{unit}, with no other algorithm"
             f" to compare{missing}."
         )
-        return Verdict(condition, lines, sentence, winner, Certainty.UNOPPOSED)
-    tied = tuple(line for line in rivals if _is_tied(winner, line))
-    behind = [line for line in rivals if not _is_tied(winner, line)]
-    certainty, evidence = _certainty(winner, rivals, tied)
+        return Verdict(condition, configs, sentence, winner, Certainty.UNOPPOSED)
+    tied = tuple(config for config in rivals if _is_tied(winner, config))
+    behind = [config for config in rivals if not _is_tied(winner, config)]
+    certainty, evidence = _assess_certainty(winner, rivals, tied)
     if failed and certainty is Certainty.SIGNIFICANT:
         certainty = Certainty.INCONCLUSIVE
-    sentence = _lead(winner, tied)
+    sentence = _describe_lead(winner, tied)
     reason = ""
     if behind:
-        baseline = next((line for line in behind if line.is_reference), behind[0])
+        baseline = next((config for config in behind if config.is_reference), behind[0])
         shown = [baseline] if tied or baseline is behind[0] else [behind[0], baseline]
-        sentence += f", {_margins(winner, shown)}"
-        reason = explain(winner, baseline)
+        sentence += f", {_describe_margins(winner, shown)}"
+        reason = explain_difference(winner, baseline)
     sentence += f" ({evidence}){f'; {reason}' if reason else ''}{missing}."
-    return Verdict(condition, lines, sentence, winner, certainty, tied)
+    return Verdict(condition, configs, sentence, winner, certainty, tied)
 
 
-def _obstacle(lines: Sequence[ConfigSummary]) -> str:
+def _no_winner_reason(configs: Sequence[ConfigSummary]) -> str:
     """Return the reason why a condition has no winner, or ``""`` if it has one."""
-    contenders = _contenders(lines)
+    contenders = _contenders(configs)
     if not contenders:
         return "Only the control ran, so there is no winner."
     if not any(map(_has_result, contenders)):
@@ -238,102 +240,102 @@ def _obstacle(lines: Sequence[ConfigSummary]) -> str:
             " tighter target."
         )
     if median_seconds(best) == inf:
-        return _describe_miss(lines)
+        return _describe_miss(configs)
     return ""
 
 
-def _describe_miss(lines: Sequence[ConfigSummary]) -> str:
+def _describe_miss(configs: Sequence[ConfigSummary]) -> str:
     """Return the sentence for a condition in which no contender has a finite median."""
-    contenders = _contenders(lines)
+    contenders = _contenders(configs)
     best = contenders[0]
     if not _has_target(best):
         return "Every algorithm has failed or diverged runs, so there is no winner."
-    nobody = "No algorithm"
+    subject = "No algorithm"
     if not all(map(_has_result, contenders)):
-        nobody += " without failed trials"
-    if any(line.is_control and line.group.reached for line in lines):
-        nobody = f"Apart from the control, {nobody.lower()}"
+        subject += " without failed trials"
+    if any(config.is_control and config.group.reached for config in configs):
+        subject = f"Apart from the control, {subject.lower()}"
     if reached := best.group.reached:
         return (
-            f"{nobody} reaches the target in most runs, so there is no winner;"
+            f"{subject} reaches the target in most runs, so there is no winner;"
             f" {best.algorithm} does in {reached} of {len(best.group.rows)}."
         )
     loss = _final_loss(best)
-    closest = f"; {best.algorithm} ends with the lowest loss, {number(loss)}"
+    closest = f"; {best.algorithm} ends with the lowest loss, {format_number(loss)}"
     return (
-        f"{nobody} reaches the target, so there is no winner"
+        f"{subject} reaches the target, so there is no winner"
         f"{closest if loss < inf and len(contenders) > 1 else ''}."
     )
 
 
-def _lead(winner: ConfigSummary, tied: Sequence[ConfigSummary]) -> str:
+def _describe_lead(winner: ConfigSummary, tied: Sequence[ConfigSummary]) -> str:
     """Return the main clause: the winner, or the tied leaders, and the time."""
-    names = _list_names([line.algorithm for line in (winner, *tied)])
+    names = _list_names([config.algorithm for config in (winner, *tied)])
     if _has_target(winner):
         verb = (
             "tie as the fastest to the target" if tied else "reaches the target first"
         )
-        return f"{names} {verb}, in {_time(winner)}"
+        return f"{names} {verb}, in {_describe_time(winner)}"
     verb = "tie as the fastest" if tied else "is fastest"
-    return f"{names} {verb} per epoch, at {_time(winner)}"
+    return f"{names} {verb} per epoch, at {_describe_time(winner)}"
 
 
-def _time(line: ConfigSummary) -> str:
+def _describe_time(config: ConfigSummary) -> str:
     """Return a median time with its unit, and the number of runs that missed."""
-    runs = len(line.group.rows)
-    missed = runs - line.group.reached if _has_target(line) else 0
+    runs = len(config.group.rows)
+    missed = runs - config.group.reached if _has_target(config) else 0
     suffix = f" ({missed} of its {runs} runs missed)" if missed else ""
-    return f"{number(median_seconds(line))} s{suffix}"
+    return f"{format_number(median_seconds(config))} s{suffix}"
 
 
-def _margins(winner: ConfigSummary, others: Sequence[ConfigSummary]) -> str:
+def _describe_margins(winner: ConfigSummary, others: Sequence[ConfigSummary]) -> str:
     """Return the winner's speedup over each of `others`, or their misses."""
     speedups = [
-        f"{_speedup(winner, line)} than {line.algorithm}"
-        for line in others
-        if median_seconds(line) < inf
+        f"{_describe_speedup(winner, config)} than {config.algorithm}"
+        for config in others
+        if median_seconds(config) < inf
     ]
     misses = [
-        f"{line.algorithm} {_failure(line)}"
-        for line in others
-        if median_seconds(line) == inf
+        f"{config.algorithm} {_describe_failure(config)}"
+        for config in others
+        if median_seconds(config) == inf
     ]
     clauses = [" and ".join(speedups), f"while {' and '.join(misses)}" * bool(misses)]
     return ", ".join(filter(None, clauses))
 
 
-def _speedup(winner: ConfigSummary, other: ConfigSummary) -> str:
+def _describe_speedup(winner: ConfigSummary, other: ConfigSummary) -> str:
     """Return "1.50 x faster", by the paired estimate of the table where it has one."""
     ratio = median_seconds(other) / median_seconds(winner)
-    for line, reference, power in ((winner, other, -1), (other, winner, 1)):
-        paired = line.relative_to_reference
-        if paired and line.reference is reference.group and 0.0 < paired.value < inf:
+    for config, reference, power in ((winner, other, -1), (other, winner, 1)):
+        paired = config.relative_to_reference
+        if paired and config.reference is reference.group and 0.0 < paired.value < inf:
             ratio = paired.value**power
     if ratio <= 1.0:  # the lower median need not be the faster one seed by seed
         return "no faster in paired runs"
-    if number(ratio) == "1.00":
+    if format_number(ratio) == "1.00":
         return "under 1 % faster"
-    return f"{number(ratio)} {TIMES} faster"
+    return f"{format_number(ratio)} {TIMES} faster"
 
 
-def _failure(line: ConfigSummary) -> str:
+def _describe_failure(config: ConfigSummary) -> str:
     """Return a verb phrase explaining why a configuration has no finite time."""
-    group, runs = line.group, len(line.group.rows)
+    group, runs = config.group, len(config.group.rows)
     if group.statuses["diverged"] == runs:
         return "diverges"
-    if not _has_target(line):
+    if not _has_target(config):
         return "has failed runs"
     count = f" in {runs - group.reached} of {runs} runs" if group.reached else ""
     return f"misses it{count or ' within the budget'}"
 
 
-def _certainty(
+def _assess_certainty(
     winner: ConfigSummary,
     rivals: Sequence[ConfigSummary],
     tied: Sequence[ConfigSummary],
 ) -> tuple[Certainty, str]:
     """Return the certainty of the winner's lead, and a phrase describing it."""
-    counts = sorted({len(line.group.rows) for line in (winner, *rivals)})
+    counts = sorted({len(config.group.rows) for config in (winner, *rivals)})
     if counts == [1]:
         certainty = Certainty.TIE if tied else Certainty.SINGLE_RUN
         return certainty, "one run each, so significance is untested"
@@ -343,19 +345,19 @@ def _certainty(
     if len(tied) == len(rivals):
         return Certainty.TIE, runs
     leader = find_leader([winner, *rivals])
-    unsettled = [
-        line.algorithm
-        for line in (leader.tied if leader else rivals)
-        if line not in tied
+    inconclusive = [
+        config.algorithm
+        for config in (leader.tied if leader else rivals)
+        if config not in tied
     ]
-    if not unsettled:
+    if not inconclusive:
         certainty = Certainty.TIE if tied else Certainty.SIGNIFICANT
         return certainty, f"statistically significant, {runs}"
     certainty = Certainty.TIE if tied else Certainty.INCONCLUSIVE
-    if len(unsettled) == len(rivals) - len(tied):
+    if len(inconclusive) == len(rivals) - len(tied):
         return certainty, f"inconclusive with {runs}"
     return certainty, (
-        f"inconclusive against {_list_names(unsettled)}, otherwise statistically"
+        f"inconclusive against {_list_names(inconclusive)}, otherwise statistically"
         f" significant, {runs}"
     )
 
@@ -374,8 +376,8 @@ def _is_tied(winner: ConfigSummary, other: ConfigSummary) -> bool:
 
 def _flag_legacy(verdict: Verdict) -> Verdict:
     """Return the verdict with a caveat if it rests on the legacy time to target."""
-    rows = [row for line in verdict.lines for row in line.group.rows]
-    if verdict.winner is None or not has_legacy(rows):
+    all_runs = [run for config in verdict.lines for run in config.group.rows]
+    if verdict.winner is None or not has_legacy(all_runs):
         return verdict
     return _add_caveat(verdict, "the times use the legacy definition, which is biased")
 
@@ -383,9 +385,9 @@ def _flag_legacy(verdict: Verdict) -> Verdict:
 def _flag_invalid(verdict: Verdict, invalid: Collection[str]) -> Verdict:
     """Return the verdict with a caveat if any of its runs fails verification."""
     names = [
-        line.algorithm
-        for line in verdict.lines
-        if any(row.trial.id in invalid for row in line.group.rows)
+        config.algorithm
+        for config in verdict.lines
+        if any(run.trial.id in invalid for run in config.group.rows)
     ]
     if not names:
         return verdict
@@ -401,37 +403,37 @@ def _add_caveat(verdict: Verdict, reason: str) -> Verdict:
     return replace(verdict, sentence=sentence, certainty=certainty)
 
 
-def _rank_key(line: ConfigSummary) -> tuple[float, bool, float, float]:
+def _rank_key(config: ConfigSummary) -> tuple[float, bool, float, float]:
     """Sort by time; without one, by the share of runs at the target, then by loss."""
-    time = median_seconds(line)
+    time = median_seconds(config)
     if time < inf:
-        return time, line.is_control, 0.0, 0.0
-    share = line.group.reached / len(line.group.rows)
-    return inf, not _has_result(line), -share, _final_loss(line)
+        return time, config.is_control, 0.0, 0.0
+    share = config.group.reached / len(config.group.rows)
+    return inf, not _has_result(config), -share, _final_loss(config)
 
 
-def _final_loss(line: ConfigSummary) -> float:
-    loss = line.group.median(lambda row: row.quality.loss)
+def _final_loss(config: ConfigSummary) -> float:
+    loss = config.group.median(lambda run: run.quality.loss)
     return loss if loss is not None and loss < inf else inf
 
 
-def _contenders(lines: Sequence[ConfigSummary]) -> list[ConfigSummary]:
-    return [line for line in lines if not line.is_control]
+def _contenders(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
+    return [config for config in configs if not config.is_control]
 
 
-def _has_target(line: ConfigSummary) -> bool:
-    return bool(line.group.first.trial.target)
+def _has_target(config: ConfigSummary) -> bool:
+    return bool(config.group.first.trial.target)
 
 
-def _has_result(line: ConfigSummary) -> bool:
+def _has_result(config: ConfigSummary) -> bool:
     """Return False if any run crashed or is unreadable, so that its time is unknown."""
-    return not any(row.status in ("crashed", "unreadable") for row in line.group.rows)
+    return not any(run.status in ("crashed", "unreadable") for run in config.group.rows)
 
 
-def _learning_rates(lines: Sequence[ConfigSummary]) -> set[object]:
+def _learning_rates(configs: Sequence[ConfigSummary]) -> set[object]:
     return {
-        line.group.first.trial.factors.get("optimizer.lr")
-        for line in _contenders(lines)
+        config.group.first.trial.factors.get("optimizer.lr")
+        for config in _contenders(configs)
     }
 
 

@@ -9,9 +9,9 @@ from math import inf
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, per_epoch
 from dsgd_bench.analysis.winners import median_seconds
-from dsgd_bench.report.tables.numbers import TIMES, number, percent
+from dsgd_bench.report.tables.numbers import TIMES, format_number, format_percent
 
-MIN_FACTOR = 1.05
+MIN_RATIO = 1.05
 """Smallest ratio of two times or sample counts that is offered as a reason."""
 
 ACTIVITIES = {
@@ -23,35 +23,38 @@ ACTIVITIES = {
 """Time categories that can be a reason, besides waiting."""
 
 
-def explain(winner: ConfigSummary, loser: ConfigSummary) -> str:
+def explain_difference(winner: ConfigSummary, loser: ConfigSummary) -> str:
     """Return the main reason why `loser` is slower; ``""`` if none stands out."""
     if loser.group.statuses["diverged"] or median_seconds(
         loser
-    ) < MIN_FACTOR * median_seconds(winner):
+    ) < MIN_RATIO * median_seconds(winner):
         return ""
     epoch = _ratio(loser.group.median(per_epoch), winner.group.median(per_epoch))
-    reasons = [(epoch, _time_sink(winner, loser))]
+    reasons = [(epoch, _describe_time_loss(winner, loser))]
     if loser.group.first.trial.target and median_seconds(loser) < inf:
-        samples = _ratio(loser.group.median(_epochs), winner.group.median(_epochs))
-        charge = loser.group.median(_charge) or 0.0
-        extra = charge - (winner.group.median(_charge) or 0.0)
+        samples = _ratio(
+            loser.group.median(_epochs_to_target),
+            winner.group.median(_epochs_to_target),
+        )
+        all_reduce = loser.group.median(_final_all_reduce_seconds) or 0.0
+        extra = all_reduce - (winner.group.median(_final_all_reduce_seconds) or 0.0)
         reasons += [
-            (samples, f"needed {number(samples)} {TIMES} as many samples"),
+            (samples, f"needed {format_number(samples)} {TIMES} as many samples"),
             (
                 _ratio(median_seconds(loser), median_seconds(loser) - extra),
-                f"needed {number(charge)} s for the final all-reduce",
+                f"needed {format_number(all_reduce)} s for the final all-reduce",
             ),
         ]
     factor, reason = max(reasons)
-    return f"{loser.algorithm} {reason}" if factor >= MIN_FACTOR and reason else ""
+    return f"{loser.algorithm} {reason}" if factor >= MIN_RATIO and reason else ""
 
 
-def _time_sink(winner: ConfigSummary, loser: ConfigSummary) -> str:
+def _describe_time_loss(winner: ConfigSummary, loser: ConfigSummary) -> str:
     """Return the time category in which `loser` loses most seconds per epoch."""
 
-    def cost(line: ConfigSummary, category: str) -> float:
-        epoch = line.group.median(per_epoch) or 0.0
-        return epoch * line.group.shares.get(category, 0.0)
+    def cost(config: ConfigSummary, category: str) -> float:
+        epoch = config.group.median(per_epoch) or 0.0
+        return epoch * config.group.shares.get(category, 0.0)
 
     excess = {
         category: cost(loser, category) - cost(winner, category)
@@ -60,34 +63,38 @@ def _time_sink(winner: ConfigSummary, loser: ConfigSummary) -> str:
     category = max(excess, key=excess.__getitem__)
     if not excess[category] > 0.0:
         return ""
-    share = percent(loser.group.shares.get(category))
+    share = format_percent(loser.group.shares.get(category))
     if category == "waiting":
-        return f"waited {share} % of the time for {_awaited(loser)}"
+        return f"waited {share} % of the time for {_describe_awaited_ranks(loser)}"
     return f"spent {share} % of the time {ACTIVITIES[category]}"
 
 
-def _awaited(line: ConfigSummary) -> str:
+def _describe_awaited_ranks(config: ConfigSummary) -> str:
     """Return the straggler if every run waited mostly for it, else a general term."""
-    trial = line.group.first.trial
-    ranks = set(line.group.values(lambda row: row.times.waited_for))
+    trial = config.group.first.trial
+    ranks = set(config.group.values(lambda run: run.times.waited_for))
     if ranks and ranks <= set(trial.slow) and trial.slow_ranks < trial.workers:
         return f"rank {trial.slow[0]}" if trial.slow_ranks == 1 else "the slow ranks"
     return "other ranks"
 
 
-def _epochs(row: RunMetrics) -> float | None:
-    return row.target.epochs
+def _epochs_to_target(run: RunMetrics) -> float | None:
+    return run.target.epochs
 
 
-def _charge(row: RunMetrics) -> float | None:
+def _final_all_reduce_seconds(run: RunMetrics) -> float | None:
     """Return the seconds of the final all-reduce that a time to target includes."""
-    if not row.reached:
+    if not run.reached:
         return None
-    return row.target.all_reduce if row.target.rule == "all-reduce" else 0.0
+    return run.target.all_reduce if run.target.rule == "all-reduce" else 0.0
 
 
-def _ratio(one: float | None, other: float | None) -> float:
+def _ratio(numerator: float | None, denominator: float | None) -> float:
     """Return ``one / other``, or 1 if either is unknown, infinite or not positive."""
-    if one is None or other is None or not (0.0 < one < inf and 0.0 < other < inf):
+    if (
+        numerator is None
+        or denominator is None
+        or not (0.0 < numerator < inf and 0.0 < denominator < inf)
+    ):
         return 1.0
-    return one / other
+    return numerator / denominator

@@ -16,71 +16,77 @@ from dsgd_bench.analysis.stats.medians import MIN_RUNS
 from dsgd_bench.io.trial_folder import JOB, LOG
 from dsgd_bench.report import legacy_warning, no_traffic_warning
 from dsgd_bench.report.divergence import divergence_advice
-from dsgd_bench.report.evidence import Evidence
-from dsgd_bench.report.link_warnings import short_recordings, strange_links
-from dsgd_bench.report.provenance_warnings import mixed_machines, mixed_provenance
-from dsgd_bench.report.tables.numbers import number
+from dsgd_bench.report.evidence import WarningContext
+from dsgd_bench.report.link_warnings import (
+    check_recording_coverage,
+    check_unknown_link_hosts,
+)
+from dsgd_bench.report.provenance_warnings import (
+    check_mixed_machines,
+    check_mixed_provenance,
+)
+from dsgd_bench.report.tables.numbers import format_number
 
 PASSIVE = "passive"
 """Preflight verdict meaning that passive-target RMA needs no progress thread."""
 SHORT_RECORDINGS = "short-recordings"
 """Kind of the warning about recordings, which ``recommend`` also prints."""
-DOUBT = 2.0
+UNCERTAIN_STANDARD_ERRORS = 2.0
 """Number of standard errors within which a loss may be on either side of the target."""
-COARSE = 0.1
+MAX_RELATIVE_RESOLUTION = 0.1
 """Resolution, as a fraction of the time to target, above which a report warns."""
 
 
 @dataclass(frozen=True)
-class Caution:
+class ReportWarning:
     """A report warning: its kind, such as a key of `CHECKS`, and its message."""
 
     kind: str
     text: str
 
 
-def crashed(evidence: Evidence) -> Iterator[str]:
+def check_crashed(context: WarningContext) -> Iterator[str]:
     """Warn about runs that crashed."""
-    for line, rows in _with_status(evidence, "crashed"):
-        reason = next((row.reason for row in rows if row.reason), "")
+    for config, runs in _runs_with_status(context, "crashed"):
+        reason = next((run.reason for run in runs if run.reason), "")
         yield (
-            f"{_name(line)}: {_runs(rows, line)} crashed"
-            f"{_because(reason)}. No time is shown for"
-            f" a crashed run. See {LOG} in {rows[0].trial.id}/, then run the study"
+            f"{_config_label(config)}: {_count_runs(runs, config)} crashed"
+            f"{_parenthesize(reason)}. No time is shown for"
+            f" a crashed run. See {LOG} in {runs[0].trial.id}/, then run the study"
             " again: finished trials are skipped."
         )
 
 
-def nameless(evidence: Evidence) -> Iterator[str]:
+def check_unidentified_failures(context: WarningContext) -> Iterator[str]:
     """Warn about failed trials whose settings cannot be read."""
-    for folder, reason in evidence.collected.nameless:
+    for folder, reason in context.collected.unidentified:
         yield (
-            f"{folder} failed{_because(reason)}, and its {JOB} cannot be read: the"
+            f"{folder} failed{_parenthesize(reason)}, and its {JOB} cannot be read: the"
             " trial is counted but does not appear in the table. Run the study again."
         )
 
 
-def copied(evidence: Evidence) -> Iterator[str]:
+def check_duplicates(context: WarningContext) -> Iterator[str]:
     """Warn about duplicate trial folders, which are not counted."""
-    for folder in evidence.collected.copies:
+    for folder in context.collected.duplicates:
         yield (
             f"{folder} duplicates another trial of this study and is not counted. Move"
             " it out of the study folder."
         )
 
 
-def unreadable(evidence: Evidence) -> Iterator[str]:
+def check_unreadable(context: WarningContext) -> Iterator[str]:
     """Warn about trials whose trace is missing or damaged."""
-    for path, problem in evidence.collected.unreadable:
+    for path, problem in context.collected.unreadable:
         yield (
             f"{path} cannot be read ({problem}). The run counts as failed. Delete its"
             " folder and run the study again."
         )
 
 
-def unfinished(evidence: Evidence) -> Iterator[str]:
+def check_unfinished(context: WarningContext) -> Iterator[str]:
     """Warn about trials that are still running or were interrupted."""
-    count = len(evidence.collected.unfinished)
+    count = len(context.collected.unfinished)
     if count:
         yield (
             f"{count} trial{'s are' if count > 1 else ' is'} neither finished nor"
@@ -89,64 +95,66 @@ def unfinished(evidence: Evidence) -> Iterator[str]:
         )
 
 
-def diverged(evidence: Evidence) -> Iterator[str]:
+def check_diverged(context: WarningContext) -> Iterator[str]:
     """Warn about runs whose loss became infinite or NaN."""
-    for line, rows in _with_status(evidence, "diverged"):
-        advice = divergence_advice(rows[0].trial.settings)
+    for config, runs in _runs_with_status(context, "diverged"):
+        advice = divergence_advice(runs[0].trial.settings)
         yield (
-            f"{_name(line)}: {_runs(rows, line)} diverged, so the time per epoch is"
+            f"{_config_label(config)}: {_count_runs(runs, config)} diverged, so the time per epoch is"
             f" not meaningful. {advice}"
         )
 
 
-def unreached(evidence: Evidence) -> Iterator[str]:
+def check_target_never_reached(context: WarningContext) -> Iterator[str]:
     """Warn, once per target, about configurations in which no run reached it."""
-    found: dict[str, list[str]] = {}
-    for line in evidence.lines:
-        target = line.group.first.trial.target
-        if target and not line.group.reached and not line.is_control:
-            found.setdefault(target, []).append(_name(line))
-    for target, names in found.items():
-        points = f"{len(names)} configurations"
+    missed_by: dict[str, list[str]] = {}
+    for config in context.lines:
+        target = config.group.first.trial.target
+        if target and not config.group.reached and not config.is_control:
+            missed_by.setdefault(target, []).append(_config_label(config))
+    for target, names in missed_by.items():
+        subject = f"{len(names)} configurations"
         if len(names) == 1:
-            points = "one configuration"
+            subject = "one configuration"
         yield (
-            f"No run of {points} reached the target ({target}), so there is no time to"
+            f"No run of {subject} reached the target ({target}), so there is no time to"
             f" compare: {'; '.join(names)}. Raise study.budget, or set an easier"
             " target."
         )
 
 
-def flatters(evidence: Evidence) -> Iterator[str]:
+def check_target_partly_missed(context: WarningContext) -> Iterator[str]:
     """Warn about configurations in which only some runs reached the target."""
-    for line in evidence.lines:
-        group = line.group
+    for config in context.lines:
+        group = config.group
         misses = sum(map(missed_target, group.rows))
-        if misses and group.reached and not line.is_control:
+        if misses and group.reached and not config.is_control:
             yield (
-                f"{_name(line)}: {misses} of {len(group.rows)} runs did not reach the"
+                f"{_config_label(config)}: {misses} of {len(group.rows)} runs did not reach the"
                 " target; a miss counts as infinite in medians and ratios. Raise"
                 " study.budget."
             )
 
 
-def doubtful(evidence: Evidence) -> Iterator[str]:
+def check_target_within_sampling_error(context: WarningContext) -> Iterator[str]:
     """Warn if sampling error in the loss may decide whether the target was reached."""
-    groups = [line.group for line in evidence.lines if not line.is_control]
-    rows = [row for group in groups for row in group.rows if _in_doubt(row)]
-    if rows:
-        most = max(row.quality.loss_error or 0.0 for row in rows)
+    groups = [config.group for config in context.lines if not config.is_control]
+    runs = [
+        run for group in groups for run in group.rows if _is_within_sampling_error(run)
+    ]
+    if runs:
+        largest_error = max(run.quality.loss_error or 0.0 for run in runs)
         yield (
-            f"In {len(rows)} of {len(evidence.rows)} runs the lowest loss is within"
-            f" {DOUBT:g} standard errors ({number(most)}) of the target. The loss is"
+            f"In {len(runs)} of {len(context.rows)} runs the lowest loss is within"
+            f" {UNCERTAIN_STANDARD_ERRORS:g} standard errors ({format_number(largest_error)}) of the target. The loss is"
             " estimated on a sample, so evaluating all training data could change"
             " whether the target is reached. Set measure.sample = 0 to be sure."
         )
 
 
-def mixed_evaluation(evidence: Evidence) -> Iterator[str]:
+def check_mixed_evaluation(context: WarningContext) -> Iterator[str]:
     """Warn if some runs were evaluated on a sample and others on all training data."""
-    errors = [row.quality.loss_error for row in evidence.rows]
+    errors = [run.quality.loss_error for run in context.rows]
     sampled = sum(1 for error in errors if error)
     if sampled and 0.0 in errors:
         yield (
@@ -157,10 +165,10 @@ def mixed_evaluation(evidence: Evidence) -> Iterator[str]:
         )
 
 
-def few_repeats(evidence: Evidence) -> Iterator[str]:
+def check_few_repeats(context: WarningContext) -> Iterator[str]:
     """Warn if a configuration has too few runs for a confidence interval."""
-    runs = [len(line.group.rows) for line in evidence.lines]
-    fewest = min(runs, default=MIN_RUNS)
+    counts = [len(config.group.rows) for config in context.lines]
+    fewest = min(counts, default=MIN_RUNS)
     if fewest < MIN_RUNS:
         yield (
             f"With {fewest} run{'s' if fewest > 1 else ''} per configuration there is"
@@ -169,78 +177,80 @@ def few_repeats(evidence: Evidence) -> Iterator[str]:
         )
 
 
-def oversubscribed(evidence: Evidence) -> Iterator[str]:
+def check_oversubscribed(context: WarningContext) -> Iterator[str]:
     """Warn if ranks had to share CPU cores."""
-    rows = [row for row in evidence.rows if row.origin.oversubscribed]
-    if not rows:
+    runs = [run for run in context.rows if run.origin.oversubscribed]
+    if not runs:
         return
-    ranks = max(row.trial.ranks for row in rows)
-    where, limited = _shared_cores(rows[0]), ""
-    if any(row.origin.cpu_quota for row in rows):
-        limited = " The CPU quota of a control group (cgroup) sets this limit."
-    if all(row.trial.factors.get("compute.mode") == "emulated" for row in rows):
+    ranks = max(run.trial.ranks for run in runs)
+    sharing, quota_note = _describe_shared_cores(runs[0]), ""
+    if any(run.origin.cpu_quota for run in runs):
+        quota_note = " The CPU quota of a control group (cgroup) sets this limit."
+    if all(run.trial.factors.get("compute.mode") == "emulated" for run in runs):
         yield (
-            f"{ranks} ranks {where}: emulated compute sleeps and is unaffected, but"
+            f"{ranks} ranks {sharing}: emulated compute sleeps and is unaffected, but"
             " transfer and update may wait for a core. Trust the times per epoch only"
             " if those two categories are small; otherwise use one core per"
-            f" rank.{limited}"
+            f" rank.{quota_note}"
         )
     else:
         yield (
-            f"{ranks} ranks {where}: ranks compete for cores, which distorts the times"
+            f"{ranks} ranks {sharing}: ranks compete for cores, which distorts the times"
             " of all algorithms. Use at most one rank per core, or compute ="
-            f' {{mode = "emulated"}}.{limited}'
+            f' {{mode = "emulated"}}.{quota_note}'
         )
 
 
-def shared_gpus(evidence: Evidence) -> Iterator[str]:
+def check_shared_gpus(context: WarningContext) -> Iterator[str]:
     """Warn if ranks shared a GPU without NVIDIA's Multi-Process Service (MPS)."""
-    gpus = [gpu for row in evidence.rows for gpu in row.origin.gpus]
-    most = max((gpu.ranks for gpu in gpus if not gpu.mps), default=1)
-    if most > 1:
+    gpus = [gpu for run in context.rows for gpu in run.origin.gpus]
+    ranks_per_gpu = max((gpu.ranks for gpu in gpus if not gpu.mps), default=1)
+    if ranks_per_gpu > 1:
         yield (
-            f"{most} ranks shared one GPU without NVIDIA's Multi-Process Service: their"
+            f"{ranks_per_gpu} ranks shared one GPU without NVIDIA's Multi-Process Service: their"
             " kernels ran in turn, so each rank's compute time includes the kernels of"
             " other ranks. Start nvidia-cuda-mps-control -d before the ranks, or use"
             " one rank per GPU."
         )
 
 
-def _shared_cores(row: RunMetrics) -> str:
+def _describe_shared_cores(run: RunMetrics) -> str:
     """Return a short phrase describing how the ranks of a run shared cores."""
-    places = row.origin.placement
-    cores = row.origin.cores or row.origin.cores_allowed
-    if places and not all(place.shares for place in places):
-        return f"({sum(place.shares for place in places)} of them sharing cores)"
-    if places and places[-1].node:
-        return f"on {places[-1].node + 1} nodes, sharing cores"
+    placements = run.origin.placement
+    cores = run.origin.cores or run.origin.cores_allowed
+    if placements and not all(placement.shares for placement in placements):
+        return f"({sum(placement.shares for placement in placements)} of them sharing cores)"
+    if placements and placements[-1].node:
+        return f"on {placements[-1].node + 1} nodes, sharing cores"
     return "shared cores" if cores is None else f"on {cores:g} cores"
 
 
-def known_bugs(evidence: Evidence) -> Iterator[str]:
+def check_known_mpi_bugs(context: WarningContext) -> Iterator[str]:
     """Warn about known MPI library bugs that could have affected the runs."""
-    found: dict[str, int] = {}
-    for row in evidence.rows:
-        for sentence in row.origin.known_bugs:
-            found[sentence] = found.get(sentence, 0) + 1
-    for sentence, count in found.items():
+    counts: dict[str, int] = {}
+    for run in context.rows:
+        for bug in run.origin.known_bugs:
+            counts[bug] = counts.get(bug, 0) + 1
+    for bug, count in counts.items():
         yield (
-            f"{count} of {len(evidence.rows)} runs may be affected by a known bug in"
-            f" their MPI library: {sentence}."
+            f"{count} of {len(context.rows)} runs may be affected by a known bug in"
+            f" their MPI library: {bug}."
         )
 
 
-def needs_help(evidence: Evidence) -> Iterator[str]:
+def check_rma_progress(context: WarningContext) -> Iterator[str]:
     """Warn if the MPI library lacked asynchronous passive-target RMA progress."""
-    rows = [
-        row
-        for row in evidence.rows
-        if row.trial.facts and not row.trial.facts.end_together
+    runs = [
+        run
+        for run in context.rows
+        if run.trial.facts and not run.trial.facts.end_together
     ]
-    verdicts = [verdict for row in rows if (verdict := _active(row.progress))]
+    verdicts = [
+        verdict for run in runs if (verdict := _non_passive_verdicts(run.progress))
+    ]
     if not verdicts:
         return
-    count = f"In {len(verdicts)} of {len(rows)} asynchronous runs, RMA operations"
+    count = f"In {len(verdicts)} of {len(runs)} asynchronous runs, RMA operations"
     if any("waits" in verdict for verdict in verdicts):
         yield (
             f"{count} made no progress while their target rank was computing (verdict:"
@@ -256,135 +266,137 @@ def needs_help(evidence: Evidence) -> Iterator[str]:
         )
 
 
-def interrupted(evidence: Evidence) -> Iterator[str]:
+def check_interrupted(context: WarningContext) -> Iterator[str]:
     """Warn about runs that were stopped and resumed from a checkpoint."""
-    rows = [row for row in evidence.rows if row.interruptions]
-    if rows:
-        most = max(row.interruptions for row in rows)
+    runs = [run for run in context.rows if run.interruptions]
+    if runs:
+        max_interruptions = max(run.interruptions for run in runs)
         yield (
-            f"{len(rows)} of {len(evidence.rows)} runs were stopped at the end of a"
-            f" batch job, up to {most} times, and resumed from a checkpoint. The clock"
+            f"{len(runs)} of {len(context.rows)} runs were stopped at the end of a"
+            f" batch job, up to {max_interruptions} times, and resumed from a checkpoint. The clock"
             " was paused, but messages in flight were delivered first, caches were cold"
             " afterwards, and the nodes may have changed. If times matter, set"
             ' when_stopped = "rerun" in the machine file.'
         )
 
 
-def unsaid(evidence: Evidence) -> Iterator[str]:
+def check_incomplete_facts(context: WarningContext) -> Iterator[str]:
     """Warn about algorithms whose declared `Facts` are incomplete or not stored."""
-    facts = {row.trial.algorithm: row.trial.facts for row in evidence.rows}
-    for kind, known in facts.items():
-        if known is None or (isinstance(known, StoredAlgorithm) and not known.complete):
+    facts = {run.trial.algorithm: run.trial.facts for run in context.rows}
+    for kind, declared in facts.items():
+        if declared is None or (
+            isinstance(declared, StoredAlgorithm) and not declared.complete
+        ):
             yield (
                 f"The results of {kind} do not include the properties (Facts) of the"
                 " algorithm or its graph, so the checks and lower bounds that need them"
                 " are omitted. Run the trials again in another results folder."
             )
-        elif known.unsaid:
+        elif declared.unsaid:
             yield (
-                f"{kind} does not declare its {', '.join(known.unsaid)}, so the checks"
+                f"{kind} does not declare its {', '.join(declared.unsaid)}, so the checks"
                 " that depend on this are skipped. Add it to the algorithm's Facts."
             )
 
 
-def coarse_copies(evidence: Evidence) -> Iterator[str]:
-    """Warn about the coarsest time to target if its resolution exceeds `COARSE`."""
+def check_time_resolution(context: WarningContext) -> Iterator[str]:
+    """Warn about the coarsest time to target if its resolution exceeds `MAX_RELATIVE_RESOLUTION`."""
     gaps = {
-        row.target.resolution / row.target.seconds: row
-        for row in evidence.rows
-        if row.target.resolution and row.target.seconds
+        run.target.resolution / run.target.seconds: run
+        for run in context.rows
+        if run.target.resolution and run.target.seconds
     }
-    if gaps and max(gaps) > COARSE:
-        row = gaps[max(gaps)]
+    if gaps and max(gaps) > MAX_RELATIVE_RESOLUTION:
+        run = gaps[max(gaps)]
         yield (
-            f"The time to target of {row.trial.label}, {row.trial.slowdown}"
-            f" ({number(row.target.seconds)} s) has a resolution of only"
-            f" {number(row.target.resolution)} s, because snapshots were far apart"
+            f"The time to target of {run.trial.label}, {run.trial.slowdown}"
+            f" ({format_number(run.target.seconds)} s) has a resolution of only"
+            f" {format_number(run.target.resolution)} s, because snapshots were far apart"
             " at the"
             " crossing. Smaller differences are not significant. Raise measure.copies,"
             " or lower study.budget."
         )
 
 
-CHECKS: dict[str, Callable[[Evidence], Iterator[str]]] = {
-    "crashed": crashed,
-    "nameless": nameless,
-    "copied": copied,
-    "unreadable": unreadable,
-    "unfinished": unfinished,
-    legacy_warning.KIND: legacy_warning.legacy_runs,
-    "diverged": diverged,
-    no_traffic_warning.KIND: no_traffic_warning.no_traffic,
-    "unreached": unreached,
-    "flatters": flatters,
-    "mixed-provenance": mixed_provenance,
-    "mixed-machines": mixed_machines,
-    "known-bugs": known_bugs,
-    "strange-links": strange_links,
-    SHORT_RECORDINGS: short_recordings,
-    "unsaid": unsaid,
-    "oversubscribed": oversubscribed,
-    "shared-gpus": shared_gpus,
-    "progress": needs_help,
-    "interrupted": interrupted,
-    "coarse-copies": coarse_copies,
-    "doubtful-target": doubtful,
-    "mixed-evaluation": mixed_evaluation,
-    "few-repeats": few_repeats,
+CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
+    "crashed": check_crashed,
+    "nameless": check_unidentified_failures,
+    "copied": check_duplicates,
+    "unreadable": check_unreadable,
+    "unfinished": check_unfinished,
+    legacy_warning.LEGACY_DEFINITION: legacy_warning.check_legacy_definition,
+    "diverged": check_diverged,
+    no_traffic_warning.NO_TRAFFIC: no_traffic_warning.check_no_traffic,
+    "unreached": check_target_never_reached,
+    "flatters": check_target_partly_missed,
+    "mixed-provenance": check_mixed_provenance,
+    "mixed-machines": check_mixed_machines,
+    "known-bugs": check_known_mpi_bugs,
+    "strange-links": check_unknown_link_hosts,
+    SHORT_RECORDINGS: check_recording_coverage,
+    "unsaid": check_incomplete_facts,
+    "oversubscribed": check_oversubscribed,
+    "shared-gpus": check_shared_gpus,
+    "progress": check_rma_progress,
+    "interrupted": check_interrupted,
+    "coarse-copies": check_time_resolution,
+    "doubtful-target": check_target_within_sampling_error,
+    "mixed-evaluation": check_mixed_evaluation,
+    "few-repeats": check_few_repeats,
 }
 """Registry of warning checks by kind, most severe first."""
 
 
-def cautions(evidence: Evidence) -> list[Caution]:
+def collect_warnings(context: WarningContext) -> list[ReportWarning]:
     """Return every warning that applies to one study."""
     return [
-        Caution(kind, text)
+        ReportWarning(kind, text)
         for kind, check in CHECKS.items()
-        for text in check(evidence)
+        for text in check(context)
     ]
 
 
-def _active(progress: Mapping[str, Any]) -> set[str]:
+def _non_passive_verdicts(progress: Mapping[str, Any]) -> set[str]:
     """Return the verdicts in `progress` that are not `PASSIVE`."""
-    words: set[str] = set()
+    verdicts: set[str] = set()
     for name, value in progress.items():
         if isinstance(value, Mapping):
-            words |= _active(value)
+            verdicts |= _non_passive_verdicts(value)
         elif name.startswith("verdict") and value != PASSIVE:
-            words.add(str(value))
-    return words
+            verdicts.add(str(value))
+    return verdicts
 
 
-def _in_doubt(row: RunMetrics) -> bool:
-    """Return whether the lowest loss is within `DOUBT` standard errors of target."""
-    target = row.trial.factors.get("measure.target.loss")
-    losses = [loss for _, loss in row.quality.curve]
-    error = row.quality.loss_error
+def _is_within_sampling_error(run: RunMetrics) -> bool:
+    """Return whether the lowest loss is within `UNCERTAIN_STANDARD_ERRORS` standard errors of target."""
+    target = run.trial.factors.get("measure.target.loss")
+    losses = [loss for _, loss in run.quality.curve]
+    error = run.quality.loss_error
     if target is None or not error or not losses:
         return False
-    return bool(abs(min(losses) - target) < DOUBT * error)
+    return bool(abs(min(losses) - target) < UNCERTAIN_STANDARD_ERRORS * error)
 
 
-def _with_status(
-    evidence: Evidence, status: str
+def _runs_with_status(
+    context: WarningContext, status: str
 ) -> Iterator[tuple[ConfigSummary, list[RunMetrics]]]:
-    for line in evidence.lines:
-        rows = [row for row in line.group.rows if row.status == status]
-        if rows:
-            yield line, rows
+    for config in context.lines:
+        runs = [run for run in config.group.rows if run.status == status]
+        if runs:
+            yield config, runs
 
 
-def _because(reason: str) -> str:
+def _parenthesize(reason: str) -> str:
     return f" ({reason.rstrip('.')})" if reason else ""
 
 
-def _runs(rows: Sequence[RunMetrics], line: ConfigSummary) -> str:
-    return f"{len(rows)} of {len(line.group.rows)} runs"
+def _count_runs(runs: Sequence[RunMetrics], config: ConfigSummary) -> str:
+    return f"{len(runs)} of {len(config.group.rows)} runs"
 
 
-def _name(line: ConfigSummary) -> str:
+def _config_label(config: ConfigSummary) -> str:
     """Return a configuration's label: its case, algorithm and slowdown."""
-    words = [line.case, line.algorithm]
-    if line.group.first.trial.slowdown != "none":
-        words.append(line.group.first.trial.slowdown)
-    return ", ".join(word for word in words if word)
+    parts = [config.case, config.algorithm]
+    if config.group.first.trial.slowdown != "none":
+        parts.append(config.group.first.trial.slowdown)
+    return ", ".join(part for part in parts if part)

@@ -92,7 +92,10 @@ def told(kind: str, recorded: Callable[..., Trace], *, copy: bool) -> dict[str, 
         "expectations": check_expectations(lines),
         "bounds": [step_time_bound(trace.trial, 1000, LINKS) for trace in own],
         "counted": [nic_traffic_ratio(trace) for trace in own],
-        "lines": [results.results(lines).cells, results.work(lines).cells],
+        "lines": [
+            results.results_table(lines).cells,
+            results.details_table(lines).cells,
+        ],
     }
 
 

@@ -9,7 +9,7 @@ from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS, kit
 from dsgd_bench.algorithms.facts import STALENESS
 from dsgd_bench.report.tables.numbers import DASH
-from dsgd_bench.report.tables.results import TIME_COLUMNS
+from dsgd_bench.report.tables.results import TIME_CATEGORIES
 from dsgd_bench.testing.contracts import CONTRACTS
 from dsgd_bench.trace.variables import RENAMED_VARIABLES, SCHEMA, VARIABLES
 from tests.support.paths import ROOT
@@ -81,7 +81,7 @@ def test_the_page_on_algorithms_lists_all_with_paper_and_graph():
 
 def test_the_glossary_explains_the_time_columns_and_every_family_of_staleness():
     text = (ROOT / "docs" / "glossary.md").read_text()
-    assert not [name for name in TIME_COLUMNS if f"`{name}`" not in text]
+    assert not [name for name in TIME_CATEGORIES if f"`{name}`" not in text]
     assert not [name for name in STALENESS if f"| family `{name}` |" not in text]
 
 

@@ -54,7 +54,7 @@ def _command(
     from dsgd_bench.__main__ import main
     from dsgd_bench.report.figures import registry
 
-    registry.OF_CASE = ()  # they take longer than everything else
+    registry.CASE_FIGURES = ()  # they take longer than everything else
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(env)

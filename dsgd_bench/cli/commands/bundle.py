@@ -101,7 +101,7 @@ def verify(arguments: argparse.Namespace) -> int:
     checked = bundles.check_bundle(arguments.bundle, arguments.max_size)
     printing.lines(checked.report.summary().split("\n"))
     printing.line(f"{checked.files} files match their checksums")
-    standing = checked.report.standing()
+    standing = checked.report.status()
     checks = [check for trial in standing.verified for check in trial.checks]
     failed = sum(not check.passed for check in checks)
     printing.line(

@@ -49,12 +49,15 @@ def history(arguments: argparse.Namespace) -> int:
     from dsgd_bench.report.tables import renderers
 
     if arguments.figure is not None:
-        output_file.check(arguments.figure)
+        output_file.check_extension(arguments.figure)
     found = trends.select_histories(
-        archive.read_archive(*archive.split_selectors(arguments.of)), arguments.point
+        archive.read_archive(*archive.split_selectors(arguments.of)),
+        arguments.config_index,
     )
     for each in found:
-        table = renderers.text(trends.history_table(each), renderers.width())
+        table = renderers.render_text(
+            trends.history_table(each), renderers.terminal_width()
+        )
         printing.lines([f"{each.name}:", *table.split("\n"), ""])
     printing.lines(trends.legacy_warnings(found))
     if arguments.figure is not None:

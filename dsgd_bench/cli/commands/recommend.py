@@ -303,12 +303,14 @@ def _map(found: "Report", own: Mapping[str, Any]) -> list[str]:
     from dsgd_bench.report.tables import renderers
     from dsgd_bench.report.tables import winners as winners_table
 
-    winners = next(map(winners_table.of, found.studies), None)
+    winners = next(map(winners_table.study_winner_map, found.studies), None)
     if winners is None:
         return ["There is no map, because too few trials have finished."]
-    text = renderers.text(winners_table.table(winners), renderers.width())
+    text = renderers.render_text(
+        winners_table.build_table(winners), renderers.terminal_width()
+    )
     across, down = winners.keys
-    border = winners_table.border(winners, (own[across], own[down]))
+    border = winners_table.describe_border(winners, (own[across], own[down]))
     return [*text.split("\n"), *winners_table.notes(winners), *border]
 
 

@@ -91,7 +91,7 @@ def replay(arguments: argparse.Namespace) -> int:
     from dsgd_bench.trace import open_trace
 
     if arguments.figure is not None:
-        output_file.check(arguments.figure)
+        output_file.check_extension(arguments.figure)
     over = None
     if arguments.profile is not None:
         ranks = open_trace(arguments.trace).trial.ranks

@@ -60,7 +60,7 @@ def report(arguments: argparse.Namespace) -> int:
     from dsgd_bench.report import read_report
 
     found = read_report(*arguments.results)
-    standing = found.standing()
+    standing = found.status()
     output = Output.choose(arguments)
     print_for_machines(standing, mllog=arguments.mllog, fom=output.fom)
     out = arguments.out or arguments.results[0]

@@ -16,12 +16,12 @@ from math import isclose
 from typing import Any
 
 from dsgd_bench.report.export import bundle_revisions
+from dsgd_bench.report.file_names import CSV
 from dsgd_bench.report.html import table_parser
 from dsgd_bench.report.html.table_parser import PageColumn, PageTable
-from dsgd_bench.report.names import CSV
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import renderers
-from dsgd_bench.report.tables.results import Table
+from dsgd_bench.report.tables.results import ReportTable
 from dsgd_bench.spec.source import PINNED
 
 RELATIVE_TOLERANCE = 1e-6
@@ -61,7 +61,7 @@ class ReportComparison:
 
     Attributes
     ----------
-    studies : sequence of Study
+    studies : sequence of StudyReport
         The studies recomputed from the bundle's traces.
     same_code : bool
         Whether the bundle was written by the code that is running.
@@ -73,7 +73,7 @@ class ReportComparison:
         Mismatches, and the parts that were not compared.
     """
 
-    studies: Sequence[Study]
+    studies: Sequence[StudyReport]
     same_code: bool
     needs_plugins: bool = False
     values: int = 0
@@ -208,9 +208,9 @@ class ReportComparison:
 
     def _compare_page(self, name: str, stored: str, recomputed: str) -> None:
         parse: Callable[[str], list[PageTable]] = table_parser.markdown_tables
-        render: Callable[[Table], str] = renderers.markdown
+        render: Callable[[ReportTable], str] = renderers.render_markdown
         if name.endswith(".html"):
-            parse, render = table_parser.html_tables, renderers.html
+            parse, render = table_parser.html_tables, renderers.render_html
         candidates = parse(stored)
         for study in self.studies:
             (results,) = parse(render(study.results)) or [[]]

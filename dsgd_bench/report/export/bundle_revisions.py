@@ -7,7 +7,7 @@ statistics over several runs, never the values of individual runs.
 import re
 from collections.abc import Sequence
 
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.study import StudyReport
 
 SKIPPED_STATISTICS = "statistics of legacy times to target, whose method has changed"
 
@@ -30,7 +30,7 @@ def differs_only_in_format(stored: object, value: object) -> bool:
     return isinstance(value, str) and _RULE.sub("", value) == _RULE.sub("", str(stored))
 
 
-def has_new_method(location: str, studies: Sequence[Study]) -> bool:
+def has_new_method(location: str, studies: Sequence[StudyReport]) -> bool:
     """Return whether this version computes a statistic over legacy runs differently.
 
     Significance tests now account for the resolution of the times, and a missed target

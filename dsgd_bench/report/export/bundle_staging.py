@@ -15,7 +15,7 @@ from dsgd_bench.io.escape import plain
 from dsgd_bench.io.redaction import WITHHELD
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.export.publishing import PublishingPolicy
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.study import StudyReport
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import rewriting, trials
 
@@ -44,7 +44,7 @@ class StagingFolder:
         self._private_values: dict[str, list[str]] = {}
         self.plugins: set[str] = set()
 
-    def add(self, studies: Sequence[Study]) -> None:
+    def add(self, studies: Sequence[StudyReport]) -> None:
         """Copy every trial of the given studies, redacted according to the policy.
 
         Raises
@@ -114,7 +114,9 @@ class StagingFolder:
         return job
 
 
-def _study_paths(studies: Sequence[Study], policy: PublishingPolicy) -> dict[Path, str]:
+def _study_paths(
+    studies: Sequence[StudyReport], policy: PublishingPolicy
+) -> dict[Path, str]:
     """Return a distinct relative path for each study folder."""
     folders = {study.folder: study.folder.resolve() for study in studies}
     names = Counter(path.name for path in folders.values())

@@ -56,7 +56,7 @@ def fom_lines(
     verified : sequence of TrialVerification
         Verification result of each finished trial.
     states : sequence of str
-        Outcome of each trial; see `collect.Collected`.
+        Outcome of each trial; see `collect.CollectedTrials`.
     spelling : str
         Whether a renamed setting appears under its ``"current"`` name, its ``"former"``
         name, or ``"both"`` on separate lines.

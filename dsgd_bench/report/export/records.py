@@ -25,7 +25,7 @@ from dsgd_bench.report.export.metrics import (
     TO_TARGET_METRICS,
     ExportedMetric,
 )
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.study import StudyReport
 from dsgd_bench.trace.variables import RENAMED_VARIABLES
 
 
@@ -79,7 +79,7 @@ def identity_fields(summary: ConfigSummary) -> Record:
     }
 
 
-def config_records(studies: Sequence[Study]) -> list[Record]:
+def config_records(studies: Sequence[StudyReport]) -> list[Record]:
     """Return one record per configuration, in the order of the results tables."""
     rows = [summary.group.first for study in studies for summary in study.lines]
     differing = _varying_settings(rows)
@@ -132,7 +132,7 @@ def added_columns(summary: ConfigSummary) -> Record:
     return target_details(summary.group) | limits
 
 
-def run_records(studies: Sequence[Study]) -> list[Record]:
+def run_records(studies: Sequence[StudyReport]) -> list[Record]:
     """Return one record per run, including crashed runs, grouped by configuration."""
     differing = _varying_settings(row for study in studies for row in study.rows)
     return [
@@ -152,7 +152,7 @@ def run_records(studies: Sequence[Study]) -> list[Record]:
     ]
 
 
-def _valid_trial_ids(study: Study) -> set[str]:
+def _valid_trial_ids(study: StudyReport) -> set[str]:
     return {trial.trial_id for trial in study.verified if not trial.failed}
 
 
@@ -174,7 +174,7 @@ def _setting_fields(row: RunMetrics, names: Sequence[str]) -> Record:
     }
 
 
-def _config_record(study: Study, summary: ConfigSummary) -> Record:
+def _config_record(study: StudyReport, summary: ConfigSummary) -> Record:
     group, row = summary.group, summary.group.first
     record: Record = {
         FieldHeading("study"): study.name,

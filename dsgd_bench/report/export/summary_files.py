@@ -21,7 +21,7 @@ from dsgd_bench.io.escape import plain
 from dsgd_bench.report import verdict
 from dsgd_bench.report.export import records
 from dsgd_bench.report.export.metrics import JSON_ONLY_FIELDS, MAX_METRICS, RUN_METRICS
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
     expectations,
     renderers,
@@ -38,12 +38,14 @@ JSON_VERDICTS = {
 """Verdicts whose stable JSON values, which scripts parse, differ from their labels."""
 
 
-def to_markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) -> str:
+def to_markdown(
+    studies: Sequence[StudyReport], command: str, figures: Sequence[str]
+) -> str:
     """Return the report as Markdown.
 
     Parameters
     ----------
-    studies : sequence of Study
+    studies : sequence of StudyReport
     command : str
         The command that generated the report, printed as its last line.
     figures : sequence of str
@@ -53,15 +55,18 @@ def to_markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) 
     for study in studies:
         parts += [f"## {safe(study.heading)}", safe(study.control_warning)]
         parts += [safe(each.text) for each in study.verdicts]
-        parts += [safe(study.verdict_note), renderers.markdown(study.results)]
+        parts += [safe(study.verdict_note), renderers.render_markdown(study.results)]
         parts += ["\n".join(f"- {safe(note)}" for note in study.notes)]
-        warnings = [c for c in study.cautions if c.kind != verdict.NO_COMMUNICATION]
+        warnings = [c for c in study.warnings if c.kind != verdict.NO_COMMUNICATION]
         if warnings:
             parts += ["### Warnings"]
             parts += ["\n".join(f"- {safe(warning.text)}" for warning in warnings)]
-        parts += [verification.markdown(study.verified)]
-        parts += [expectations.markdown(study.answers)]
-        parts += ["### Quality, work and traffic", renderers.markdown(study.work)]
+        parts += [verification.render_markdown(study.verified)]
+        parts += [expectations.render_markdown(study.answers)]
+        parts += [
+            "### Quality, work and traffic",
+            renderers.render_markdown(study.work),
+        ]
         if study.provenance:
             facts = (
                 f"- {safe(f'{name}: {text}')}"
@@ -70,7 +75,7 @@ def to_markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) 
             method = "Simulated" if study.simulated else "Measured"
             parts += [f"### {method} on", "\n".join(facts)]
     for title, table, notes in supplementary.sections(studies):
-        parts += [f"## {safe(title)}", renderers.markdown(table)]
+        parts += [f"## {safe(title)}", renderers.render_markdown(table)]
         parts += ["\n".join(f"- {safe(note)}" for note in notes)]
     parts += [f"![{name}]({name})" for name in figures]
     return (
@@ -78,7 +83,7 @@ def to_markdown(studies: Sequence[Study], command: str, figures: Sequence[str]) 
     )
 
 
-def to_csv(studies: Sequence[Study]) -> str:
+def to_csv(studies: Sequence[StudyReport]) -> str:
     """Return CSV text with one row per configuration and units in the headers."""
     summaries = [summary for study in studies for summary in study.lines]
     points = []
@@ -98,7 +103,7 @@ def _with_former_keys(values: Mapping[str, Any]) -> dict[str, Any]:
     return {**values, **former}
 
 
-def to_json(studies: Sequence[Study], command: str) -> str:
+def to_json(studies: Sequence[StudyReport], command: str) -> str:
     """Return the whole report as JSON, including configurations, runs and warnings."""
     content = {
         "schema": JSON_SCHEMA_VERSION,
@@ -109,7 +114,7 @@ def to_json(studies: Sequence[Study], command: str) -> str:
                 "heading": study.heading,
                 "winners": [each.record() for each in study.verdicts],
                 "points": [_config_json(summary) for summary in study.lines],
-                "warnings": [asdict(warning) for warning in study.cautions],
+                "warnings": [asdict(warning) for warning in study.warnings],
                 "expectations": [_expectation_json(result) for result in study.answers],
                 "verification": [asdict(trial) for trial in study.verified],
             }

@@ -18,11 +18,12 @@ from dsgd_bench.report.export.records import Record, records_to_csv
 from dsgd_bench.report.figures import output_file, style
 
 
-class Plan(NamedTuple):
+class FigurePlan(NamedTuple):
     """A figure ready to be drawn: its kind, output path, drawing function and data.
 
-    `opens` names the study whose section of the HTML page begins with this figure, if
-    any. Such a figure also gets a narrow-screen variant if `draw_for_phone` is set.
+    `leads_study` names the study whose section of the HTML page begins with this
+    figure, if any. Such a figure also gets a narrow-screen variant if `draw_for_phone`
+    is set.
     """
 
     kind: str
@@ -31,10 +32,10 @@ class Plan(NamedTuple):
     records: Callable[[], Iterable[Record]]
     caption: str
     draw_for_phone: Callable[[], Figure] | None = None
-    opens: str | None = None
+    leads_study: str | None = None
 
 
-Lines: TypeAlias = Sequence[ConfigSummary]
+Configs: TypeAlias = Sequence[ConfigSummary]
 """The configurations of a study that a figure shows."""
 
 
@@ -42,7 +43,7 @@ Subject = TypeVar("Subject")
 
 
 @dataclass(frozen=True)
-class Kind(Generic[Subject]):
+class FigureKind(Generic[Subject]):
     """A kind of figure; each ``*_figure.py`` module defines one as ``FIGURE``.
 
     Attributes
@@ -73,43 +74,46 @@ class Kind(Generic[Subject]):
     draw_for_phone: Callable[[Any], Figure] | None = None
 
     def plan(
-        self, about: Subject, folder: Path, stem: str = "", of: str = ""
-    ) -> Iterator[Plan]:
-        """Yield the `Plan` of the figure, or nothing if it has no data.
+        self, subject: Subject, folder: Path, stem: str = "", caption_prefix: str = ""
+    ) -> Iterator[FigurePlan]:
+        """Yield the `FigurePlan` of the figure, or nothing if it has no data.
 
         Parameters
         ----------
-        about : Subject
+        subject : Subject
             The subject, which is passed to `data`.
         folder : Path
             Output folder.
-        stem, of : str
+        stem, caption_prefix : str
             Prefixes of the file name and the caption that identify the subject; empty
             for a figure that covers all studies.
         """
-        data = self.data(about)
+        data = self.data(subject)
         if self.has_data(data):
             path = folder / ("-".join(filter(None, (stem, self.name))) + ".png")
-            caption = ": ".join(filter(None, (of, self.caption)))
-            drawn, told = partial(self.draw, data), partial(self.records, data)
+            caption = ": ".join(filter(None, (caption_prefix, self.caption)))
+            draw_figure, make_records = (
+                partial(self.draw, data),
+                partial(self.records, data),
+            )
             phone = partial(self.draw_for_phone, data) if self.draw_for_phone else None
-            yield Plan(self.name, path, drawn, told, caption, phone)
+            yield FigurePlan(self.name, path, draw_figure, make_records, caption, phone)
 
 
-def lines_of(case: Lines) -> Lines:
-    """Return `case` unchanged; the `Kind.data` of figures that show a whole case."""
+def identity(case: Configs) -> Configs:
+    """Return `case` unchanged; the `FigureKind.data` of figures that show a whole case."""
     return case
 
 
 @dataclass(frozen=True)
-class Drawing:
+class RenderedFigure:
     """A rendered figure.
 
     Attributes
     ----------
     path : Path
         The PNG file, with a light background.
-    others : tuple of Path
+    extra_files : tuple of Path
         The CSV file of its data, and the files in any additional formats.
     caption : str
         One-sentence description of the figure.
@@ -117,24 +121,24 @@ class Drawing:
         SVG source for the HTML page, which adapts to light and dark themes.
     phone_svg : str
         A variant of `svg` for narrow screens; empty if there is none.
-    opens : str or None
+    leads_study : str or None
         Name of the study whose section of the HTML page begins with this figure.
     """
 
     path: Path
-    others: tuple[Path, ...]
+    extra_files: tuple[Path, ...]
     caption: str
     svg: str
     phone_svg: str = ""
-    opens: str | None = None
+    leads_study: str | None = None
 
 
-def draw(plan: Plan, formats: Sequence[str] = ()) -> Drawing:
+def draw(plan: FigurePlan, formats: Sequence[str] = ()) -> RenderedFigure:
     """Write a figure as PNG and its data as CSV, and render SVG for the HTML page.
 
     Parameters
     ----------
-    plan : Plan
+    plan : FigurePlan
     formats : sequence of str
         Additional file formats, such as ``"pdf"``.
 
@@ -143,31 +147,35 @@ def draw(plan: Plan, formats: Sequence[str] = ()) -> Drawing:
     OSError
         If a file cannot be written.
     """
-    others = [plan.path.with_suffix(f".{each}") for each in formats]
-    with style.paper():
+    extra_files = [plan.path.with_suffix(f".{each}") for each in formats]
+    with style.figure_style():
         figure = plan.draw()
         output_file.save(figure, plan.path)
         # The layout is final, and recomputing it would take as long as drawing.
         figure.set_layout_engine("none")
         svg, phone_svg = _page_svg(figure), ""
-        for each in others:
+        for each in extra_files:
             output_file.save(figure, each)
-        if plan.opens is not None and plan.draw_for_phone:
+        if plan.leads_study is not None and plan.draw_for_phone:
             phone_svg = _page_svg(plan.draw_for_phone())
     data = plan.path.with_suffix(".csv")
     files.write_text(data, records_to_csv(plan.records()))
-    return Drawing(plan.path, (data, *others), plan.caption, svg, phone_svg, plan.opens)
+    return RenderedFigure(
+        plan.path, (data, *extra_files), plan.caption, svg, phone_svg, plan.leads_study
+    )
 
 
 def _page_svg(figure: Figure) -> str:
     """Return a figure as SVG that adapts to light and dark pages."""
     text = io.StringIO()
-    figure.savefig(text, format="svg", metadata=output_file.UNDATED[".svg"])
+    figure.savefig(text, format="svg", metadata=output_file.NO_TIMESTAMP[".svg"])
     # Labels are repeated in comments, where a control character would be invalid XML.
-    return style.for_both_papers("\n".join(map(plain, text.getvalue().split("\n"))))
+    return style.add_dark_mode("\n".join(map(plain, text.getvalue().split("\n"))))
 
 
-def legend(figure: Figure, handles: Sequence[Any], names: Sequence[str] = ()) -> None:
+def add_legend(
+    figure: Figure, handles: Sequence[Any], names: Sequence[str] = ()
+) -> None:
     """Add a legend above all panels, with as many columns as fit.
 
     Parameters
@@ -180,19 +188,19 @@ def legend(figure: Figure, handles: Sequence[Any], names: Sequence[str] = ()) ->
     names : sequence of str, optional
         Legend labels; by default the labels of the artists.
     """
-    called = names or [handle.get_label() for handle in handles]
+    labels = names or [handle.get_label() for handle in handles]
     for columns in range(len(handles), 0, -1):
-        made = figure.legend(handles, called, loc="outside upper left", ncols=columns)
-        size = made.get_window_extent()
+        artist = figure.legend(handles, labels, loc="outside upper left", ncols=columns)
+        size = artist.get_window_extent()
         if columns == 1 or size.width <= figure.bbox.width:
             break
-        made.remove()
+        artist.remove()
     rows = -(-len(handles) // columns)
-    more = size.height * (rows - 1) / rows / figure.dpi
-    figure.set_figheight(figure.get_figheight() + more)
+    extra_height = size.height * (rows - 1) / rows / figure.dpi
+    figure.set_figheight(figure.get_figheight() + extra_height)
 
 
-def plain_log(axis: Axis) -> None:
+def label_log_axis(axis: Axis) -> None:
     """Label a log axis with plain numbers: 0.2, 0.5, 1, 2, 5, 10."""
     low, high = axis.get_view_interval()
     if low > 0.0 and high / low < 2e3:  # labels would overlap on a wider range

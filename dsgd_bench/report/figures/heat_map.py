@@ -10,28 +10,30 @@ import zlib
 
 import numpy as np
 
-from dsgd_bench.report.figures.style import HEAT
+from dsgd_bench.report.figures.style import HEAT_COLORS
 
-TALLEST = 64
+MAX_ROWS = 64
 """Maximum number of pixel rows; with more workers, adjacent workers share a row."""
-LEVELS = 32
+COLOR_LEVELS = 32
 """Number of colors in the scale; an extra transparent one marks finished workers."""
 
 
-def address(shares: np.ndarray) -> str:
+def to_data_uri(fractions: np.ndarray) -> str:
     """Return a PNG data URI for `BlockedMap.shares`, of shape (workers, slices)."""
-    if len(shares) > TALLEST:  # average each group's workers that are still running
-        known = np.isfinite(shares)
-        firsts = np.linspace(0, len(shares), TALLEST, endpoint=False, dtype=int)
-        sums = np.add.reduceat(np.where(known, shares, 0.0), firsts)
-        counts = np.add.reduceat(known, firsts, dtype=int)
-        shares = np.where(counts, sums / np.maximum(counts, 1), np.nan)
-    levels = np.nan_to_num(1.0 + shares * (LEVELS - 1), nan=0.0)
-    content = _png(np.rint(levels).astype(np.uint8))
+    if len(fractions) > MAX_ROWS:  # average each group's workers that are still running
+        running = np.isfinite(fractions)
+        group_starts = np.linspace(
+            0, len(fractions), MAX_ROWS, endpoint=False, dtype=int
+        )
+        sums = np.add.reduceat(np.where(running, fractions, 0.0), group_starts)
+        counts = np.add.reduceat(running, group_starts, dtype=int)
+        fractions = np.where(counts, sums / np.maximum(counts, 1), np.nan)
+    levels = np.nan_to_num(1.0 + fractions * (COLOR_LEVELS - 1), nan=0.0)
+    content = _encode_png(np.rint(levels).astype(np.uint8))
     return f"data:image/png;base64,{base64.b64encode(content).decode()}"
 
 
-def _png(levels: np.ndarray) -> bytes:
+def _encode_png(levels: np.ndarray) -> bytes:
     """Encode an array of palette indices as a PNG; index 0 is transparent."""
     height, width = levels.shape
     unfiltered = np.insert(levels, 0, 0, axis=1)  # filter type 0 starts each scanline
@@ -53,8 +55,10 @@ def _checksum(content: bytes) -> bytes:
 
 
 def _palette() -> np.ndarray:
-    """Return the RGB palette interpolated from `HEAT`, shape (1 + LEVELS, 3)."""
-    known = np.array([[*bytes.fromhex(color[1:])] for color in HEAT], dtype=float)
-    places = np.linspace(0, len(known) - 1, LEVELS)
-    colors = [np.interp(places, range(len(known)), part) for part in known.T]
+    """Return the RGB palette interpolated from `HEAT_COLORS`, shape (1 + LEVELS, 3)."""
+    stops = np.array(
+        [[*bytes.fromhex(color[1:])] for color in HEAT_COLORS], dtype=float
+    )
+    positions = np.linspace(0, len(stops) - 1, COLOR_LEVELS)
+    colors = [np.interp(positions, range(len(stops)), channel) for channel in stops.T]
     return np.insert(np.rint(colors).astype(np.uint8).T, 0, 0, axis=0)

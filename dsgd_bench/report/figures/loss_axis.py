@@ -26,26 +26,26 @@ class LossAxis(NamedTuple):
     log: bool
 
     @property
-    def drawable(self) -> tuple[float, float]:
+    def clip_range(self) -> tuple[float, float]:
         """The range to which losses are clipped before they are drawn."""
         beyond = OVERSHOOT * (self.top - self.bottom)
         return self.bottom - beyond, self.top + beyond
 
 
-def ceiling(initial: float) -> float:
+def divergence_threshold(initial: float) -> float:
     """Return the loss above which a run is diverging: twice a positive initial loss."""
     return initial + (abs(initial) or 1.0)
 
 
-def is_diverging(row: RunMetrics) -> bool:
+def is_diverging(run: RunMetrics) -> bool:
     """Return whether a run ended with a non-finite loss, or far above its first one."""
-    curve = row.quality.curve
-    grown = bool(curve) and curve[-1][1] > ceiling(curve[0][1])
-    return grown or row.status == "diverged"
+    curve = run.quality.curve
+    grown = bool(curve) and curve[-1][1] > divergence_threshold(curve[0][1])
+    return grown or run.status == "diverged"
 
 
-def fitted(
-    rows: Sequence[RunMetrics],
+def fit_axis(
+    runs: Sequence[RunMetrics],
     targets: Sequence[float],
     crossings: Sequence[float] = (),
 ) -> LossAxis:
@@ -53,7 +53,7 @@ def fitted(
 
     Parameters
     ----------
-    rows : sequence of RunMetrics
+    runs : sequence of RunMetrics
         The runs; at least one must have a loss curve.
     targets : sequence of float
         Target losses that are drawn.
@@ -61,13 +61,13 @@ def fitted(
         Losses at which times to target are marked. The axis ends a little below them,
         however far the losses fall afterwards.
     """
-    rows = [row for row in rows if row.quality.curve]
-    initial = [row.quality.curve[0][1] for row in rows]
-    highest = ceiling(max(initial))
-    stable = [row for row in rows if not is_diverging(row)] or rows
-    losses = [loss for row in stable for _, loss in row.quality.curve]
+    runs = [run for run in runs if run.quality.curve]
+    initial = [run.quality.curve[0][1] for run in runs]
+    highest = divergence_threshold(max(initial))
+    stable = [run for run in runs if not is_diverging(run)] or runs
+    losses = [loss for run in stable for _, loss in run.quality.curve]
     low = min(*losses, *initial)
-    high = min(max(loss for row in rows for _, loss in row.quality.curve), highest)
+    high = min(max(loss for run in runs for _, loss in run.quality.curve), highest)
     log = low > 0.0 and high >= LOG_RANGE * low
     if crossings and low < (lowest := min(crossings)) < min(initial):
         if log:

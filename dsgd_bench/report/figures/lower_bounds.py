@@ -12,92 +12,107 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import per_step
 from dsgd_bench.report.export.records import FieldHeading, Record, identity_fields
 from dsgd_bench.report.figures import style
-from dsgd_bench.report.figures.drawing import Kind, legend
-from dsgd_bench.report.tables.lower_bounds import bound, condition, lines
+from dsgd_bench.report.figures.drawing import FigureKind, add_legend
+from dsgd_bench.report.tables.lower_bounds import (
+    condition_label,
+    configs_with_bounds,
+    lower_bound,
+)
 from dsgd_bench.report.tables.numbers import TIMES
 
 CAPTION = (
     "time per step and its lower bound on these links; dots are runs, and each bar is"
     " their median."
 )
-MEASURED = style.SPAN_COLORS["update"]
+BAR_COLOR = style.CATEGORY_COLORS["update"]
 PANELS_PER_ROW = 2
 
 
-def has_data(lines: Sequence[ConfigSummary]) -> bool:
+def has_data(configs: Sequence[ConfigSummary]) -> bool:
     """Return whether any configuration has both a lower bound and a time per step."""
-    return any(_drawn(line) for line in lines)
+    return any(_is_plottable(config) for config in configs)
 
 
-def steps_beside_bounds(lines: Sequence[ConfigSummary]) -> Figure:
+def plot_lower_bounds(configs: Sequence[ConfigSummary]) -> Figure:
     """Draw one panel per link setup and compute time, with one bar per algorithm."""
-    shown = [line for line in lines if _drawn(line)]
+    shown = [config for config in configs if _is_plottable(config)]
     panels: dict[str, list[ConfigSummary]] = {}
-    for line in shown:
-        panels.setdefault(condition(line), []).append(line)
+    for config in shown:
+        panels.setdefault(condition_label(config), []).append(config)
     columns = min(len(panels), PANELS_PER_ROW)
     rows = -(-len(panels) // columns)
-    most = max(map(len, panels.values()))
-    size = (5.8 * columns, (0.3 * most + 1.1) * rows + 0.4)
+    max_bars = max(map(len, panels.values()))
+    size = (5.8 * columns, (0.3 * max_bars + 1.1) * rows + 0.4)
     figure = Figure(figsize=size, layout="constrained")
     grid = figure.subplots(rows, columns, squeeze=False)
-    for axes, (title, chosen) in zip(grid.flat, panels.items(), strict=False):
-        _panel(axes, chosen)
+    for axes, (title, panel_configs) in zip(grid.flat, panels.items(), strict=False):
+        _plot_panel(axes, panel_configs)
         axes.set_title(title)
     for axes in list(grid.flat)[len(panels) :]:
         axes.set_visible(False)
     for axes in grid[-1, :]:
         axes.set_xlabel("time per step [ms]")
-    ink = mpl.rcParams["text.color"]
-    tick = Line2D([], [], color=ink, linestyle="", marker="|", markersize=12)
-    bar = Patch(color=MEASURED)
+    text_color = mpl.rcParams["text.color"]
+    tick = Line2D([], [], color=text_color, linestyle="", marker="|", markersize=12)
+    bar = Patch(color=BAR_COLOR)
     names = ["measured", "lower bound"]
-    legend(figure, [bar, tick], names)
+    add_legend(figure, [bar, tick], names)
     return figure
 
 
-def _drawn(line: ConfigSummary) -> bool:
-    return bool(bound(line) and line.group.values(per_step))
+def _is_plottable(config: ConfigSummary) -> bool:
+    return bool(lower_bound(config) and config.group.values(per_step))
 
 
-def _panel(axes: Axes, lines: Sequence[ConfigSummary]) -> None:
+def _plot_panel(axes: Axes, configs: Sequence[ConfigSummary]) -> None:
     """Draw one condition's bars from top to bottom, labeled with time / bound."""
-    ink = mpl.rcParams["text.color"]
+    text_color = mpl.rcParams["text.color"]
     widest = 0.0
-    for place, line in enumerate(lines):
-        measured = 1e3 * (line.group.median(per_step) or 0.0)
-        least = 1e3 * (bound(line) or 0.0)
-        axes.barh(place, measured, height=0.62, color=MEASURED)
-        axes.plot([least, least], [place - 0.4, place + 0.4], color=ink, linewidth=2)
-        runs = [1e3 * value for value in line.group.values(per_step)]
-        if len(runs) > 1:
+    for y, config in enumerate(configs):
+        measured = 1e3 * (config.group.median(per_step) or 0.0)
+        bound_ms = 1e3 * (lower_bound(config) or 0.0)
+        axes.barh(y, measured, height=0.62, color=BAR_COLOR)
+        axes.plot(
+            [bound_ms, bound_ms], [y - 0.4, y + 0.4], color=text_color, linewidth=2
+        )
+        run_times = [1e3 * value for value in config.group.values(per_step)]
+        if len(run_times) > 1:
             axes.plot(
-                runs, [place] * len(runs), "o", color=ink, alpha=0.4, markersize=4
+                run_times,
+                [y] * len(run_times),
+                "o",
+                color=text_color,
+                alpha=0.4,
+                markersize=4,
             )
-        far = max([measured, least, *runs])
-        ratio = f" {measured / least:.2f} {TIMES}"
-        axes.text(far, place, ratio, va="center", ha="left", color=ink, fontsize=8.5)
-        widest = max(widest, far)
-    axes.set_yticks(range(len(lines)), [line.algorithm for line in lines])
-    axes.set(ylim=(len(lines) - 0.4, -0.6), xlim=(0, 1.16 * widest))
+        right_edge = max([measured, bound_ms, *run_times])
+        ratio = f" {measured / bound_ms:.2f} {TIMES}"
+        axes.text(
+            right_edge, y, ratio, va="center", ha="left", color=text_color, fontsize=8.5
+        )
+        widest = max(widest, right_edge)
+    axes.set_yticks(range(len(configs)), [config.algorithm for config in configs])
+    axes.set(ylim=(len(configs) - 0.4, -0.6), xlim=(0, 1.16 * widest))
     axes.tick_params(axis="y", length=0)
     axes.grid(visible=False, axis="y")
 
 
-def records(lines: Sequence[ConfigSummary]) -> list[Record]:
+def records(configs: Sequence[ConfigSummary]) -> list[Record]:
     """Return the time per step of every run, with its lower bound."""
     return [
         {
-            FieldHeading("links and compute"): condition(line),
-            **identity_fields(line),
-            FieldHeading("repeat"): row.trial.repeat,
-            FieldHeading("time_per_step", "s"): per_step(row),
-            FieldHeading("bound", "s"): bound(line),
+            FieldHeading("links and compute"): condition_label(config),
+            **identity_fields(config),
+            FieldHeading("repeat"): run.trial.repeat,
+            FieldHeading("time_per_step", "s"): per_step(run),
+            FieldHeading("bound", "s"): lower_bound(config),
         }
-        for line in lines
-        if _drawn(line)
-        for row in line.group.rows
+        for config in configs
+        if _is_plottable(config)
+        for run in config.group.rows
     ]
 
 
-FIGURE = Kind("bounds", CAPTION, steps_beside_bounds, records, lines, has_data)
+FIGURE = FigureKind(
+    "bounds", CAPTION, plot_lower_bounds, records, configs_with_bounds, has_data
+)

@@ -13,11 +13,11 @@ if TYPE_CHECKING:
 
 FORMATS = (".png", ".svg", ".pdf", ".pgf")
 
-UNDATED = {".svg": {"Date": None}, ".pdf": {"CreationDate": None}}
+NO_TIMESTAMP = {".svg": {"Date": None}, ".pdf": {"CreationDate": None}}
 """Metadata overrides that omit timestamps, so that figure files are reproducible."""
 
 
-def check(path: Path) -> None:
+def check_extension(path: Path) -> None:
     """Validate the extension of a ``--figure`` path before any work is done.
 
     Raises
@@ -41,11 +41,11 @@ def write(path: Path, draw: "Callable[[], Figure]") -> None:
         If the figure cannot be drawn or written.
     """
     try:
-        with style.own_settings(), style.paper():
+        with style.agg_backend(), style.figure_style():
             save(draw(), path)
     except Exception as error:  # noqa: BLE001 (report any matplotlib or disk error as a message)
-        said = style.said(error)
-        raise ConfigError(f"--figure {path} cannot be written: {said}") from None
+        reason = style.describe_error(error)
+        raise ConfigError(f"--figure {path} cannot be written: {reason}") from None
 
 
 def save(figure: "Figure", path: Path) -> None:
@@ -62,5 +62,5 @@ def save(figure: "Figure", path: Path) -> None:
         pgf.save(figure, path)
         return
     with files.replacing(path) as scratch:
-        about = UNDATED.get(path.suffix)
-        figure.savefig(scratch, format=path.suffix[1:], metadata=about)
+        metadata = NO_TIMESTAMP.get(path.suffix)
+        figure.savefig(scratch, format=path.suffix[1:], metadata=metadata)

@@ -29,18 +29,18 @@ ESCAPES = str.maketrans(
 )
 """Escapes for characters that LaTeX would not print; matplotlib escapes the rest."""
 
-PAGE = r"""%% To include this figure: \usepackage{pgf} and \input{%s}
+PICTURE_TEMPLATE = r"""%% To include this figure: \usepackage{pgf} and \input{%s}
 \begingroup\makeatletter\begin{pgfpicture}
 \pgfpathrectangle{\pgfpointorigin}{\pgfqpoint{%fin}{%fin}}
 \pgfusepath{use as bounding box, clip}
 %s\end{pgfpicture}\makeatother\endgroup
 """
-IMAGE = r"""\pgftext[left,bottom,x=%fin,y=%fin]{%%
+IMAGE_TEMPLATE = r"""\pgftext[left,bottom,x=%fin,y=%fin]{%%
 \includegraphics[width=%fin,height=%fin]{%s}}
 """
 
 
-class Renderer(RendererPgf):
+class LatexFreeRenderer(RendererPgf):
     """A PGF renderer that works without LaTeX and treats all text as literal.
 
     Parameters
@@ -53,22 +53,24 @@ class Renderer(RendererPgf):
     def __init__(self, figure: "Figure", path: Path) -> None:
         super().__init__(figure, io.StringIO())  # type: ignore[no-untyped-call]
         self._path = path
-        self._ruler: Any = RendererAgg(1, 1, figure.dpi)  # type: ignore[no-untyped-call]
+        self._text_metrics: Any = RendererAgg(1, 1, figure.dpi)  # type: ignore[no-untyped-call]
 
     def get_text_width_height_descent(self, s: str, prop: Any, ismath: Any) -> Any:
         """Return the text's width, height and descent in pixels, as measured by Agg."""
-        return self._ruler.get_text_width_height_descent(s, prop, ismath)
+        return self._text_metrics.get_text_width_height_descent(s, prop, ismath)
 
     def draw_text(
-        self, gc: Any, x: float, y: float, s: str, *how: Any, **more: Any
+        self, gc: Any, x: float, y: float, s: str, *args: Any, **kwargs: Any
     ) -> None:
         """Draw text with LaTeX characters escaped, anchored as `mtext` specifies."""
-        mtext = more.get("mtext")
+        mtext = kwargs.get("mtext")
         if mtext is not None and mtext.get_verticalalignment() == "center_baseline":
-            more["mtext"] = copy(mtext)  # other formats need the original
-            more["mtext"].set_verticalalignment("center")  # PGF has no center_baseline
-        written = s.translate(ESCAPES)
-        super().draw_text(gc, x, y, written, *how, **more)  # type: ignore[no-untyped-call]
+            kwargs["mtext"] = copy(mtext)  # other formats need the original
+            kwargs["mtext"].set_verticalalignment(
+                "center"
+            )  # PGF has no center_baseline
+        escaped = s.translate(ESCAPES)
+        super().draw_text(gc, x, y, escaped, *args, **kwargs)  # type: ignore[no-untyped-call]
 
     def option_scale_image(self) -> bool:
         """Return False, so that matplotlib resamples images to their displayed size."""
@@ -84,8 +86,8 @@ class Renderer(RendererPgf):
         with files.replacing(self._path.with_name(name)) as scratch:
             imsave(scratch, im[::-1], format="png")
         height, width, _ = im.shape
-        place = tuple(each / self.dpi for each in (x, y, width, height))
-        self.fh.write(IMAGE % (*place, name))
+        box = tuple(pixels / self.dpi for pixels in (x, y, width, height))
+        self.fh.write(IMAGE_TEMPLATE % (*box, name))
 
 
 def save(figure: "Figure", path: Path) -> None:
@@ -96,7 +98,9 @@ def save(figure: "Figure", path: Path) -> None:
     OSError
         If the file cannot be written.
     """
-    renderer = Renderer(figure, path)
+    renderer = LatexFreeRenderer(figure, path)
     figure.draw(renderer)
     size = figure.get_size_inches()
-    files.write_text(path, PAGE % (path.name, *size, renderer.fh.getvalue()))
+    files.write_text(
+        path, PICTURE_TEMPLATE % (path.name, *size, renderer.fh.getvalue())
+    )

@@ -19,20 +19,25 @@ from dsgd_bench.report.figures import (
     time_breakdown,
     winners,
 )
-from dsgd_bench.report.figures.drawing import Drawing, Kind, Lines, Plan
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.figures.drawing import (
+    Configs,
+    FigureKind,
+    FigurePlan,
+    RenderedFigure,
+)
+from dsgd_bench.report.study import StudyReport
 
-LONGEST = 160
+MAX_STEM_LENGTH = 160
 """Maximum length of a figure's file name, not counting the figure kind."""
 
 
-OF_ALL: tuple[Kind[Sequence[Study]], ...] = (
+REPORT_FIGURES: tuple[FigureKind[Sequence[StudyReport]], ...] = (
     lower_bounds.FIGURE,
     simulator_validation.FIGURE,
 )
 """Figures that cover all studies of a report."""
 
-OF_STUDY: tuple[Kind[Study], ...] = (
+STUDY_FIGURES: tuple[FigureKind[StudyReport], ...] = (
     winners.FIGURE,
     performance_profile.FIGURE,
     servers.FIGURE,
@@ -40,7 +45,7 @@ OF_STUDY: tuple[Kind[Study], ...] = (
 )
 """Figures that cover all configurations of one study."""
 
-OF_CASE: tuple[Kind[Lines], ...] = (
+CASE_FIGURES: tuple[FigureKind[Configs], ...] = (
     loss.FIGURE,
     straggler.FIGURE,
     time_breakdown.FIGURE,
@@ -53,25 +58,25 @@ ON_REQUEST = frozenset({blocked_time.FIGURE.name})
 
 
 def draw(
-    studies: Sequence[Study],
+    studies: Sequence[StudyReport],
     folder: Path,
     kind: str = "",
     formats: Sequence[str] = (),
     *,
-    every: bool = False,
-) -> tuple[list[Drawing], list[str]]:
+    all_figures: bool = False,
+) -> tuple[list[RenderedFigure], list[str]]:
     """Draw every figure that the studies have data for into `folder`.
 
     Parameters
     ----------
-    studies : sequence of Study
+    studies : sequence of StudyReport
     folder : Path
         Output folder, created if necessary.
     kind : str
         Draw only this kind of figure; by default all kinds not in `ON_REQUEST`.
     formats : sequence of str
         File formats in addition to PNG, such as ``"pdf"``.
-    every : bool
+    all_figures : bool
         Whether to also draw the kinds in `ON_REQUEST`.
 
     Returns
@@ -80,45 +85,49 @@ def draw(
         The rendered figures, and a message for each drawing error or warning.
     """
     folder.mkdir(parents=True, exist_ok=True)
-    drawings: list[Drawing] = []
+    drawings: list[RenderedFigure] = []
     remarks: list[str] = []
-    left_out = frozenset() if every or kind else ON_REQUEST
-    for plan in planned(studies, folder):
-        if kind not in ("", plan.kind) or plan.kind in left_out:
+    skipped = frozenset() if all_figures or kind else ON_REQUEST
+    for plan in plan_figures(studies, folder):
+        if kind not in ("", plan.kind) or plan.kind in skipped:
             continue
         with warnings.catch_warnings(record=True) as caught:
             try:
                 drawings.append(drawing.draw(plan, formats))
             except Exception as error:  # noqa: BLE001 (one failed figure must not prevent the rest of the report)
-                remarks.append(f"{plan.path.name} was not drawn: {style.said(error)}.")
+                remarks.append(
+                    f"{plan.path.name} was not drawn: {style.describe_error(error)}."
+                )
         remarks += [f"{plan.path.name}: {warning.message}" for warning in caught]
     return drawings, remarks
 
 
-def planned(studies: Sequence[Study], folder: Path) -> Iterator[Plan]:
-    """Yield the `Plan` of every figure that the studies have data for."""
-    for each in OF_ALL:
-        yield from each.plan(studies, folder)
+def plan_figures(studies: Sequence[StudyReport], folder: Path) -> Iterator[FigurePlan]:
+    """Yield the `FigurePlan` of every figure that the studies have data for."""
+    for report_kind in REPORT_FIGURES:
+        yield from report_kind.plan(studies, folder)
     for study in studies:
-        for kind in OF_STUDY:
-            yield from kind.plan(study, folder, _stem(study.name), study.name)
-        opened = False
-        for case, lines in _cases(study):
-            words = [word for word in (study.name, *case.split(", ")) if word]
-            of = f"{study.name}, {case}" if case else study.name
-            for shown in OF_CASE:
-                for plan in shown.plan(lines, folder, _stem(*words), of):
-                    opens = shown is loss.FIGURE and not opened
-                    opened |= opens
-                    yield plan._replace(opens=study.name) if opens else plan
+        for kind in STUDY_FIGURES:
+            yield from kind.plan(study, folder, _file_stem(study.name), study.name)
+        has_lead = False
+        for case, configs in _split_by_case(study):
+            parts = [part for part in (study.name, *case.split(", ")) if part]
+            caption_prefix = f"{study.name}, {case}" if case else study.name
+            for case_kind in CASE_FIGURES:
+                for plan in case_kind.plan(
+                    configs, folder, _file_stem(*parts), caption_prefix
+                ):
+                    leads = case_kind is loss.FIGURE and not has_lead
+                    has_lead |= leads
+                    yield plan._replace(leads_study=study.name) if leads else plan
 
 
-def _cases(study: Study) -> Iterator[tuple[str, list[ConfigSummary]]]:
-    for case in dict.fromkeys(line.case for line in study.lines):
-        yield case, [line for line in study.lines if line.case == case]
+def _split_by_case(study: StudyReport) -> Iterator[tuple[str, list[ConfigSummary]]]:
+    for case in dict.fromkeys(config.case for config in study.lines):
+        yield case, [config for config in study.lines if config.case == case]
 
 
-def _stem(*words: str) -> str:
+def _file_stem(*parts: str) -> str:
     """Join words into a file name prefix, replacing special characters with ``_``."""
-    name = "".join(c if c.isalnum() or c in "-._" else "_" for c in "-".join(words))
-    return name[:LONGEST]
+    name = "".join(c if c.isalnum() or c in "-._" else "_" for c in "-".join(parts))
+    return name[:MAX_STEM_LENGTH]

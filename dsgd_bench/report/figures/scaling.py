@@ -23,66 +23,77 @@ from dsgd_bench.analysis.metrics.scaling import (
 )
 from dsgd_bench.report.export.records import FieldHeading, Record
 from dsgd_bench.report.figures import style as looks
-from dsgd_bench.report.figures.drawing import Kind, legend
+from dsgd_bench.report.figures.drawing import FigureKind, add_legend
 from dsgd_bench.report.figures.loss_axis import is_diverging
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.study import StudyReport
 
 CAPTION = (
     "excess loss, averaged over the run, against the total number of gradients, for"
     " the average model (top) and the local models (bottom). Right: speedup in steps"
     " per worker and in time to reach the same excess loss. Diverging runs are omitted."
 )
-Style = dict[int, dict[str, Any]]
+WorkerCountStyles = dict[int, dict[str, Any]]
 """Line properties for each worker count."""
 
-KINDS = {"average model": average_model_excess, "local models": local_model_excess}
+PANEL_METRICS = {
+    "average model": average_model_excess,
+    "local models": local_model_excess,
+}
 """The excess loss metric of each row of panels, keyed by its label."""
 
 
-def excess_against_gradients(curves: Sequence[ScalingCurve]) -> Figure:
+def plot_scaling(curves: Sequence[ScalingCurve]) -> Figure:
     """Draw one column of panels per algorithm, with one line per worker count."""
-    columns = [list(same) for _, same in groupby(curves, lambda each: each.algorithm)]
-    style = _style(curves)
+    columns = [
+        list(algorithm_curves)
+        for _, algorithm_curves in groupby(curves, lambda each: each.algorithm)
+    ]
+    styles = _worker_count_styles(curves)
     figure = Figure(figsize=(2.3 * len(columns) + 3.6, 6.0), layout="constrained")
     grid = figure.subplots(2, len(columns) + 1)
-    for panels, (kind, of) in zip(grid, KINDS.items(), strict=True):
-        for axes, same in zip(panels, columns, strict=False):
+    for panels, (kind, metric) in zip(grid, PANEL_METRICS.items(), strict=True):
+        for axes, algorithm_curves in zip(panels, columns, strict=False):
             axes.sharex(grid[0, 0])
             axes.sharey(panels[0])
-            _panel(axes, same, of, style)
-            _guide(axes, curves)
+            _plot_panel(axes, algorithm_curves, metric, styles)
+            _plot_theory(axes, curves)
             axes.label_outer()
         panels[0].set_ylabel(f"excess loss, {kind}")
-    for axes, same in zip(grid[0], columns, strict=False):
-        axes.set_title(same[0].algorithm)
+    for axes, algorithm_curves in zip(grid[0], columns, strict=False):
+        axes.set_title(algorithm_curves[0].algorithm)
     for axes in grid[1, :-1]:
         axes.set_xlabel("total gradients n K")
-    _speedups(grid[:, -1], columns)
-    legend(figure, _legend(style))
+    _plot_speedups(grid[:, -1], columns)
+    add_legend(figure, _legend_handles(styles))
     return figure
 
 
-def _style(curves: Sequence[ScalingCurve]) -> Style:
+def _worker_count_styles(curves: Sequence[ScalingCurve]) -> WorkerCountStyles:
     """Return a style per worker count, darker and with smaller markers as it grows.
 
     The different sizes keep markers visible where they coincide, as theory predicts.
     """
-    numbers = sorted({each.workers for each in curves})
-    shades = mpl.colormaps["viridis_r"](np.linspace(0.1, 1.0, len(numbers)))
-    sizes = np.linspace(10.0, 3.0, len(numbers))
+    worker_counts = sorted({each.workers for each in curves})
+    shades = mpl.colormaps["viridis_r"](np.linspace(0.1, 1.0, len(worker_counts)))
+    sizes = np.linspace(10.0, 3.0, len(worker_counts))
     return {
         workers: {"color": to_hex(shade), "marker": "o", "markersize": size}
-        for workers, shade, size in zip(numbers, shades, sizes, strict=True)
+        for workers, shade, size in zip(worker_counts, shades, sizes, strict=True)
     }
 
 
-def _panel(axes: Axes, same: Sequence[ScalingCurve], of: Metric, style: Style) -> None:
-    for curve in same:
-        axes.plot(curve.gradients, curve.excess(of), **style[curve.workers])
-    _logarithmic(axes)
+def _plot_panel(
+    axes: Axes,
+    algorithm_curves: Sequence[ScalingCurve],
+    metric: Metric,
+    styles: WorkerCountStyles,
+) -> None:
+    for curve in algorithm_curves:
+        axes.plot(curve.gradients, curve.excess(metric), **styles[curve.workers])
+    _set_log_scales(axes)
 
 
-def _logarithmic(axes: Axes) -> None:
+def _set_log_scales(axes: Axes) -> None:
     """Make both axes logarithmic, with labels only at powers of ten."""
     axes.set(xscale="log", yscale="log")
     for axis in (axes.xaxis, axes.yaxis):
@@ -90,58 +101,65 @@ def _logarithmic(axes: Axes) -> None:
         axis.set_minor_formatter(NullFormatter())
 
 
-def _guide(axes: Axes, curves: Sequence[ScalingCurve]) -> None:
+def _plot_theory(axes: Axes, curves: Sequence[ScalingCurve]) -> None:
     """Draw a 1 / sqrt(n K) guide line through the reference curve's last run."""
     last = reference_curve(curves).rows[-1]
-    taken = [count for curve in curves for count in curve.gradients]
-    ends = np.array([min(taken), max(taken)])
+    counts = [count for curve in curves for count in curve.gradients]
+    ends = np.array([min(counts), max(counts)])
     heights = (last.quality.excess or 0.0) * np.sqrt(last.times.gradients / ends)
     axes.plot(ends, heights, "--", color=mpl.rcParams["text.color"], linewidth=1)
 
 
-def _speedups(
+def _plot_speedups(
     panels: Sequence[Axes], columns: Sequence[Sequence[ScalingCurve]]
 ) -> None:
     """Draw each algorithm's speedup in steps (top panel) and in time (bottom panel)."""
-    every = [curve for same in columns for curve in same]
-    style = looks.series([same[0].algorithm for same in columns])
-    numbers = sorted({curve.workers for curve in every})
-    ideal = [workers / numbers[0] for workers in numbers]
-    for axes, what in zip(panels, ("steps", "seconds"), strict=True):
-        axes.plot(numbers, ideal, "--", color=mpl.rcParams["text.color"], linewidth=1)
-        for same in columns:
-            known = [(each.workers, speedup(each, every, what)) for each in same]
-            points = [(workers, times) for workers, times in known if times]
-            look = style[same[0].algorithm]
+    all_curves = [curve for algorithm_curves in columns for curve in algorithm_curves]
+    styles = looks.assign_styles(
+        [algorithm_curves[0].algorithm for algorithm_curves in columns]
+    )
+    worker_counts = sorted({curve.workers for curve in all_curves})
+    ideal = [workers / worker_counts[0] for workers in worker_counts]
+    for axes, quantity in zip(panels, ("steps", "seconds"), strict=True):
+        axes.plot(
+            worker_counts, ideal, "--", color=mpl.rcParams["text.color"], linewidth=1
+        )
+        for algorithm_curves in columns:
+            known = [
+                (each.workers, speedup(each, all_curves, quantity))
+                for each in algorithm_curves
+            ]
+            points = [(workers, factor) for workers, factor in known if factor]
+            series_style = styles[algorithm_curves[0].algorithm]
             axes.plot(
                 [workers for workers, _ in points],
-                [times for _, times in points],
-                look.dash,
-                color=look.color,
-                marker=look.marker,
+                [factor for _, factor in points],
+                series_style.dash,
+                color=series_style.color,
+                marker=series_style.marker,
                 markersize=5,
-                label=same[0].algorithm,
+                label=algorithm_curves[0].algorithm,
             )
-        _logarithmic(axes)
-        axes.set_ylabel(f"speedup in {what}")
+        _set_log_scales(axes)
+        axes.set_ylabel(f"speedup in {quantity}")
     panels[0].set_title("At equal excess loss")
     panels[1].set_xlabel("workers n")
     panels[0].legend(fontsize="small")
 
 
-def _legend(style: Style) -> list[Line2D]:
+def _legend_handles(styles: WorkerCountStyles) -> list[Line2D]:
     handles = [
-        Line2D([], [], label=f"n = {workers}", **look)
-        for workers, look in style.items()
+        Line2D([], [], label=f"n = {workers}", **series_style)
+        for workers, series_style in styles.items()
     ]
-    ink = mpl.rcParams["text.color"]
+    text_color = mpl.rcParams["text.color"]
     guide = "theory: 1/\N{SQUARE ROOT}(nK), and speedup n"
-    return [*handles, Line2D([], [], color=ink, linestyle="--", label=guide)]
+    return [*handles, Line2D([], [], color=text_color, linestyle="--", label=guide)]
 
 
-def _curves(study: Study) -> list[ScalingCurve]:
+def _stable_curves(study: StudyReport) -> list[ScalingCurve]:
     """Return the curves without diverging runs, which would flatten all others."""
-    return scaling_curves([row for row in study.rows if not is_diverging(row)])
+    return scaling_curves([run for run in study.rows if not is_diverging(run)])
 
 
 def records(curves: Sequence[ScalingCurve]) -> list[Record]:
@@ -150,15 +168,15 @@ def records(curves: Sequence[ScalingCurve]) -> list[Record]:
         {
             FieldHeading("algorithm"): curve.algorithm,
             FieldHeading("workers"): curve.workers,
-            FieldHeading("gradients", "count"): row.times.gradients,
-            FieldHeading("excess", "1"): average_model_excess(row),
-            FieldHeading("own_excess", "1"): local_model_excess(row),
+            FieldHeading("gradients", "count"): run.times.gradients,
+            FieldHeading("excess", "1"): average_model_excess(run),
+            FieldHeading("own_excess", "1"): local_model_excess(run),
             FieldHeading("speedup_steps", "1"): speedup(curve, curves, "steps"),
             FieldHeading("speedup_seconds", "1"): speedup(curve, curves, "seconds"),
         }
         for curve in curves
-        for row in curve.rows
+        for run in curve.rows
     ]
 
 
-FIGURE = Kind("scaling", CAPTION, excess_against_gradients, records, _curves)
+FIGURE = FigureKind("scaling", CAPTION, plot_scaling, records, _stable_curves)

@@ -15,8 +15,8 @@ from dsgd_bench.analysis.metrics.servers import (
     saturation_point,
 )
 from dsgd_bench.report.figures import style as looks
-from dsgd_bench.report.figures.drawing import Kind, legend
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.figures.drawing import FigureKind, add_legend
+from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import servers
 
 CAPTION = (
@@ -24,7 +24,7 @@ CAPTION = (
     " ring marks the knee, where the servers saturate."
 )
 
-Lines = dict[str, list[ServerLoad]]
+LoadCurves = dict[str, list[ServerLoad]]
 """Server loads keyed by legend label, which names the algorithm and server count."""
 
 
@@ -33,92 +33,102 @@ def has_data(loads: Sequence[ServerLoad]) -> bool:
     return len({load.workers for load in loads}) > 1
 
 
-def servers_against_workers(loads: Sequence[ServerLoad]) -> Figure:
+def plot_server_load(loads: Sequence[ServerLoad]) -> Figure:
     """Draw throughput, server idle time and traffic per algorithm and server count."""
-    lines = _lines(loads)
-    style = looks.series(list(lines))
+    curves = _group_curves(loads)
+    styles = looks.assign_styles(list(curves))
     figure = Figure(figsize=(11.6, 4.2), layout="constrained")
-    rates, idle, flows = figure.subplots(1, 3)
-    for name, line in lines.items():
-        color, marker, _ = style[name]
-        workers = [point.workers for point in line]
-        drawn = {"color": color, "marker": marker, "markersize": 6}
-        rates.plot(workers, [point.rate for point in line], **drawn)
-        _mark_knee(rates, line, color)
-        idle.plot(workers, [100 * point.waiting for point in line], **drawn)
-        flows.plot(workers, [point.bytes_in / 1e6 for point in line], **drawn)
-        sent = [point.bytes_out / 1e6 for point in line]
-        flows.plot(workers, sent, "o", markersize=11, fillstyle="none", color=color)
-    _ideal(rates, lines)
-    rates.set(title="Total throughput", ylabel="gradients per second [1/s]")
+    throughput, idle, traffic = figure.subplots(1, 3)
+    for name, curve in curves.items():
+        color, marker, _ = styles[name]
+        workers = [point.workers for point in curve]
+        properties = {"color": color, "marker": marker, "markersize": 6}
+        throughput.plot(workers, [point.rate for point in curve], **properties)
+        _mark_knee(throughput, curve, color)
+        idle.plot(workers, [100 * point.waiting for point in curve], **properties)
+        traffic.plot(workers, [point.bytes_in / 1e6 for point in curve], **properties)
+        sent = [point.bytes_out / 1e6 for point in curve]
+        traffic.plot(workers, sent, "o", markersize=11, fillstyle="none", color=color)
+    _plot_ideal(throughput, curves)
+    throughput.set(title="Total throughput", ylabel="gradients per second [1/s]")
     idle.set(title="Server idle time", ylabel="time spent waiting [%]")
     idle.set_ylim(-3, 103)
-    flows.set(title="Per server: received, sent (rings)", ylabel="traffic [MB/s]")
-    most = max(load.workers for load in loads)
-    for axes in (rates, idle, flows):
-        axes.set(xlabel="workers", xlim=(0, 1.06 * most))
-    for axes in (rates, flows):
+    traffic.set(title="Per server: received, sent (rings)", ylabel="traffic [MB/s]")
+    max_workers = max(load.workers for load in loads)
+    for axes in (throughput, idle, traffic):
+        axes.set(xlabel="workers", xlim=(0, 1.06 * max_workers))
+    for axes in (throughput, traffic):
         axes.set_ylim(bottom=0)
-    legend(figure, _legend(style))
+    add_legend(figure, _legend_handles(styles))
     return figure
 
 
-def _lines(loads: Sequence[ServerLoad]) -> Lines:
+def _group_curves(loads: Sequence[ServerLoad]) -> LoadCurves:
     """Group the loads into curves by legend label, fewest servers first."""
     return {
-        f"{algorithm}, {servers} server{'s' * (servers > 1)}": list(line)
-        for (algorithm, servers), line in groupby(
+        f"{algorithm}, {servers} server{'s' * (servers > 1)}": list(curve)
+        for (algorithm, servers), curve in groupby(
             median_loads(loads), lambda point: (point.algorithm, point.servers)
         )
     }
 
 
-def _ideal(axes: Axes, lines: Lines) -> None:
+def _plot_ideal(axes: Axes, curves: LoadCurves) -> None:
     """Draw the ideal throughput without waiting, and limit the y axis to the data."""
-    every = [point for line in lines.values() for point in line]
-    pace = max(point.unhindered / point.workers for point in every)
-    most = max(point.workers for point in every)
-    ink = mpl.rcParams["text.color"]
-    axes.plot((0, most), (0, pace * most), color=ink, linestyle="--", linewidth=1)
-    axes.set_ylim(top=min(pace * most, 1.3 * max(point.rate for point in every)))
+    loads = [point for curve in curves.values() for point in curve]
+    per_worker = max(point.unhindered / point.workers for point in loads)
+    max_workers = max(point.workers for point in loads)
+    text_color = mpl.rcParams["text.color"]
+    axes.plot(
+        (0, max_workers),
+        (0, per_worker * max_workers),
+        color=text_color,
+        linestyle="--",
+        linewidth=1,
+    )
+    axes.set_ylim(
+        top=min(per_worker * max_workers, 1.3 * max(point.rate for point in loads))
+    )
 
 
-def _mark_knee(axes: Axes, line: Sequence[ServerLoad], color: str) -> None:
+def _mark_knee(axes: Axes, curve: Sequence[ServerLoad], color: str) -> None:
     """Mark and label the knee, where ideal throughput equals the measured maximum."""
-    found = saturation_point(line)
-    if found is None:
+    workers = saturation_point(curve)
+    if workers is None:
         return
-    height = max(point.rate for point in line)
-    axes.plot(found, height, "o", markersize=11, fillstyle="none", color=color)
-    lift = -10 if line[0].servers == 1 else 5  # separate the labels of nearby knees
+    height = max(point.rate for point in curve)
+    axes.plot(workers, height, "o", markersize=11, fillstyle="none", color=color)
+    offset = -10 if curve[0].servers == 1 else 5  # separate the labels of nearby knees
     axes.annotate(
-        f"{found:.1f}",
-        (found, height),
-        xytext=(-9, lift),
+        f"{workers:.1f}",
+        (workers, height),
+        xytext=(-9, offset),
         textcoords="offset points",
         ha="right",
         color=color,
     )
 
 
-def _legend(style: looks.Series) -> list[Line2D]:
-    ink = mpl.rcParams["text.color"]
+def _legend_handles(styles: looks.SeriesStyles) -> list[Line2D]:
+    text_color = mpl.rcParams["text.color"]
     handles = [
         Line2D([], [], color=color, marker=marker, label=name)
-        for name, (color, marker, _) in style.items()
+        for name, (color, marker, _) in styles.items()
     ]
     ring: dict[str, Any] = {"marker": "o", "markersize": 11, "fillstyle": "none"}
     return [
         *handles,
-        Line2D([], [], color=ink, linestyle="--", label="ideal: no waiting"),
-        Line2D([], [], color=ink, linestyle="", label="knee (saturation)", **ring),
+        Line2D([], [], color=text_color, linestyle="--", label="ideal: no waiting"),
+        Line2D(
+            [], [], color=text_color, linestyle="", label="knee (saturation)", **ring
+        ),
     ]
 
 
-def _loads(study: Study) -> Sequence[ServerLoad]:
+def _loads(study: StudyReport) -> Sequence[ServerLoad]:
     return study.loads
 
 
-FIGURE = Kind(
-    "servers", CAPTION, servers_against_workers, servers.records, _loads, has_data
+FIGURE = FigureKind(
+    "servers", CAPTION, plot_server_load, servers.records, _loads, has_data
 )

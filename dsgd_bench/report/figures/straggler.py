@@ -16,7 +16,13 @@ from dsgd_bench.report.export.records import (
     identity_fields,
 )
 from dsgd_bench.report.figures import style as looks
-from dsgd_bench.report.figures.drawing import Kind, Lines, legend, lines_of, plain_log
+from dsgd_bench.report.figures.drawing import (
+    Configs,
+    FigureKind,
+    add_legend,
+    identity,
+    label_log_axis,
+)
 from dsgd_bench.report.tables.numbers import TIMES
 
 CAPTION = (
@@ -27,152 +33,169 @@ CAPTION = (
 TOLERANCE = 0.05
 """Relative half-width of the acceptance band around the asynchronous prediction."""
 
-SPREAD = 1.35
+MAX_MARKER_SPREAD = 1.35
 """Largest factor over which markers at the same slowdown are spread horizontally."""
 
 
-def has_data(lines: Lines) -> bool:
+def has_data(configs: Configs) -> bool:
     """Return whether any configuration with a straggler has a baseline without one."""
     return any(
-        line.relative_to_baseline and (line.group.first.trial.slow_factor or 1.0) > 1.0
-        for line in lines
+        config.relative_to_baseline
+        and (config.group.first.trial.slow_factor or 1.0) > 1.0
+        for config in configs
     )
 
 
-def epoch_against_slowdown(lines: Lines) -> Figure:
+def plot_slowdown(configs: Configs) -> Figure:
     """Draw time per epoch relative to the no-slowdown baseline, with predictions."""
-    shown = _shown(lines)
-    free = [x for x in shown if x.group.first.trial.keeps_step is False]
-    figure = Figure(figsize=(10 if free else 5.6, 4.6), layout="constrained")
-    panels = figure.subplots(1, 2 if free else 1, squeeze=False)[0]
-    style = looks.series([line.algorithm for line in lines])
-    worst = max(line.group.first.trial.slow_factor or 1.0 for line in shown)
+    shown = _plottable_configs(configs)
+    asynchronous = [x for x in shown if x.group.first.trial.keeps_step is False]
+    figure = Figure(figsize=(10 if asynchronous else 5.6, 4.6), layout="constrained")
+    panels = figure.subplots(1, 2 if asynchronous else 1, squeeze=False)[0]
+    styles = looks.assign_styles([config.algorithm for config in configs])
+    worst = max(config.group.first.trial.slow_factor or 1.0 for config in shown)
     factors = np.geomspace(1.0, worst, 100)
-    _models(panels[0], shown, factors)
-    _points(panels[0], shown, style)
+    _plot_predictions(panels[0], shown, factors)
+    _plot_measured(panels[0], shown, styles)
     panels[0].set(xscale="log", yscale="log", title="All algorithms (log scale)")
     panels[0].set_ylabel(f"slowdown in time per epoch [{TIMES}]")
-    plain_log(panels[0].yaxis)
-    if free:
-        _models(panels[1], free, factors, band=TOLERANCE)
-        _points(panels[1], free, style)
+    label_log_axis(panels[0].yaxis)
+    if asynchronous:
+        _plot_predictions(panels[1], asynchronous, factors, band=TOLERANCE)
+        _plot_measured(panels[1], asynchronous, styles)
         panels[1].set(xscale="log", title="Asynchronous algorithms")
         panels[1].margins(y=0.15)
     for axes in panels:
         axes.set_xlabel(f"slowdown of the straggler [{TIMES}] (log scale)")
-        plain_log(axes.xaxis)
-    legend(figure, _legend(panels, style))
+        label_log_axis(axes.xaxis)
+    add_legend(figure, _legend_handles(panels, styles))
     return figure
 
 
-def _shown(lines: Lines) -> Lines:
+def _plottable_configs(configs: Configs) -> Configs:
     """Return the configurations with a slowdown factor and a no-slowdown baseline."""
     return [
-        line
-        for line in lines
-        if line.group.first.trial.slow_factor and line.relative_to_baseline
+        config
+        for config in configs
+        if config.group.first.trial.slow_factor and config.relative_to_baseline
     ]
 
 
-def _legend(panels: Sequence[Axes], style: looks.Series) -> list[Any]:
+def _legend_handles(panels: Sequence[Axes], styles: looks.SeriesStyles) -> list[Any]:
     """Return one handle per label: algorithms, then predictions, then paper results."""
     pairs = [zip(*axes.get_legend_handles_labels(), strict=True) for axes in panels]
     named = {label: handle for pair in pairs for handle, label in pair}
     order = sorted(
-        named, key=lambda name: (name not in style, not name.startswith("predicted"))
+        named, key=lambda name: (name not in styles, not name.startswith("predicted"))
     )
     return [named[label] for label in order]
 
 
-def _models(
-    axes: Axes, lines: Lines, factors: np.ndarray, *, band: float = 0.0
+def _plot_predictions(
+    axes: Axes, configs: Configs, factors: np.ndarray, *, band: float = 0.0
 ) -> None:
     """Draw the predicted slowdown of synchronous and asynchronous algorithms."""
-    row = max(
-        (line.group.first for line in lines), key=lambda row: row.trial.slow_ranks
+    run = max(
+        (config.group.first for config in configs), key=lambda run: run.trial.slow_ranks
     )
-    kinds = {line.group.first.trial.keeps_step for line in lines}
-    ink = mpl.rcParams["text.color"]
+    kinds = {config.group.first.trial.keeps_step for config in configs}
+    text_color = mpl.rcParams["text.color"]
     for kind, name, dash in (
         (True, "predicted: synchronous", "-"),
         (False, "predicted: asynchronous", "--"),
     ):
         if kind not in kinds:
             continue
-        modeled = np.array(
+        predicted = np.array(
             [
                 straggler.predicted_slowdown(
-                    row.trial.workers, row.trial.slow_ranks, s, synchronous=kind
+                    run.trial.workers, run.trial.slow_ranks, s, synchronous=kind
                 )
                 for s in factors
             ]
         )
-        axes.plot(factors, modeled, color=ink, linestyle=dash, linewidth=1, label=name)
+        axes.plot(
+            factors,
+            predicted,
+            color=text_color,
+            linestyle=dash,
+            linewidth=1,
+            label=name,
+        )
         if band:
-            low, high = modeled * (1 - band), modeled * (1 + band)
+            low, high = predicted * (1 - band), predicted * (1 + band)
             label = f"predicted ± {100 * band:.0f} %"
             axes.fill_between(
-                factors, low, high, color=ink, alpha=0.1, linewidth=0, label=label
+                factors,
+                low,
+                high,
+                color=text_color,
+                alpha=0.1,
+                linewidth=0,
+                label=label,
             )
 
 
-def _points(axes: Axes, lines: Lines, style: looks.Series) -> None:
+def _plot_measured(axes: Axes, configs: Configs, styles: looks.SeriesStyles) -> None:
     """Draw the measured ratios, offset to avoid overlap, and the published ratios."""
-    labels = list(dict.fromkeys(line.algorithm for line in lines))
-    for line in lines:
-        found, factor = line.relative_to_baseline, line.group.first.trial.slow_factor
-        if found is None or factor is None:
+    labels = list(dict.fromkeys(config.algorithm for config in configs))
+    for config in configs:
+        slowdown, factor = (
+            config.relative_to_baseline,
+            config.group.first.trial.slow_factor,
+        )
+        if slowdown is None or factor is None:
             continue
-        color, marker, _ = style[line.algorithm]
-        apart = min(1.05, SPREAD ** (1 / len(labels)))
-        aside = apart ** (labels.index(line.algorithm) - (len(labels) - 1) / 2)
+        color, marker, _ = styles[config.algorithm]
+        spacing = min(1.05, MAX_MARKER_SPREAD ** (1 / len(labels)))
+        offset = spacing ** (labels.index(config.algorithm) - (len(labels) - 1) / 2)
         axes.errorbar(
-            factor * aside,
-            found.value,
-            yerr=[[found.value - found.low], [found.high - found.value]],
+            factor * offset,
+            slowdown.value,
+            yerr=[[slowdown.value - slowdown.low], [slowdown.high - slowdown.value]],
             color=color,
             marker=marker,
             linestyle="",
             markersize=6,
             capsize=3,
-            label=line.algorithm,
+            label=config.algorithm,
         )
-    _paper_points(axes, lines)
+    _plot_published(axes, configs)
 
 
-def _paper_points(axes: Axes, lines: Lines) -> None:
+def _plot_published(axes: Axes, configs: Configs) -> None:
     """Draw the AD-PSGD paper's results as open markers, if the setup matches it."""
-    ink = mpl.rcParams["text.color"]
+    text_color = mpl.rcParams["text.color"]
     drawn = set()
-    for line in lines:
-        points = straggler.published_points(line.group.first.trial.facts)
-        if line.paper is None or points[0].algorithm in drawn:
+    for config in configs:
+        points = straggler.published_points(config.group.first.trial.facts)
+        if config.paper is None or points[0].algorithm in drawn:
             continue
         drawn.add(points[0].algorithm)
         axes.plot(
             [point.factor for point in points],
             [point.ratio for point in points],
             linestyle="",
-            marker="o" if line.group.first.trial.keeps_step else "D",
+            marker="o" if config.group.first.trial.keeps_step else "D",
             markersize=11,
             markerfacecolor="none",
-            color=ink,
+            color=text_color,
             label=f"AD-PSGD paper: {points[0].algorithm}",
         )
 
 
-def records(lines: Lines) -> list[Record]:
+def records(configs: Configs) -> list[Record]:
     """Return each configuration's measured, predicted and published slowdown."""
     return [
         {
-            **identity_fields(line),
-            FieldHeading("slow_factor", "1"): line.group.first.trial.slow_factor,
-            **estimate_fields("own_slowdown", "1", line.relative_to_baseline),
-            FieldHeading("model_slowdown", "1"): line.predicted_slowdown,
-            FieldHeading("paper_slowdown", "1"): line.paper,
+            **identity_fields(config),
+            FieldHeading("slow_factor", "1"): config.group.first.trial.slow_factor,
+            **estimate_fields("own_slowdown", "1", config.relative_to_baseline),
+            FieldHeading("model_slowdown", "1"): config.predicted_slowdown,
+            FieldHeading("paper_slowdown", "1"): config.paper,
         }
-        for line in _shown(lines)
+        for config in _plottable_configs(configs)
     ]
 
 
-FIGURE = Kind("slowdown", CAPTION, epoch_against_slowdown, records, lines_of, has_data)
+FIGURE = FigureKind("slowdown", CAPTION, plot_slowdown, records, identity, has_data)

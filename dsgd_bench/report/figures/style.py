@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Literal, NamedTuple
 
-SPAN_COLORS = {
+CATEGORY_COLORS = {
     "compute": "#009e73",
     "injected": "#e69f00",
     "waiting": "#d55e00",
@@ -22,24 +22,24 @@ SPAN_COLORS = {
 }
 """Color of each time category, shared by the figures and the HTML page."""
 
-HEAT = ("#00204d", "#7c7b78", "#ffea46")
+HEAT_COLORS = ("#00204d", "#7c7b78", "#ffea46")
 """Heat map colors from 0 to 100 %, close to matplotlib's colorblind-safe cividis."""
 
-SERIES = ("#d55e00", "#0072b2", "#009e73", "#cc79a7", "#e69f00", "#56b4e9")
+SERIES_COLORS = ("#d55e00", "#0072b2", "#009e73", "#cc79a7", "#e69f00", "#56b4e9")
 MARKERS = ("o", "D", "s", "^", "v", "P")
 
-BACKGROUND, INK, FAINT = "#ffffff", "#23272e", "#b8bec7"
+BACKGROUND, TEXT_COLOR, GRID_COLOR = "#ffffff", "#23272e", "#b8bec7"
 WHITE = "#fdfdfd"
 """An off-white that the dark theme does not replace, unlike `BACKGROUND`."""
-_DARK = {BACKGROUND: "#1b1f26", INK: "#dfe3e9", FAINT: "#59616e"}
-_INKED = (
+_DARK_COLORS = {BACKGROUND: "#1b1f26", TEXT_COLOR: "#dfe3e9", GRID_COLOR: "#59616e"}
+_TEXT_COLOR_PARAMS = (
     "text.color",
     "axes.labelcolor",
     "axes.titlecolor",
     "xtick.color",
     "ytick.color",
 )
-_COMMON: dict[str, Any] = {
+_COMMON_PARAMS: dict[str, Any] = {
     "font.family": ["DejaVu Sans"],  # bundled with matplotlib
     "text.parse_math": False,  # print "$" in labels literally
     "font.size": 10.0,
@@ -60,27 +60,27 @@ _COMMON: dict[str, Any] = {
 }
 
 
-PAPER: dict[Any, Any] = {
-    **_COMMON,
-    **dict.fromkeys(_INKED, INK),
+RC_PARAMS: dict[Any, Any] = {
+    **_COMMON_PARAMS,
+    **dict.fromkeys(_TEXT_COLOR_PARAMS, TEXT_COLOR),
     "figure.facecolor": BACKGROUND,
     "axes.facecolor": BACKGROUND,
     "savefig.facecolor": BACKGROUND,
-    "axes.edgecolor": FAINT,
-    "grid.color": FAINT,
+    "axes.edgecolor": GRID_COLOR,
+    "grid.color": GRID_COLOR,
     "grid.alpha": 0.45,
 }
 """Overrides of matplotlib's default ``rcParams``."""
 
-UNTOUCHED = ("backend", "interactive", "timezone", "toolbar")
-"""``rcParams`` for interactive display, which `paper` does not reset."""
+INTERACTIVE_PARAMS = ("backend", "interactive", "timezone", "toolbar")
+"""``rcParams`` for interactive display, which `figure_style` does not reset."""
 
-DASHES: tuple[Literal["-", "--", ":", "-."], ...] = ("-", "--", ":", "-.")
+LINE_STYLES: tuple[Literal["-", "--", ":", "-."], ...] = ("-", "--", ":", "-.")
 """Line styles, one for each cycle through the colors."""
 
 
 @contextmanager
-def own_settings() -> Iterator[None]:
+def agg_backend() -> Iterator[None]:
     """Force the Agg backend for imports of matplotlib inside a ``with`` block.
 
     An unknown ``MPLBACKEND``, such as one set by a notebook, makes the import fail.
@@ -99,31 +99,33 @@ def own_settings() -> Iterator[None]:
 
 
 @contextmanager
-def paper() -> Iterator[None]:
-    """Apply matplotlib's defaults, overridden by `PAPER`, inside a ``with`` block."""
+def figure_style() -> Iterator[None]:
+    """Apply matplotlib's defaults, overridden by `RC_PARAMS`, inside a ``with`` block."""
     import matplotlib as mpl
 
     # dict.items bypasses the RcParams lookup, which warns about deprecated keys.
-    own = {
+    defaults = {
         name: value
         for name, value in dict.items(mpl.rcParamsDefault)
-        if name not in UNTOUCHED
+        if name not in INTERACTIVE_PARAMS
     }
-    with mpl.rc_context({**own, **PAPER}):
+    with mpl.rc_context({**defaults, **RC_PARAMS}):
         yield
 
 
-def said(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """Return an error's message on one line, with its type unless it is `OSError`."""
-    words = " ".join(str(error).split()) or type(error).__name__
-    return words if isinstance(error, OSError) else f"{type(error).__name__}: {words}"
+    message = " ".join(str(error).split()) or type(error).__name__
+    return (
+        message if isinstance(error, OSError) else f"{type(error).__name__}: {message}"
+    )
 
 
-def for_both_papers(svg: str) -> str:
+def add_dark_mode(svg: str) -> str:
     """Add CSS to an SVG that switches its colors when the viewer prefers dark mode."""
     rules = "".join(
         f'[style*="{part}: {light}"]{{{part}:{dark}!important}}'
-        for light, dark in _DARK.items()
+        for light, dark in _DARK_COLORS.items()
         for part in ("fill", "stroke")
     )
     dark_page = f"@media (prefers-color-scheme:dark){{{rules}}}"
@@ -131,7 +133,7 @@ def for_both_papers(svg: str) -> str:
     return svg.replace("*{", f"{dark_page}*{{", 1)
 
 
-class Look(NamedTuple):
+class SeriesStyle(NamedTuple):
     """The color, marker and line style that identify one algorithm."""
 
     color: str
@@ -139,24 +141,26 @@ class Look(NamedTuple):
     dash: Literal["-", "--", ":", "-."]
 
 
-Series = Mapping[str, Look]
+SeriesStyles = Mapping[str, SeriesStyle]
 """The style of each algorithm, keyed by its label."""
 
 
-def series(labels: Sequence[str]) -> Series:
+def assign_styles(labels: Sequence[str]) -> SeriesStyles:
     """Assign a style to each algorithm label, in order of appearance.
 
     When the colors run out, they repeat with different markers and line styles.
     """
-    found = {}
+    styles = {}
     for i, label in enumerate(dict.fromkeys(labels)):
-        again, color = divmod(i, len(SERIES))
-        marker = MARKERS[(color + again) % len(MARKERS)]
-        found[label] = Look(SERIES[color], marker, DASHES[again % len(DASHES)])
-    return found
+        cycle, color = divmod(i, len(SERIES_COLORS))
+        marker = MARKERS[(color + cycle) % len(MARKERS)]
+        styles[label] = SeriesStyle(
+            SERIES_COLORS[color], marker, LINE_STYLES[cycle % len(LINE_STYLES)]
+        )
+    return styles
 
 
-def ink_on(color: str) -> str:
+def contrasting_color(color: str) -> str:
     """Return black or white, whichever is easier to read on `color`."""
     red, green, blue = (int(color[i : i + 2], 16) for i in (1, 3, 5))
     return "#000000" if 0.3 * red + 0.59 * green + 0.11 * blue > 128 else WHITE

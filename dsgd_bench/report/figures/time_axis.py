@@ -7,7 +7,7 @@ from typing import NamedTuple
 HEADROOM = 1.6
 """Length of a shortened axis, as a multiple of the latest time to target.
 
-It exceeds `verdict.CONTROL_FACTOR`, so a control that causes a warning is visible.
+It exceeds `verdict.MAX_CONTROL_RATIO`, so a control that causes a warning is visible.
 """
 
 LOG_RANGE = 6.0
@@ -54,7 +54,7 @@ class TimeAxis(NamedTuple):
         return [0.0, *(time for time in times if time <= self.right)]
 
 
-def fitted(crossings: Sequence[float], end: float) -> TimeAxis:
+def fit_axis(crossings: Sequence[float], end: float) -> TimeAxis:
     """Return an axis that ends soon after the latest crossing.
 
     Parameters

@@ -9,103 +9,115 @@ from matplotlib.figure import Figure
 
 from dsgd_bench.report.export.records import FieldHeading, Record, identity_fields
 from dsgd_bench.report.figures import style
-from dsgd_bench.report.figures.drawing import Kind, Lines, legend, lines_of
-from dsgd_bench.report.tables.results import TIME_COLUMNS, shown_shares
+from dsgd_bench.report.figures.drawing import Configs, FigureKind, add_legend, identity
+from dsgd_bench.report.tables.results import TIME_CATEGORIES, time_fractions
 
-DOTS = 200
+MAX_DOTS = 200
 """Maximum number of dots per run. With more ranks, evenly spaced quantiles of the step
 count are drawn, including both extremes; 100,000 dots would make a 20 MB page."""
 
 CAPTION = "time breakdown and load balance of the ranks, over all runs."
 
 
-def has_data(lines: Lines) -> bool:
+def has_data(configs: Configs) -> bool:
     """Return whether any configuration has a time breakdown."""
-    return any(line.group.shares for line in lines)
+    return any(config.group.shares for config in configs)
 
 
-def where_time_went(lines: Lines) -> Figure:
+def plot_time_breakdown(configs: Configs) -> Figure:
     """Draw each configuration's time breakdown as a bar, and its steps per rank."""
-    shown = [line for line in lines if line.group.shares]
-    places, heads = _places(shown)
-    height = 0.34 * (max(places) + 2) + 1.3
+    shown = [config for config in configs if config.group.shares]
+    positions, headings = _bar_positions(shown)
+    height = 0.34 * (max(positions) + 2) + 1.3
     figure = Figure(figsize=(9.6, height), layout="constrained")
     bars, dots = figure.subplots(1, 2, sharey=True, width_ratios=(3, 1))
     left = np.zeros(len(shown))
-    for span in TIME_COLUMNS:
-        color = style.SPAN_COLORS[span]
-        parts = np.array([100.0 * shown_shares(line.group)[span] for line in shown])
-        bars.barh(places, parts, left=left, height=0.74, color=color, label=span)
-        for place, start, part in zip(places, left, parts, strict=True):
+    for category in TIME_CATEGORIES:
+        color = style.CATEGORY_COLORS[category]
+        parts = np.array(
+            [100.0 * time_fractions(config.group)[category] for config in shown]
+        )
+        bars.barh(positions, parts, left=left, height=0.74, color=color, label=category)
+        for position, start, part in zip(positions, left, parts, strict=True):
             if part >= 6.0:
-                middle, ink = (start + part / 2, place), style.ink_on(color)
+                middle, text_color = (
+                    (start + part / 2, position),
+                    style.contrasting_color(color),
+                )
                 bars.annotate(
-                    f"{part:.0f}", middle, ha="center", va="center", color=ink, size=8.5
+                    f"{part:.0f}",
+                    middle,
+                    ha="center",
+                    va="center",
+                    color=text_color,
+                    size=8.5,
                 )
         left += parts
-    for place, head in heads:
-        bars.annotate(head, (0.3, place), va="center", weight="bold", size=9)
-    bars.set_yticks(places, [line.algorithm for line in shown])
-    bars.set(xlim=(0, 100), ylim=(max(places) + 0.7, -0.6))
+    for position, heading in headings:
+        bars.annotate(heading, (0.3, position), va="center", weight="bold", size=9)
+    bars.set_yticks(positions, [config.algorithm for config in shown])
+    bars.set(xlim=(0, 100), ylim=(max(positions) + 0.7, -0.6))
     bars.set_xlabel("fraction of the step time [%]")
     bars.tick_params(axis="y", length=0)
     bars.grid(visible=False, axis="y")
-    _work_shares(dots, shown, places)
-    legend(figure, *bars.get_legend_handles_labels())
+    _plot_load_balance(dots, shown, positions)
+    add_legend(figure, *bars.get_legend_handles_labels())
     return figure
 
 
-def _places(lines: Lines) -> tuple[list[float], list[tuple[float, str]]]:
+def _bar_positions(configs: Configs) -> tuple[list[float], list[tuple[float, str]]]:
     """Return the y positions of the bars, and of the heading above each slowdown."""
-    places: list[float] = []
-    heads: list[tuple[float, str]] = []
+    positions: list[float] = []
+    headings: list[tuple[float, str]] = []
     height, last = 0.0, None
-    for line in lines:
-        slowdown = line.group.first.trial.slowdown
+    for config in configs:
+        slowdown = config.group.first.trial.slowdown
         if slowdown != last:
-            height += 0.35 if heads else 0.0
-            heads.append((height, slowdown if slowdown != "none" else "no slowdown"))
+            height += 0.35 if headings else 0.0
+            headings.append((height, slowdown if slowdown != "none" else "no slowdown"))
             height, last = height + 0.85, slowdown
-        places.append(height)
+        positions.append(height)
         height += 1.0
-    return places, heads
+    return positions, headings
 
 
-def _work_shares(axes: Axes, lines: Lines, places: Sequence[float]) -> None:
-    """Draw step counts relative to the run's mean, for at most `DOTS` ranks per run."""
-    ink = mpl.rcParams["text.color"]
-    most = 1.0
-    for line, place in zip(lines, places, strict=True):
-        for row in line.group.rows:
-            done = np.array(row.times.steps_per_rank, dtype=np.float64)
-            if not done.any():
+def _plot_load_balance(
+    axes: Axes, configs: Configs, positions: Sequence[float]
+) -> None:
+    """Draw step counts relative to the run's mean, for at most `MAX_DOTS` ranks per run."""
+    text_color = mpl.rcParams["text.color"]
+    max_ratio = 1.0
+    for config, position in zip(configs, positions, strict=True):
+        for run in config.group.rows:
+            steps = np.array(run.times.steps_per_rank, dtype=np.float64)
+            if not steps.any():
                 continue
-            shown = np.linspace(0, done.size - 1, min(done.size, DOTS))
-            ratio = np.sort(done / done.mean())[shown.round().astype(int)]
-            most = max(most, ratio[-1])
-            heights = np.full(ratio.size, place)
-            axes.plot(ratio, heights, "o", color=ink, alpha=0.35, markersize=5)
-    axes.set(xlim=(-0.06 * most, 1.15 * most))
+            shown = np.linspace(0, steps.size - 1, min(steps.size, MAX_DOTS))
+            ratio = np.sort(steps / steps.mean())[shown.round().astype(int)]
+            max_ratio = max(max_ratio, ratio[-1])
+            heights = np.full(ratio.size, position)
+            axes.plot(ratio, heights, "o", color=text_color, alpha=0.35, markersize=5)
+    axes.set(xlim=(-0.06 * max_ratio, 1.15 * max_ratio))
     axes.set_xlabel("steps per rank / mean")
     axes.tick_params(axis="y", length=0)
     axes.spines["left"].set_visible(False)
 
 
-def records(lines: Lines) -> Iterator[Record]:
+def records(configs: Configs) -> Iterator[Record]:
     """Yield each rank's step count per run, with its configuration's time breakdown."""
     return (
         {
-            **identity_fields(line),
-            FieldHeading("repeat"): row.trial.repeat,
+            **identity_fields(config),
+            FieldHeading("repeat"): run.trial.repeat,
             FieldHeading("rank"): rank,
             FieldHeading("steps", "count"): steps,
-            **{FieldHeading(span, "1"): part for span, part in shares.items()},
+            **{FieldHeading(category, "1"): part for category, part in shares.items()},
         }
-        for line in lines
-        if (shares := shown_shares(line.group))
-        for row in line.group.rows
-        for rank, steps in enumerate(row.times.steps_per_rank)
+        for config in configs
+        if (shares := time_fractions(config.group))
+        for run in config.group.rows
+        for rank, steps in enumerate(run.times.steps_per_rank)
     )
 
 
-FIGURE = Kind("time", CAPTION, where_time_went, records, lines_of, has_data)
+FIGURE = FigureKind("time", CAPTION, plot_time_breakdown, records, identity, has_data)

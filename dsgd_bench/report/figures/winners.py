@@ -16,17 +16,17 @@ from dsgd_bench.analysis.comparison import REFERENCE
 from dsgd_bench.analysis.winners import WinnerCell, WinnerMap
 from dsgd_bench.report.export.records import FieldHeading, Record
 from dsgd_bench.report.figures import style as looks
-from dsgd_bench.report.figures.drawing import Kind
+from dsgd_bench.report.figures.drawing import FigureKind
 from dsgd_bench.report.tables import winners as winners_table
 
 CAPTION = (
     "the fastest algorithm for each pair of settings, and its speedup vs."
     f" {REFERENCE}; a stronger color means a larger speedup."
 )
-LETTERS = 13
+MAX_LABEL_CHARACTERS = 13
 """Maximum number of characters per line of an algorithm's name in a cell."""
 
-PAPER, PALE, FULL = "#ffffff", 0.3, 3.0
+EMPTY_COLOR, MIN_TINT, FULL_TINT_SPEEDUP = "#ffffff", 0.3, 3.0
 """Color of a cell without a winner, strength of the winner's color at a speedup of 1,
 and the speedup at which the color reaches full strength."""
 
@@ -34,27 +34,27 @@ Edge = tuple[tuple[float, float], tuple[float, float]]
 """A line segment as ``((x0, x1), (y0, y1))``."""
 
 
-def winners(found: WinnerMap) -> Figure:
+def plot_winner_map(grid: WinnerMap) -> Figure:
     """Draw one colored cell per pair of values, labeled with the winner's name."""
-    across, down = found.values(0), found.values(1)
-    size = (1.4 + 1.25 * len(across), 1.1 + 0.75 * len(down))
+    x_values, y_values = grid.values(0), grid.values(1)
+    size = (1.4 + 1.25 * len(x_values), 1.1 + 0.75 * len(y_values))
     figure = Figure(figsize=size, layout="constrained")
     axes = figure.subplots()
     # The most frequent winners get the first, most distinguishable colors.
-    cells = Counter(cell.winner for cell in found.cells.values())
-    style = looks.series([name for name, _ in cells.most_common() if name])
-    for (x, y), cell in found.cells.items():
-        color = _tint(style[cell.winner].color, cell) if cell.winner else PAPER
-        _cell(axes, across.index(x), down.index(y), color, _words(cell))
-    for horizontal, vertical in _edges(found):
+    cells = Counter(cell.winner for cell in grid.cells.values())
+    styles = looks.assign_styles([name for name, _ in cells.most_common() if name])
+    for (x, y), cell in grid.cells.items():
+        color = _tint(styles[cell.winner].color, cell) if cell.winner else EMPTY_COLOR
+        _draw_cell(axes, x_values.index(x), y_values.index(y), color, _cell_label(cell))
+    for horizontal, vertical in _edges(grid):
         axes.plot(horizontal, vertical, color=mpl.rcParams["text.color"], linewidth=2.5)
-    for axis, key, values in ((axes.xaxis, 0, across), (axes.yaxis, 1, down)):
-        name = found.keys[key]
-        shown = [winners_table.value(name, value) for value in values]
+    for axis, key, values in ((axes.xaxis, 0, x_values), (axes.yaxis, 1, y_values)):
+        name = grid.keys[key]
+        shown = [winners_table.format_value(name, value) for value in values]
         axis.set_ticks(range(len(values)), shown)
-        axis.set_label_text(winners_table.name(name))
+        axis.set_label_text(winners_table.setting_label(name))
         axis.set_tick_params(length=0)
-    axes.set(xlim=(-0.5, len(across) - 0.5), ylim=(-0.5, len(down) - 0.5))
+    axes.set(xlim=(-0.5, len(x_values) - 0.5), ylim=(-0.5, len(y_values) - 0.5))
     axes.spines[:].set_visible(False)
     axes.grid(visible=False)
     return figure
@@ -62,51 +62,57 @@ def winners(found: WinnerMap) -> Figure:
 
 def _tint(color: str, cell: WinnerCell) -> str:
     """Return the winner's color, paler for a smaller speedup."""
-    gained = FULL if cell.speedup is None else max(cell.speedup, 1.0)
-    share = PALE + (1 - PALE) * min(1.0, log(gained) / log(FULL))
-    full, paper = np.array(to_rgb(color)), np.array(to_rgb(PAPER))
-    return to_hex(share * full + (1 - share) * paper)
+    speedup = FULL_TINT_SPEEDUP if cell.speedup is None else max(cell.speedup, 1.0)
+    strength = MIN_TINT + (1 - MIN_TINT) * min(
+        1.0, log(speedup) / log(FULL_TINT_SPEEDUP)
+    )
+    full, background = np.array(to_rgb(color)), np.array(to_rgb(EMPTY_COLOR))
+    return to_hex(strength * full + (1 - strength) * background)
 
 
-def _words(cell: WinnerCell) -> str:
+def _cell_label(cell: WinnerCell) -> str:
     """Return a cell's label: the winner's name, wrapped to fit, and its speedup."""
-    lines = textwrap.wrap(cell.winner or "not reached", LETTERS)
-    return "\n".join(filter(None, (*lines, winners_table.gain(cell))))
+    lines = textwrap.wrap(cell.winner or "not reached", MAX_LABEL_CHARACTERS)
+    return "\n".join(filter(None, (*lines, winners_table.format_gain(cell))))
 
 
-def _cell(axes: Axes, column: int, row: int, color: str, words: str) -> None:
+def _draw_cell(axes: Axes, column: int, row: int, color: str, label: str) -> None:
     corner = column - 0.5, row - 0.5
     axes.add_patch(Rectangle(corner, 1, 1, facecolor=color, edgecolor="none"))
-    ink = looks.ink_on(color)
-    axes.text(column, row, words, color=ink, ha="center", va="center", fontsize=9)
+    text_color = looks.contrasting_color(color)
+    axes.text(
+        column, row, label, color=text_color, ha="center", va="center", fontsize=9
+    )
 
 
-def _edges(found: WinnerMap) -> Iterator[Edge]:
+def _edges(grid: WinnerMap) -> Iterator[Edge]:
     """Yield the edges between cells with different winners."""
-    across, down = found.values(0), found.values(1)
-    first = {
-        (across.index(x), down.index(y)): cell.winner
-        for (x, y), cell in found.cells.items()
+    x_values, y_values = grid.values(0), grid.values(1)
+    winner_at = {
+        (x_values.index(x), y_values.index(y)): cell.winner
+        for (x, y), cell in grid.cells.items()
     }
-    for (x, y), name in first.items():
-        if first.get((x + 1, y), name) != name:
+    for (x, y), name in winner_at.items():
+        if winner_at.get((x + 1, y), name) != name:
             yield (x + 0.5, x + 0.5), (y - 0.5, y + 0.5)
-        if first.get((x, y + 1), name) != name:
+        if winner_at.get((x, y + 1), name) != name:
             yield (x - 0.5, x + 0.5), (y + 0.5, y + 0.5)
 
 
-def records(found: WinnerMap) -> list[Record]:
+def records(grid: WinnerMap) -> list[Record]:
     """Return each cell's winner and its speedup over the reference algorithm."""
-    across, down = found.keys
+    x_key, y_key = grid.keys
     return [
         {
-            FieldHeading(across): x,
-            FieldHeading(down): y,
+            FieldHeading(x_key): x,
+            FieldHeading(y_key): y,
             FieldHeading("winner"): cell.winner,
             FieldHeading("gain", "1"): cell.speedup,
         }
-        for (x, y), cell in found.cells.items()
+        for (x, y), cell in grid.cells.items()
     ]
 
 
-FIGURE = Kind("winners", CAPTION, winners, records, winners_table.of)
+FIGURE = FigureKind(
+    "winners", CAPTION, plot_winner_map, records, winners_table.study_winner_map
+)

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from dsgd_bench.report import verdict
 from dsgd_bench.report.html import results_table, trial_cards
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
     expectations,
     renderers,
@@ -17,12 +17,12 @@ from dsgd_bench.report.tables import (
     verification,
 )
 
-SHOWN_VERDICTS = 6
+MAX_SHOWN_VERDICTS = 6
 """Number of verdicts above a study's figure; further ones are collapsed."""
 
 
-class Drawn(Protocol):
-    """Protocol for a rendered figure, implemented by `drawing.Drawing`."""
+class EmbeddableFigure(Protocol):
+    """Protocol for a rendered figure, implemented by `drawing.RenderedFigure`."""
 
     @property
     def caption(self) -> str:
@@ -33,56 +33,58 @@ class Drawn(Protocol):
         """The SVG source, which adapts to light and dark themes."""
 
 
-def render(studies: Sequence[Study], command: str, drawings: Sequence[Drawn]) -> str:
+def render(
+    studies: Sequence[StudyReport], command: str, drawings: Sequence[EmbeddableFigure]
+) -> str:
     """Return the HTML page of the report.
 
     Parameters
     ----------
-    studies : sequence of Study
+    studies : sequence of StudyReport
     command : str
         The command that generated the report, shown as the page's last line.
-    drawings : sequence of Drawn
+    drawings : sequence of EmbeddableFigure
         Figures, embedded as SVG. The first figure whose attribute ``opens`` names a
         study is placed after that study's verdicts. All other figures are placed after
         the last study.
     """
-    openings: dict[str, Drawn] = {}
+    lead_figures: dict[str, EmbeddableFigure] = {}
     others = []
     for drawing in drawings:
-        name = getattr(drawing, "opens", None)
-        if name not in openings and name in [study.name for study in studies]:
-            openings[name] = drawing
+        name = getattr(drawing, "leads_study", None)
+        if name not in lead_figures and name in [study.name for study in studies]:
+            lead_figures[name] = drawing
         else:
             others.append(drawing)
-    return renderers.template("page.html.jinja").render(
+    return renderers.html_template("page.html.jinja").render(
         studies=studies,
         sections=list(supplementary.sections(studies)),
-        openings=openings,
+        openings=lead_figures,
         drawings=others,
         command=command,
-        results=results_table.rank,
-        cautions=_cautions,
-        SHOWN_VERDICTS=SHOWN_VERDICTS,
-        cards=trial_cards.of,
-        html=renderers.html,
-        embedded=_embedded,
+        results=results_table.ranked_table,
+        cautions=_warning_texts,
+        SHOWN_VERDICTS=MAX_SHOWN_VERDICTS,
+        cards=trial_cards.build_cards,
+        html=renderers.render_html,
+        embedded=_to_data_uri,
         verification=verification,
         verdicts=expectations,
     )
 
 
-def summary(studies: Sequence[Study]) -> str:
+def render_summary(studies: Sequence[StudyReport]) -> str:
     """Return the verdicts, tables of results and warnings, for a notebook."""
-    return renderers.template("summary.html.jinja").render(
-        studies=studies, html=renderers.html, cautions=_cautions
+    return renderers.html_template("summary.html.jinja").render(
+        studies=studies, html=renderers.render_html, cautions=_warning_texts
     )
 
 
-def _cautions(study: Study) -> list[str]:
+def _warning_texts(study: StudyReport) -> list[str]:
     """Return the warnings of a study, except the one that precedes its verdicts."""
-    return [c.text for c in study.cautions if c.kind != verdict.NO_COMMUNICATION]
+    return [c.text for c in study.warnings if c.kind != verdict.NO_COMMUNICATION]
 
 
-def _embedded(svg: str) -> str:
+def _to_data_uri(svg: str) -> str:
     """Return an SVG image as a base64 data URI."""
     return f"data:image/svg+xml;base64,{base64.b64encode(svg.encode()).decode()}"

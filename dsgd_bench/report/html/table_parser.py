@@ -51,19 +51,19 @@ def html_tables(page: str) -> list[PageTable]:
     page = _HTML_COMMENT.sub("", page)
     tables = []
     rows: list[list[str]] = []
-    places: list[int] = []
+    positions: list[int] = []
     cell_start = 0
     for tag in _HTML_TAG.finditer(page):
         is_end, name = tag.groups()
         if name == "table":
             if is_end and rows:
-                order = sorted(range(len(rows)), key=places.__getitem__)
+                order = sorted(range(len(rows)), key=positions.__getitem__)
                 tables.append(_columns([rows[i] for i in order]))
-            rows, places = [], []
+            rows, positions = [], []
         elif name == "tr" and not is_end:
             rows.append([])
             row_id = _HTML_ROW_ID.match(tag[0])
-            places.append(int(row_id[1]) if row_id else -1)
+            positions.append(int(row_id[1]) if row_id else -1)
         elif name in ("td", "th") and rows:
             if is_end:
                 rows[-1].append(_HTML_TAG.sub(" ", page[cell_start : tag.start()]))
@@ -73,7 +73,9 @@ def html_tables(page: str) -> list[PageTable]:
 
 def _columns(rows: list[list[str]]) -> PageTable:
     """Transpose a header row and body rows into columns, padding short rows."""
-    headers, *body = [[" ".join(html.unescape(c).split()) for c in row] for row in rows]
+    headers, *body = [
+        [" ".join(html.unescape(cell).split()) for cell in row] for row in rows
+    ]
     width = min(len(headers), 1000)
     return [
         PageColumn(headers[i], tuple(row[i] if i < len(row) else "" for row in body))

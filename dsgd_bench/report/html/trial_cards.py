@@ -13,16 +13,16 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics, StalenessMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config import to_toml
 from dsgd_bench.report.figures import heat_map
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import verification
-from dsgd_bench.report.tables.numbers import number
+from dsgd_bench.report.tables.numbers import format_number
 
-BARS = 50
+MAX_BINS = 50
 """Maximum number of staleness histogram bins; a wider range gets wider bins."""
-LOWEST = 0.02
+MIN_BIN_HEIGHT = 0.02
 """Minimum height of a non-empty bin relative to the tallest, to keep it visible."""
 
-RULES = {
+RULE_DESCRIPTIONS = {
     "all-workers": "all workers held the model that met the target",
     "server": "the parameter server held the model that met the target",
     "all-reduce": "the average model met the target, and a final all-reduce formed it",
@@ -31,7 +31,7 @@ RULES = {
 }
 """Description of each rule of the time to target."""
 
-LEGACY = (
+LEGACY_DESCRIPTION = (
     "earlier (legacy) definition: the first evaluation point at the target, with the"
     " average model formed for free and possibly from later models. It is not"
     " comparable with current times; run the trial again with the first command below."
@@ -39,13 +39,13 @@ LEGACY = (
 
 
 @dataclass(frozen=True)
-class Card:
+class TrialCard:
     """The values displayed for one trial.
 
     Attributes
     ----------
-    point : int
-        Zero-based index of the trial's configuration in `Study.lines`.
+    config_index : int
+        Zero-based index of the trial's configuration in `StudyReport.lines`.
     id, name, outcome : str
         The trial id, a readable label, and a description of how the trial ended.
     settings : str
@@ -56,7 +56,7 @@ class Card:
         Time at which the last worker finished, in seconds; empty if no step was taken.
     blocked : str
         Data URI of the heat map of blocked time up to `until`.
-    staleness, bars : str
+    staleness, histogram : str
         The range and mean of the staleness as text, and its histogram as an SVG path
         in the unit square; both empty if no staleness was recorded.
     checks : str
@@ -67,7 +67,7 @@ class Card:
         Labels and values that explain the time to target; empty without a target.
     """
 
-    point: int
+    config_index: int
     id: str
     name: str
     outcome: str
@@ -76,115 +76,117 @@ class Card:
     until: str
     blocked: str
     staleness: str
-    bars: str
+    histogram: str
     checks: str
     failures: tuple[str, ...]
     timing: tuple[tuple[str, str], ...] = ()
 
 
-def of(study: Study) -> Iterator[Card]:
+def build_cards(study: StudyReport) -> Iterator[TrialCard]:
     """Yield a card for every trial, ordered by configuration."""
-    verified = {each.trial_id: each for each in study.verified}
-    for point, line in enumerate(study.lines):
-        for row in line.group.rows:
-            name, blocked = row.trial.id, row.times.blocked_map
-            trace, found = study.traces.get(name), verified.get(name)
-            drawn = blocked.shares.size > 0
-            yield Card(
-                point=point,
-                id=name,
-                name=_name(line, row),
-                outcome=_outcome(row),
-                settings=to_toml.text({**row.trial.factors, "seed": row.trial.seed}),
-                commands=_commands(row, trace) if trace else "",
-                until=number(blocked.until) if drawn else "",
-                blocked=heat_map.address(blocked.shares) if drawn else "",
-                staleness=_extent(row.staleness),
-                bars=_bars(row.staleness),
-                checks=_checks(found) if found else "",
-                failures=tuple(map(verification.told, found.failed)) if found else (),
-                timing=_timing(row),
+    verified = {trial.trial_id: trial for trial in study.verified}
+    for index, config in enumerate(study.lines):
+        for run in config.group.rows:
+            trial_id, blocked = run.trial.id, run.times.blocked_map
+            trace, checked = study.traces.get(trial_id), verified.get(trial_id)
+            has_steps = blocked.shares.size > 0
+            yield TrialCard(
+                config_index=index,
+                id=trial_id,
+                name=_trial_label(config, run),
+                outcome=_describe_outcome(run),
+                settings=to_toml.text({**run.trial.factors, "seed": run.trial.seed}),
+                commands=_reproduction_commands(run, trace) if trace else "",
+                until=format_number(blocked.until) if has_steps else "",
+                blocked=heat_map.to_data_uri(blocked.shares) if has_steps else "",
+                staleness=_describe_staleness(run.staleness),
+                histogram=_histogram_path(run.staleness),
+                checks=_describe_checks(checked) if checked else "",
+                failures=tuple(map(verification.format_check, checked.failed))
+                if checked
+                else (),
+                timing=_timing_entries(run),
             )
 
 
-def _name(line: ConfigSummary, row: RunMetrics) -> str:
-    slowdown = "" if row.trial.slowdown == "none" else row.trial.slowdown
-    words = (line.algorithm, line.case, slowdown, f"repeat {row.trial.repeat}")
-    return ", ".join(filter(None, words))
+def _trial_label(config: ConfigSummary, run: RunMetrics) -> str:
+    slowdown = "" if run.trial.slowdown == "none" else run.trial.slowdown
+    parts = (config.algorithm, config.case, slowdown, f"repeat {run.trial.repeat}")
+    return ", ".join(filter(None, parts))
 
 
-def _outcome(row: RunMetrics) -> str:
-    outcome = ": ".join(filter(None, (row.status, row.reason)))
-    if row.reached:
-        outcome = f"reached the target after {number(row.target.seconds)} s"
-    return legacy_runs.mark_if_legacy(outcome, [row])
+def _describe_outcome(run: RunMetrics) -> str:
+    outcome = ": ".join(filter(None, (run.status, run.reason)))
+    if run.reached:
+        outcome = f"reached the target after {format_number(run.target.seconds)} s"
+    return legacy_runs.mark_if_legacy(outcome, [run])
 
 
-def _timing(row: RunMetrics) -> tuple[tuple[str, str], ...]:
+def _timing_entries(run: RunMetrics) -> tuple[tuple[str, str], ...]:
     """Return the time to target and its parts, as labels and values."""
-    target = row.target
-    if not row.trial.target or not (row.reached or row.quality.curve):
+    target = run.target
+    if not run.trial.target or not (run.reached or run.quality.curve):
         return ()
-    entries = {"Time to target": _seconds(target.seconds, "not reached")}
+    entries = {"Time to target": _format_seconds(target.seconds, "not reached")}
     if target.legacy:
-        entries["Rule"] = LEGACY
+        entries["Rule"] = LEGACY_DESCRIPTION
     elif target.seconds == 0.0:
         entries["Rule"] = "the initial model already met the target"
     elif target.rule:
-        entries["Rule"] = RULES.get(target.rule, target.rule)
+        entries["Rule"] = RULE_DESCRIPTIONS.get(target.rule, target.rule)
     if target.seconds is not None and target.resolution is not None:
         exact = " (the exact step is known)" if target.resolution == 0.0 else ""
-        entries["Resolution"] = f"{number(target.resolution)} s{exact}"
+        entries["Resolution"] = f"{format_number(target.resolution)} s{exact}"
     if not target.legacy:
-        free = _seconds(target.free_average, "not reached")
+        free = _format_seconds(target.free_average, "not reached")
         entries["Free average"] = f"{free} (the papers' convention)"
-        cost = _seconds(target.all_reduce, "not measured")
+        cost = _format_seconds(target.all_reduce, "not measured")
         if target.all_reduce is not None:
-            charged = target.rule == "all-reduce"
-            cost += ", included in the time" if charged else ", not included"
+            included = target.rule == "all-reduce"
+            cost += ", included in the time" if included else ", not included"
         entries["Final all-reduce"] = cost
     return tuple(entries.items())
 
 
-def _seconds(value: float | None, otherwise: str) -> str:
-    return otherwise if value is None else f"{number(value)} s"
+def _format_seconds(value: float | None, otherwise: str) -> str:
+    return otherwise if value is None else f"{format_number(value)} s"
 
 
-def _commands(row: RunMetrics, trace: Path) -> str:
-    verb = "simulate" if row.fabric == "virtual" else "run"
+def _reproduction_commands(run: RunMetrics, trace: Path) -> str:
+    command = "simulate" if run.fabric == "virtual" else "run"
     return "\n".join(
-        shlex.join(["dsgd-bench", *words])
-        for words in (
-            [verb, str(trace), "--results", "again"],
+        shlex.join(["dsgd-bench", *arguments])
+        for arguments in (
+            [command, str(trace), "--results", "again"],
             ["timeline", str(trace)],
         )
     )
 
 
-def _checks(verified: TrialVerification) -> str:
+def _describe_checks(verified: TrialVerification) -> str:
     count, failed = len(verified.checks), len(verified.failed)
     return f"{failed} of {count} checks fail" if failed else f"{count} checks pass"
 
 
-def _extent(staleness: StalenessMetrics) -> str:
+def _describe_staleness(staleness: StalenessMetrics) -> str:
     if not staleness.counts:
         return ""
-    least, most = staleness.counts[0][0], staleness.counts[-1][0]
-    return f"{least} to {most}, mean {number(staleness.mean)}"
+    smallest, largest = staleness.counts[0][0], staleness.counts[-1][0]
+    return f"{smallest} to {largest}, mean {format_number(staleness.mean)}"
 
 
-def _bars(staleness: StalenessMetrics) -> str:
+def _histogram_path(staleness: StalenessMetrics) -> str:
     """Return the staleness histogram as an SVG path, from 0 and scaled to height 1."""
     if not staleness.counts:
         return ""
     values, counts = np.array(staleness.counts).T
     values = np.maximum(values, 0)  # a damaged trace may have negative values
-    width = -(-(int(values[-1]) + 1) // BARS)
+    width = -(-(int(values[-1]) + 1) // MAX_BINS)
     heights = np.bincount(values // width, counts) / counts.sum()
-    heights = np.maximum(heights / heights.max(), LOWEST * (heights > 0.0))
+    heights = np.maximum(heights / heights.max(), MIN_BIN_HEIGHT * (heights > 0.0))
     step = 1.0 / len(heights)
     return "".join(
-        f"M{place * step:.3g} 1v-{height:.2g}h{0.9 * step:.2g}v{height:.2g}z"
-        for place, height in enumerate(heights.tolist())
+        f"M{index * step:.3g} 1v-{height:.2g}h{0.9 * step:.2g}v{height:.2g}z"
+        for index, height in enumerate(heights.tolist())
         if height
     )

@@ -13,160 +13,164 @@ from dsgd_bench.analysis.expectations.findings import (
 )
 from dsgd_bench.io.escape import markdown as safe
 from dsgd_bench.io.escape import plain
-from dsgd_bench.report.tables.numbers import DASH, NONE, number
-from dsgd_bench.report.tables.results import Column, Table
+from dsgd_bench.report.tables.numbers import DASH, MISSING, format_number
+from dsgd_bench.report.tables.results import ReportColumn, ReportTable
 
 TITLE = "Expected behavior from the papers"
-MARKS = {HOLDS: "+", FAILS: "!", INCONCLUSIVE: "?", NOT_CHECKED: "?"}
+VERDICT_MARKS = {HOLDS: "+", FAILS: "!", INCONCLUSIVE: "?", NOT_CHECKED: "?"}
 """Prefix of a terminal line, by verdict."""
-WIDEST = 100
+MAX_WIDTH = 100
 """Maximum line width in characters, for readability."""
 
 
-def terminal(answers: Sequence[ExpectationResult], columns: int) -> list[str]:
+def render_text(results: Sequence[ExpectationResult], columns: int) -> list[str]:
     """Return terminal text for each expectation and each failed or open finding."""
-    if not answers:
+    if not results:
         return []
-    lines = [f"{TITLE}: {total(answers)}"]
-    for answer in answers:
-        if answer.verdict != NOT_CHECKED:
-            text = f"{count(answer)}: {answer.expectation.sentence}"
-            lines.append(_wrapped(text, columns, MARKS[answer.verdict]))
+    lines = [f"{TITLE}: {format_totals(results)}"]
+    for result in results:
+        if result.verdict != NOT_CHECKED:
+            text = f"{format_count(result)}: {result.expectation.sentence}"
+            lines.append(_wrap(text, columns, VERDICT_MARKS[result.verdict]))
             for finding in (
-                *answer.with_verdict(FAILS),
-                *answer.with_verdict(INCONCLUSIVE),
+                *result.with_verdict(FAILS),
+                *result.with_verdict(INCONCLUSIVE),
             ):
-                told = f"{DASH} {finding.subject}: {measured(finding, answer)}"
-                lines.append(_wrapped(told, columns, " ", deeper=2))
+                entry = f"{DASH} {finding.subject}: {format_finding(finding, result)}"
+                lines.append(_wrap(entry, columns, " ", indent=2))
     lines += [
-        _wrapped(f"{NOT_CHECKED}: {name} ({why})", columns, MARKS[NOT_CHECKED])
-        for name, why in _reasons(answers)
+        _wrap(f"{NOT_CHECKED}: {name} ({reason})", columns, VERDICT_MARKS[NOT_CHECKED])
+        for name, reason in _unchecked_reasons(results)
     ]
     return lines
 
 
-def markdown(answers: Sequence[ExpectationResult]) -> str:
+def render_markdown(results: Sequence[ExpectationResult]) -> str:
     """Return the expectations and their sources as a Markdown list, or ``""``."""
-    if not answers:
+    if not results:
         return ""
-    lines = [f"### {TITLE}", "", f"{total(answers)}.", ""]
-    for answer in answers:
-        expected = answer.expectation
+    lines = [f"### {TITLE}", "", f"{format_totals(results)}.", ""]
+    for result in results:
+        expectation = result.expectation
         lines.append(
-            f"- **{count(answer)}** {expected.sentence} *{expected.source}.*"
-            f" {_range(answer)}".rstrip()
+            f"- **{format_count(result)}** {expectation.sentence} *{expectation.source}.*"
+            f" {_format_range(result)}".rstrip()
         )
         lines += [
             f"  - **{finding.verdict}**: "
-            + safe(f"{_about(finding)}{measured(finding, answer)}")
+            + safe(f"{_subject_prefix(finding)}{format_finding(finding, result)}")
             for verdict in (FAILS, INCONCLUSIVE, NOT_CHECKED)
-            for finding in answer.with_verdict(verdict)
+            for finding in result.with_verdict(verdict)
         ]
     return "\n".join(lines)
 
 
-def table(answer: ExpectationResult) -> Table:
+def findings_table(result: ExpectationResult) -> ReportTable:
     """Return the HTML page's table of findings: measured, expected, verdict, reason."""
-    unit = answer.expectation.unit
+    unit = result.expectation.unit
     columns = (
-        Column("case", "", str, left=True),
-        Column("measured", unit, str),
-        Column("expected", unit, str),
-        Column("verdict", "", str, left=True),
-        Column("reason", "", str, left=True, wide=True),
+        ReportColumn("case", "", str, left=True),
+        ReportColumn("measured", unit, str),
+        ReportColumn("expected", unit, str),
+        ReportColumn("verdict", "", str, left=True),
+        ReportColumn("reason", "", str, left=True, wide=True),
     )
     cells = tuple(
         (
             finding.subject or "the study",
-            number(finding.measured),
-            expected(finding),
+            format_number(finding.measured),
+            format_expected(finding),
             finding.verdict,
             finding.why,
         )
-        for finding in answer.findings
+        for finding in result.findings
     )
-    return Table(columns, cells)
+    return ReportTable(columns, cells)
 
 
-def count(answer: ExpectationResult) -> str:
+def format_count(result: ExpectationResult) -> str:
     """Return the verdict in a few words: "holds 8 of 10"."""
-    holds = len(answer.with_verdict(HOLDS))
-    judged = holds + len(answer.with_verdict(FAILS))
-    return f"{HOLDS} {holds} of {judged}" if judged else answer.verdict
+    holds = len(result.with_verdict(HOLDS))
+    decided = holds + len(result.with_verdict(FAILS))
+    return f"{HOLDS} {holds} of {decided}" if decided else result.verdict
 
 
-def measured(finding: ExpectationFinding, answer: ExpectationResult) -> str:
+def format_finding(finding: ExpectationFinding, result: ExpectationResult) -> str:
     """Return "1.32 x, expected 0.85 to 1.41: reason", or only the reason."""
     if finding.measured is None:
         return finding.why
-    unit = answer.expectation.unit
-    text = f"{number(finding.measured)} {unit}, expected {expected(finding)}"
+    unit = result.expectation.unit
+    text = (
+        f"{format_number(finding.measured)} {unit}, expected {format_expected(finding)}"
+    )
     return f"{text}: {finding.why}" if finding.why else text
 
 
-def expected(finding: ExpectationFinding) -> str:
+def format_expected(finding: ExpectationFinding) -> str:
     """Format the expected range: "0.85 to 1.41", "at most 5" or "at least 1"."""
     if finding.low is None and finding.high is None:
-        return NONE
+        return MISSING
     if finding.low is None:
-        return f"at most {number(finding.high)}"
+        return f"at most {format_number(finding.high)}"
     if finding.high is None:
-        return f"at least {number(finding.low)}"
+        return f"at least {format_number(finding.low)}"
     if finding.low == finding.high:
-        return number(finding.low)
-    return f"{number(finding.low)} to {number(finding.high)}"
+        return format_number(finding.low)
+    return f"{format_number(finding.low)} to {format_number(finding.high)}"
 
 
-def total(answers: Sequence[ExpectationResult]) -> str:
+def format_totals(results: Sequence[ExpectationResult]) -> str:
     """Return a summary of the number of findings with each verdict."""
-    words = {
+    labels = {
         HOLDS: "hold",
         FAILS: "fail",
         INCONCLUSIVE: INCONCLUSIVE,
         NOT_CHECKED: NOT_CHECKED,
     }
     counts = {
-        verdict: sum(len(answer.with_verdict(verdict)) for answer in answers)
-        for verdict in words
+        verdict: sum(len(result.with_verdict(verdict)) for result in results)
+        for verdict in labels
     }
-    told = (
-        f"{counts[verdict]} {word}"
-        for verdict, word in words.items()
+    parts = (
+        f"{counts[verdict]} {label}"
+        for verdict, label in labels.items()
         if counts[verdict] or verdict != INCONCLUSIVE
     )
-    return f"{sum(counts.values())} checks: {', '.join(told)}"
+    return f"{sum(counts.values())} checks: {', '.join(parts)}"
 
 
-def _reasons(answers: Iterable[ExpectationResult]) -> Iterator[tuple[str, str]]:
+def _unchecked_reasons(
+    results: Iterable[ExpectationResult],
+) -> Iterator[tuple[str, str]]:
     """Yield each distinct reason why an expectation could not be checked."""
-    for answer in answers:
+    for result in results:
         reasons: dict[str, list[str]] = {}
-        for finding in answer.with_verdict(NOT_CHECKED):
+        for finding in result.with_verdict(NOT_CHECKED):
             reasons.setdefault(finding.why, []).append(finding.subject)
-        for why, subjects in reasons.items():
+        for reason, subjects in reasons.items():
             named = [subject for subject in subjects if subject]
-            about = f", {len(named)} of {len(answer.findings)} cases" if named else ""
-            yield f"{answer.expectation.name}{about}", why
+            scope = f", {len(named)} of {len(result.findings)} cases" if named else ""
+            yield f"{result.expectation.name}{scope}", reason
 
 
-def _range(answer: ExpectationResult) -> str:
+def _format_range(result: ExpectationResult) -> str:
     """Return a sentence giving the range of the measured values, or ``""``."""
-    values = [f.measured for f in answer.findings if f.measured is not None]
+    values = [f.measured for f in result.findings if f.measured is not None]
     if not values:
         return ""
-    low, high = number(min(values)), number(max(values))
+    low, high = format_number(min(values)), format_number(max(values))
     shown = low if low == high else f"{low}{DASH}{high}"
-    return f"Measured: {shown} {answer.expectation.unit}."
+    return f"Measured: {shown} {result.expectation.unit}."
 
 
-def _about(finding: ExpectationFinding) -> str:
+def _subject_prefix(finding: ExpectationFinding) -> str:
     return f"{finding.subject}: " if finding.subject else ""
 
 
-def _wrapped(text: str, columns: int, mark: str, *, deeper: int = 0) -> str:
+def _wrap(text: str, columns: int, mark: str, *, indent: int = 0) -> str:
     return textwrap.fill(
         plain(text),
-        min(columns, WIDEST),
-        initial_indent=f"{mark} " + " " * deeper,
-        subsequent_indent="  " + " " * deeper + "  " * bool(deeper),
+        min(columns, MAX_WIDTH),
+        initial_indent=f"{mark} " + " " * indent,
+        subsequent_indent="  " + " " * indent + "  " * bool(indent),
     )

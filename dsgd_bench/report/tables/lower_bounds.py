@@ -7,9 +7,14 @@ from dsgd_bench.algorithms.bounds import FORMULA_LEGEND
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import Metric, RunMetrics, per_step
 from dsgd_bench.analysis.stats.medians import ratio_of_medians
-from dsgd_bench.report.study import Study
-from dsgd_bench.report.tables.numbers import NONE, TIMES, number, percent
-from dsgd_bench.report.tables.results import Column, Table
+from dsgd_bench.report.study import StudyReport
+from dsgd_bench.report.tables.numbers import (
+    MISSING,
+    TIMES,
+    format_number,
+    format_percent,
+)
+from dsgd_bench.report.tables.results import ReportColumn, ReportTable
 
 TITLE = "Time per step vs. its lower bound"
 NOTES = (
@@ -26,111 +31,138 @@ NOTES = (
 """Explanatory notes printed below the table."""
 
 
-def lines(studies: Sequence[Study]) -> list[ConfigSummary]:
+def configs_with_bounds(studies: Sequence[StudyReport]) -> list[ConfigSummary]:
     """Return configurations with a lower bound, sorted by links and compute time."""
-    found = [line for study in studies for line in study.lines if bound(line)]
-    return sorted(found, key=_condition)
+    configs = [
+        config for study in studies for config in study.lines if lower_bound(config)
+    ]
+    return sorted(configs, key=_sort_key)
 
 
-def condition(line: ConfigSummary) -> str:
+def condition_label(config: ConfigSummary) -> str:
     """Return a label for a configuration's links, compute time and any slowdown."""
-    row = line.group.first
-    words = [row.limits.links, f"t = {number(1e3 * _compute(line))} ms"]
+    run = config.group.first
+    parts = [
+        run.limits.links,
+        f"t = {format_number(1e3 * _compute_seconds(config))} ms",
+    ]
     return ", ".join(
-        words if row.trial.slowdown == "none" else [*words, row.trial.slowdown]
+        parts if run.trial.slowdown == "none" else [*parts, run.trial.slowdown]
     )
 
 
-def bound(line: ConfigSummary) -> float | None:
+def lower_bound(config: ConfigSummary) -> float | None:
     """Return the lower bound on the time per step in seconds, or None if unknown."""
-    found = line.group.first.limits.bound
-    return found.seconds if found else None
+    limit = config.group.first.limits.bound
+    return limit.seconds if limit else None
 
 
-def kept(line: ConfigSummary, among: Sequence[ConfigSummary]) -> float | None:
+def relative_throughput(
+    config: ConfigSummary, candidates: Sequence[ConfigSummary]
+) -> float | None:
     """Return the throughput relative to the same configuration on uniform links.
 
-    Return None if `line` itself has uniform links, or has no counterpart in `among`.
+    Return None if `config` itself has uniform links, or has no counterpart in
+    `candidates`.
     """
-    row = line.group.first
-    if not _uneven(row):
+    run = config.group.first
+    if not _has_heterogeneous_links(run):
         return None
-    for other in among:
+    for other in candidates:
         first = other.group.first
-        if not _uneven(first) and _point(other) == _point(line):
-            theirs = other.group.values(per_step)
-            found = ratio_of_medians(theirs, line.group.values(per_step))
-            return found.value if found else None
+        if not _has_heterogeneous_links(first) and _settings_without_links(
+            other
+        ) == _settings_without_links(config):
+            homogeneous = other.group.values(per_step)
+            ratio = ratio_of_medians(homogeneous, config.group.values(per_step))
+            return ratio.value if ratio else None
     return None
 
 
-def table(studies: Sequence[Study]) -> Table | None:
+def build_table(studies: Sequence[StudyReport]) -> ReportTable | None:
     """Return the table for all studies; None if no configuration has a lower bound."""
-    rows = lines(studies)
-    if not rows:
+    configs = configs_with_bounds(studies)
+    if not configs:
         return None
     columns = [
-        Column("links and compute", "", condition, left=True),
-        Column("algorithm", "", lambda line: line.algorithm, left=True),
-        Column("lower bound", "formula", _formula, left=True),
-        Column("lower bound", "ms", lambda line: _milliseconds(bound(line))),
-        Column("step", "ms", _median(per_step, _milliseconds)),
-        Column(
-            "step", f"{TIMES} bound", _median(lambda row: row.ratio_to_bound, number)
+        ReportColumn("links and compute", "", condition_label, left=True),
+        ReportColumn("algorithm", "", lambda config: config.algorithm, left=True),
+        ReportColumn("lower bound", "formula", _formula, left=True),
+        ReportColumn(
+            "lower bound", "ms", lambda config: _milliseconds(lower_bound(config))
         ),
-        Column(
+        ReportColumn("step", "ms", _median_formatter(per_step, _milliseconds)),
+        ReportColumn(
+            "step",
+            f"{TIMES} bound",
+            _median_formatter(lambda run: run.ratio_to_bound, format_number),
+        ),
+        ReportColumn(
             "step",
             f"{TIMES} raw MPI",
-            _median(lambda row: row.ratio_to_raw_mpi, number),
+            _median_formatter(lambda run: run.ratio_to_raw_mpi, format_number),
         ),
-        Column("throughput", "%", lambda line: percent(kept(line, rows))),
-        Column(
+        ReportColumn(
+            "throughput",
+            "%",
+            lambda config: format_percent(relative_throughput(config, configs)),
+        ),
+        ReportColumn(
             "NIC bytes",
             f"{TIMES} sent",
-            _median(lambda row: row.traffic.nic_ratio, number),
+            _median_formatter(lambda run: run.traffic.nic_ratio, format_number),
         ),
     ]
     columns = [
         column
         for column in columns
-        if column.left or any(column.cell(line) != NONE for line in rows)
+        if column.left or any(column.cell(config) != MISSING for config in configs)
     ]
-    cells = tuple(tuple(column.cell(line) for column in columns) for line in rows)
-    conditions = [condition(line) for line in rows]
-    rules = tuple(i for i in range(1, len(rows)) if conditions[i] != conditions[i - 1])
-    return Table(tuple(columns), cells, rules)
+    cells = tuple(
+        tuple(column.cell(config) for column in columns) for config in configs
+    )
+    conditions = [condition_label(config) for config in configs]
+    block_starts = tuple(
+        i for i in range(1, len(configs)) if conditions[i] != conditions[i - 1]
+    )
+    return ReportTable(tuple(columns), cells, block_starts)
 
 
-def _condition(line: ConfigSummary) -> tuple[object, ...]:
-    row = line.group.first
-    return _uneven(row), row.limits.links, -_compute(line), row.trial.slow_factor or 0.0
+def _sort_key(config: ConfigSummary) -> tuple[object, ...]:
+    run = config.group.first
+    return (
+        _has_heterogeneous_links(run),
+        run.limits.links,
+        -_compute_seconds(config),
+        run.trial.slow_factor or 0.0,
+    )
 
 
-def _uneven(row: RunMetrics) -> bool:
+def _has_heterogeneous_links(run: RunMetrics) -> bool:
     """Return whether links are heterogeneous, in which case their label lists hosts."""
-    return "," in row.limits.links
+    return "," in run.limits.links
 
 
-def _compute(line: ConfigSummary) -> float:
-    return float(line.group.first.trial.factors.get("compute.seconds", 0.0))
+def _compute_seconds(config: ConfigSummary) -> float:
+    return float(config.group.first.trial.factors.get("compute.seconds", 0.0))
 
 
-def _point(line: ConfigSummary) -> dict[str, Any]:
-    factors = dict(line.group.first.trial.factors)
+def _settings_without_links(config: ConfigSummary) -> dict[str, Any]:
+    factors = dict(config.group.first.trial.factors)
     factors.pop("links", None)
     return factors
 
 
-def _formula(line: ConfigSummary) -> str:
-    found = line.group.first.limits.bound
-    return found.formula if found else NONE
+def _formula(config: ConfigSummary) -> str:
+    limit = config.group.first.limits.bound
+    return limit.formula if limit else MISSING
 
 
 def _milliseconds(seconds: float | None) -> str:
-    return NONE if seconds is None else number(1e3 * seconds)
+    return MISSING if seconds is None else format_number(1e3 * seconds)
 
 
-def _median(
-    of: Metric, say: Callable[[float | None], str]
+def _median_formatter(
+    metric: Metric, formatter: Callable[[float | None], str]
 ) -> Callable[[ConfigSummary], str]:
-    return lambda line: say(line.group.median(of))
+    return lambda config: formatter(config.group.median(metric))

@@ -10,9 +10,9 @@ from dsgd_bench.analysis.stats.medians import Estimate
 
 TIMES = "\N{MULTIPLICATION SIGN}"
 DASH = "\N{EN DASH}"
-NONE = DASH
+MISSING = DASH
 
-PREFIXES = (
+SI_PREFIXES = (
     (1e9, "G"),
     (1e6, "M"),
     (1e3, "k"),
@@ -23,10 +23,10 @@ PREFIXES = (
 """SI prefixes with their factors, largest first."""
 
 
-def number(value: float | None) -> str:
+def format_number(value: float | None) -> str:
     """Return three significant digits: "0.0412", "4.21", "1204", "3.1e-05"."""
     if value is None:
-        return NONE
+        return MISSING
     size = abs(value)
     if value == 0.0 or size >= 999.5:
         return f"{value:.0f}" if size < 1e6 else f"{value:.3g}"
@@ -35,68 +35,73 @@ def number(value: float | None) -> str:
     return f"{value:#.3g}".removesuffix(".")
 
 
-def scaled(value: float, unit: str) -> str:
+def format_si(value: float, unit: str) -> str:
     """Format a value with an SI prefix and unit: "2.5 Gbit/s" for 2.5e9."""
-    size, prefix = next((each for each in PREFIXES if abs(value) >= each[0]), (1.0, ""))
+    size, prefix = next(
+        (each for each in SI_PREFIXES if abs(value) >= each[0]), (1.0, "")
+    )
     return f"{value / size:.3g} {prefix}{unit}"
 
 
-def percent(share: float | None) -> str:
+def format_percent(fraction: float | None) -> str:
     """Format a fraction as a whole percentage; "<1" if it is positive but tiny."""
-    if share is None or not math.isfinite(share):
-        return NONE
-    if 0.0 < share < 0.005:
+    if fraction is None or not math.isfinite(fraction):
+        return MISSING
+    if 0.0 < fraction < 0.005:
         return "<1"
-    return str(round(100.0 * share))
+    return str(round(100.0 * fraction))
 
 
-def estimated(found: Estimate | None) -> str:
+def format_estimate(estimate: Estimate | None) -> str:
     """Format an estimate with its confidence interval: "4.21 [4.15, 4.30]".
 
     With too few runs for an interval, their range is shown in parentheses. A value that
     is infinite or 0 because of missed targets is shown as a bound: "> 3.00".
     """
-    if found is None:
-        return NONE
-    if found.bound is not None:
-        return f"{'>' if found.value else '<'} {number(found.bound)}"
-    low, high = number(found.low), number(found.high)
-    if found.confidence is not None:
-        return f"{number(found.value)} [{low}, {high}]"
-    if found.count == 1 or low == high:
-        return number(found.value)
-    return f"{number(found.value)} ({low}{DASH}{high})"
+    if estimate is None:
+        return MISSING
+    if estimate.bound is not None:
+        return f"{'>' if estimate.value else '<'} {format_number(estimate.bound)}"
+    low, high = format_number(estimate.low), format_number(estimate.high)
+    if estimate.confidence is not None:
+        return f"{format_number(estimate.value)} [{low}, {high}]"
+    if estimate.count == 1 or low == high:
+        return format_number(estimate.value)
+    return f"{format_number(estimate.value)} ({low}{DASH}{high})"
 
 
-def faster(ratio: Estimate | None, *, sure: bool = True) -> str:
+def format_speedup(ratio: Estimate | None, *, significant: bool = True) -> str:
     """Format a ratio of times: "1.39 x faster [1.33, 1.45]", or "equal".
 
-    If `sure` is false (not significant), "faster" or "slower" gets a question mark.
+    If `significant` is false (not significant), "faster" or "slower" gets a question
+    mark.
     """
     if ratio is None:
-        return NONE
+        return MISSING
     if ratio.value in (0.0, math.inf):
-        return _bounded_ratio(ratio, sure=sure)
-    word = "slower"
+        return _format_bounded_ratio(ratio, significant=significant)
+    direction = "slower"
     if ratio.value < 1.0:
         # Invert the time ratio to get a speedup, which swaps the interval's ends.
         value, low, high = map(_inverse, (ratio.value, ratio.high, ratio.low))
         ratio = Estimate(value, low, high, ratio.count, ratio.confidence)
-        word = "faster"
-    if number(ratio.value) == "1.00":
-        return estimated(ratio).replace("1.00", "equal", 1)
-    value_shown, *bounds = estimated(ratio).split(" ", 1)
-    return " ".join([value_shown, TIMES, word if sure else f"{word}?", *bounds])
+        direction = "faster"
+    if format_number(ratio.value) == "1.00":
+        return format_estimate(ratio).replace("1.00", "equal", 1)
+    value_shown, *bounds = format_estimate(ratio).split(" ", 1)
+    return " ".join(
+        [value_shown, TIMES, direction if significant else f"{direction}?", *bounds]
+    )
 
 
-def _bounded_ratio(ratio: Estimate, *, sure: bool) -> str:
+def _format_bounded_ratio(ratio: Estimate, *, significant: bool) -> str:
     """Format a ratio that is 0 or infinite due to missed targets: "> 1.54 x slower"."""
-    word = ("slower" if ratio.value else "faster") + ("" if sure else "?")
+    direction = ("slower" if ratio.value else "faster") + ("" if significant else "?")
     if ratio.bound is not None:
         factor = ratio.bound if ratio.value else _inverse(ratio.bound)
         if factor >= 1.0:
-            return f"> {number(factor)} {TIMES} {word}"
-    return word
+            return f"> {format_number(factor)} {TIMES} {direction}"
+    return direction
 
 
 def _inverse(value: float) -> float:

@@ -1,4 +1,4 @@
-"""Rendering of a `Table` as terminal text, Markdown or HTML.
+"""Rendering of a `ReportTable` as terminal text, Markdown or HTML.
 
 Cells may contain untrusted text, which is escaped here for each output format (see
 `io.escape`). HTML is produced only by the Jinja templates in ``templates/``, which pass
@@ -19,9 +19,9 @@ from markupsafe import Markup
 
 from dsgd_bench.io import escape
 from dsgd_bench.io.escape import plain
-from dsgd_bench.report.figures.style import HEAT, SPAN_COLORS
-from dsgd_bench.report.tables.numbers import percent
-from dsgd_bench.report.tables.results import AGAINST, Column, Table
+from dsgd_bench.report.figures.style import CATEGORY_COLORS, HEAT_COLORS
+from dsgd_bench.report.tables.numbers import format_percent
+from dsgd_bench.report.tables.results import SPEEDUP_HEADER, ReportColumn, ReportTable
 
 if TYPE_CHECKING:
     import jinja2
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 TEMPLATES = Path(__file__).parents[1] / "templates"
 
 GAP = "  "
-NO_TERMINAL = 220
+PIPE_WIDTH = 220
 """Line width used when the output is a file or a pipe."""
 
 MAX_TEXT_COLUMNS = 100
@@ -39,7 +39,7 @@ _UNIT = re.compile(r"(?<=\d) (?=(?:s|%|\N{MULTIPLICATION SIGN})(?!\w))")
 """Matches the space between a number and its unit, where lines must not break."""
 
 
-def paragraph(content: str, columns: int, mark: str = "") -> str:
+def wrap_paragraph(content: str, columns: int, mark: str = "") -> str:
     """Wrap text with a hanging indent, prefixing the first line with `mark`."""
     wrapped = textwrap.fill(
         _UNIT.sub("\0", plain(content)),  # the output of `plain` never contains NUL
@@ -52,46 +52,48 @@ def paragraph(content: str, columns: int, mark: str = "") -> str:
     return wrapped.replace("\0", " ")
 
 
-def table_width(table: Table) -> int:
+def table_width(table: ReportTable) -> int:
     """Return the width in characters of a table printed as a single block."""
-    table = _plain(table)
-    widths = [_width(table, place) for place in range(len(table.columns))]
+    table = _sanitize(table)
+    widths = [_column_width(table, index) for index in range(len(table.columns))]
     return sum(widths) + len(GAP) * (len(widths) - 1)
 
 
-def width() -> int:
-    """Return the terminal's width in characters, or `NO_TERMINAL` without one."""
-    return shutil.get_terminal_size((NO_TERMINAL, 24)).columns
+def terminal_width() -> int:
+    """Return the terminal's width in characters, or `PIPE_WIDTH` without one."""
+    return shutil.get_terminal_size((PIPE_WIDTH, 24)).columns
 
 
-def text(table: Table, columns: int) -> str:
+def render_text(table: ReportTable, columns: int) -> str:
     """Return the table as lines of at most `columns` characters.
 
     A wider table is split into blocks of columns, each repeating the label columns.
     """
-    table = _plain(table)
-    return "\n\n".join(_block(table, chosen) for chosen in _folds(table, columns))
+    table = _sanitize(table)
+    return "\n\n".join(
+        _render_block(table, chosen) for chosen in _split_columns(table, columns)
+    )
 
 
-def markdown(table: Table) -> str:
+def render_markdown(table: ReportTable) -> str:
     """Return a Markdown pipe table, with units in the headers: "epoch [s]"."""
-    heads = [
+    headers = [
         f"{column.name} [{column.unit}]" if column.unit else column.name
         for column in table.columns
     ]
-    marks = [":--" if column.left else "--:" for column in table.columns]
-    rows = [heads, marks, *([*map(escape.markdown, row)] for row in table.cells)]
+    alignments = [":--" if column.left else "--:" for column in table.columns]
+    rows = [headers, alignments, *([*map(escape.markdown, row)] for row in table.cells)]
     return "\n".join(f"| {' | '.join(row)} |" for row in rows)
 
 
-def html(
-    table: Table, bars: Sequence[Mapping[str, float]] = (), number: int = 0
+def render_html(
+    table: ReportTable, bars: Sequence[Mapping[str, float]] = (), number: int = 0
 ) -> Markup:
     """Return the table as an HTML fragment.
 
     Parameters
     ----------
-    table : Table
+    table : ReportTable
     bars : sequence of mappings, optional
         For each row, the fraction of time (0 to 1) in each time category. These are
         drawn as a stacked bar next to the comparison with the reference algorithm.
@@ -99,30 +101,36 @@ def html(
         Position of the study on the page, starting at 1. Pass it if each row is one of
         its configurations and should link to its trials (``trials.html.jinja``).
     """
-    page = template("table.html.jinja").render(table=table, bars=bars, number=number)
+    page = html_template("table.html.jinja").render(
+        table=table, bars=bars, number=number
+    )
     return Markup(page)
 
 
 @cache
-def template(name: str) -> "jinja2.Template":
+def html_template(name: str) -> "jinja2.Template":
     """Return an HTML template that escapes every value it prints."""
     import jinja2  # slow to import, and not needed for terminal output
 
     environment = jinja2.Environment(
         loader=jinja2.FileSystemLoader(TEMPLATES),
         undefined=jinja2.StrictUndefined,
-        autoescape=True,  # does not escape the Markup from `_escaped` again
-        finalize=_escaped,
+        autoescape=True,  # does not escape the Markup from `_escape_html` again
+        finalize=_escape_html,
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    environment.globals |= {"AGAINST": AGAINST, "COLORS": SPAN_COLORS, "HEAT": HEAT}
-    environment.filters |= {"percent": percent}
+    environment.globals |= {
+        "AGAINST": SPEEDUP_HEADER,
+        "COLORS": CATEGORY_COLORS,
+        "HEAT": HEAT_COLORS,
+    }
+    environment.filters |= {"percent": format_percent}
     return environment.get_template(name)
 
 
 def markdown_template(name: str) -> "jinja2.Template":
-    """Return a Markdown template, which escapes values with `markdown` or `shell`."""
+    """Return a Markdown template, which escapes values with `render_markdown` or `shell`."""
     import jinja2
 
     environment = jinja2.Environment(
@@ -136,54 +144,54 @@ def markdown_template(name: str) -> "jinja2.Template":
     return environment.get_template(name)
 
 
-def _escaped(value: object) -> Markup:
+def _escape_html(value: object) -> Markup:
     """Escape a value for HTML, unless it is already `Markup`."""
     return value if isinstance(value, Markup) else Markup(escape.html(str(value)))
 
 
-def _plain(table: Table) -> Table:
+def _sanitize(table: ReportTable) -> ReportTable:
     """Return the table with every cell on one line."""
     columns = tuple(
         replace(column, name=plain(column.name), unit=plain(column.unit))
         for column in table.columns
     )
     cells = tuple(tuple(map(plain, row)) for row in table.cells)
-    return Table(columns, cells, table.rules)
+    return ReportTable(columns, cells, table.block_starts)
 
 
-def _folds(table: Table, limit: int) -> list[list[int]]:
+def _split_columns(table: ReportTable, max_width: int) -> list[list[int]]:
     """Return the column indices of each block; all begin with the label columns."""
     labels = [i for i, column in enumerate(table.columns) if column.left]
-    room = limit - sum(_width(table, i) + len(GAP) for i in labels)
+    available = max_width - sum(_column_width(table, i) + len(GAP) for i in labels)
     blocks: list[list[int]] = []
-    left = 0
+    remaining = 0
     for i in (i for i in range(len(table.columns)) if i not in labels):
-        need = _width(table, i) + len(GAP)
+        needed = _column_width(table, i) + len(GAP)
         # The last column needs no trailing gap.
-        if not blocks or left + len(GAP) < need:
+        if not blocks or remaining + len(GAP) < needed:
             blocks.append([*labels])
-            left = room
+            remaining = available
         blocks[-1].append(i)
-        left -= need
+        remaining -= needed
     return blocks or [labels]
 
 
-def _block(table: Table, chosen: Sequence[int]) -> str:
+def _render_block(table: ReportTable, chosen: Sequence[int]) -> str:
     columns = [table.columns[i] for i in chosen]
-    widths = [_width(table, i) for i in chosen]
+    widths = [_column_width(table, i) for i in chosen]
     rule = "─" * (sum(widths) + len(GAP) * (len(widths) - 1))
     units = _join([column.unit for column in columns], columns, widths)
     lines = [_join([column.name for column in columns], columns, widths)]
-    lines += [units, rule] if table.with_units else [rule]
-    for place, row in enumerate(table.cells):
-        if place in table.rules:
+    lines += [units, rule] if table.has_units else [rule]
+    for index, row in enumerate(table.cells):
+        if index in table.block_starts:
             lines.append("")
         lines.append(_join([row[i] for i in chosen], columns, widths))
     return "\n".join(lines)
 
 
 def _join(
-    cells: Sequence[str], columns: Sequence[Column], widths: Sequence[int]
+    cells: Sequence[str], columns: Sequence[ReportColumn], widths: Sequence[int]
 ) -> str:
     padded = [
         cell.ljust(width) if column.left else cell.rjust(width)
@@ -192,7 +200,7 @@ def _join(
     return GAP.join(padded).rstrip()
 
 
-def _width(table: Table, place: int) -> int:
-    column = table.columns[place]
-    cells = [row[place] for row in table.cells]
+def _column_width(table: ReportTable, index: int) -> int:
+    column = table.columns[index]
+    cells = [row[index] for row in table.cells]
     return max(map(len, (column.name, column.unit, *cells)))

@@ -13,75 +13,86 @@ from dsgd_bench.analysis.metrics.scaling import (
     speedup,
     target_excess,
 )
-from dsgd_bench.report.study import Study
-from dsgd_bench.report.tables.numbers import DASH, estimated, number
-from dsgd_bench.report.tables.results import Column, Table
+from dsgd_bench.report.study import StudyReport
+from dsgd_bench.report.tables.numbers import DASH, format_estimate, format_number
+from dsgd_bench.report.tables.results import ReportColumn, ReportTable
 
 TITLE = "excess loss vs. total gradients"
-ALL = "all"
+ALL_WORKER_COUNTS = "all"
 """Entry in the workers column for the row with the median over all worker counts."""
 
-HEADS = (
-    Column("algorithm", "", str, left=True),
-    Column("workers", "", str),
-    Column("gradients", "n K", str),
-    Column("slope", "average model", str),
-    Column("slope", "local models", str),
-    Column("excess loss", "average model", str),
-    Column("excess loss", "local models", str),
-    Column("speedup", "steps", str),
-    Column("speedup", "time", str),
+COLUMNS = (
+    ReportColumn("algorithm", "", str, left=True),
+    ReportColumn("workers", "", str),
+    ReportColumn("gradients", "n K", str),
+    ReportColumn("slope", "average model", str),
+    ReportColumn("slope", "local models", str),
+    ReportColumn("excess loss", "average model", str),
+    ReportColumn("excess loss", "local models", str),
+    ReportColumn("speedup", "steps", str),
+    ReportColumn("speedup", "time", str),
 )
 
 
-def table(study: Study) -> Table | None:
+def build_table(study: StudyReport) -> ReportTable | None:
     """Return the table of one study; None if it does not vary workers and gradients."""
-    every = scaling_curves(study.rows)
+    all_curves = scaling_curves(study.rows)
     cells: list[tuple[str, ...]] = []
-    rules = []
-    for _, same in groupby(every, lambda curve: curve.algorithm):
-        rules.append(len(cells))
-        cells += _block(list(same), every)
-    return Table(HEADS, tuple(cells), tuple(rules[1:])) if cells else None
+    block_starts = []
+    for _, algorithm_curves in groupby(all_curves, lambda curve: curve.algorithm):
+        block_starts.append(len(cells))
+        cells += _algorithm_rows(list(algorithm_curves), all_curves)
+    return (
+        ReportTable(COLUMNS, tuple(cells), tuple(block_starts[1:])) if cells else None
+    )
 
 
-def notes(study: Study) -> list[str]:
+def notes(study: StudyReport) -> list[str]:
     """Return the explanatory notes printed below the table."""
-    every = scaling_curves(study.rows)
-    at, base = number(target_excess(every)), reference_curve(every)
+    all_curves = scaling_curves(study.rows)
+    at, base = format_number(target_excess(all_curves)), reference_curve(all_curves)
     return [
         "excess loss: the loss minus the minimum loss, averaged over the run; shown for"
         " the run with the most gradients. local models: the mean over the workers.",
         "slope: exponent of a power law fitted to the excess loss; theory predicts -0.5"
-        f" for lr = c sqrt(n / K). {ALL}: median over the worker counts.",
+        f" for lr = c sqrt(n / K). {ALL_WORKER_COUNTS}: median over the worker counts.",
         f"speedup: in steps per worker and in time, relative to {base.algorithm} with"
         f" n = {base.workers}, to reach an excess loss of {at} with the average model.",
     ]
 
 
-def _block(
-    same: Sequence[ScalingCurve], every: Sequence[ScalingCurve]
+def _algorithm_rows(
+    algorithm_curves: Sequence[ScalingCurve], all_curves: Sequence[ScalingCurve]
 ) -> Iterator[tuple[str, ...]]:
     """Yield one algorithm's rows: one per worker count, then the median slopes.
 
     The median row is omitted if there is only one worker count.
     """
-    for curve in same:
+    for curve in algorithm_curves:
         last = curve.rows[-1]
         yield (
             curve.algorithm,
             str(curve.workers),
             f"{curve.gradients[0]}{DASH}{curve.gradients[-1]}",
-            number(curve.slope(average_model_excess)),
-            number(curve.slope(local_model_excess)),
-            number(last.quality.excess),
-            number(last.quality.local_excess),
-            number(speedup(curve, every, "steps")),
-            number(speedup(curve, every, "seconds")),
+            format_number(curve.slope(average_model_excess)),
+            format_number(curve.slope(local_model_excess)),
+            format_number(last.quality.excess),
+            format_number(last.quality.local_excess),
+            format_number(speedup(curve, all_curves, "steps")),
+            format_number(speedup(curve, all_curves, "seconds")),
         )
-    if len(same) > 1:
-        both = [
-            estimated(median_slope(same, of))
-            for of in (average_model_excess, local_model_excess)
+    if len(algorithm_curves) > 1:
+        median_slopes = [
+            format_estimate(median_slope(algorithm_curves, metric))
+            for metric in (average_model_excess, local_model_excess)
         ]
-        yield (same[0].algorithm, ALL, "", *both, "", "", "", "")
+        yield (
+            algorithm_curves[0].algorithm,
+            ALL_WORKER_COUNTS,
+            "",
+            *median_slopes,
+            "",
+            "",
+            "",
+            "",
+        )

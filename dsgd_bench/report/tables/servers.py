@@ -19,19 +19,19 @@ def records(loads: Sequence[ServerLoad]) -> list[Record]:
     """Return one record per configuration of a study."""
     return [
         {
-            FieldHeading("algorithm"): point.algorithm,
-            FieldHeading("servers"): point.servers,
-            FieldHeading("workers"): point.workers,
+            FieldHeading("algorithm"): load.algorithm,
+            FieldHeading("servers"): load.servers,
+            FieldHeading("workers"): load.workers,
             **{
-                FieldHeading(name, UNITS.get(name, "1")): getattr(point, name)
+                FieldHeading(name, UNITS.get(name, "1")): getattr(load, name)
                 for name in LOAD_METRICS
             },
         }
-        for point in median_loads(loads)
+        for load in median_loads(loads)
     ]
 
 
-def comma_separated(studies: Mapping[str, Sequence[ServerLoad]]) -> str:
+def to_csv(studies: Mapping[str, Sequence[ServerLoad]]) -> str:
     """Return CSV text with one row per configuration; `studies` is keyed by name."""
     return csv(
         [

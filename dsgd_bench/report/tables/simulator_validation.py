@@ -8,9 +8,9 @@ from dsgd_bench.analysis import simulator_validation
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.simulator_validation import ValidationPair
 from dsgd_bench.io.escape import cell
-from dsgd_bench.report.study import Study
-from dsgd_bench.report.tables.numbers import NONE, estimated, number
-from dsgd_bench.report.tables.results import Column, Table, staleness
+from dsgd_bench.report.study import StudyReport
+from dsgd_bench.report.tables.numbers import MISSING, format_estimate, format_number
+from dsgd_bench.report.tables.results import ReportColumn, ReportTable, staleness_cell
 
 TITLE = "Simulated vs. measured"
 NOTES = (
@@ -19,63 +19,78 @@ NOTES = (
     " staleness distributions, from 0 (identical) to 1.",
 )
 """Explanatory notes printed below the table."""
-STEADY = (
+CONSTANT_TIME_NOTE = (
     "with constant gradient times, simulated ranks run in lockstep and staleness can be"
     " far off: set compute.distribution and compute.variation."
 )
 """Additional note for staleness that was simulated with constant gradient times."""
 
 
-def pairs(studies: Sequence[Study]) -> list[ValidationPair]:
+def validation_pairs(studies: Sequence[StudyReport]) -> list[ValidationPair]:
     """Return the configurations that were both measured and simulated."""
     return simulator_validation.match_pairs(
-        (study.folder.resolve(), line) for study in studies for line in study.lines
+        (study.folder.resolve(), config) for study in studies for config in study.lines
     )
 
 
-def table(studies: Sequence[Study]) -> Table | None:
+def build_table(studies: Sequence[StudyReport]) -> ReportTable | None:
     """Return the table for all studies; None if there is no measured/simulated pair."""
-    found = pairs(studies)
-    if not found:
+    matched = validation_pairs(studies)
+    if not matched:
         return None
     columns = [
-        Column("algorithm", "", lambda pair: pair.measured.algorithm, left=True),
-        Column("slowdown", "", _slowdown, left=True),
-        Column("measured epoch", "s", lambda pair: _epoch(pair.measured)),
-        Column("simulated epoch", "s", lambda pair: _epoch(pair.simulated)),
-        Column("error", "%", lambda pair: _percent(pair.error, "+.1f")),
-        Column("measured staleness", "mean/max", lambda p: staleness(p.measured)),
-        Column(
-            "simulated staleness", "mean/max", lambda pair: staleness(pair.simulated)
+        ReportColumn("algorithm", "", lambda pair: pair.measured.algorithm, left=True),
+        ReportColumn("slowdown", "", _slowdown, left=True),
+        ReportColumn("measured epoch", "s", lambda pair: _epoch(pair.measured)),
+        ReportColumn("simulated epoch", "s", lambda pair: _epoch(pair.simulated)),
+        ReportColumn("error", "%", lambda pair: _percent(pair.error, "+.1f")),
+        ReportColumn(
+            "measured staleness", "mean/max", lambda p: staleness_cell(p.measured)
         ),
-        Column("KS distance", "0 to 1", lambda pair: number(pair.distance)),
+        ReportColumn(
+            "simulated staleness",
+            "mean/max",
+            lambda pair: staleness_cell(pair.simulated),
+        ),
+        ReportColumn(
+            "KS distance", "0 to 1", lambda pair: format_number(pair.distance)
+        ),
     ]
-    if any(pair.case for pair in found):
-        columns.insert(0, Column("case", "", lambda pair: pair.case, left=True))
-    cells = tuple(tuple(column.cell(pair) for column in columns) for pair in found)
-    blocks = [(pair.case, _slowdown(pair)) for pair in found]
-    rules = tuple(i for i in range(1, len(found)) if blocks[i] != blocks[i - 1])
-    return Table(tuple(columns), cells, rules)
+    if any(pair.case for pair in matched):
+        columns.insert(0, ReportColumn("case", "", lambda pair: pair.case, left=True))
+    cells = tuple(tuple(column.cell(pair) for column in columns) for pair in matched)
+    blocks = [(pair.case, _slowdown(pair)) for pair in matched]
+    block_starts = tuple(
+        i for i in range(1, len(matched)) if blocks[i] != blocks[i - 1]
+    )
+    return ReportTable(tuple(columns), cells, block_starts)
 
 
-def notes(studies: Sequence[Study]) -> list[str]:
+def notes(studies: Sequence[StudyReport]) -> list[str]:
     """Return a summary of the median and worst error, and the explanatory notes."""
-    found = pairs(studies)
-    off = simulator_validation.summarize_errors(found)
-    how = [*NOTES, *([STEADY] if any(map(_steady, found)) else [])]
-    if off is None:
-        return how
-    worst = off.pair
-    words = (worst.case, worst.measured.algorithm, _slowdown(worst))
-    named = ", ".join(word for word in words if word not in ("", "none"))
+    matched = validation_pairs(studies)
+    errors = simulator_validation.summarize_errors(matched)
+    explanations = [
+        *NOTES,
+        *(
+            [CONSTANT_TIME_NOTE]
+            if any(map(_has_constant_gradient_time, matched))
+            else []
+        ),
+    ]
+    if errors is None:
+        return explanations
+    worst = errors.pair
+    parts = (worst.case, worst.measured.algorithm, _slowdown(worst))
+    label = ", ".join(part for part in parts if part not in ("", "none"))
     return [
-        f"error in time per epoch over {off.count} configurations: median"
-        f" {_percent(off.median)} %, worst {_percent(off.worst)} % ({named}).",
-        *how,
+        f"error in time per epoch over {errors.count} configurations: median"
+        f" {_percent(errors.median)} %, worst {_percent(errors.worst)} % ({label}).",
+        *explanations,
     ]
 
 
-def comma_separated(studies: Sequence[Study]) -> str:
+def to_csv(studies: Sequence[StudyReport]) -> str:
     """Return CSV text with one row per pair and units in the headers."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
@@ -86,21 +101,21 @@ def comma_separated(studies: Sequence[Study]) -> str:
         + [f"{side}_staleness_mean [count]" for side in ("measured", "simulated")]
         + ["staleness_distance [1]"]
     )
-    for pair in pairs(studies):
+    for pair in validation_pairs(studies):
         sides = (pair.measured.group, pair.simulated.group)
         first = pair.measured.group.first.trial
         labels = [pair.case, pair.measured.algorithm, first.slowdown, first.ranks]
         writer.writerow(
             [*map(cell, labels)]
-            + [side.median(lambda row: row.times.per_epoch) for side in sides]
+            + [side.median(lambda run: run.times.per_epoch) for side in sides]
             + [pair.error]
-            + [side.median(lambda row: row.staleness.mean) for side in sides]
+            + [side.median(lambda run: run.staleness.mean) for side in sides]
             + [pair.distance]
         )
     return text.getvalue()
 
 
-def _steady(pair: ValidationPair) -> bool:
+def _has_constant_gradient_time(pair: ValidationPair) -> bool:
     factors = pair.simulated.group.first.trial.factors
     kind = factors.get("compute.mode"), factors.get("compute.distribution")
     return pair.distance is not None and kind == ("emulated", "constant")
@@ -110,9 +125,9 @@ def _slowdown(pair: ValidationPair) -> str:
     return pair.measured.group.first.trial.slowdown
 
 
-def _epoch(line: ConfigSummary) -> str:
-    return estimated(line.group.time_per_epoch)
+def _epoch(config: ConfigSummary) -> str:
+    return format_estimate(config.group.time_per_epoch)
 
 
-def _percent(share: float | None, form: str = ".1f") -> str:
-    return NONE if share is None else f"{100.0 * share:{form}}"
+def _percent(fraction: float | None, spec: str = ".1f") -> str:
+    return MISSING if fraction is None else f"{100.0 * fraction:{spec}}"

@@ -3,37 +3,37 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import lower_bounds, scaling, simulator_validation
 from dsgd_bench.report.tables import winners as winners_table
-from dsgd_bench.report.tables.results import Table
+from dsgd_bench.report.tables.results import ReportTable
 
 
-class Section(NamedTuple):
+class TableSection(NamedTuple):
     """A table with its title and explanatory notes."""
 
     title: str
-    table: Table
+    table: ReportTable
     notes: Sequence[str]
 
 
-def sections(studies: Sequence[Study]) -> Iterator[Section]:
+def sections(studies: Sequence[StudyReport]) -> Iterator[TableSection]:
     """Yield the additional tables for which the studies have data."""
-    bounds = lower_bounds.table(studies)
+    bounds = lower_bounds.build_table(studies)
     if bounds:
-        yield Section(lower_bounds.TITLE, bounds, lower_bounds.NOTES)
-    compared = simulator_validation.table(studies)
-    if compared:
+        yield TableSection(lower_bounds.TITLE, bounds, lower_bounds.NOTES)
+    validation_results = simulator_validation.build_table(studies)
+    if validation_results:
         notes = simulator_validation.notes(studies)
-        yield Section(simulator_validation.TITLE, compared, notes)
+        yield TableSection(simulator_validation.TITLE, validation_results, notes)
     for study in studies:
-        scaled = scaling.table(study)
-        if scaled:
+        scaling_results = scaling.build_table(study)
+        if scaling_results:
             title = f"{study.name}: {scaling.TITLE}"
-            yield Section(title, scaled, scaling.notes(study))
-        winners = winners_table.of(study)
+            yield TableSection(title, scaling_results, scaling.notes(study))
+        winners = winners_table.study_winner_map(study)
         if winners:
             title = f"{study.name}: {winners_table.TITLE}"
-            yield Section(
-                title, winners_table.table(winners), winners_table.notes(winners)
+            yield TableSection(
+                title, winners_table.build_table(winners), winners_table.notes(winners)
             )

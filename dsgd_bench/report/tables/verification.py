@@ -6,27 +6,27 @@ from collections.abc import Iterator, Sequence
 from dsgd_bench.analysis.verification.results import CheckResult, TrialVerification
 from dsgd_bench.io.escape import plain
 from dsgd_bench.report.tables import renderers
-from dsgd_bench.report.tables.results import Column, Table
+from dsgd_bench.report.tables.results import ReportColumn, ReportTable
 
 TITLE = "Verification"
-WIDEST = 100
+MAX_WIDTH = 100
 """Maximum line width in characters, for readability."""
-HEADS = tuple(
-    Column(name, "", str, left=True)
+COLUMNS = tuple(
+    ReportColumn(name, "", str, left=True)
     for name in ("trial", "check", "found", "expected", "reason")
 )
 
 
-def terminal(verified: Sequence[TrialVerification], columns: int) -> list[str]:
+def render_text(verified: Sequence[TrialVerification], columns: int) -> list[str]:
     """Return a summary line, followed by one entry per failed check."""
     if not verified:
         return []
-    lines = [f"{TITLE}: {summary(verified)}"]
+    lines = [f"{TITLE}: {format_summary(verified)}"]
     for trial, check in _failures(verified):
-        text = f"{trial.label}: {told(check)}"
+        text = f"{trial.label}: {format_check(check)}"
         wrapped = textwrap.fill(
             plain(text),
-            min(columns, WIDEST),
+            min(columns, MAX_WIDTH),
             initial_indent="! ",
             subsequent_indent="  ",
         )
@@ -34,38 +34,40 @@ def terminal(verified: Sequence[TrialVerification], columns: int) -> list[str]:
     return [*lines, ""]
 
 
-def markdown(verified: Sequence[TrialVerification]) -> str:
+def render_markdown(verified: Sequence[TrialVerification]) -> str:
     """Return a Markdown summary and table of failures; empty if no trial finished."""
     if not verified:
         return ""
-    parts = [f"### {TITLE}", f"{summary(verified)}."]
-    found = table(verified)
-    if found:
-        parts.append(renderers.markdown(found))
+    parts = [f"### {TITLE}", f"{format_summary(verified)}."]
+    failures = failures_table(verified)
+    if failures:
+        parts.append(renderers.render_markdown(failures))
     return "\n\n".join(parts)
 
 
-def table(verified: Sequence[TrialVerification]) -> Table | None:
+def failures_table(verified: Sequence[TrialVerification]) -> ReportTable | None:
     """Return a table with one row per failed check; None if all checks pass."""
     cells = tuple(
         (f"{trial.label} ({trial.trial_id})", *_cells(check))
         for trial, check in _failures(verified)
     )
-    return Table(HEADS, cells) if cells else None
+    return ReportTable(COLUMNS, cells) if cells else None
 
 
-def summary(verified: Sequence[TrialVerification]) -> str:
+def format_summary(verified: Sequence[TrialVerification]) -> str:
     """Return "412 checks of 20 finished trials, all pass", or the failure counts."""
     checks = sum(len(trial.checks) for trial in verified)
     trials = f"{len(verified)} finished trial{'s' * (len(verified) != 1)}"
-    broken = [trial for trial in verified if trial.failed]
-    if not broken:
+    invalid = [trial for trial in verified if trial.failed]
+    if not invalid:
         return f"{checks} checks of {trials}, all pass"
-    wrong = sum(len(trial.failed) for trial in broken)
-    return f"{wrong} of {checks} checks fail: {len(broken)} of {trials} invalid"
+    failed_checks = sum(len(trial.failed) for trial in invalid)
+    return (
+        f"{failed_checks} of {checks} checks fail: {len(invalid)} of {trials} invalid"
+    )
 
 
-def told(check: CheckResult) -> str:
+def format_check(check: CheckResult) -> str:
     """Format the result of a check: "steps: found 3, expected 4 (the budget)"."""
     return f"{check.name}: found {check.found}, expected {check.expected} ({check.why})"
 

@@ -20,10 +20,10 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.analysis.aggregation import summarize
-from dsgd_bench.report.collect import Collected
+from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.html import page
-from dsgd_bench.report.study import Study
-from dsgd_bench.report.tables.numbers import number
+from dsgd_bench.report.study import StudyReport
+from dsgd_bench.report.tables.numbers import format_number
 from tests.support import synthetic
 
 BROWSER = next(filter(None, map(shutil.which, ("chromium", "google-chrome"))), None)
@@ -336,7 +336,7 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
         )
     ]
     rows = [replace(row, trial=replace(row.trial, slowdown="s" * 80)) for row in rows]
-    study = Study.of(Collected(Path("n" * 80), rows=rows))
+    study = StudyReport.of(CollectedTrials(Path("n" * 80), rows=rows))
     (folder / "long.html").write_text(page.render([study], "", []))
     leaders, sentences, first, conditions, needed = visit(
         UNCLIPPED
@@ -355,7 +355,7 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
     assert first == (study.control_warning or study.name)
     for (name, time), verdict in zip(leaders, study.verdicts, strict=True):
         assert name == verdict.winner.algorithm
-        assert time.startswith(number(verdict.seconds))
+        assert time.startswith(format_number(verdict.seconds))
     assert conditions[0] == f'"{study.verdicts[0].condition}"'
 
 

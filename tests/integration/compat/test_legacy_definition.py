@@ -153,18 +153,18 @@ def test_a_mixed_folder_pools_and_compares_nothing_across_definitions(mixed):
     for verdict in study.verdicts:
         rows = [row for line in verdict.lines for row in line.group.rows]
         assert not legacy_runs.is_mixed(rows)
-    assert any("not comparable" in c.text and OPTION in c.text for c in study.cautions)
+    assert any("not comparable" in c.text and OPTION in c.text for c in study.warnings)
 
 
 def test_fom_lines_of_legacy_runs_are_the_same_in_a_mixed_folder(mixed, tmp_path):
-    alone = report.read_report(unpack(BUNDLE, tmp_path / "alone")).standing().lines()
+    alone = report.read_report(unpack(BUNDLE, tmp_path / "alone")).status().lines()
     per_trial = {line for line in alone if "[" in line}
     # the released name of rule 1 belongs to the current rule once that is present
     released = {line for line in per_trial if "[swift,ranks" in line}
     assert released
     per_trial -= released
     assert "FOM target_legacy[allreduce,ranks=3,slowdown=none,seed=0] 1 1" in per_trial
-    assert per_trial < set(report.read_report(mixed).standing().lines())
+    assert per_trial < set(report.read_report(mixed).status().lines())
 
 
 def test_a_crashed_run_stays_with_the_legacy_runs_of_its_configuration(old, new):

@@ -11,7 +11,7 @@ from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.report.export.records import records_to_csv
-from dsgd_bench.report.figures.drawing import Drawing
+from dsgd_bench.report.figures.drawing import RenderedFigure
 from tests.integration.compat import released_names
 from tests.integration.compat.released_data import NAMES, RAISED_RULES, RELEASES, unpack
 from tests.support.paths import ROOT
@@ -34,7 +34,7 @@ def write_data(plan, formats):
     """Stand in for `drawing.draw`: write the CSV file of a figure, but no picture."""
     path = plan.path.with_suffix(".csv")
     path.write_text(records_to_csv(plan.records()))
-    return Drawing(plan.path, (path,), plan.caption, "<svg></svg>")
+    return RenderedFigure(plan.path, (path,), plan.caption, "<svg></svg>")
 
 
 def released_id(trial):

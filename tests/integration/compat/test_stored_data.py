@@ -37,7 +37,9 @@ COMMANDS = {"measured": "run", "simulated": "simulate"}
 def stored(version, tmp_path, monkeypatch):
     """Work in a copy of the data that `version` has written; draw no figures."""
     monkeypatch.chdir(unpack(version, tmp_path))
-    monkeypatch.setattr("dsgd_bench.report.figures.registry.planned", lambda *_: ())
+    monkeypatch.setattr(
+        "dsgd_bench.report.figures.registry.plan_figures", lambda *_: ()
+    )
     for name in environment.THREADS:  # commands set them
         monkeypatch.setenv(name, "1")
 

@@ -24,7 +24,7 @@ from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.host.links import Links
 from dsgd_bench.report.tables import results
-from dsgd_bench.report.tables.numbers import NONE
+from dsgd_bench.report.tables.numbers import MISSING
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -89,7 +89,7 @@ def described(trace: Trace) -> dict[str, str]:
     """Return the analysis of a run, without the values that vary between runs."""
     lines = compare_configs(group_runs([summarize(trace)]))
     hosts = tuple(map(str, range(trace.trial.ranks)))
-    tabled = [results.results(lines), results.work(lines)]
+    tabled = [results.results_table(lines), results.details_table(lines)]
     said = {
         "verification": [
             (check.name, check.passed) for check in verify_trace(trace).checks
@@ -103,7 +103,7 @@ def described(trace: Trace) -> dict[str, str]:
         "columns": [column.name for table in tabled for column in table.columns],
         "filled": [
             # in a short asynchronous run, some cells may be empty by chance
-            [cell != NONE for cell in row]
+            [cell != MISSING for cell in row]
             for table in tabled
             for row in table.cells
             if ALGORITHMS[trace.trial.algorithm.kind].synchronous

@@ -14,7 +14,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.host.links import Links
 from dsgd_bench.report.figures import lower_bounds
 from dsgd_bench.report.tables import lower_bounds as link_table
-from dsgd_bench.report.tables.numbers import NONE, TIMES
+from dsgd_bench.report.tables.numbers import MISSING, TIMES
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -276,19 +276,19 @@ def cells(found):
 def test_the_report_sets_steps_beside_their_bounds(folders, tmp_path):
     found = report.write_report(*folders, out=tmp_path)
     assert [study.name for study in found.studies] == ["links in even", "links in slow"]
-    rows = cells(link_table.table(found.studies))
+    rows = cells(link_table.build_table(found.studies))
     assert [row["algorithm"] for row in rows] == ["allreduce", "adpsgd-waitfree"] * 2
     reduce, free, slow_reduce, slow_free = rows
     # t = 20 ms, a model takes 1 ms, or 10 on the slow link; a toy step takes 22 ms
     assert reduce["lower bound ms"] == "21.5"
     assert reduce[f"step {TIMES} bound"] == "1.02"
     assert reduce[f"step {TIMES} raw MPI"] == "1.00"  # 20 + 2 ms
-    assert free[f"step {TIMES} raw MPI"] == NONE
+    assert free[f"step {TIMES} raw MPI"] == MISSING
     assert reduce["lower bound formula"] == "t + 2(n-1)/n·M/B"
     assert slow_reduce["lower bound ms"] == "35.0"
     assert slow_reduce["step ms"] == "44.0"
     assert free["lower bound ms"] == slow_free["lower bound ms"] == "20.0"
-    assert (free["throughput %"], slow_free["throughput %"]) == (NONE, "50")
+    assert (free["throughput %"], slow_free["throughput %"]) == (MISSING, "50")
     assert slow_free["links and compute"].startswith("20.8 Mbit/s, n2 2.08 Mbit/s")
     names = {path.name for path in found.files}
     assert "bounds.png" in names
@@ -302,8 +302,8 @@ def test_the_report_sets_steps_beside_their_bounds(folders, tmp_path):
 
 
 def test_the_figure_has_a_panel_per_condition_and_a_mark_per_bound(folders):
-    lines = link_table.lines(report.read_report(*folders).studies)
-    drawn: Any = lower_bounds.steps_beside_bounds(lines)
+    lines = link_table.configs_with_bounds(report.read_report(*folders).studies)
+    drawn: Any = lower_bounds.plot_lower_bounds(lines)
     even, slow = drawn.axes
     assert [bar.get_width() for bar in even.patches] == pytest.approx([22, 22])
     assert [bar.get_width() for bar in slow.patches] == pytest.approx([44, 44])

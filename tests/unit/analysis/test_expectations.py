@@ -224,7 +224,7 @@ def test_from_one_run_no_time_is_said_to_be_too_long(name):
     scale(traces["adpsgd", FACTOR], "moment_time", 20.0)
     found = answers(traces, repeats=1)[name]
     assert found.verdict == INCONCLUSIVE
-    assert INCONCLUSIVE in "\n".join(expectations.terminal([found], 100))
+    assert INCONCLUSIVE in "\n".join(expectations.render_text([found], 100))
     assert answers(traces)[name].verdict == FAILS
 
 

@@ -16,7 +16,7 @@ from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics import scaling
 from dsgd_bench.report.figures import scaling as scaling_figure
 from dsgd_bench.report.tables import scaling as scaling_table
-from dsgd_bench.report.tables.numbers import NONE
+from dsgd_bench.report.tables.numbers import MISSING
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec
 from tests.support import synthetic
 
@@ -176,7 +176,7 @@ def test_the_report_has_table_and_figure(written):
         (folder / "report.html").read_text(),
     ):
         assert scaling_table.TITLE in text
-    table = scaling_table.table(found.studies[0])
+    table = scaling_table.build_table(found.studies[0])
     cells = [(row[0], row[1], row[3], row[7], row[8]) for row in table.cells]
     assert cells[:4] == [
         ("allreduce", "1", "-0.500", "1.00", "1.00"),
@@ -184,12 +184,12 @@ def test_the_report_has_table_and_figure(written):
         ("allreduce", "16", "-0.500", "16.0", "16.0"),
         ("allreduce", "all", "-0.500", "", ""),
     ]
-    assert [row[3] for row in cells[4:]] == [NONE] * 2 + [""]
+    assert [row[3] for row in cells[4:]] == [MISSING] * 2 + [""]
 
 
 def test_the_figure_has_a_line_per_number_of_workers_and_one_guide():
     every = scaling.scaling_curves(rows() + rows("adpsgd", power=-0.25))
-    figure: Any = scaling_figure.excess_against_gradients(every)
+    figure: Any = scaling_figure.plot_scaling(every)
     assert len(figure.axes) == 2 * 3
     for axes in (figure.axes[0], figure.axes[1]):
         *drawn, guide = axes.lines

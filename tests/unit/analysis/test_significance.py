@@ -32,7 +32,7 @@ from dsgd_bench.analysis.stats.paired import (
 from dsgd_bench.api import sequential_testing
 from dsgd_bench.history import trend_chart, trends
 from dsgd_bench.report.export import summary_files
-from dsgd_bench.report.tables.numbers import TIMES, estimated, faster
+from dsgd_bench.report.tables.numbers import TIMES, format_estimate, format_speedup
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.runner import StudyOutcome
@@ -256,11 +256,14 @@ def test_a_median_and_a_ratio_of_mostly_misses_are_bounds():
     slow = runs("adpsgd", [1.5, 1.6, 4.0, 4.0, 4.0, 4.0, 4.0], end=3.0)
     reference, line = table(runs("allreduce", [1.0] * 7), slow)
     assert line.group.time_to_target.value == winners.median_seconds(line) == inf
-    assert estimated(line.group.time_to_target) == "> 3.00"
-    assert faster(line.relative_to_reference) == f"> 3.00 {TIMES} slower"
+    assert format_estimate(line.group.time_to_target) == "> 3.00"
+    assert format_speedup(line.relative_to_reference) == f"> 3.00 {TIMES} slower"
     assert line.significance is Significance.SLOWER
     lead = find_leader([reference, line]).runner_up
-    assert faster(lead.ratio, sure=lead.significant) == f"> 3.00 {TIMES} faster"
+    assert (
+        format_speedup(lead.ratio, significant=lead.significant)
+        == f"> 3.00 {TIMES} faster"
+    )
 
 
 def test_a_run_that_diverged_early_is_slower_and_a_crash_is_missing_data():
@@ -270,8 +273,8 @@ def test_a_run_that_diverged_early_is_slower_and_a_crash_is_missing_data():
         Significance.SLOWER,
         inf,
     )
-    assert faster(line.relative_to_reference) == "slower"
-    assert estimated(line.group.time_to_target) == "inf [0.0500, inf]"
+    assert format_speedup(line.relative_to_reference) == "slower"
+    assert format_estimate(line.group.time_to_target) == "inf [0.0500, inf]"
     _, line = table(reference, runs("adpsgd", times, end=0.1, status="crashed"))
     assert (line.group.time_to_target.value, line.relative_to_reference.count) == (
         0.05,
@@ -287,7 +290,7 @@ def test_history_draws_medians_with_misses():
         for row in runs("allreduce", [1.0] * (6 - misses) + [9.0] * misses, end=3.0)
     ]
     (found,) = trends.select_histories(SimpleNamespace(rows=rows))
-    shown = [estimated(entry.time) for entry in found.entries]
+    shown = [format_estimate(entry.time) for entry in found.entries]
     assert shown == ["1.00 [1.00, 1.00]", "1.00 [1.00, inf]", "> 3.00"]
     assert trend_chart.draw_history([found]).axes[0].get_ylim() == (0.0, 1.2)
 

@@ -275,12 +275,12 @@ def test_the_table_says_what_the_repeats_tell_and_how_many_more_would(repeats):
         for repeat in range(repeats)
     ]
     lines = compare_configs(group_runs(rows))
-    table = results.results(lines)
-    place = [column.name for column in table.columns].index(results.AGAINST)
+    table = results.results_table(lines)
+    place = [column.name for column in table.columns].index(results.SPEEDUP_HEADER)
     against = table.cells[1][place]
     notes = " ".join(results.notes(table, lines))
-    heads = [column.unit for column in results.work(lines).columns]
-    points = results.work(lines).cells[1][heads.index("accuracy points")]
+    heads = [column.unit for column in results.details_table(lines).columns]
+    points = results.details_table(lines).cells[1][heads.index("accuracy points")]
     theirs, own = (row.quality.accuracy for row in once)
     shown = f"{100 * (own - theirs):+.1f}"
     assert points == (shown if repeats == 1 else f"{shown} [{shown}, {shown}]")

@@ -15,7 +15,7 @@ from dsgd_bench.analysis import simulator_validation
 from dsgd_bench.report.figures import simulator_validation as validation_figure
 from dsgd_bench.report.tables import simulator_validation as validation_table
 from dsgd_bench.report.tables import supplementary
-from dsgd_bench.report.tables.numbers import NONE
+from dsgd_bench.report.tables.numbers import MISSING
 from dsgd_bench.spec.network import preset
 from dsgd_bench.spec.trial import ComputeSpec
 from tests.support import synthetic
@@ -54,7 +54,7 @@ def folder(tmp_path_factory):
 
 
 def pairs_of(*folders):
-    return validation_table.pairs(report.read_report(*folders).studies)
+    return validation_table.validation_pairs(report.read_report(*folders).studies)
 
 
 @pytest.mark.slow
@@ -146,7 +146,7 @@ def test_the_report_has_table_figure_and_csv(folder, tmp_path):
     heads = [column.name for column in section.table.columns]
     for row in section.table.cells:
         assert row[heads.index("error")] == "+10.0"
-        assert (row[heads.index("KS distance")] == NONE) == (row[0] == "allreduce")
+        assert (row[heads.index("KS distance")] == MISSING) == (row[0] == "allreduce")
     for file in ("report.md", "report.html"):
         assert validation_table.TITLE in (tmp_path / file).read_text()
     assert validation_table.TITLE in written.terminal(columns=200)
@@ -166,12 +166,12 @@ def test_only_where_gradient_times_vary_is_staleness_taken_at_its_word(tmp_path)
         synthetic.save(measured, tmp_path / name)
         synthetic.save(foretold(measured), tmp_path / name)
         notes = validation_table.notes(report.read_report(tmp_path / name).studies)
-        assert (validation_table.STEADY in notes) == (spec == even)
+        assert (validation_table.CONSTANT_TIME_NOTE in notes) == (spec == even)
 
 
 def test_the_figure_has_every_error_and_both_sides_of_staleness(folder):
     found = pairs_of(folder)
-    drawn = validation_figure.simulated_beside_measured(found)
+    drawn = validation_figure.plot_validation(found)
     errors, stale = drawn.axes
     dots = [line for line in errors.lines if line.get_linestyle() == "None"]
     heights = [float(np.asarray(dot.get_ydata())[0]) for dot in dots]

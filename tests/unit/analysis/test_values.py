@@ -144,7 +144,7 @@ def test_the_report_names_the_variable(tmp_path):
     with h5py.File(place, "r+") as file:
         file["waited_for"][0, 0] = 1e18  # not a plausible rank
     found = report.write_report(tmp_path)
-    assert found.standing().invalid
+    assert found.status().invalid
     assert "variable waited_for" in " ".join(found.terminal(columns=200).split())
 
 
@@ -163,5 +163,5 @@ def test_whatever_number_a_variable_has_a_report_is_printed(
             file[name][...] = value
         found = report.write_report(tmp_path, out=tmp_path / "out")
         assert "adpsgd" in found.terminal(columns=200), name
-        assert [*found.standing().lines()], name
-        list(found.standing().mllog())
+        assert [*found.status().lines()], name
+        list(found.status().mllog())

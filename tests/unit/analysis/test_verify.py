@@ -283,7 +283,7 @@ def test_the_report_says_in_a_line_that_all_trials_are_valid(tmp_path):
     for name in ("report.md", "report.html"):
         text = (tmp_path / name).read_text()
         assert "checks of 2 finished trials, all pass" in text
-    assert not found.standing().invalid
+    assert not found.status().invalid
 
 
 @pytest.mark.parametrize("columns", [60, 200])
@@ -299,8 +299,8 @@ def test_the_report_shows_a_table_of_the_checks_that_fail(tmp_path, columns):
         text = (tmp_path / name).read_text()
         for word in ("every gradient counted", "samples", "32 samples per step"):
             assert word in text
-    standing = found.standing()
+    standing = found.status()
     assert standing.invalid
     assert " FAIL " in standing.sentinel()
     other = {row.trial.id for row in standing.rows if row.trial.algorithm == "adpsgd"}
-    assert not found.standing(other).invalid, "only the trials that were asked for"
+    assert not found.status(other).invalid, "only the trials that were asked for"

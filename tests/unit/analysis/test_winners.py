@@ -49,7 +49,7 @@ def test_the_gain_is_that_of_the_times_per_epoch():
 def test_the_nearest_border_is_the_smallest_change():
     found = winners.winner_map(lines("allreduce", "adpsgd"))
     assert found.nearest_change((4, 10.0)) == ("slowdown.factor", 1.0, "allreduce")
-    assert winners_table.border(found, (4, 10.0))[0].startswith(
+    assert winners_table.describe_border(found, (4, 10.0))[0].startswith(
         "With 4 ranks and a slow"
     )
     assert found.nearest_change((8, 1.0)) == ("slowdown.factor", 4.0, "adpsgd")
@@ -107,7 +107,7 @@ def test_the_report_has_the_map_as_table_and_figure(tmp_path):
     found = report.write_report(tmp_path / "slow")
     assert "slow-winners.png" in {path.name for path in found.files}
     assert f"slow: {winners_table.TITLE}" in found.terminal(columns=200)
-    table = winners_table.table(winners_table.of(found.studies[0]))
+    table = winners_table.build_table(winners_table.study_winner_map(found.studies[0]))
     assert [column.name for column in table.columns] == [
         "slowdown",
         "ranks 4",
@@ -122,7 +122,7 @@ def test_the_report_has_the_map_as_table_and_figure(tmp_path):
 
 def test_the_figure_names_the_winner_in_every_cell_and_draws_the_border():
     found = winners.winner_map(lines("allreduce", "adpsgd"))
-    figure: Any = winners_figure.winners(found)
+    figure: Any = winners_figure.plot_winner_map(found)
     (axes,) = figure.axes
     words = [text.get_text().split("\n")[0] for text in axes.texts]
     assert sorted(words) == ["adpsgd"] * 4 + ["allreduce"] * 2

@@ -55,7 +55,7 @@ def here(tmp_path, monkeypatch):
 
     (tmp_path / "study.toml").write_text(STUDY)
     monkeypatch.setattr("dsgd_bench.host.processes.run", nothing)
-    monkeypatch.setattr("dsgd_bench.report.figures.registry.OF_CASE", ())
+    monkeypatch.setattr("dsgd_bench.report.figures.registry.CASE_FIGURES", ())
 
 
 def options(verb):

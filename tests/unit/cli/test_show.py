@@ -390,8 +390,8 @@ def test_a_figure_that_fails_is_named_and_all_else_is_there(
     def fails(_):
         raise ValueError("no ink\n\x1b[31m left")
 
-    loss, *others = registry.OF_CASE
-    monkeypatch.setattr(registry, "OF_CASE", (replace(loss, draw=fails), *others))
+    loss, *others = registry.CASE_FIGURES
+    monkeypatch.setattr(registry, "CASE_FIGURES", (replace(loss, draw=fails), *others))
     found = read_report(plain_study).write(tmp_path / "o")
     (remark,) = found.remarks
     assert remark.startswith("toy-loss.png was not drawn: ValueError: no ink")

@@ -239,7 +239,7 @@ def test_an_earlier_folder_counts_as_its_trial_in_a_report(tmp_path):
     home = synthetic.save(toy, tmp_path / "toy")
     home.rename(home.parent / "0123456789ab")
     found = report.read_report(tmp_path / "toy")
-    standing = found.standing({trial_id(toy.trial)})
+    standing = found.status({trial_id(toy.trial)})
     assert standing.states == ((trial_id(toy.trial), Outcome.FINISHED),)
 
 

@@ -181,7 +181,7 @@ def test_recordings_that_end_before_a_trial_are_named(
     toy = structs.replace(toy, network=asked.network, slowdown=asked.slowdown)
     synthetic.save(synthetic.run(toy), tmp_path / "toy")
     (found,) = report.read_report(tmp_path / "toy").studies
-    said = [each.text for each in found.cautions if each.kind == "short-recordings"]
+    said = [each.text for each in found.warnings if each.kind == "short-recordings"]
     late = [text for text in said if text.startswith(f"{key} has no effect before 60")]
     assert len(late) == (last == 60)
     said = [text for text in said if text not in late]

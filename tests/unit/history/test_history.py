@@ -12,7 +12,7 @@ from dsgd_bench.analysis.metrics.run_record import TargetMetrics
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.history import archive, trends
 from dsgd_bench.history.run_set import RunSet
-from dsgd_bench.report.tables.numbers import NONE
+from dsgd_bench.report.tables.numbers import MISSING
 from tests.support import synthetic
 
 REPEATS = 10
@@ -58,7 +58,10 @@ def test_a_line_per_night_and_a_mark_where_the_point_changed():
 def test_a_night_on_another_host_says_so():
     rows = [*measured(1, "a", 1.0), *measured(2, "b", 1.0, host="node2")]
     (found,) = trends.select_histories(RunSet("archive.db", tuple(rows)))
-    assert [row[-1] for row in trends.history_table(found).cells] == [NONE, "host.name"]
+    assert [row[-1] for row in trends.history_table(found).cells] == [
+        MISSING,
+        "host.name",
+    ]
 
 
 def test_points_are_chosen_by_parts_of_their_names():

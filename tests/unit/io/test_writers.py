@@ -13,7 +13,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.io import trial_folder
 from dsgd_bench.replay import figure, whatif
 from dsgd_bench.replay import tables as replays
-from dsgd_bench.report.names import BEGINNINGS
+from dsgd_bench.report.file_names import FILE_SIGNATURES
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.trial.run import TrialRun
@@ -129,7 +129,7 @@ def test_a_report_replaces_no_folder_or_fifo(tmp_path, name):
 @pytest.fixture
 def few_figures(monkeypatch):
     """Omit per-case figures, as the shared fixture does, for selected tests only."""
-    monkeypatch.setattr("dsgd_bench.report.figures.registry.OF_CASE", ())
+    monkeypatch.setattr("dsgd_bench.report.figures.registry.CASE_FIGURES", ())
 
 
 @pytest.mark.slow
@@ -137,13 +137,13 @@ def test_a_report_replaces_no_text_that_no_report_has_written(tmp_path, few_figu
     """For example, `--out` may name the folder of a paper."""
     out = tmp_path / "out"
     out.mkdir()
-    for name in BEGINNINGS:
+    for name in FILE_SIGNATURES:
         (out / name).write_text(f"The study of {name}\n")
     written = everything(tmp_path / "results").write(out)
-    for name in BEGINNINGS:
+    for name in FILE_SIGNATURES:
         assert (out / name).read_text() == f"The study of {name}\n"
     (remark,) = written.remarks
-    assert f"{', '.join(BEGINNINGS)} cannot be written to {out}" in remark
+    assert f"{', '.join(FILE_SIGNATURES)} cannot be written to {out}" in remark
     assert "is not from a report" in remark
     assert not written.whole
     assert {path.parent.name for path in written.files} == {"figures"}
@@ -153,12 +153,12 @@ def test_a_report_replaces_no_text_that_no_report_has_written(tmp_path, few_figu
 def test_a_report_replaces_the_one_before_and_empty_files(tmp_path, few_figures):
     found, out = everything(tmp_path / "results"), tmp_path / "out"
     out.mkdir()
-    for name in BEGINNINGS:
+    for name in FILE_SIGNATURES:
         (out / name).touch()
     for _ in range(2):
         written = found.write(out)
         assert written.whole, written.remarks
-        assert {path.name for path in written.files} >= BEGINNINGS.keys()
+        assert {path.name for path in written.files} >= FILE_SIGNATURES.keys()
 
 
 def everything(folder):

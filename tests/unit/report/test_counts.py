@@ -68,12 +68,12 @@ def test_trials_and_studies_behind_links_are_reported(tmp_path):
     (results / "other").symlink_to(far / "other")
     (results / "toy" / "up").symlink_to(results)
     found = read_report(results)
-    assert counts(found.standing()) == {"trials": 4, "finished": 4}
+    assert counts(found.status()) == {"trials": 4, "finished": 4}
     assert [(study.name, len(study.rows)) for study in found.studies] == [
         ("other", 1),
         ("toy", 3),
     ]
-    assert len(list(found.standing().mllog())) > 4
+    assert len(list(found.status().mllog())) > 4
     assert of_status(results / "toy") == {"finished": 3}
 
 
@@ -86,7 +86,7 @@ def test_a_folder_within_another_one_is_counted_once(tmp_path):
         (tmp_path / "toy", tmp_path, tmp_path),
     ):
         found = read_report(*folders)
-        assert counts(found.standing()) == {"trials": 4, "finished": 4}
+        assert counts(found.status()) == {"trials": 4, "finished": 4}
 
 
 @pytest.mark.parametrize("left", ["{", "[]", "", "\x00", None])
@@ -99,8 +99,8 @@ def test_a_failed_trial_whose_job_is_damaged_is_counted_as_failed(tmp_path, left
     else:
         (broken / trial_folder.JOB).write_text(left)
     found = read_report(tmp_path / "toy")
-    assert counts(found.standing()) == {"trials": 3, "finished": 2, "failed": 1}
-    assert last_word(found.standing()) == "FAIL"
+    assert counts(found.status()) == {"trials": 3, "finished": 2, "failed": 1}
+    assert last_word(found.status()) == "FAIL"
     text = " ".join(found.terminal().split())  # undo line wrapping
     assert f"{broken} failed (rank 1 was killed), and its job.json cannot" in text
     assert of_status(tmp_path / "toy") == {"finished": 2, "failed": 1}
@@ -112,7 +112,7 @@ def test_a_study_of_which_nothing_can_be_read_still_has_its_counts(tmp_path):
     (two / trial_folder.TRACE).write_text("no trace")
     for trial in (one, two):
         (trial / trial_folder.JOB).write_text("no job")
-    standing = write_report(tmp_path / "toy").standing()
+    standing = write_report(tmp_path / "toy").status()
     assert counts(standing) == {"trials": 2, "failed": 1, "unreadable": 1}
     assert last_word(standing) == "FAIL"
     assert of_status(tmp_path / "toy") == {"failed": 1, "unreadable": 1}
@@ -124,7 +124,7 @@ def test_what_is_stopped_or_interrupted_is_missing_and_counted(tmp_path):
         (trial / trial_folder.READY).unlink()
     (stopped / trial_folder.STOPPED).touch()
     (begun / trial_folder.TRACE).unlink()
-    standing = read_report(tmp_path / "toy").standing()
+    standing = read_report(tmp_path / "toy").status()
     assert counts(standing) == {"trials": 3, "finished": 1, "missing": 2}
     assert last_word(standing) == "OK"
     assert of_status(tmp_path / "toy") == {"finished": 1, "stopped": 1, "missing": 1}
@@ -133,7 +133,7 @@ def test_what_is_stopped_or_interrupted_is_missing_and_counted(tmp_path):
 def test_a_finished_trial_with_a_late_error_is_finished_for_all_verbs(tmp_path):
     (trial,) = fill(tmp_path / "toy", repeats=1)
     (trial / trial_folder.ERROR).write_text("too late")
-    standing = read_report(tmp_path / "toy").standing()
+    standing = read_report(tmp_path / "toy").status()
     assert counts(standing) == {"trials": 1, "finished": 1}
     assert of_status(tmp_path / "toy") == {"finished": 1}
 
@@ -149,7 +149,7 @@ def test_a_copy_of_a_trial_is_named_and_not_counted(tmp_path, capsys):
     assert len(read_report(folder).studies) == 2
     found = next(s for s in read_report(folder).studies if s.name == "toy")
     assert len(found.rows) == 4
-    assert sum("duplicates another trial" in c.text for c in found.cautions) == 2
+    assert sum("duplicates another trial" in c.text for c in found.warnings) == 2
     _, out = conclude(capsys, folder, outcome_of(folder, Machine(), (0, 2, 3)))
     for line in ("trials 4", "trials_finished 3", "trials_failed 1"):
         assert f"FOM {line} count" in out.splitlines()

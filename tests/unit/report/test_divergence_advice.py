@@ -27,5 +27,5 @@ def test_the_advice_fits_the_compression(tmp_path, kind, settings, first_advice)
     toy.trial, toy.status = synthetic.trial(kind, settings=settings), "diverged"
     synthetic.save(toy, tmp_path / "study")
     (study,) = report.read_report(tmp_path / "study").studies
-    (text,) = [each.text for each in study.cautions if each.kind == "diverged"]
+    (text,) = [each.text for each in study.warnings if each.kind == "diverged"]
     assert text.index(first_advice) < text.index("optimizer.lr")

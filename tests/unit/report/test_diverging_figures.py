@@ -6,7 +6,7 @@ import pytest
 from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.report.figures import loss, performance_profile, scaling
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import results
 from tests.support import synthetic
 from tests.unit.analysis.test_scaling_report import GRADIENTS, WORKERS
@@ -36,11 +36,13 @@ def row(kind, losses, repeat=0):
 
 def study_of(rows):
     lines = tuple(compare_configs(group_runs(rows)))
-    return Study("toy", lines, results.results(lines), results.work(lines), ())
+    return StudyReport(
+        "toy", lines, results.results_table(lines), results.details_table(lines), ()
+    )
 
 
 def loss_axes(rows):
-    return loss.loss_against_time(compare_configs(group_runs(rows))).axes[0]
+    return loss.plot_loss(compare_configs(group_runs(rows))).axes[0]
 
 
 @pytest.mark.parametrize("bad", DIVERGING)
@@ -73,7 +75,7 @@ def test_a_target_that_the_initial_model_meets_gives_no_performance_profile():
     trials = [synthetic.trial(kind, target=1e3) for kind in ("allreduce", "adpsgd")]
     rows = [summarize(synthetic.run(trial)) for trial in trials]
     assert {row.target.seconds for row in rows} == {0.0}
-    assert performance_profile.profile(study_of(rows)) == {}
+    assert performance_profile.time_ratios(study_of(rows)) == {}
 
 
 def test_the_scaling_figure_leaves_out_a_diverging_run():

@@ -56,7 +56,7 @@ def test_the_loss_of_every_run_is_beside_its_figure(studies, rows):
 
 
 def test_every_figure_has_data_with_a_name_for_each_column(studies):
-    planned = [*registry.planned(studies, registry.Path())]
+    planned = [*registry.plan_figures(studies, registry.Path())]
     assert {plan.kind for plan in planned} == {"loss", "slowdown", "time", "blocked"}
     for plan in planned:
         records = [*plan.records()]
@@ -140,15 +140,15 @@ def test_of_thousands_of_ranks_some_have_a_dot_the_slowest_among_them(tmp_path):
     toy = synthetic.run(synthetic.trial("adpsgd", factor=FACTOR, ranks=2000))
     synthetic.save(toy, tmp_path / "toy")
     (study,) = report.read_report(tmp_path / "toy").studies
-    drawn: Any = time_breakdown.where_time_went(study.lines)
+    drawn: Any = time_breakdown.plot_time_breakdown(study.lines)
     (dots,) = drawn.axes[1].lines
     ratio, done = dots.get_xdata(), toy["steps_done"]
-    assert len(ratio) == time_breakdown.DOTS
+    assert len(ratio) == time_breakdown.MAX_DOTS
     assert ratio[[0, -1]] == pytest.approx([done.min(), done.max()] / done.mean())
 
 
 def test_the_figure_has_a_stripe_for_every_algorithm_under_each_slowdown(studies):
-    drawn: Any = blocked_time.blocked_over_time(studies[0].lines)
+    drawn: Any = blocked_time.plot_blocked_time(studies[0].lines)
     panels = [axes for axes in drawn.axes if axes.images]
     titles = [axes.get_title() for axes in panels]
     assert titles == ["no slowdown", "10x on rank 0"]

@@ -37,7 +37,7 @@ def run(kind, crossing, *, budget=4.0, repeat=0, factor=1.0, **fields):
 
 
 def draw(*rows, **options):
-    return loss.loss_against_time(compare_configs(group_runs(rows)), **options)
+    return loss.plot_loss(compare_configs(group_runs(rows)), **options)
 
 
 def marks(axes, label):
@@ -126,12 +126,12 @@ def test_the_control_is_gray_and_behind_and_does_not_lengthen_the_axis():
     assert np.ptp(to_rgb(control.get_color())) < 0.1
     assert np.ptp(to_rgb(contender.get_color())) > 0.5
     assert "independent (control)" in legend(figure)
-    assert verdict.CONTROL_FACTOR < axes.get_xlim()[1] < 2.0
+    assert verdict.MAX_CONTROL_RATIO < axes.get_xlim()[1] < 2.0
 
 
 @pytest.mark.parametrize("slower", [7.0, 99.0, 1e4, 1e12])
 def test_a_logarithmic_time_axis_has_few_ticks_within_its_range(slower):
-    axis = time_axis.fitted([0.03, 0.03 * slower], end=1e15)
+    axis = time_axis.fit_axis([0.03, 0.03 * slower], end=1e15)
     assert 3 <= len(axis.ticks) <= 8
     assert max(axis.ticks) <= axis.right
 
@@ -152,5 +152,5 @@ def test_the_open_marker_never_covers_the_filled_one(kind):
 
 def test_a_panel_names_its_case_and_slowdown():
     (line,) = compare_configs(group_runs([run("allreduce", 1.0, factor=10.0)]))
-    figure = loss.loss_against_time([replace(line, case="8 ranks")])
+    figure = loss.plot_loss([replace(line, case="8 ranks")])
     assert figure.axes[0].get_title() == "8 ranks, 10x on rank 0"

@@ -10,11 +10,11 @@ import pytest
 
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS
-from dsgd_bench.report.collect import Collected
+from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.export.bundle_comparison import ReportComparison
-from dsgd_bench.report.figures.drawing import Drawing
+from dsgd_bench.report.figures.drawing import RenderedFigure
 from dsgd_bench.report.html import page, table_parser, trial_cards
-from dsgd_bench.report.study import Study
+from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import renderers
 from tests.support import synthetic
 
@@ -28,11 +28,11 @@ def rows(kinds=KINDS, factors=(10.0,), **options):
 
 
 def study(of, name="toy"):
-    return Study.of(Collected(Path(name), rows=of))
+    return StudyReport.of(CollectedTrials(Path(name), rows=of))
 
 
 def drawing(caption, opens=None):
-    return Drawing(Path(), (), caption, "<svg/>", "<svg />", opens)
+    return RenderedFigure(Path(), (), caption, "<svg/>", "<svg />", opens)
 
 
 def text(*studies, drawings=()):
@@ -54,7 +54,7 @@ def test_the_answer_precedes_the_evidence_and_the_caveats():
         'alt="the loss"',
         "<table>",
         "Expected behavior from the papers",
-        toy.cautions[0].text,
+        toy.warnings[0].text,
         'alt="shares"',
     )
 
@@ -74,7 +74,7 @@ def test_the_warning_about_the_control_precedes_all_studies():
     assert warning.startswith("This workload does not need communication")
     assert_order(text(study(rows()), needless), "second:", warning, "<section>")
     assert text(needless).count(warning) == 1
-    notebook = html.unescape(page.summary([needless]))
+    notebook = html.unescape(page.render_summary([needless]))
     assert_order(notebook, warning, needless.verdicts[0].sentence, "<table>")
 
 
@@ -100,7 +100,7 @@ def test_the_table_begins_with_the_winner_and_its_time(target, time):
 
 def test_sorting_keeps_every_cell_in_its_row():
     toy = study(rows(factors=(1.0, 10.0)))
-    (expected,) = table_parser.html_tables(renderers.html(toy.results))
+    (expected,) = table_parser.html_tables(renderers.render_html(toy.results))
     shown = table_parser.html_tables(page.render([toy], "", []))[0]
     assert len(set(shown) & set(expected)) == len(shown) - 1  # all but the bars
 
@@ -129,26 +129,26 @@ def test_names_from_users_stay_text():
     whole = page.render([toy, toy], MARKUP, [drawing(MARKUP, MARKUP)])
     assert whole.count("<script>") == 1
     assert '"x"' not in whole
-    assert "<script>" not in page.summary([toy])
+    assert "<script>" not in page.render_summary([toy])
 
 
 def timing(**fields):
     (row,) = rows(["dpsgd"])
     fields = {"seconds": 3.0, "gap": 0.25, "free_average": 1.0} | fields
     toy = study([replace(row, target=replace(row.target, **fields))])
-    (card,) = trial_cards.of(toy)
+    (card,) = trial_cards.build_cards(toy)
     body = text(toy)
     assert all(f"<dt>{label}</dt><dd>{value}" in body for label, value in card.timing)
     return card.outcome, dict(card.timing)
 
 
-@pytest.mark.parametrize("rule", trial_cards.RULES)
+@pytest.mark.parametrize("rule", trial_cards.RULE_DESCRIPTIONS)
 def test_a_card_explains_the_time_to_target(rule):
     _, shown = timing(rule=rule, all_reduce=2.0)
     charge = "included in the time" if rule == "all-reduce" else "not included"
     assert shown == {
         "Time to target": "3.00 s",
-        "Rule": trial_cards.RULES[rule],
+        "Rule": trial_cards.RULE_DESCRIPTIONS[rule],
         "Resolution": "0.250 s",
         "Free average": "1.00 s (the papers' convention)",
         "Final all-reduce": f"2.00 s, {charge}",

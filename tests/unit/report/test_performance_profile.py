@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench import report
-from dsgd_bench.report.figures.performance_profile import profile, share_against_ratio
+from dsgd_bench.report.figures.performance_profile import plot_profile, time_ratios
 from tests.support import synthetic
 
 FACTORS = (1.0, 2.0, 5.0, 10.0)
@@ -23,7 +23,7 @@ def study(folder, kinds=("allreduce", "adpsgd"), factors=FACTORS, **settings):
 
 def test_ratios_are_those_to_the_fastest_under_each_condition(tmp_path):
     found = study(tmp_path)
-    ratios = profile(found)
+    ratios = time_ratios(found)
     assert ratios["adpsgd"] == [1.0] * len(FACTORS)
     times = {
         (line.algorithm, line.group.first.trial.slow_factor): line.group.time_per_epoch
@@ -37,7 +37,7 @@ def test_ratios_are_those_to_the_fastest_under_each_condition(tmp_path):
 
 
 def test_what_never_arrives_stays_below_the_others():
-    figure = share_against_ratio({"a": [1.0, 1.0, 1.0, 2.0], "b": [1.0, 3.0, inf, inf]})
+    figure = plot_profile({"a": [1.0, 1.0, 1.0, 2.0], "b": [1.0, 3.0, inf, inf]})
     (axes,) = figure.axes
     end = axes.get_xlim()[1]
     curves = [np.asarray(line.get_xydata()) for line in axes.lines]
@@ -49,10 +49,10 @@ def test_what_never_arrives_stays_below_the_others():
     "changes", [{"kinds": ["allreduce"]}, {"factors": FACTORS[:3]}]
 )
 def test_a_table_says_it_better_where_there_is_little(tmp_path, changes):
-    assert profile(study(tmp_path, **changes)) == {}
+    assert time_ratios(study(tmp_path, **changes)) == {}
 
 
 def test_no_profile_if_algorithms_ran_under_different_conditions(tmp_path):
     study(tmp_path, ["allreduce"], FACTORS)
     mixed = study(tmp_path, ["adpsgd"], (*FACTORS[:3], 20.0))
-    assert profile(mixed) == {}
+    assert time_ratios(mixed) == {}

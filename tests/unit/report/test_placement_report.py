@@ -28,7 +28,7 @@ def study(tmp_path, **provenance):
 
 
 def said(found, kind: str) -> list[str]:
-    return [caution.text for caution in found.cautions if caution.kind == kind]
+    return [caution.text for caution in found.warnings if caution.kind == kind]
 
 
 def test_the_page_shows_which_cores_every_rank_had(tmp_path):

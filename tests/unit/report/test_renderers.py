@@ -5,17 +5,17 @@ import re
 import pytest
 
 from dsgd_bench.report.tables import renderers
-from dsgd_bench.report.tables.results import AGAINST, Column, Table
+from dsgd_bench.report.tables.results import SPEEDUP_HEADER, ReportColumn, ReportTable
 
-TABLE = Table(
+TABLE = ReportTable(
     (
-        Column("algorithm", "", str, left=True),
-        Column("epoch", "s", str),
-        Column(AGAINST, "x", str),
-        Column("because", "", str, left=True, wide=True),
+        ReportColumn("algorithm", "", str, left=True),
+        ReportColumn("epoch", "s", str),
+        ReportColumn(SPEEDUP_HEADER, "x", str),
+        ReportColumn("because", "", str, left=True, wide=True),
     ),
     (("sgp, <b>", "0.5", "1.2", "a | b"), ("asgd", "0.25", "2.4", "c")),
-    rules=(1,),
+    block_starts=(1,),
 )
 SHARES = ({"compute": 0.75, "waiting": 0.25}, {})
 
@@ -25,7 +25,7 @@ def tags(page: str, name: str) -> list[str]:
 
 
 def test_text_folds_the_columns_that_do_not_fit_under_their_labels():
-    wide, narrow = renderers.text(TABLE, 100), renderers.text(TABLE, 39)
+    wide, narrow = renderers.render_text(TABLE, 100), renderers.render_text(TABLE, 39)
     assert wide.count("algorithm") == 1
     assert narrow.count("algorithm") == narrow.count("because") == 2
     assert max(map(len, narrow.splitlines())) <= 39
@@ -33,8 +33,8 @@ def test_text_folds_the_columns_that_do_not_fit_under_their_labels():
 
 
 def test_markdown_has_units_in_the_heads_and_text_to_the_left():
-    assert renderers.markdown(TABLE).splitlines() == [
-        f"| algorithm | epoch [s] | {AGAINST} [x] | because |",
+    assert renderers.render_markdown(TABLE).splitlines() == [
+        f"| algorithm | epoch [s] | {SPEEDUP_HEADER} [x] | because |",
         "| :-- | --: | --: | :-- |",
         r"| sgp, &lt;b> | 0.5 | 1.2 | a \| b |",
         "| asgd | 0.25 | 2.4 | c |",
@@ -42,7 +42,7 @@ def test_markdown_has_units_in_the_heads_and_text_to_the_left():
 
 
 def test_html_has_every_cell_once_and_escaped():
-    page = renderers.html(TABLE)
+    page = renderers.render_html(TABLE)
     assert len(tags(page, "th")) == 4
     assert len(tags(page, "td")) == 8
     assert '<td class="text">sgp, &lt;b&gt;</td>' in page
@@ -52,9 +52,9 @@ def test_html_has_every_cell_once_and_escaped():
 
 
 def test_bars_stand_beside_the_comparison_and_only_where_there_are_shares():
-    page = renderers.html(TABLE, SHARES)
+    page = renderers.render_html(TABLE, SHARES)
     heads = tags(page, "th")
-    assert AGAINST in heads[2]
+    assert SPEEDUP_HEADER in heads[2]
     assert "time breakdown" in heads[3]
     first, second = (tags(row, "td") for row in tags(page, "tr")[1:])
     assert len(first) == len(second) == 5
@@ -64,5 +64,7 @@ def test_bars_stand_beside_the_comparison_and_only_where_there_are_shares():
 
 @pytest.mark.parametrize(("unit", "lines"), [("s", 2), ("", 0)])
 def test_heads_take_a_second_line_only_where_a_column_has_a_unit(unit, lines):
-    table = Table((Column("case", "", str), Column("epoch", unit, str)), ())
-    assert renderers.html(table).count("<small>") == lines
+    table = ReportTable(
+        (ReportColumn("case", "", str), ReportColumn("epoch", unit, str)), ()
+    )
+    assert renderers.render_html(table).count("<small>") == lines

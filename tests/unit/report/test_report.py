@@ -55,11 +55,11 @@ def one_of(study, **settings):
 
 
 def kinds_of(found):
-    return {caution.kind for each in found.studies for caution in each.cautions}
+    return {caution.kind for each in found.studies for caution in each.warnings}
 
 
 def said(found):
-    return " ".join(c.text for each in found.studies for c in each.cautions)
+    return " ".join(c.text for each in found.studies for c in each.warnings)
 
 
 @pytest.mark.slow
@@ -233,15 +233,15 @@ def test_the_page_needs_no_other_file_and_hides_no_warning(written):
     assert "http://" not in text.replace("http://www.w3.org", "")
     assert "src=" in text
     assert text.count(' src="data:image/svg+xml;base64,') == 3
-    for caution in found.studies[0].cautions:
+    for caution in found.studies[0].warnings:
         assert caution.text.split("'")[0][:60] in text
 
 
 def test_a_drawing_exchanges_paper_and_ink_on_dark_pages():
     text = io.StringIO()
-    with looks.paper():
+    with looks.figure_style():
         Figure().savefig(text, format="svg")
-    drawn = looks.for_both_papers(text.getvalue())
+    drawn = looks.add_dark_mode(text.getvalue())
     assert f"fill: {looks.BACKGROUND}" in text.getvalue()
     _, _, style = drawn.partition("@media (prefers-color-scheme:dark)")
     assert style.startswith(f'{{[style*="fill: {looks.BACKGROUND}"]')
@@ -325,7 +325,7 @@ def test_exact_losses_beside_those_of_a_sample_are_called_out(tmp_path):
         synthetic.save(toy, tmp_path / "mixed")
     found = report.read_report(tmp_path / "mixed")
     assert "1 of 2 runs were evaluated on a sample" in said(found)
-    loss = numbers.number(float(toy["loss_of_mean"][-1]))
+    loss = numbers.format_number(float(toy["loss_of_mean"][-1]))
     assert f"{loss} ± 0.01" in str(found.studies[0].work)
 
 
@@ -341,7 +341,7 @@ def test_six_fine_runs_of_every_point_need_no_warning(tmp_path):
 
 def test_provenance_that_changes_with_every_run_is_not_compared():
     bare = {"bare_traffic": {"form": "ring", "seconds": [0.1, 0.2]}}
-    facts = provenance_warnings.facts(synthetic.PROVENANCE | bare)
+    facts = provenance_warnings.flatten_provenance(synthetic.PROVENANCE | bare)
     assert facts["software.packages.numpy"] == "2.4.0"
     assert "time_utc" not in facts
     assert not any("bare_traffic" in name for name in facts)
@@ -361,18 +361,27 @@ def test_provenance_that_changes_with_every_run_is_not_compared():
     ],
 )
 def test_numbers_are_shown_with_three_digits(value, text):
-    assert numbers.number(value) == text
+    assert numbers.format_number(value) == text
 
 
 def test_a_ratio_of_times_is_told_as_faster_or_slower_with_its_bounds():
     half = Estimate(0.5, 0.4, 0.625, 10, 0.95)
-    assert numbers.faster(half) == f"2.00 {TIMES} faster [1.60, 2.50]"
-    assert numbers.faster(half, sure=False) == f"2.00 {TIMES} faster? [1.60, 2.50]"
-    assert numbers.faster(Estimate(3.0, 2.5, 4.0, 3, None)) == (
+    assert numbers.format_speedup(half) == f"2.00 {TIMES} faster [1.60, 2.50]"
+    assert (
+        numbers.format_speedup(half, significant=False)
+        == f"2.00 {TIMES} faster? [1.60, 2.50]"
+    )
+    assert numbers.format_speedup(Estimate(3.0, 2.5, 4.0, 3, None)) == (
         f"3.00 {TIMES} slower (2.50{DASH}4.00)"
     )
-    assert numbers.faster(Estimate(2.0, 2.0, 2.0, 1, None)) == f"2.00 {TIMES} slower"
-    assert numbers.faster(Estimate(1.0, 0.9, 1.1, 10, 0.95)) == "equal [0.900, 1.10]"
+    assert (
+        numbers.format_speedup(Estimate(2.0, 2.0, 2.0, 1, None))
+        == f"2.00 {TIMES} slower"
+    )
+    assert (
+        numbers.format_speedup(Estimate(1.0, 0.9, 1.1, 10, 0.95))
+        == "equal [0.900, 1.10]"
+    )
 
 
 def test_the_analysis_loads_neither_hdf5_nor_mpi_nor_a_drawing_library():
@@ -391,7 +400,7 @@ def test_the_names_above_a_figure_fit_it(count):
     figure = Figure(figsize=(4.0, 3.0), layout="constrained")
     axes = figure.subplots()
     names = [f"an algorithm with settings, {number}" for number in range(count)]
-    drawing.legend(figure, [axes.plot([0, 1], label=name)[0] for name in names])
+    drawing.add_legend(figure, [axes.plot([0, 1], label=name)[0] for name in names])
     (legend,) = figure.legends
     assert [text.get_text() for text in legend.get_texts()] == names
     assert legend.get_window_extent().width <= figure.bbox.width

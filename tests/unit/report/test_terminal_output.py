@@ -36,7 +36,7 @@ target = { loss = 1.5 }
 
 @pytest.fixture(autouse=True)
 def _no_figures(monkeypatch):
-    monkeypatch.setattr("dsgd_bench.report._draw", lambda *_, **__: ([], []))
+    monkeypatch.setattr("dsgd_bench.report._draw_figures", lambda *_, **__: ([], []))
     monkeypatch.setenv("COLUMNS", "200")
 
 
@@ -174,6 +174,6 @@ def test_competitive_control_is_reported_first_and_once(tmp_path):
 def test_miss_of_the_control_does_not_count(tmp_path):
     save(tmp_path / "toy", "allreduce")
     save(tmp_path / "toy", "independent", 50.0)
-    assert not read_report(tmp_path).standing().missed
+    assert not read_report(tmp_path).status().missed
     save(tmp_path / "toy", "adpsgd", 50.0)
-    assert read_report(tmp_path).standing().missed
+    assert read_report(tmp_path).status().missed

@@ -43,7 +43,9 @@ def cards(tmp_path_factory):
     (home / "trace.h5").unlink()
     (home / "ERROR").write_text("rank 3 was killed")
     (study,) = report.read_report(folder).studies
-    return {card.name.partition(",")[0]: card for card in trial_cards.of(study)}
+    return {
+        card.name.partition(",")[0]: card for card in trial_cards.build_cards(study)
+    }
 
 
 def test_a_card_says_how_to_repeat_the_trial_and_how_it_went(cards):
@@ -59,7 +61,7 @@ def test_a_card_says_how_to_repeat_the_trial_and_how_it_went(cards):
 
 def test_bars_are_as_high_as_a_staleness_is_frequent(cards):
     """The slow worker's gradients are rare, and stale."""
-    heights = re.findall(r"M(\S+) 1v-(\S+?)h", cards["asgd"].bars)
+    heights = re.findall(r"M(\S+) 1v-(\S+?)h", cards["asgd"].histogram)
     (fresh, most), (stale, least) = ((float(x), float(y)) for x, y in heights)
     assert fresh < stale < 1.0
     assert 0.0 < least < most == 1.0
@@ -68,13 +70,18 @@ def test_bars_are_as_high_as_a_staleness_is_frequent(cards):
 def test_a_crashed_trial_has_its_settings_and_reason(cards):
     card = cards["adpsgd"]
     assert card.outcome == "crashed: rank 3 was killed"
-    assert (card.commands, card.blocked, card.bars, card.checks) == ("", "", "", "")
+    assert (card.commands, card.blocked, card.histogram, card.checks) == (
+        "",
+        "",
+        "",
+        "",
+    )
     assert "factor = 10.0" in card.settings
 
 
 def pixels(shares):
     """Decode a PNG image into an array of shape (rows, columns, 4)."""
-    content = base64.b64decode(heat_map.address(shares).partition(",")[2])
+    content = base64.b64decode(heat_map.to_data_uri(shares).partition(",")[2])
     return matplotlib.image.imread(io.BytesIO(content))
 
 
@@ -93,4 +100,4 @@ def test_a_picture_is_brighter_where_more_time_was_blocked_and_clear_at_the_end(
 
 
 def test_thousands_of_workers_share_the_rows_of_a_picture():
-    assert pixels(np.zeros((1000, 5))).shape == (heat_map.TALLEST, 5, 4)
+    assert pixels(np.zeros((1000, 5))).shape == (heat_map.MAX_ROWS, 5, 4)

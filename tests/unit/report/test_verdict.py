@@ -180,14 +180,14 @@ def test_without_a_target_the_time_per_epoch_decides():
     )
     assert result.measure == "time per epoch"
     assert result.sentence.startswith("adpsgd is fastest per epoch, at 1.00 s")
-    assert verdict.control_warning([result]) == verdict.note([result]) == ""
+    assert verdict.control_warning([result]) == verdict.shared_caveats([result]) == ""
 
 
 def test_one_algorithm_is_unopposed():
     result = only(runs("adpsgd", 1.0), runs("independent", MISS))
     assert result.certainty is Certainty.UNOPPOSED
     assert "no other algorithm to compare" in result.sentence
-    assert "untuned" not in verdict.note([result])
+    assert "untuned" not in verdict.shared_caveats([result])
 
 
 def test_without_the_reference_the_margin_is_over_the_runner_up():
@@ -246,6 +246,9 @@ def test_control_warning_names_the_conditions_that_it_holds_for():
 def test_note_tells_simulated_from_measured_and_says_untuned():
     rows = [*runs("allreduce", 2.0), *runs("adpsgd", 1.0)]
     untuned = "The ranking is untuned: all algorithms share one learning rate."
-    assert verdict.note(decide(rows)) == untuned
+    assert verdict.shared_caveats(decide(rows)) == untuned
     simulated = decide([replace(row, fabric="virtual") for row in rows])
-    assert verdict.note(simulated) == f"{untuned} Times are simulated, not measured."
+    assert (
+        verdict.shared_caveats(simulated)
+        == f"{untuned} Times are simulated, not measured."
+    )

@@ -51,7 +51,7 @@ def test_an_unchanged_bundle_passes(members, tmp_path):
     checked = bundle.check_bundle(repack(members, tmp_path / "same.tar.gz"))
     assert checked.differences == ()
     assert checked.values > 300
-    assert not checked.report.standing().invalid
+    assert not checked.report.status().invalid
 
 
 def test_a_released_bundle_with_a_plugin_passes_without_running_it(tmp_path):
@@ -66,7 +66,7 @@ def test_a_released_bundle_with_a_plugin_passes_without_running_it(tmp_path):
 
 
 def test_a_released_bundle_passes_after_columns_are_added_and_reworded(monkeypatch):
-    point, results = records._config_record, tables.results
+    point, results = records._config_record, tables.results_table
 
     def reworded(lines):
         table = results(lines)
@@ -78,10 +78,10 @@ def test_a_released_bundle_passes_after_columns_are_added_and_reworded(monkeypat
             (*(cell.replace("reference", "baseline") for cell in row), "1.5")
             for row in table.cells
         ]
-        added = tables.Column("throughput", "1/s", str)
+        added = tables.ReportColumn("throughput", "1/s", str)
         return replace(table, columns=(*columns, added), cells=tuple(cells))
 
-    monkeypatch.setattr(tables, "results", reworded)
+    monkeypatch.setattr(tables, "results_table", reworded)
     monkeypatch.setattr(tables, "notes", lambda *_: ["A new note with 3 numbers."])
     monkeypatch.setattr(
         records,
@@ -260,6 +260,6 @@ def test_a_damaged_trace_with_a_valid_seal_is_not_given_to_hdf5(
 
     monkeypatch.setattr(reading.h5py, "File", recording)
     checked = bundle.check_bundle(repack(members, tmp_path / "x.tar.gz"))
-    assert checked.report.standing().invalid
+    assert checked.report.status().invalid
     assert opened
     assert name not in opened

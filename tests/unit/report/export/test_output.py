@@ -29,7 +29,7 @@ def study(tmp_path, *trials):
 
 
 def standing(tmp_path, *trials):
-    return read_report(study(tmp_path, *trials)).standing()
+    return read_report(study(tmp_path, *trials)).status()
 
 
 def test_every_figure_of_merit_has_a_name_a_number_and_a_unit(tmp_path):
@@ -78,7 +78,7 @@ def test_a_crashed_trial_is_counted_and_the_last_line_says_fail(tmp_path):
     broken = folder / trial_id(synthetic.trial(repeat=1))
     (broken / "READY").unlink()
     (broken / "ERROR").write_text("rank 1 was killed")
-    shown = read_report(folder).standing()
+    shown = read_report(folder).status()
     assert "FOM trials_failed 1 count" in list(shown.lines())
     assert SENTINEL.match(shown.sentinel())[1] == "FAIL"
 

@@ -125,7 +125,7 @@ def test_no_member_of_a_bundle_has_a_secret_or_a_name(results, tmp_path, command
     assert not [name for name in members if bytes(tmp_path) in members[name]]
     checked = bundle.check_bundle(tmp_path / "toy.tar.gz")
     assert checked.differences == ()
-    states = sorted(state for _, state in checked.report.standing().states)
+    states = sorted(state for _, state in checked.report.status().states)
     assert states == ["failed", *["finished"] * 3, "missing", "unreadable"]
     assert b"env.INNOCENT" in members["report/report.md"], "the warning is kept"
 

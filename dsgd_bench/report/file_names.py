@@ -15,7 +15,7 @@ MARKDOWN, CSV, SERVERS, VALIDATION, JSON, PAGE, FIGURES = (
     "figures",
 )
 
-BEGINNINGS = {
+FILE_SIGNATURES = {
     MARKDOWN: re.compile("# dsgd-bench report\n"),
     CSV: re.compile("study[,\n]"),
     JSON: re.compile(r'{\s*"schema": \d+,\s*"command": "dsgd-bench report'),
@@ -26,7 +26,7 @@ BEGINNINGS = {
 """Patterns that match the start of each report file, as written by any version."""
 
 
-def is_foreign(path: Path) -> bool:
+def is_unrelated_file(path: Path) -> bool:
     """Return whether a file has a report file's name but unrelated, non-empty content.
 
     Only the content can identify the file, because ``--out`` may name any folder. A
@@ -36,4 +36,4 @@ def is_foreign(path: Path) -> bool:
         beginning = files.read_beginning(path)
     except OSError:
         return False
-    return bool(beginning) and not BEGINNINGS[path.name].match(beginning)
+    return bool(beginning) and not FILE_SIGNATURES[path.name].match(beginning)
