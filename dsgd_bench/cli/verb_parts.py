@@ -161,7 +161,7 @@ def conclude(
     if ended:
         written = found.write(outcome.folder)
         printing.lines(output.lines(written))  # last, so that it stays on screen
-        whole = written.whole
+        whole = written.complete
     status = _status(outcome, standing)
     if output.fom:
         printing.lines([report.sentinel(status in (0, MISSED), ids)])
@@ -213,7 +213,7 @@ def print_for_machines(
 ) -> None:
     """Print the machine-readable lines; called before figures and files are written."""
     if fom:
-        printing.lines(standing.lines(spelling))
+        printing.fom_lines(standing.lines(spelling))
     if mllog:
         printing.lines(standing.mllog())
 

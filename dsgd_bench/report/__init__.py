@@ -387,7 +387,7 @@ def write_report(*folders: Path, out: Path | None = None) -> Report:
         If there is no finished or failed trial, or a file cannot be written.
     """
     report = read_report(*folders).write(folders[0] if out is None else out)
-    if not report.whole:
+    if not report.complete:
         raise TraceError(report.remarks[-1])
     return report
 

@@ -28,4 +28,7 @@ def check_legacy_definition(context: WarningContext) -> Iterator[str]:
             else "Do not rank algorithms by these times."
         )
         verb = "uses" if count == 1 else "use"
-        yield f"{count} of {len(runs)} runs {verb} {LEGACY_CAUSE}. {effect} {LEGACY_REMEDY}"
+        yield (
+            f"{count} of {len(runs)} runs {verb} {LEGACY_CAUSE}. {effect}"
+            f" {LEGACY_REMEDY}"
+        )

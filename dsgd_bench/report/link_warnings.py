@@ -40,14 +40,14 @@ def check_recording_coverage(context: WarningContext) -> Iterator[str]:
         late.update(starting_after(seconds, run.trial.factors))
     for recording, count in sorted(late.items()):
         yield (
-            f"{recording.key} has no effect before {format_number(recording.first)} s, and"
-            f" {count} of {len(context.rows)} runs ended earlier, so it slowed nothing"
-            " in them. Write its times as seconds since the start of the run."
+            f"{recording.key} has no effect before {format_number(recording.first)} s,"
+            f" and {count} of {len(context.rows)} runs ended earlier, so it slowed"
+            " nothing in them. Write its times as seconds since the start of the run."
         )
     for recording, durations in sorted(outlasted.items()):
         yield (
-            f"The entries of {recording.key} end at {format_number(recording.last)} s, but"
-            f" {len(durations)} of {len(context.rows)} runs lasted longer, up to"
-            f" {format_number(max(durations))} s: {recording.afterwards}. If this is not intended,"
-            " extend the file to cover the whole run."
+            f"The entries of {recording.key} end at {format_number(recording.last)} s,"
+            f" but {len(durations)} of {len(context.rows)} runs lasted longer, up to"
+            f" {format_number(max(durations))} s: {recording.afterwards}. If this is"
+            " not intended, extend the file to cover the whole run."
         )

@@ -71,9 +71,9 @@ def check_mixed_machines(context: WarningContext) -> Iterator[str]:
             for key, values in list(mixed.items())[:4]
         )
         yield (
-            f"The runs were started with different machine files ({details}). Their times"
-            " are not comparable. Run the whole study with one machine file, and use a"
-            " separate results folder for each machine file."
+            f"The runs were started with different machine files ({details}). Their"
+            " times are not comparable. Run the whole study with one machine file, and"
+            " use a separate results folder for each machine file."
         )
 
 
@@ -93,7 +93,7 @@ def machine_settings(runs: Sequence[RunMetrics]) -> dict[str, list[str]]:
 def flatten_provenance(
     provenance: Mapping[str, Any], prefix: str = ""
 ) -> dict[str, str]:
-    """Flatten the provenance, omitting `VOLATILE_KEYS` keys: ``{"host.cpu": ..., ...}``."""
+    """Flatten the provenance, without `VOLATILE_KEYS`: ``{"host.cpu": ..., ...}``."""
     flat: dict[str, str] = {}
     for name, value in provenance.items():
         if name in VOLATILE_KEYS or value is None:

@@ -85,7 +85,7 @@ class Verdict:
 
     @property
     def competitive_control(self) -> ConfigSummary | None:
-        """The control, if it reaches the target within `MAX_CONTROL_RATIO` of the best."""
+        """The control, if its time to target is within `MAX_CONTROL_RATIO`."""
         controls = [config for config in self.lines if config.is_control]
         others = [config for config in self.lines if not config.is_control]
         if not controls or not any(map(_has_result, others)):
@@ -162,9 +162,9 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
         f"This workload does not need communication{where}: workers that never"
         f" communicate ({control.algorithm}) reach the target in"
         f" {format_number(median_seconds(control))} s, and {others}{example}."
-        " The ranking does not"
-        " show which algorithm communicates best; set a tighter target or use a harder"
-        " problem."
+        " The ranking does"
+        " not show which algorithm communicates best; set a tighter target or use a"
+        " harder problem."
     )
 
 
@@ -206,8 +206,8 @@ def _decide_condition(condition: str, configs: tuple[ConfigSummary, ...]) -> Ver
         predicate = "reaches the target in" if _has_target(winner) else "takes"
         unit = "" if _has_target(winner) else " per epoch"
         sentence = (
-            f"{winner.algorithm} {predicate} {_describe_time(winner)}{unit}, with no other algorithm"
-            f" to compare{missing}."
+            f"{winner.algorithm} {predicate} {_describe_time(winner)}{unit}, with no"
+            f" other algorithm to compare{missing}."
         )
         return Verdict(condition, configs, sentence, winner, Certainty.UNOPPOSED)
     tied = tuple(config for config in rivals if _is_tied(winner, config))

@@ -100,8 +100,8 @@ def check_diverged(context: WarningContext) -> Iterator[str]:
     for config, runs in _runs_with_status(context, "diverged"):
         advice = divergence_advice(runs[0].trial.settings)
         yield (
-            f"{_config_label(config)}: {_count_runs(runs, config)} diverged, so the time per epoch is"
-            f" not meaningful. {advice}"
+            f"{_config_label(config)}: {_count_runs(runs, config)} diverged, so the"
+            f" time per epoch is not meaningful. {advice}"
         )
 
 
@@ -130,9 +130,9 @@ def check_target_partly_missed(context: WarningContext) -> Iterator[str]:
         misses = sum(map(missed_target, group.rows))
         if misses and group.reached and not config.is_control:
             yield (
-                f"{_config_label(config)}: {misses} of {len(group.rows)} runs did not reach the"
-                " target; a miss counts as infinite in medians and ratios. Raise"
-                " study.budget."
+                f"{_config_label(config)}: {misses} of {len(group.rows)} runs did not"
+                " reach the target; a miss counts as infinite in medians and ratios."
+                " Raise study.budget."
             )
 
 
@@ -146,9 +146,10 @@ def check_target_within_sampling_error(context: WarningContext) -> Iterator[str]
         largest_error = max(run.quality.loss_error or 0.0 for run in runs)
         yield (
             f"In {len(runs)} of {len(context.rows)} runs the lowest loss is within"
-            f" {UNCERTAIN_STANDARD_ERRORS:g} standard errors ({format_number(largest_error)}) of the target. The loss is"
-            " estimated on a sample, so evaluating all training data could change"
-            " whether the target is reached. Set measure.sample = 0 to be sure."
+            f" {UNCERTAIN_STANDARD_ERRORS:g} standard errors"
+            f" ({format_number(largest_error)}) of the target. The loss is estimated on"
+            " a sample, so evaluating all training data could change whether the target"
+            " is reached. Set measure.sample = 0 to be sure."
         )
 
 
@@ -195,8 +196,8 @@ def check_oversubscribed(context: WarningContext) -> Iterator[str]:
         )
     else:
         yield (
-            f"{ranks} ranks {sharing}: ranks compete for cores, which distorts the times"
-            " of all algorithms. Use at most one rank per core, or compute ="
+            f"{ranks} ranks {sharing}: ranks compete for cores, which distorts the"
+            " times of all algorithms. Use at most one rank per core, or compute ="
             f' {{mode = "emulated"}}.{quota_note}'
         )
 
@@ -207,10 +208,10 @@ def check_shared_gpus(context: WarningContext) -> Iterator[str]:
     ranks_per_gpu = max((gpu.ranks for gpu in gpus if not gpu.mps), default=1)
     if ranks_per_gpu > 1:
         yield (
-            f"{ranks_per_gpu} ranks shared one GPU without NVIDIA's Multi-Process Service: their"
-            " kernels ran in turn, so each rank's compute time includes the kernels of"
-            " other ranks. Start nvidia-cuda-mps-control -d before the ranks, or use"
-            " one rank per GPU."
+            f"{ranks_per_gpu} ranks shared one GPU without NVIDIA's Multi-Process"
+            " Service: their kernels ran in turn, so each rank's compute time includes"
+            " the kernels of other ranks. Start nvidia-cuda-mps-control -d before the"
+            " ranks, or use one rank per GPU."
         )
 
 
@@ -219,7 +220,8 @@ def _describe_shared_cores(run: RunMetrics) -> str:
     placements = run.origin.placement
     cores = run.origin.cores or run.origin.cores_allowed
     if placements and not all(placement.shares for placement in placements):
-        return f"({sum(placement.shares for placement in placements)} of them sharing cores)"
+        sharing = sum(placement.shares for placement in placements)
+        return f"({sharing} of them sharing cores)"
     if placements and placements[-1].node:
         return f"on {placements[-1].node + 1} nodes, sharing cores"
     return "shared cores" if cores is None else f"on {cores:g} cores"
@@ -273,9 +275,10 @@ def check_interrupted(context: WarningContext) -> Iterator[str]:
         max_interruptions = max(run.interruptions for run in runs)
         yield (
             f"{len(runs)} of {len(context.rows)} runs were stopped at the end of a"
-            f" batch job, up to {max_interruptions} times, and resumed from a checkpoint. The clock"
-            " was paused, but messages in flight were delivered first, caches were cold"
-            " afterwards, and the nodes may have changed. If times matter, set"
+            f" batch job, up to {max_interruptions} times, and resumed from a"
+            " checkpoint. The clock was paused, but messages in flight were delivered"
+            " first, caches were cold afterwards, and the nodes may have changed. If"
+            " times matter, set"
             ' when_stopped = "rerun" in the machine file.'
         )
 
@@ -294,13 +297,14 @@ def check_incomplete_facts(context: WarningContext) -> Iterator[str]:
             )
         elif declared.unsaid:
             yield (
-                f"{kind} does not declare its {', '.join(declared.unsaid)}, so the checks"
-                " that depend on this are skipped. Add it to the algorithm's Facts."
+                f"{kind} does not declare its {', '.join(declared.unsaid)}, so the"
+                " checks that depend on this are skipped. Add it to the algorithm's"
+                " Facts."
             )
 
 
 def check_time_resolution(context: WarningContext) -> Iterator[str]:
-    """Warn about the coarsest time to target if its resolution exceeds `MAX_RELATIVE_RESOLUTION`."""
+    """Warn about the time to target with the coarsest resolution, if too coarse."""
     gaps = {
         run.target.resolution / run.target.seconds: run
         for run in context.rows
@@ -312,9 +316,9 @@ def check_time_resolution(context: WarningContext) -> Iterator[str]:
             f"The time to target of {run.trial.label}, {run.trial.slowdown}"
             f" ({format_number(run.target.seconds)} s) has a resolution of only"
             f" {format_number(run.target.resolution)} s, because snapshots were far apart"
-            " at the"
-            " crossing. Smaller differences are not significant. Raise measure.copies,"
-            " or lower study.budget."
+            " at"
+            " the crossing. Smaller differences are not significant. Raise"
+            " measure.copies, or lower study.budget."
         )
 
 
@@ -368,7 +372,7 @@ def _non_passive_verdicts(progress: Mapping[str, Any]) -> set[str]:
 
 
 def _is_within_sampling_error(run: RunMetrics) -> bool:
-    """Return whether the lowest loss is within `UNCERTAIN_STANDARD_ERRORS` standard errors of target."""
+    """Return whether the lowest loss is within sampling error of the target."""
     target = run.trial.factors.get("measure.target.loss")
     losses = [loss for _, loss in run.quality.curve]
     error = run.quality.loss_error

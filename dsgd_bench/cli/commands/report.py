@@ -70,4 +70,4 @@ def report(arguments: argparse.Namespace) -> int:
     printing.lines(output.lines(written))
     if output.fom:
         printing.lines([standing.sentinel()])
-    return 0 if written.whole else FAILED
+    return 0 if written.complete else FAILED

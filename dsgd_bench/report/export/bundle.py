@@ -124,7 +124,7 @@ def create_bundle(
         staging = StagingFolder(root / RESULTS, policy)
         staging.add(original.studies)
         with _published_report(root) as report:
-            if not (written := report.write(REPORT)).whole:
+            if not (written := report.write(REPORT)).complete:
                 raise TraceError(written.remarks[-1])
             (root / README).write_text(_readme(report), encoding="utf-8")
         manifest = {"version": __version__, "code": code_digest()}

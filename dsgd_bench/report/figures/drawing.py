@@ -101,7 +101,7 @@ class FigureKind(Generic[Subject]):
 
 
 def identity(case: Configs) -> Configs:
-    """Return `case` unchanged; the `FigureKind.data` of figures that show a whole case."""
+    """Return `case` unchanged; the data of figures that show a whole case."""
     return case
 
 

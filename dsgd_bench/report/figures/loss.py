@@ -177,7 +177,7 @@ def _plot_curves(
     scale: loss_axis.LossAxis,
     window: time_axis.TimeAxis,
 ) -> None:
-    """Draw each run's loss curve, or the median and range of `MIN_RUNS_FOR_MEDIAN` or more runs."""
+    """Draw each run's loss curve, or the median and range if there are many runs."""
     color, _, dash = series_style
     rows = [row for row in config.group.rows if row.quality.curve]
     curves = [np.array(row.quality.curve).T for row in rows]
@@ -317,7 +317,8 @@ def _set_time_axis(axes: Axes, configs: Configs) -> time_axis.TimeAxis:
         label += f", log scale above {window.linear_until:g}"
     if window.is_shortened:
         separator = ", " if window.linear_until is None else "\n"
-        label += f"{separator}first {format_number(window.right)} s of {format_number(end)} s"
+        shown, total = format_number(window.right), format_number(end)
+        label += f"{separator}first {shown} s of {total} s"
     axes.set(xlim=(0.0, window.right), xlabel=label)
     return window
 

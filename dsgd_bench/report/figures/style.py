@@ -100,7 +100,7 @@ def agg_backend() -> Iterator[None]:
 
 @contextmanager
 def figure_style() -> Iterator[None]:
-    """Apply matplotlib's defaults, overridden by `RC_PARAMS`, inside a ``with`` block."""
+    """Apply matplotlib's defaults and `RC_PARAMS` inside a ``with`` block."""
     import matplotlib as mpl
 
     # dict.items bypasses the RcParams lookup, which warns about deprecated keys.

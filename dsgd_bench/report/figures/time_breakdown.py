@@ -84,7 +84,7 @@ def _bar_positions(configs: Configs) -> tuple[list[float], list[tuple[float, str
 def _plot_load_balance(
     axes: Axes, configs: Configs, positions: Sequence[float]
 ) -> None:
-    """Draw step counts relative to the run's mean, for at most `MAX_DOTS` ranks per run."""
+    """Draw step counts relative to the run's mean, for at most `MAX_DOTS` ranks."""
     text_color = mpl.rcParams["text.color"]
     max_ratio = 1.0
     for config, position in zip(configs, positions, strict=True):

@@ -44,7 +44,7 @@ def render(
     command : str
         The command that generated the report, shown as the page's last line.
     drawings : sequence of EmbeddableFigure
-        Figures, embedded as SVG. The first figure whose attribute ``opens`` names a
+        Figures, embedded as SVG. The first figure whose attribute ``leads_study`` names a
         study is placed after that study's verdicts. All other figures are placed after
         the last study.
     """
@@ -59,24 +59,24 @@ def render(
     return renderers.html_template("page.html.jinja").render(
         studies=studies,
         sections=list(supplementary.sections(studies)),
-        openings=lead_figures,
+        lead_figures=lead_figures,
         drawings=others,
         command=command,
         results=results_table.ranked_table,
-        cautions=_warning_texts,
-        SHOWN_VERDICTS=MAX_SHOWN_VERDICTS,
+        warning_texts=_warning_texts,
+        MAX_SHOWN_VERDICTS=MAX_SHOWN_VERDICTS,
         cards=trial_cards.build_cards,
         html=renderers.render_html,
-        embedded=_to_data_uri,
+        data_uri=_to_data_uri,
         verification=verification,
-        verdicts=expectations,
+        expectations=expectations,
     )
 
 
 def render_summary(studies: Sequence[StudyReport]) -> str:
     """Return the verdicts, tables of results and warnings, for a notebook."""
     return renderers.html_template("summary.html.jinja").render(
-        studies=studies, html=renderers.render_html, cautions=_warning_texts
+        studies=studies, html=renderers.render_html, warning_texts=_warning_texts
     )
 
 

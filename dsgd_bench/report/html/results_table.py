@@ -72,7 +72,7 @@ def ranked_table(study: StudyReport) -> RankedTable:
         tuple(i for i, row in enumerate(ranking) if i and row.starts_block),
         {
             name: tuple(keys[row.config_index] for row in ranking)
-            for name, keys in table.keys.items()
+            for name, keys in table.sort_keys.items()
         },
     )
     bars = [

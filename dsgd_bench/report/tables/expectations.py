@@ -53,7 +53,8 @@ def render_markdown(results: Sequence[ExpectationResult]) -> str:
     for result in results:
         expectation = result.expectation
         lines.append(
-            f"- **{format_count(result)}** {expectation.sentence} *{expectation.source}.*"
+            f"- **{format_count(result)}** {expectation.sentence}"
+            f" *{expectation.source}.*"
             f" {_format_range(result)}".rstrip()
         )
         lines += [

@@ -130,7 +130,7 @@ def html_template(name: str) -> "jinja2.Template":
 
 
 def markdown_template(name: str) -> "jinja2.Template":
-    """Return a Markdown template, which escapes values with `render_markdown` or `shell`."""
+    """Return a Markdown template, with the escape filters "markdown" and "shell"."""
     import jinja2
 
     environment = jinja2.Environment(

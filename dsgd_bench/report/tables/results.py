@@ -169,8 +169,8 @@ def notes(table: ReportTable, configs: Sequence[ConfigSummary]) -> list[str]:
         sentences += _inconclusive_notes(configs)
     if any(column.name == FREE_AVERAGE_HEADER for column in table.columns):
         sentences.append(
-            f"{FREE_AVERAGE_HEADER}: the papers' convention, which excludes the time to form"
-            " the average model."
+            f"{FREE_AVERAGE_HEADER}: the papers' convention, which excludes the time to"
+            " form the average model."
         )
     if any(column.name == "staleness" for column in table.columns):
         sentences += _staleness_notes(configs)
@@ -235,7 +235,7 @@ def drop_columns(table: ReportTable, names: Sequence[str]) -> ReportTable:
     kept = [i for i, column in enumerate(table.columns) if column.name not in names]
     columns = tuple(table.columns[i] for i in kept)
     cells = tuple(tuple(row[i] for i in kept) for row in table.cells)
-    return ReportTable(columns, cells, table.block_starts, table.keys)
+    return ReportTable(columns, cells, table.block_starts, table.sort_keys)
 
 
 def reached_cell(config: ConfigSummary) -> str:
@@ -516,6 +516,8 @@ def _build_table(
     blocks = [(config.case, config.group.first.trial.slowdown) for config in configs]
     block_starts = tuple(i for i in range(1, len(blocks)) if blocks[i] != blocks[i - 1])
     keys = {
-        column.name: tuple(map(column.key, configs)) for column in columns if column.key
+        column.name: tuple(map(column.sort_key, configs))
+        for column in columns
+        if column.sort_key
     }
     return ReportTable(tuple(columns), cells, block_starts, keys)

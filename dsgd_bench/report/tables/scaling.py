@@ -57,7 +57,8 @@ def notes(study: StudyReport) -> list[str]:
         "slope: exponent of a power law fitted to the excess loss; theory predicts -0.5"
         f" for lr = c sqrt(n / K). {ALL_WORKER_COUNTS}: median over the worker counts.",
         f"speedup: in steps per worker and in time, relative to {base.algorithm} with"
-        f" n = {base.workers}, to reach an excess loss of {at} with the average model.",
+        f" n = {base.workers}, to reach an excess loss of {at} with the"
+        " average model.",
     ]
 
 

@@ -84,7 +84,7 @@ def _describe_setting(key: str, setting_value: float) -> str:
 
 
 def describe_border(grid: WinnerMap, position: Coordinates) -> list[str]:
-    """Describe the winner at `position` and the nearest setting with a different winner.
+    """Describe the winner at `position` and the nearest setting with another winner.
 
     Return an empty list if `position` is not on the map.
     """

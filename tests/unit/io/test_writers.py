@@ -145,7 +145,7 @@ def test_a_report_replaces_no_text_that_no_report_has_written(tmp_path, few_figu
     (remark,) = written.remarks
     assert f"{', '.join(FILE_SIGNATURES)} cannot be written to {out}" in remark
     assert "is not from a report" in remark
-    assert not written.whole
+    assert not written.complete
     assert {path.parent.name for path in written.files} == {"figures"}
 
 
@@ -157,7 +157,7 @@ def test_a_report_replaces_the_one_before_and_empty_files(tmp_path, few_figures)
         (out / name).touch()
     for _ in range(2):
         written = found.write(out)
-        assert written.whole, written.remarks
+        assert written.complete, written.remarks
         assert {path.name for path in written.files} >= FILE_SIGNATURES.keys()
 
 

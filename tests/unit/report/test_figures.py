@@ -41,8 +41,8 @@ def rows(studies, tmp_path):
         drawings, remarks = registry.draw(studies, tmp_path, kind)
         assert remarks == []
         (drawing,) = drawings
-        assert drawing.others == (drawing.path.with_suffix(".csv"),)
-        with drawing.others[0].open() as file:
+        assert drawn.extra_files == (drawing.path.with_suffix(".csv"),)
+        with drawn.extra_files[0].open() as file:
             return list(csv.DictReader(file))
 
     return read
