@@ -213,7 +213,7 @@ def print_for_machines(
 ) -> None:
     """Print the machine-readable lines; called before figures and files are written."""
     if fom:
-        printing.fom_lines(standing.lines(spelling))
+        printing.lines(standing.fom_lines(spelling))
     if mllog:
         printing.lines(standing.mllog())
 

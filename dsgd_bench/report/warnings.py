@@ -315,9 +315,8 @@ def check_time_resolution(context: WarningContext) -> Iterator[str]:
         yield (
             f"The time to target of {run.trial.label}, {run.trial.slowdown}"
             f" ({format_number(run.target.seconds)} s) has a resolution of only"
-            f" {format_number(run.target.resolution)} s, because snapshots were far apart"
-            " at"
-            " the crossing. Smaller differences are not significant. Raise"
+            f" {format_number(run.target.resolution)} s, because snapshots were far"
+            " apart at the crossing. Smaller differences are not significant. Raise"
             " measure.copies, or lower study.budget."
         )
 

@@ -44,7 +44,7 @@ def render(
     command : str
         The command that generated the report, shown as the page's last line.
     drawings : sequence of EmbeddableFigure
-        Figures, embedded as SVG. The first figure whose attribute ``leads_study`` names a
+        Figures, embedded as SVG. The first figure whose ``leads_study`` names a
         study is placed after that study's verdicts. All other figures are placed after
         the last study.
     """

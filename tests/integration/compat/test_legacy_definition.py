@@ -157,14 +157,14 @@ def test_a_mixed_folder_pools_and_compares_nothing_across_definitions(mixed):
 
 
 def test_fom_lines_of_legacy_runs_are_the_same_in_a_mixed_folder(mixed, tmp_path):
-    alone = report.read_report(unpack(BUNDLE, tmp_path / "alone")).status().lines()
+    alone = report.read_report(unpack(BUNDLE, tmp_path / "alone")).status().fom_lines()
     per_trial = {line for line in alone if "[" in line}
     # the released name of rule 1 belongs to the current rule once that is present
     released = {line for line in per_trial if "[swift,ranks" in line}
     assert released
     per_trial -= released
     assert "FOM target_legacy[allreduce,ranks=3,slowdown=none,seed=0] 1 1" in per_trial
-    assert per_trial < set(report.read_report(mixed).status().lines())
+    assert per_trial < set(report.read_report(mixed).status().fom_lines())
 
 
 def test_a_crashed_run_stays_with_the_legacy_runs_of_its_configuration(old, new):

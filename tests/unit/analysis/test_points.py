@@ -83,7 +83,7 @@ def test_two_rates_of_a_study_are_two_points_in_all_that_a_report_has(
     assert sorted(points) == ["adpsgd, lr 0.1234567", "adpsgd, lr 0.1234568"]
     naming = [texts for texts in drawn if any("adpsgd" in text for text in texts)]
     assert len(naming) >= 2, "the losses and the times, at least"
-    merits = "\n".join(found.status().lines())
+    merits = "\n".join(found.status().fom_lines())
     for point in points:
         assert f"{point} " in found.terminal(columns=200)
         assert all(point in texts for texts in naming)

@@ -163,5 +163,5 @@ def test_whatever_number_a_variable_has_a_report_is_printed(
             file[name][...] = value
         found = report.write_report(tmp_path, out=tmp_path / "out")
         assert "adpsgd" in found.terminal(columns=200), name
-        assert [*found.status().lines()], name
+        assert [*found.status().fom_lines()], name
         list(found.status().mllog())

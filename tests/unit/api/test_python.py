@@ -138,7 +138,7 @@ def test_columns_go_to_other_processes(results):
 
 @pytest.mark.slow
 def test_a_report_is_written_to_a_folder_named_by_text(results):
-    assert results.report.write("out").whole
+    assert results.report.write("out").complete
     assert Path("out/report.html").exists()
 
 

@@ -395,7 +395,7 @@ def test_a_figure_that_fails_is_named_and_all_else_is_there(
     found = read_report(plain_study).write(tmp_path / "o")
     (remark,) = found.remarks
     assert remark.startswith("toy-loss.png was not drawn: ValueError: no ink")
-    assert found.whole
+    assert found.complete
     assert len([path for path in found.files if path.suffix == ".png"]) == 2
     assert r"\x1b[31m left" in found.terminal()
     assert not [

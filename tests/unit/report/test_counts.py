@@ -41,7 +41,7 @@ def fails(trial, reason="rank 1 was killed"):
 
 def counts(standing):
     """Return the FOM trial counts by name; each trial is in exactly one of them."""
-    words = [line.split() for line in standing.lines()]
+    words = [line.split() for line in standing.fom_lines()]
     found = {name: int(value) for _, name, value, unit in words if unit == "count"}
     found = {name.removeprefix("trials_"): found[name] for name in found}
     assert sum(found[state] for state in STATES) == found["trials"]

@@ -41,8 +41,8 @@ def rows(studies, tmp_path):
         drawings, remarks = registry.draw(studies, tmp_path, kind)
         assert remarks == []
         (drawing,) = drawings
-        assert drawn.extra_files == (drawing.path.with_suffix(".csv"),)
-        with drawn.extra_files[0].open() as file:
+        assert drawing.extra_files == (drawing.path.with_suffix(".csv"),)
+        with drawing.extra_files[0].open() as file:
             return list(csv.DictReader(file))
 
     return read
@@ -68,7 +68,7 @@ def test_a_paper_gets_its_formats_without_latex(studies, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", "")
     drawings, remarks = registry.draw(studies, tmp_path, "time", ["pdf", "pgf", "svg"])
     assert remarks == []
-    _, *others = drawings[0].others
+    _, *others = drawings[0].extra_files
     pdf, pgf, svg = (path.read_bytes() for path in others)
     assert pdf.startswith(b"%PDF")
     assert b"/Type3" not in pdf  # journals reject Type 3 fonts

@@ -31,8 +31,8 @@ def study(of, name="toy"):
     return StudyReport.of(CollectedTrials(Path(name), rows=of))
 
 
-def drawing(caption, opens=None):
-    return RenderedFigure(Path(), (), caption, "<svg/>", "<svg />", opens)
+def drawing(caption, leads_study=None):
+    return RenderedFigure(Path(), (), caption, "<svg/>", "<svg />", leads_study)
 
 
 def text(*studies, drawings=()):
