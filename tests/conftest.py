@@ -137,7 +137,7 @@ def command(
     from dsgd_bench import cli
 
     monkeypatch.chdir(tmp_path)
-    for name in environment.THREADS:  # commands set these variables
+    for name in environment.THREAD_VARIABLES:  # commands set these variables
         monkeypatch.setenv(name, "1")
 
     def run(*words: object) -> tuple[object, str]:

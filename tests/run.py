@@ -74,10 +74,10 @@ def summary(total: Counter[str]) -> str:
 def command(launch: Launch, reports: Path) -> list[str]:
     """Return the command line of a launch."""
     from dsgd_bench.spec.machine import Machine
-    from dsgd_bench.study.launch import starter
+    from dsgd_bench.study.launch import launcher_command
 
     if launch.ranks:
-        words = starter(launch.ranks, Machine(), sys.executable)
+        words = launcher_command(launch.ranks, Machine(), sys.executable)
         words += [sys.executable, "-m", "mpi4py", __file__]
         words += ["rank", str(launch.ranks), str(reports)]
     else:
@@ -124,9 +124,9 @@ def run(name: str, launch: Launch, options: list[str]) -> Counter[str]:
 def execute(words: list[str], launch: Launch) -> int:
     """Run a command in the environment of a launch; return its exit status."""
     from dsgd_bench.spec.machine import Machine
-    from dsgd_bench.study.launch import variables
+    from dsgd_bench.study.launch import launcher_environment
 
-    env = variables(launch.ranks or 1, Machine(), sys.executable)
+    env = launcher_environment(launch.ranks or 1, Machine(), sys.executable)
     env.setdefault("MPIEXEC_TIMEOUT", str(LAUNCH_SECONDS))
     try:
         return subprocess.run(
@@ -177,7 +177,7 @@ def as_rank(size: int, reports: Path, words: list[str]) -> int:
 
         print(
             f"launched {size} ranks, but this one sees {world.size}: the launcher does "
-            f"not belong to the MPI library {environment.libmpi()}; take the mpiexec "
+            f"not belong to the MPI library {environment.libmpi_path()}; take the mpiexec "
             "of that library",
             file=sys.stderr,
         )

@@ -21,7 +21,7 @@ from dsgd_bench import testing
 from dsgd_bench.algorithms import ALGORITHMS, bounds, kit
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import STALENESS, TRAITS, WAITS_FOR, BoundInputs
-from dsgd_bench.host.links import Links
+from dsgd_bench.host.links import HostLinks
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -162,7 +162,7 @@ def _facts(entry: Algorithm) -> dict[str, str]:
     """Return what the algorithm says of itself, for its default settings."""
     setup = entry.setup({}, RANKS)
     least, most = entry.models(setup)
-    links = Links(tuple(map(str, range(RANKS))), 1e9, {})
+    links = HostLinks(tuple(map(str, range(RANKS))), 1e9, {})
     case = BoundInputs(setup, np.full(setup.workers, 5e-3), 1e6, "float32", links)
     bound = entry.bound and entry.bound(case)
     return {

@@ -14,7 +14,7 @@ from dsgd_bench.analysis.aggregation import (
     pair_by_repeat,
     seconds_per_epoch,
 )
-from dsgd_bench.analysis.labels import fact
+from dsgd_bench.analysis.labels import find_value
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, seconds_to_target
 from dsgd_bench.analysis.stats.paired import (
     CensoredTime,
@@ -80,7 +80,7 @@ def config_key(row: RunMetrics) -> ConfigKey:
 
 def start_time(row: RunMetrics) -> str:
     """Return a run's start time, such as "2026-12-01T03:00:00Z"; empty if unknown."""
-    return str(fact(row.provenance, "time_utc") or "")
+    return str(find_value(row.provenance, "time_utc") or "")
 
 
 def compare_runs(

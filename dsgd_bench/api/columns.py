@@ -104,7 +104,7 @@ class ResultTable(Mapping[str, NDArray[Any]]):
         ConfigError
             If pandas is not installed.
         """
-        return frames.frame(self, self.units)
+        return frames.to_dataframe(self, self.units)
 
     def to_xarray(self) -> "Dataset":
         """Return an `xarray.Dataset`, in which every variable has its ``units``.
@@ -118,7 +118,7 @@ class ResultTable(Mapping[str, NDArray[Any]]):
             name: ((self._row,), values, self._attributes(name))
             for name, values in self.items()
         }
-        return frames.dataset(variables, {})
+        return frames.to_dataset(variables, {})
 
     def _attributes(self, name: str) -> dict[str, str]:
         return {"units": self.units[name]} if name in self.units else {}

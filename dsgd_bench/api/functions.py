@@ -94,9 +94,9 @@ def run(
     from dsgd_bench.cli.progress import study_display
     from dsgd_bench.study import plan, runner, unhashed_results
 
-    environment.check_numbers()
-    environment.check_working_folder()
-    if environment.started_ranks() is not None:
+    environment.check_integer_variables()
+    environment.check_working_directory()
+    if environment.launcher_world_size() is not None:
         raise LaunchError(
             "this process is a rank of an MPI job, but db.run launches its own ranks: "
             "start the program without mpiexec, or use dsgd-bench run"
@@ -107,7 +107,7 @@ def run(
     config.check_measured(resolved)
     resolved = unhashed_results.adopt(resolved, Path(results))
     if rerun_legacy:
-        legacy_trials.set_aside(resolved, Path(results))
+        legacy_trials.move_to_superseded(resolved, Path(results))
     with study_display(resolved, silent=not progress) as display:
         outcome = runner.run_study(resolved, machine_spec, Path(results), display)
     return results_of(outcome, resolved)
@@ -173,12 +173,12 @@ def simulate(  # noqa: PLR0913 (mirrors the command-line options)
     >>> results.points.units["time_per_epoch"]
     's'
     """
-    environment.check_working_folder()
+    environment.check_working_directory()
     network = None if profile is None else str(profile)
     resolved = networks.simulated(_resolve_study(study, ranks), network, seed)
     jobs = _positive_int(jobs, "jobs")
     if rerun_legacy:
-        legacy_trials.set_aside(resolved, Path(results))
+        legacy_trials.move_to_superseded(resolved, Path(results))
     with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
         outcome = simulate_with_progress(
             resolved, Path(results), jobs, silent=not progress
@@ -228,7 +228,7 @@ def recommend(
     >>> found.order.index("adpsgd") < found.order.index("allreduce")
     True
     """
-    environment.check_working_folder()
+    environment.check_working_directory()
     if not isinstance(asked, Conditions):
         raise ConfigError(
             f"{show(asked)} is not a Conditions object: pass db.Conditions(ranks=64)"
@@ -237,7 +237,7 @@ def recommend(
 
     def simulate(study: Study) -> StudyOutcome:
         if rerun_legacy:
-            legacy_trials.set_aside(study, Path(results))
+            legacy_trials.move_to_superseded(study, Path(results))
         with threadpool_limits(1, "blas"):  # as on MPI ranks; see `limit_threads`
             return simulate_with_progress(
                 study, Path(results), jobs, silent=not progress

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from dsgd_bench.api.columns import ResultTable
-from dsgd_bench.io.trial_folder import Outcome
+from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report import Report, read_report
 from dsgd_bench.report.export import records
 from dsgd_bench.report.html import page
@@ -87,7 +87,7 @@ class Results:
         self._trials = {
             name: folder for name, folder in listed if ids is None or name in ids
         }
-        ended = {Outcome.FINISHED, Outcome.FAILED}
+        ended = {TrialOutcome.FINISHED, TrialOutcome.FAILED}
         if not any(trial.outcome in ended for trial in self._trials.values()):
             _ = self.report  # raises a TraceError that describes the folder's state
 
@@ -115,7 +115,7 @@ class Results:
         factories = {
             name: partial(open_trace, folder.trace)
             for name, folder in self._trials.items()
-            if folder.outcome == Outcome.FINISHED
+            if folder.outcome == TrialOutcome.FINISHED
         }
         return LazyMapping("trace", factories)
 

@@ -47,7 +47,7 @@ def run_until_significant(
         The outcome of all trials, and the study including the added trials.
     """
     outcome = run(study)
-    while max_repeats and not (outcome.failed or outcome.stopped or outcome.elsewhere):
+    while max_repeats and not (outcome.failed or outcome.stopped or outcome.locked):
         added = broadcast(partial(_next_round, study, outcome, max_repeats))
         if added is None:
             break
@@ -62,7 +62,7 @@ def _merge_outcomes(first: StudyOutcome, later: StudyOutcome) -> StudyOutcome:
         first,
         finished=first.finished + later.finished,
         skipped=first.skipped + later.skipped,
-        elsewhere=first.elsewhere + later.elsewhere,
+        locked=first.locked + later.locked,
         failed=later.failed,
         stopped=later.stopped,
     )
@@ -88,7 +88,7 @@ def _next_round(study: Study, outcome: StudyOutcome, max_repeats: int) -> Study 
             summary.algorithm for summary in summaries if summary.more_repeats
         )
     )
-    printing.complain(
+    printing.print_stderr(
         f"inconclusive so far: {inconclusive}; adding {len(trials)} trials"
     )
     return structs.replace(study, trials=trials)

@@ -66,7 +66,7 @@ class CudaGraphCache:
                 self._graphs[key] = cuda.capture_graph(work)
             except cuda.CaptureError as error:
                 self._enabled = False
-                printing.complain(
+                printing.print_stderr(
                     "CUDA graph capture failed, so kernels are launched one by one, "
                     f"which is slower: {error}"
                 )

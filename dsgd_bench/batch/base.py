@@ -5,29 +5,29 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from dsgd_bench.batch.groups import Group, Order
-from dsgd_bench.batch.records import Record
+from dsgd_bench.batch.groups import Submission, TrialGroup
+from dsgd_bench.batch.records import JobRecord
 
 
 @dataclass(frozen=True)
-class Answer:
-    """Result of a submission; one of `job`, `refused` and `unclear` is set.
+class SubmitResponse:
+    """Result of a submission; one of `job`, `rejected` and `inconclusive` is set.
 
     Attributes
     ----------
     job : str
         Id of the job or job array, if it was definitely accepted.
-    refused : str
+    rejected : str
         The reason and a remedy, if the job was definitely rejected.
-    unclear : str
+    inconclusive : str
         Description of the response, if it was inconclusive.
     cluster : str
         The cluster that has the job, if the response named one.
     """
 
     job: str = ""
-    refused: str = ""
-    unclear: str = ""
+    rejected: str = ""
+    inconclusive: str = ""
     cluster: str = ""
 
 
@@ -45,14 +45,14 @@ class BatchSystem(Protocol):
     def cluster(self) -> str:
         """The cluster that jobs are submitted to; empty for this host's default."""
 
-    def render(self, order: Order, group: Group, folder: Path) -> str:
+    def render(self, submission: Submission, group: TrialGroup, folder: Path) -> str:
         """Return the script of the job or job array that runs a group of trials.
 
         Parameters
         ----------
-        order : Order
+        submission : Submission
             The study and the machine.
-        group : Group
+        group : TrialGroup
             The trials that the job runs.
         folder : Path
             Absolute path of the folder for the script and the copies of its inputs.
@@ -64,7 +64,7 @@ class BatchSystem(Protocol):
             script.
         """
 
-    def withheld(self, script: str) -> dict[str, str]:
+    def hidden_variables(self, script: str) -> dict[str, str]:
         """Return the environment variables to hide from submission, with reasons.
 
         Raises
@@ -73,7 +73,7 @@ class BatchSystem(Protocol):
             If a variable would send the job to a cluster that is not queried for it.
         """
 
-    def submit(self, folder: Path, record: Record) -> Answer:
+    def submit(self, folder: Path, record: JobRecord) -> SubmitResponse:
         """Submit the script in a job's folder.
 
         Raises
@@ -82,13 +82,13 @@ class BatchSystem(Protocol):
             If nothing was submitted because the batch system is unavailable.
         """
 
-    def states(self, found: Mapping[Path, Record]) -> dict[Path, str]:
+    def states(self, job_records: Mapping[Path, JobRecord]) -> dict[Path, str]:
         """Return the state of each job, using the names in `batch.states`.
 
         Parameters
         ----------
-        found : mapping of Path to Record
-            Job records by folder, as returned by `records.read`.
+        job_records : mapping of Path to JobRecord
+            Job records by folder, as returned by `records.read_records`.
 
         Raises
         ------
@@ -96,8 +96,10 @@ class BatchSystem(Protocol):
             If the batch system is unavailable or does not respond.
         """
 
-    def how_to_find(self, folder: Path, record: Record) -> str:
+    def lookup_instructions(self, folder: Path, record: JobRecord) -> str:
         """Return instructions for finding a possibly queued job, or resubmitting it."""
 
-    def unknown(self, folder: Path, record: Record, state: str) -> str:
-        """Return a message about a job whose state satisfies `states.unsure`."""
+    def describe_unknown_state(
+        self, folder: Path, record: JobRecord, state: str
+    ) -> str:
+        """Return a message about a job whose state satisfies `states.is_unknown`."""

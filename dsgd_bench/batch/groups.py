@@ -13,12 +13,12 @@ from dsgd_bench.spec.batch import LocalSpec, SlurmSpec
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 
-JOBS = "jobs"
+JOBS_FOLDER = "jobs"
 """Name of the subfolder of a study's results that holds its jobs."""
 
 
 @dataclass(frozen=True)
-class Order:
+class Submission:
     """A request to run a study as batch jobs.
 
     Attributes
@@ -64,14 +64,14 @@ class Order:
         return self.machine.batch
 
     @property
-    def most_nodes(self) -> int:
+    def max_nodes(self) -> int:
         """Number of nodes of the study's largest trial."""
         ranks = max(trial.ranks for trial in self.study.trials)
         return math.ceil(ranks / self.batch.ranks_per_node)
 
 
 @dataclass(frozen=True)
-class Group:
+class TrialGroup:
     """Trials of one size and the allocation that fits them.
 
     Attributes
@@ -124,11 +124,11 @@ class Group:
         return None if self.seconds is None else self.seconds * self.cores / 3600
 
     @property
-    def most_core_hours(self) -> float:
+    def max_core_hours(self) -> float:
         """Core-hours if every job reaches its time limit, not counting restarts."""
         return self.jobs * self.batch.seconds * self.cores / 3600
 
-    def warning(self, stop_margin: float) -> str:
+    def time_limit_warning(self, stop_margin: float) -> str:
         """Return a warning if the trials will exceed the time limit, else ""."""
         starts = self.jobs * (1 + self.batch.restarts)
         if self.seconds is None or self.seconds <= starts * (

@@ -1,7 +1,7 @@
 """Records of submitted jobs, stored with the results for later commands to read.
 
 A job's folder, such as ``RESULTS/STUDY/jobs/0001-4-ranks``, holds the script, its log,
-copies of the study and machine files as of submission, and the `Record`.
+copies of the study and machine files as of submission, and the `JobRecord`.
 """
 
 from pathlib import Path
@@ -10,17 +10,17 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, Struct
 
-from dsgd_bench.batch.script import TRIALS
+from dsgd_bench.batch.script import TRIALS_FILE
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.spec.batch import System
 
-RECORD = "submitted.json"
+RECORD_FILE = "submitted.json"
 
-Number = Annotated[str, Meta(pattern=r"\A[0-9]{0,10}\Z")]
+JobId = Annotated[str, Meta(pattern=r"\A[0-9]{0,10}\Z")]
 
 
-class Record(Struct, frozen=True):
+class JobRecord(Struct, frozen=True):
     """Record of a submitted job.
 
     It is written before submission, so that no trial is submitted twice even if the
@@ -48,7 +48,7 @@ class Record(Struct, frozen=True):
         Maximum number of times that the job may be requeued.
     """
 
-    job: Number
+    job: JobId
     submitted: str
     ranks: int
     nodes: int
@@ -63,10 +63,10 @@ class Record(Struct, frozen=True):
     def write(self, folder: Path) -> None:
         """Write the record into the job's folder atomically."""
         content = msgspec.json.format(msgspec.json.encode(self)) + b"\n"
-        files.write_bytes(folder / RECORD, content)
+        files.write_bytes(folder / RECORD_FILE, content)
 
 
-def read(jobs: Path) -> dict[Path, Record]:
+def read_records(jobs: Path) -> dict[Path, JobRecord]:
     """Return the job records in the folder `jobs`, keyed by folder, oldest first.
 
     Raises
@@ -74,11 +74,11 @@ def read(jobs: Path) -> dict[Path, Record]:
     TraceError
         If one of them is damaged.
     """
-    paths = sorted(jobs.glob(f"*/{RECORD}"))
-    return {path.parent: of_job(path.parent) for path in paths}
+    paths = sorted(jobs.glob(f"*/{RECORD_FILE}"))
+    return {path.parent: read_record(path.parent) for path in paths}
 
 
-def of_job(folder: Path) -> Record:
+def read_record(folder: Path) -> JobRecord:
     """Return the record in the folder of a job.
 
     Raises
@@ -86,9 +86,9 @@ def of_job(folder: Path) -> Record:
     TraceError
         If it is damaged.
     """
-    path = folder / RECORD
+    path = folder / RECORD_FILE
     try:
-        return msgspec.json.decode(files.read_bytes(path), type=Record)
+        return msgspec.json.decode(files.read_bytes(path), type=JobRecord)
     except (OSError, ValueError, RecursionError) as error:  # includes msgspec errors
         raise TraceError(
             f"{path} is not a valid job record ({error}): if its job has ended, "
@@ -96,7 +96,7 @@ def of_job(folder: Path) -> Record:
         ) from None
 
 
-def trials_of(folder: Path) -> dict[str, str]:
+def read_job_trials(folder: Path) -> dict[str, str]:
     """Return the trials of a job, as a mapping from id to description.
 
     Raises
@@ -104,10 +104,10 @@ def trials_of(folder: Path) -> dict[str, str]:
     TraceError
         If the list of trials is missing or unreadable.
     """
-    return read_trials(folder / TRIALS)
+    return read_trial_list(folder / TRIALS_FILE)
 
 
-def read_trials(path: Path) -> dict[str, str]:
+def read_trial_list(path: Path) -> dict[str, str]:
     """Read a list of trials, in which each line has an id and a description.
 
     Raises
@@ -120,4 +120,4 @@ def read_trials(path: Path) -> dict[str, str]:
     except OSError as error:
         raise TraceError(f"the list of trials {path} cannot be read: {error}") from None
     pairs = (line.partition(" ") for line in lines if line.strip())
-    return {name: words.strip() for name, _, words in pairs}
+    return {name: description.strip() for name, _, description in pairs}

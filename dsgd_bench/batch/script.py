@@ -18,24 +18,24 @@ from typing import Any
 import jinja2
 from markupsafe import Markup
 
-from dsgd_bench.batch.groups import Group, Order
+from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.errors import ConfigError
 
-SCRIPT, TRIALS, MACHINE = "job.sh", "trials.txt", "machine"
+SCRIPT_FILE, TRIALS_FILE, MACHINE_FOLDER = "job.sh", "trials.txt", "machine"
 """Names in a job's folder: the script, the trial list and the machine file's folder."""
 
-STUDY = "study"
+STUDY_FOLDER = "study"
 """Subfolder for a study file whose name could collide with other files of the job."""
 
-NAME_LENGTH = 60
+MAX_NAME_LENGTH = 60
 """Maximum number of characters of the study's name that are used in a job name."""
 
-UNPRINTED = ("Cc", "Cs", "Zl", "Zp")
+UNPRINTABLE_CATEGORIES = ("Cc", "Cs", "Zl", "Zp")
 """Unprintable Unicode categories: controls, non-UTF-8 bytes and line separators."""
 
 
-def fill(template: Path, values: Mapping[str, Any]) -> str:
-    """Render a template with `values` and return the script.
+def render_template(template: Path, variables: Mapping[str, Any]) -> str:
+    """Render a template with `variables` and return the script.
 
     Raises
     ------
@@ -45,62 +45,66 @@ def fill(template: Path, values: Mapping[str, Any]) -> str:
     environment = jinja2.Environment(
         loader=jinja2.FileSystemLoader(template.parent),
         undefined=jinja2.StrictUndefined,
-        autoescape=True,  # the `Markup` that `quoted` returns is not escaped again
-        finalize=quoted,
+        autoescape=True,  # the `Markup` that `shell_quote` returns is not escaped again
+        finalize=shell_quote,
         trim_blocks=True,
         lstrip_blocks=True,
         keep_trailing_newline=True,
     )
     try:
-        return environment.get_template(template.name).render(values)
+        return environment.get_template(template.name).render(variables)
     except jinja2.TemplateError as error:
-        where = getattr(error, "filename", None) or template
+        path = getattr(error, "filename", None) or template
         line = f", line {error.lineno}" if hasattr(error, "lineno") else ""
         raise ConfigError(
-            f"the template {where}{line} cannot be used: {error.message}"
+            f"the template {path}{line} cannot be used: {error.message}"
         ) from None
 
 
-def values(order: Order, group: Group, folder: Path) -> dict[str, Any]:
+def template_variables(
+    submission: Submission, group: TrialGroup, folder: Path
+) -> dict[str, Any]:
     """Return the template variables that are common to all batch systems."""
     return {
-        "study": order.study.name,
+        "study": submission.study.name,
         "trials": len(group.trials),
         "ranks": group.ranks,
         "restarts": group.batch.restarts,
         "preamble": group.batch.preamble,
-        "stop_margin": math.ceil(order.machine.stop_margin),
-        "launcher": order.machine.launcher[0],
+        "stop_margin": math.ceil(submission.machine.stop_margin),
+        "launcher": submission.machine.launcher[0],
         "here": os.getcwd(),  # noqa: PTH109 - a string, as in the shell
         "folder": folder,
         "python": sys.executable,
-        "results": order.results,
-        "study_file": study_place(order),
-        "machine_file": order.machine_file.name,
-        "changes": order.changes,
+        "results": submission.results,
+        "study_file": study_copy_path(submission),
+        "machine_file": submission.machine_file.name,
+        "changes": submission.changes,
     }
 
 
-def study_place(order: Order) -> str:
+def study_copy_path(submission: Submission) -> str:
     """Return the path of the study file's copy, relative to the job's folder.
 
     A name that ends in ``.toml`` cannot collide with the other entries: the script, the
     trial list, subfolders, the record, logs, module lists and the stop file.
     """
-    name = order.study.path.name
-    return name if name.endswith(".toml") else f"{STUDY}/{name}"
+    name = submission.study.path.name
+    return name if name.endswith(".toml") else f"{STUDY_FOLDER}/{name}"
 
 
-def unique_name(order: Order, group: Group) -> str:
+def unique_name(submission: Submission, group: TrialGroup) -> str:
     """Return a unique job name, by which the job can be looked up.
 
     Special characters are replaced, since ``squeue --name`` splits names at commas.
     """
-    study = re.sub(r"[^\w.+-]", "_", order.study.name, flags=re.ASCII)[:NAME_LENGTH]
+    study = re.sub(r"[^\w.+-]", "_", submission.study.name, flags=re.ASCII)[
+        :MAX_NAME_LENGTH
+    ]
     return f"{study}-{group.ranks}-{uuid.uuid4().hex[:12]}"
 
 
-def quoted(value: Any) -> Markup:
+def shell_quote(value: Any) -> Markup:
     """Return a value quoted as a single shell word.
 
     Raises
@@ -111,7 +115,9 @@ def quoted(value: Any) -> Markup:
     if isinstance(value, Markup):
         return value
     text = str(value)
-    if any(unicodedata.category(letter) in UNPRINTED for letter in text):
+    if any(
+        unicodedata.category(character) in UNPRINTABLE_CATEGORIES for character in text
+    ):
         raise ConfigError(
             f"{text!r} cannot be used in a job script: it must be a single line of "
             "printable characters; rename it"

@@ -8,15 +8,15 @@ RUNNING, PENDING = "running", "pending"
 GONE = "gone"
 """State of a job that its batch system no longer has any record of."""
 
-UNSURE = "may be queued"
+UNCONFIRMED = "may be queued"
 """State of a job whose submission was never confirmed."""
 
 
-def alive(state: str) -> bool:
+def is_active(state: str) -> bool:
     """Return whether a job in this state may still run its trials."""
     return state.startswith((RUNNING, PENDING, "may "))
 
 
-def unsure(state: str) -> bool:
+def is_unknown(state: str) -> bool:
     """Return whether this state means that the job's actual state is unknown."""
     return state.startswith("may be ")

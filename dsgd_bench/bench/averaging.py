@@ -97,7 +97,7 @@ def average(fabric: "MpiFabric", options: AverageOptions) -> None:
         found for nbytes in options.sizes for found in _compare(fabric, nbytes, options)
     ]
     if fabric.rank == 0:
-        printing.lines([*lines, *report(compared, options)])
+        printing.print_lines([*lines, *report(compared, options)])
 
 
 def _header(fabric: "MpiFabric", options: AverageOptions) -> list[str]:

@@ -105,7 +105,7 @@ class Found:
 def codecs(fabric: Fabric, options: CodecOptions) -> None:
     """Time the codecs, or all-reduces on several ranks; rank 0 prints. Collective."""
     facts = {
-        "CPU": provenance.host().cpu,
+        "CPU": provenance.describe_host().cpu,
         "Sizes": ", ".join(map(short, options.sizes)) + ", float32",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
         "Density": f"sparsifying codecs send {SHARE:.0%} of the elements",
@@ -125,7 +125,7 @@ def codecs(fabric: Fabric, options: CodecOptions) -> None:
         found = [one for nbytes in options.sizes for one in measure(nbytes, options)]
         lines += report(found, options)
     if fabric.rank == 0:
-        printing.lines([*lines, command("codecs", options.words)])
+        printing.print_lines([*lines, command("codecs", options.words)])
 
 
 def _means(fabric: "MpiFabric", options: CodecOptions) -> list[str]:

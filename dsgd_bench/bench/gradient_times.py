@@ -111,7 +111,7 @@ def gradients(fabric: Fabric, options: ProblemOptions) -> None:
     facts = _facts(device, floor, options, missing)
     labeled = {HEADER_LABELS.get(key, key): text for key, text in facts.items()}
     lines = header(fabric, "problems: gradient time vs. roofline and PyTorch", labeled)
-    printing.lines([*lines, *report(found, options)])
+    printing.print_lines([*lines, *report(found, options)])
     if options.json:
         rows = [asdict(timed) for timed in found]
         write_json(options.json, command("problems", options.words), facts, rows)
@@ -260,7 +260,7 @@ def _facts(
     kind = options.dtype
     if options.precision != "float32":
         kind += f", multiplied in {options.precision}"
-    processor = provenance.host().cpu
+    processor = provenance.describe_host().cpu
     facts = {
         "Device": f"{options.device}, {options.threads} threads, {kind}",
         "Processor": f"{device.describe().get('name', processor)}",

@@ -166,14 +166,14 @@ def kernels(fabric: Fabric, options: KernelOptions) -> None:
     lines = header(fabric, "kernels: operations on one device", about | facts)
     if fabric.rank == 0:
         found = list(measure(device, options))
-        printing.lines([*lines, *report(found, options)])
+        printing.print_lines([*lines, *report(found, options)])
         if options.json:
             _write(options.json, found, about, options)
 
 
 def _about(device: Device) -> dict[str, str]:
     if device.kind == "cpu":
-        return {"CPU": provenance.host().cpu}
+        return {"CPU": provenance.describe_host().cpu}
     from dsgd_bench.arrays import cuda
 
     cuda.compile_all()

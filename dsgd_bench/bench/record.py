@@ -22,7 +22,7 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.preflight import PreflightResult
 from dsgd_bench.fabric.step_timers import TIME_CATEGORIES, StepTimers
 from dsgd_bench.io import printing
-from dsgd_bench.io.trial_folder import shard_of
+from dsgd_bench.io.trial_folder import shard_path
 from dsgd_bench.problems.message import MessageProblem
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -193,7 +193,7 @@ def recording(fabric: Fabric, options: RecordingOptions) -> None:
     }
     lines = header(fabric, "recording: tracing overhead", facts)
     if fabric.rank == 0:
-        printing.lines([*lines, *report(everybody, closing, options)])
+        printing.print_lines([*lines, *report(everybody, closing, options)])
 
 
 @contextmanager
@@ -240,7 +240,7 @@ def _run(fabric: Fabric, trial: Trial, folder: Path | None, found: Found) -> Non
         found.without.append(per_step)
     else:
         found.recorded.append(per_step)
-        _check(trace.Shard.read(shard_of(folder, fabric.rank)), stamps, found)
+        _check(trace.Shard.read(shard_path(folder, fabric.rank)), stamps, found)
 
 
 class _NoShard:

@@ -187,9 +187,9 @@ def simulator(fabric: Fabric, options: SimulatorOptions) -> None:
         "Baseline": "minimal event loop for pairwise gossip, one heap event per step",
         "Python": f"{platform.python_version()}, one thread",
     }
-    printing.lines(header(fabric, "simulator: throughput and memory use", facts))
+    printing.print_lines(header(fabric, "simulator: throughput and memory use", facts))
     found = {size: _measure(size, options) for size in options.workers}
-    printing.lines(report(found, _measure_digits(options), options))
+    printing.print_lines(report(found, _measure_digits(options), options))
 
 
 def _measure_digits(options: SimulatorOptions) -> list[float]:

@@ -16,7 +16,7 @@ from dsgd_bench.bench.output import Row, command, fom, heading, spread, table
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import environment, milestones
 from dsgd_bench.io import printing
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Study, Trial
 from dsgd_bench.study import launch, runner
@@ -118,9 +118,9 @@ def startup(_: None, options: StartupOptions) -> None:
         "Cores": f"{len(os.sched_getaffinity(0))}",
         "Iterations": f"{options.iterations}, warm-up {options.warm_up}",
     }
-    printing.lines(heading("startup: launch and shutdown time", facts))
+    printing.print_lines(heading("startup: launch and shutdown time", facts))
     found = {size: _measure(size, options) for size in options.sizes}
-    printing.lines(report(found, options))
+    printing.print_lines(report(found, options))
 
 
 def _measure(size: int, options: StartupOptions) -> Found:
@@ -133,7 +133,7 @@ def _measure(size: int, options: StartupOptions) -> Found:
 
 
 class _Timer:
-    """`runner.Display` that times each trial, and the import-only baseline before it.
+    """`runner.StudyDisplay` that times each trial, and the import-only baseline before it.
 
     Parameters
     ----------
@@ -145,10 +145,12 @@ class _Timer:
 
     def __init__(self, size: int, folder: Path) -> None:
         self._file = folder / "milestones"
-        self.machine = Machine(env={milestones.FILE: str(self._file)})
-        starter = launch.starter(size, self.machine, sys.executable)
+        self.machine = Machine(env={milestones.FILE_VARIABLE: str(self._file)})
+        starter = launch.launcher_command(size, self.machine, sys.executable)
         self._words = [*starter, sys.executable, "-m", "mpi4py", "-c", LIBRARIES]
-        self._variables = launch.variables(size, self.machine, sys.executable)
+        self._variables = launch.launcher_environment(
+            size, self.machine, sys.executable
+        )
         self._libraries: list[float] = []
         self._trials: list[dict[str, float]] = []
         self._began = 0.0
@@ -163,7 +165,7 @@ class _Timer:
         if done.returncode:
             raise LaunchError(
                 f"the import-only baseline exited with status {done.returncode}:"
-                f" {plain(done.stderr.decode(errors='replace')[-200:])}"
+                f" {printable(done.stderr.decode(errors='replace')[-200:])}"
             )
         self._began = time()
         self._libraries.append(self._began - began)
@@ -175,7 +177,7 @@ class _Timer:
         """Record the duration of each phase of the trial."""
         if outcome != "finished":
             raise LaunchError(f"a one-step trial failed: {outcome}")
-        phases = milestones.read(self._file, self._began)
+        phases = milestones.read_durations(self._file, self._began)
         phases["ending"] = time() - self._began - sum(phases.values())
         self._trials.append(phases)
 

@@ -122,7 +122,7 @@ def steps(fabric: "MpiFabric", options: StepOptions) -> None:
     if node is not fabric:
         cast(WrappedFabric, node).close()
     if fabric.rank == 0:
-        printing.lines([*lines, *report(found, options)])
+        printing.print_lines([*lines, *report(found, options)])
 
 
 Form = Callable[[], float]

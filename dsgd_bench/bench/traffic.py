@@ -11,7 +11,7 @@ from dsgd_bench.bench.flags import MIB, Options, Parser, short
 from dsgd_bench.bench.output import Row, command, fom, header, spread, table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
-from dsgd_bench.host.links import BITS, Links
+from dsgd_bench.host.links import BITS_PER_BYTE, HostLinks
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import LinksSpec, Machine
 
@@ -93,7 +93,7 @@ def links(fabric: "MpiFabric", options: LinkOptions) -> None:
         "Sizes": ", ".join(map(short, options.sizes)),
         "Iterations": f"{options.iterations} per pattern, interleaved; warm-up "
         f"{options.warm_up}; the slowest rank is reported",
-        "Links": f"{Links(tuple(hosts), machine.links.rate, machine.links.hosts).label}"
+        "Links": f"{HostLinks(tuple(hosts), machine.links.rate, machine.links.hosts).label}"
         " per direction, from the machine file"
         if machine.links.rate
         else "bandwidth measured with one message, per direction and rank",
@@ -111,7 +111,7 @@ def links(fabric: "MpiFabric", options: LinkOptions) -> None:
         for nbytes in options.sizes
     }
     if fabric.rank == 0:
-        printing.lines([*lines, *report(found, hosts, machine.links, options)])
+        printing.print_lines([*lines, *report(found, hosts, machine.links, options)])
 
 
 def report(
@@ -162,11 +162,15 @@ def report(
     ]
 
 
-def _line(hosts: Sequence[str], spec: LinksSpec, nbytes: int, message: float) -> Links:
+def _line(
+    hosts: Sequence[str], spec: LinksSpec, nbytes: int, message: float
+) -> HostLinks:
     """Return the specified links, or else one per rank at the measured bandwidth."""
     if spec.rate:
-        return Links(tuple(hosts), spec.rate, spec.hosts)
-    return Links(tuple(map(str, range(len(hosts)))), BITS * nbytes / message, {})
+        return HostLinks(tuple(hosts), spec.rate, spec.hosts)
+    return HostLinks(
+        tuple(map(str, range(len(hosts)))), BITS_PER_BYTE * nbytes / message, {}
+    )
 
 
 def _advice(found: Mapping[int, Times]) -> list[str]:

@@ -122,7 +122,7 @@ def transports(fabric: "MpiFabric", options: TransportOptions) -> None:
     ]
     lines = header(fabric, "transports: GPU-to-GPU transfers", facts)
     if fabric.rank == 0:
-        printing.lines([*lines, *report(found, options)])
+        printing.print_lines([*lines, *report(found, options)])
         if options.json:
             rows = [asdict(one) for one in found]
             write_json(options.json, command("transports", options.words), facts, rows)

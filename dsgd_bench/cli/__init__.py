@@ -18,7 +18,7 @@ from dsgd_bench.cli.verb_parts import (
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.plugins.registry import Offers
 
 VERBS = Offers[Callable[[Verbs], None]](
@@ -120,20 +120,20 @@ def main(words: Sequence[str] | None = None) -> int:
 
     If several apply, the order of precedence is 130, 2, 75, 1, 3, 4, 5.
     """
-    printing.prepare()
+    printing.prepare_streams()
     try:
         words = sys.argv[1:] if words is None else words
         arguments = parser(words[0] if words else "").parse_args(words)
-        environment.check_working_folder()
+        environment.check_working_directory()
         code = int(arguments.verb(arguments))
         printing.flush()  # a write error during interpreter exit would go unreported
         return code
     except DsgdError as error:
-        printing.complain(f"dsgd-bench: {error}")
+        printing.print_stderr(f"dsgd-bench: {error}")
         return REFUSED
     except KeyboardInterrupt:
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # ignore a second Ctrl-C
-        printing.complain("dsgd-bench: interrupted; finished trials are kept")
+        printing.print_stderr("dsgd-bench: interrupted; finished trials are kept")
         return INTERRUPTED
     except BrokenPipeError:  # the reader, such as `head`, closed the pipe
         printing.silence(sys.stdout)
@@ -153,7 +153,7 @@ def _refused_by_system(error: OSError) -> int:
             f"cannot write to standard output ({said}): free disk space, or redirect "
             "the output"
         )
-    printing.complain(f"dsgd-bench: {said}")
+    printing.print_stderr(f"dsgd-bench: {said}")
     return FAILED
 
 
@@ -161,7 +161,7 @@ class _Parser(argparse.ArgumentParser):
     """Argument parser that escapes terminal control characters in error messages."""
 
     def error(self, message: str) -> NoReturn:
-        super().error(plain(message))
+        super().error(printable(message))
 
     def _check_value(self, action: argparse.Action, value: str) -> None:
         """Reject an unknown command without listing the internal commands."""

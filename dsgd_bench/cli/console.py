@@ -7,7 +7,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 
 PIPE_WIDTH = 140
 """Table width in columns when the output is not a terminal."""
@@ -25,7 +25,9 @@ class Plain(Console):
     def render_str(self, text: str, **how: Any) -> Text:
         """Convert a string to a `Text` without interpreting markup."""
         kept = ("style", "justify", "overflow")
-        return Text(plain(text), **{name: how[name] for name in kept if name in how})
+        return Text(
+            printable(text), **{name: how[name] for name in kept if name in how}
+        )
 
 
 def size(nbytes: float) -> str:

@@ -19,10 +19,10 @@ from rich.progress import (
 from dsgd_bench.cli.console import Plain
 from dsgd_bench.config import naming
 from dsgd_bench.io import printing
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study.helpers import Silent
-from dsgd_bench.study.simulation import Simulated
+from dsgd_bench.study.process_pool import SilentDisplay
+from dsgd_bench.study.simulation import SimulationProgress
 
 REFRESH = 0.25
 """Seconds between updates of a simulation's progress bar."""
@@ -53,7 +53,7 @@ class Lines:
     def __init__(self) -> None:
         self._started = time.monotonic()
         self._heading = "[-]"
-        self._simulated: Simulated | None = None
+        self._simulated: SimulationProgress | None = None
         self._over = threading.Event()
 
     def starting(self, _: Trial | Stage, number: int, of: int) -> None:
@@ -62,7 +62,7 @@ class Lines:
         self._heading = f"[{number}/{of}]"
         self._simulated = None
 
-    def running(self, progress: Simulated) -> None:
+    def running(self, progress: SimulationProgress) -> None:
         """Log a simulation's progress periodically, and its speed when it ends."""
         self._simulated = progress
         self._over = over = threading.Event()
@@ -70,8 +70,8 @@ class Lines:
 
         def watch() -> None:
             while not over.wait(SILENCE):
-                said = f"{progress.share:.0%} done, {speed(progress)}"
-                printing.complain(f"{name}: {said}")
+                said = f"{progress.fraction_done:.0%} done, {speed(progress)}"
+                printing.print_stderr(f"{name}: {said}")
 
         threading.Thread(target=watch, daemon=True).start()
 
@@ -88,7 +88,7 @@ class Lines:
         if self._simulated is not None:
             took += [speed(self._simulated)]
         more = f" ({', '.join(took)})" if took else ""
-        printing.complain(f"{self._heading} {described(trial)}: {outcome}{more}")
+        printing.print_stderr(f"{self._heading} {described(trial)}: {outcome}{more}")
 
 
 class Bar:
@@ -102,7 +102,7 @@ class Bar:
 
     def starting(self, trial: Trial | Stage, *_: object) -> None:
         """Show the label of the running trial."""
-        self._running = plain(described(trial))
+        self._running = printable(described(trial))
         self._bar.update(self._task, description=self._running)
 
     def evaluating(self, done: int, of: int) -> None:
@@ -111,7 +111,7 @@ class Bar:
             self._task, description=f"{self._running}, {evaluation(done, of)}"
         )
 
-    def running(self, progress: Simulated) -> None:
+    def running(self, progress: SimulationProgress) -> None:
         """Show a separate progress bar for a simulation until it ends."""
         self._simulated = over = threading.Event()
         task = self._bar.add_task("", total=1.0)
@@ -119,7 +119,9 @@ class Bar:
         def watch() -> None:
             while not over.wait(REFRESH):
                 said = speed(progress)
-                self._bar.update(task, completed=progress.share, description=said)
+                self._bar.update(
+                    task, completed=progress.fraction_done, description=said
+                )
             self._bar.remove_task(task)
 
         threading.Thread(target=watch, daemon=True).start()
@@ -135,16 +137,16 @@ class Bar:
 @contextmanager
 def study_display(
     study: Study, *, silent: bool = False
-) -> Iterator[Bar | Lines | Silent]:
+) -> Iterator[Bar | Lines | SilentDisplay]:
     """Show a study's progress: a bar on a terminal, plain lines otherwise."""
     with _display(len(study.trials), silent=silent) as display:
         yield display
 
 
 @contextmanager
-def _display(count: int, *, silent: bool) -> Iterator[Bar | Lines | Silent]:
+def _display(count: int, *, silent: bool) -> Iterator[Bar | Lines | SilentDisplay]:
     if silent:
-        yield Silent()
+        yield SilentDisplay()
         return
     terminal = Plain(stderr=True)
     if not terminal.is_terminal:
@@ -184,7 +186,7 @@ def evaluation(done: int, of: int) -> str:
     return f"evaluated {done} of {of} points"
 
 
-def speed(progress: Simulated) -> str:
+def speed(progress: SimulationProgress) -> str:
     """Format the progress and speed of a simulation."""
     budget = progress.trial.budget.seconds
     of = f" of {budget:g}" if budget else ""

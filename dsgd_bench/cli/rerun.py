@@ -22,4 +22,4 @@ def set_aside_legacy(study: "Study", arguments: argparse.Namespace) -> None:
     if arguments.rerun_legacy:
         from dsgd_bench.study import legacy_trials
 
-        legacy_trials.set_aside(study, arguments.results)
+        legacy_trials.move_to_superseded(study, arguments.results)

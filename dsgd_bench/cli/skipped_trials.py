@@ -9,12 +9,12 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from dsgd_bench.analysis.labels import fact
+from dsgd_bench.analysis.labels import find_value
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.host import provenance
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import JOB, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -86,10 +86,10 @@ def differences(then: Machine, now: Machine) -> list[str]:
 
     Values of environment variables that may be secrets are redacted.
     """
-    before, after = provenance.settings(then), provenance.settings(now)
+    before, after = provenance.flatten_settings(then), provenance.flatten_settings(now)
     return [
-        f"{plain(key)} {provenance.setting(key, before)}, now "
-        f"{provenance.setting(key, after)}"
+        f"{printable(key)} {provenance.format_setting(key, before)}, now "
+        f"{provenance.format_setting(key, after)}"
         for key in sorted(before.keys() | after.keys())
         if before.get(key) != after.get(key)
     ]
@@ -97,20 +97,20 @@ def differences(then: Machine, now: Machine) -> list[str]:
 
 def _time(origin: Mapping[str, Any], folder: TrialFolder) -> str:
     """Return when a trial ran, from its trace or else the mtime of its READY file."""
-    told = fact(origin, "time_utc")
+    told = find_value(origin, "time_utc")
     if isinstance(told, str):
-        return plain(told)
+        return printable(told)
     ended = folder.ready.stat().st_mtime
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(ended))
 
 
 def _hosts(origin: Mapping[str, Any]) -> list[str]:
     """Return the unique host names of a trial's ranks."""
-    hosts = fact(origin, "hosts")
+    hosts = find_value(origin, "hosts")
     if not isinstance(hosts, list):
-        host = fact(origin, "host")
+        host = find_value(origin, "host")
         hosts = [host["name"]] if isinstance(host, Mapping) and "name" in host else []
-    return sorted({plain(str(host)) for host in hosts})
+    return sorted({printable(str(host)) for host in hosts})
 
 
 def _few(words: Sequence[str], mark: str = ", ") -> str:

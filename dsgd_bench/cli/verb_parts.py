@@ -152,7 +152,7 @@ def conclude(
     found = report.read_report(outcome.folder) if ended else report.Report((), "")
     failed = {trial_id(trial) for trial, _ in outcome.failed}
     standing = found.status(ids, failed, outcome.folder)
-    printing.lines(skipped_trials.sentences(outcome, standing.rows, len(ids)))
+    printing.print_lines(skipped_trials.sentences(outcome, standing.rows, len(ids)))
     spelling: Spelling = (
         "former" if former_settings.are_used(study.tables) else "current"
     )
@@ -160,11 +160,11 @@ def conclude(
     whole = True
     if ended:
         written = found.write(outcome.folder)
-        printing.lines(output.lines(written))  # last, so that it stays on screen
+        printing.print_lines(output.lines(written))  # last, so that it stays on screen
         whole = written.complete
     status = _status(outcome, standing)
     if output.fom:
-        printing.lines([report.sentinel(status in (0, MISSED), ids)])
+        printing.print_lines([report.sentinel(status in (0, MISSED), ids)])
     return status if whole or status not in (0, MISSED) else FAILED
 
 
@@ -174,17 +174,17 @@ def _print_unfinished(outcome: "StudyOutcome") -> None:
     from dsgd_bench.study import runner
 
     for trial, reason in outcome.failed:
-        printing.complain(
+        printing.print_stderr(
             f"dsgd-bench: {naming.label(trial.algorithm)} failed: {reason}"
         )
         for line in runner.log_tail(outcome.places.of(trial)).splitlines():
-            printing.complain(line)
-    if outcome.elsewhere:
-        printing.line(
-            f"{outcome.elsewhere} trials are being run by another dsgd-bench process"
+            printing.print_stderr(line)
+    if outcome.locked:
+        printing.print_line(
+            f"{outcome.locked} trials are being run by another dsgd-bench process"
         )
     if outcome.stopped:
-        printing.line(
+        printing.print_line(
             f"{len(outcome.stopped)} trials were stopped, or not started, because the "
             "enclosing batch job is ending: run the same command again to resume"
         )
@@ -197,11 +197,11 @@ def foresee_bugs(study: "Study", machine: Machine, nodes: int = 1) -> None:
 
     ranks = max(trial.ranks for trial in study.trials)
     try:
-        variables = launch.variables(ranks, machine, sys.executable)
+        variables = launch.launcher_environment(ranks, machine, sys.executable)
     except LaunchError:
         return  # planning must work without an MPI library
-    for sentence in mpi_bugs.foreseen(ranks, nodes, variables):
-        printing.complain(f"dsgd-bench: known bug: {sentence}")
+    for sentence in mpi_bugs.bugs_of_planned_job(ranks, nodes, variables):
+        printing.print_stderr(f"dsgd-bench: known bug: {sentence}")
 
 
 def print_for_machines(
@@ -213,9 +213,9 @@ def print_for_machines(
 ) -> None:
     """Print the machine-readable lines; called before figures and files are written."""
     if fom:
-        printing.lines(standing.fom_lines(spelling))
+        printing.print_lines(standing.fom_lines(spelling))
     if mllog:
-        printing.lines(standing.mllog())
+        printing.print_lines(standing.mllog())
 
 
 def check_target(option: str, path: Path | None, *, folder: bool = False) -> None:

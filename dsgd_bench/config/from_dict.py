@@ -24,7 +24,7 @@ def tables(source: Mapping[str, Any]) -> dict[str, Any]:
         raise ConfigError(
             "a table contains itself or is nested too deeply: remove the cycle"
         ) from None
-    return user_text.flat(table)
+    return user_text.check_nesting(table)
 
 
 def check_name(name: object) -> None:

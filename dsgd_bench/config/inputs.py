@@ -152,7 +152,7 @@ def _hash(path: Path) -> str:
     try:
         return input_files.content_hash(path)
     except input_files.TooManyFilesError as error:
-        printing.complain(
+        printing.print_stderr(
             f"dsgd-bench: warning: changes to the directory {path} are not detected, "
             f"because {error}: use another --results folder after changing it"
         )

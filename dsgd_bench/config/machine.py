@@ -77,7 +77,7 @@ def _template(folder: Path, name: str) -> Path:
     """Return the path of a job template in `folder`, or else of a bundled one."""
     for place in (folder, MACHINES):
         path = place / name
-        if path.parent == place and user_text.is_there(path) and path.is_file():
+        if path.parent == place and user_text.exists(path) and path.is_file():
             return path
     known = {path.name for place in (folder, MACHINES) for path in place.glob("*.j2")}
     raise ConfigError(
@@ -95,6 +95,6 @@ def load(path: Path) -> Table:
         If the file cannot be read or is not valid TOML.
     """
     try:
-        return user_text.toml(user_text.read(path))
+        return user_text.parse_toml(user_text.read(path))
     except ConfigError as error:
         raise ConfigError(f"the file {error}") from None

@@ -25,7 +25,7 @@ def named(profile: str, ranks: int) -> NetworkSpec:
     """
     if profile in PRESETS:
         return PRESETS[profile]
-    if not user_text.is_there(Path(profile)):
+    if not user_text.exists(Path(profile)):
         meant = nearest(profile, PRESETS)
         raise ConfigError(
             f"the profile {profile[:80]}{meant} is neither a file nor a network "

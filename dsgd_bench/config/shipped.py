@@ -61,7 +61,7 @@ def _named(folder: Path) -> dict[str, Path]:
 
 def _file(path: Path, shipped: Mapping[str, Path], kinds: str) -> Path:
     """Return `path` if it is a file, or else the bundled file with that name."""
-    if user_text.is_there(path) and not path.is_dir():
+    if user_text.exists(path) and not path.is_dir():
         return path
     if str(path) in shipped:
         return shipped[str(path)]

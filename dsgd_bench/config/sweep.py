@@ -58,7 +58,7 @@ def override(table: Table, changes: Sequence[str] | Mapping[str, Any]) -> Table:
         return table
     for change in map(str, [changes] if isinstance(changes, str) else changes):
         try:
-            table = merged(table, user_text.toml(WORD.sub(r'\1"\2"', change)))
+            table = merged(table, user_text.parse_toml(WORD.sub(r'\1"\2"', change)))
         except ConfigError as error:
             raise ConfigError(
                 f"the override {change[:SHOWN]} {error}; write TABLE.KEY=VALUE with a "

@@ -35,8 +35,8 @@ def resolve(value: str, folder: Path | None, key: str) -> str | list[str]:
     table, name = key.split(".")[-2:]
     layout = LAYOUTS[table, name]
     beside = (folder or Path()) / value
-    path = beside if user_text.is_there(beside) else Path(value)
-    if "," in value and not user_text.is_there(path):
+    path = beside if user_text.exists(beside) else Path(value)
+    if "," in value and not user_text.exists(path):
         if layout is table_layouts.SPEEDS:
             _reject_timestamp(value, key)
         return value
@@ -51,6 +51,6 @@ def _reject_timestamp(row: str, key: str) -> None:
     with suppress(ValueError):  # the slowdown reports malformed rows
         if float(row.partition(",")[0].replace(" ", "")) > table_layouts.LATEST_SECONDS:
             raise ConfigError(
-                f'{key} has "{row[: user_table.SHOWN]}": write '
+                f'{key} has "{row[: user_table.MAX_QUOTED_CHARACTERS]}": write '
                 f"{table_layouts.SECONDS.expected}"
             )

@@ -89,7 +89,7 @@ def make(name: str, size: int) -> Graph:
     try:
         if base != "file" and not loader.is_known(base):
             return _build_cached(name, size)  # connected by construction
-        resolved = input_files.located(
+        resolved = input_files.apply_redirects(
             [":".join(arguments)] if base == "file" else arguments
         )
         graph = replace(GRAPHS[base](size, *resolved), name=name)

@@ -16,7 +16,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs.base import Graph
 from dsgd_bench.io import user_table, user_text
 from dsgd_bench.io.user_numbers import ERROR_VALUES, is_number
-from dsgd_bench.io.user_table import Column, Layout, Record
+from dsgd_bench.io.user_table import InputColumn, InputLayout, InputRow
 
 MAX_FILE_BYTES = 64 * 2**20
 """Maximum file size in bytes, enough for a few million edges."""
@@ -28,11 +28,11 @@ UNDIRECTED = "undirected"
 """The line that makes every edge bidirectional."""
 
 _RANK = "a zero-based rank"
-EDGE_LAYOUT = Layout(
+EDGE_LAYOUT = InputLayout(
     (
-        Column(("from", "source", "v1"), "integer", -math.inf, expected=_RANK),
-        Column(("to", "target", "v2"), "integer", -math.inf, expected=_RANK),
-        Column(
+        InputColumn(("from", "source", "v1"), "integer", -math.inf, expected=_RANK),
+        InputColumn(("to", "target", "v2"), "integer", -math.inf, expected=_RANK),
+        InputColumn(
             ("share", "weight", "v3"),
             expected="a share above 0 and below 1",
             optional=True,
@@ -81,7 +81,7 @@ def read_edge_list(size: int, *path: str) -> Graph:
     return Graph("", (targets,), shares if any(shares) else None)
 
 
-def _read_edges(lines: list[str], name: str) -> list[Record]:
+def _read_edges(lines: list[str], name: str) -> list[InputRow]:
     """Return the rows of an edge list, with or without a header."""
     if lines:
         lines = [PANDAS_HEADERS.get(lines[0], lines[0]), *lines[1:]]
@@ -90,7 +90,7 @@ def _read_edges(lines: list[str], name: str) -> list[Record]:
     if header is None or lines[header.at].lstrip().startswith("#"):
         records = list(_parse_headerless(lines, name))
     else:
-        records = user_table.records(lines, header, EDGE_LAYOUT)
+        records = user_table.data_rows(lines, header, EDGE_LAYOUT)
     edges = list(user_table.normalize(records, EDGE_LAYOUT))
     if len(edges) > 1 and all(float(edge.cells[2] or 0) == 1 for edge in edges):
         # All weights are 1: an unweighted graph exported from its adjacency matrix.
@@ -98,13 +98,13 @@ def _read_edges(lines: list[str], name: str) -> list[Record]:
     return edges
 
 
-def _parse_headerless(lines: Sequence[str], name: str) -> Iterator[Record]:
+def _parse_headerless(lines: Sequence[str], name: str) -> Iterator[InputRow]:
     for number, line in enumerate(lines, start=1):
         text = _strip_comment(line)
         if user_table.is_blank(text) or text.lower().startswith("sep="):
             continue
         ends, brace, attributes = text.partition("{")
-        cells = user_table.split(ends.strip(), _detect_separator(ends))
+        cells = user_table.split_cells(ends.strip(), _detect_separator(ends))
         while cells and not cells[-1]:
             cells.pop()
         if brace:
@@ -112,8 +112,8 @@ def _parse_headerless(lines: Sequence[str], name: str) -> Iterator[Record]:
         all_numeric = all(is_number(cell) or cell[:1] == "#" for cell in cells if cell)
         if not (all_numeric and 2 <= len(cells) <= 3):
             problem = "is not an edge: write FROM TO or FROM TO SHARE, as numbers"
-            raise _line_error(name, Record(number, text, cells), problem)
-        yield Record(number, text, [*cells, ""][:3])
+            raise _line_error(name, InputRow(number, text, cells), problem)
+        yield InputRow(number, text, [*cells, ""][:3])
 
 
 def _strip_comment(line: str) -> str:
@@ -170,7 +170,7 @@ class _EdgeList:
     has_shares: bool | None = None
 
 
-def _implies_undirected(edge_list: _EdgeList, edges: Sequence[Record]) -> bool:
+def _implies_undirected(edge_list: _EdgeList, edges: Sequence[InputRow]) -> bool:
     """Return whether the edges come from an undirected networkx graph.
 
     networkx lists each undirected edge once, oriented so that the result is acyclic. A
@@ -202,12 +202,12 @@ def _implies_undirected(edge_list: _EdgeList, edges: Sequence[Record]) -> bool:
     )
 
 
-def _line_error(name: str, edge: Record, problem: str) -> ConfigError:
+def _line_error(name: str, edge: InputRow, problem: str) -> ConfigError:
     text = " ".join(edge.text.split())[:MAX_QUOTED_CHARS]
     return ConfigError(f"is invalid at {name}:{edge.line}: '{text}' {problem}")
 
 
-def _add_record(edge_list: _EdgeList, edge: Record, name: str) -> None:
+def _add_record(edge_list: _EdgeList, edge: InputRow, name: str) -> None:
     sender, target, share = edge.cells
     try:
         _add_edge(edge_list, int(float(sender)), int(float(target)), share)

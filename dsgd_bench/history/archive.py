@@ -28,7 +28,7 @@ from dsgd_bench.config import identity
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.history.run_set import RunSet
 from dsgd_bench.io import files, user_text
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.export.publishing import DEFAULT_POLICY, PublishingPolicy
 from dsgd_bench.report.provenance_warnings import flatten_provenance
@@ -209,7 +209,7 @@ def split_selectors(text: str) -> tuple[Path, list[str]]:
     parts = text.split("@")
     for count in range(len(parts), 0, -1):
         path = Path("@".join(parts[:count]))
-        if user_text.is_there(path):
+        if user_text.exists(path):
             return path, parts[count:]
     return Path(text), []
 
@@ -358,7 +358,7 @@ def _open_database(path: Path, mode: str) -> Iterator[sqlite3.Connection]:
     """Open a database in a ``with`` block, converting errors to `TraceError`."""
     uri = f"{path.absolute().as_uri()}?mode={mode}"
     try:
-        files.refuse_other_kinds(path)
+        files.reject_special_file(path)
         with (
             closing(
                 sqlite3.connect(uri, uri=True, timeout=LOCK_TIMEOUT_SECONDS)
@@ -370,9 +370,9 @@ def _open_database(path: Path, mode: str) -> Iterator[sqlite3.Connection]:
         raise TraceError(f"{path} cannot be used ({error.strerror})") from None
     except sqlite3.Error as error:
         code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # primary result code
-        message = SQLITE_MESSAGES.get(code, f"cannot be used ({plain(str(error))})")
+        message = SQLITE_MESSAGES.get(code, f"cannot be used ({printable(str(error))})")
         journal = Path(f"{path}-journal")
-        if code in ROLLBACK_ERRORS and user_text.is_there(journal):
+        if code in ROLLBACK_ERRORS and user_text.exists(journal):
             message = (
                 "has an interrupted transaction that cannot be rolled back without "
                 f"write access: copy it with {journal.name} to a writable folder"

@@ -23,7 +23,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.history import provenance_diff, regression_table
 from dsgd_bench.history.regression_table import ChangeRow
 from dsgd_bench.history.run_set import RunSet, pluralize
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.report import legacy_warning
 from dsgd_bench.report.export import fom
 from dsgd_bench.report.tables import renderers, results
@@ -121,7 +121,7 @@ class RunComparison:
         parts = []
         for name, changed in self._studies:
             table = regression_table.comparison_table(changed)
-            parts += [plain(f"{name}:"), renderers.render_text(table, limit)]
+            parts += [printable(f"{name}:"), renderers.render_text(table, limit)]
             parts += [*results.notes(table, []), ""]
         old = [row for change in self.changes for row in change.before.rows]
         new = [row for change in self.changes for row in change.after.rows]
@@ -132,7 +132,7 @@ class RunComparison:
             ),
             "",
         ]
-        return "\n".join([*parts, *map(plain, self._messages())])
+        return "\n".join([*parts, *map(printable, self._messages())])
 
     def _messages(self) -> Iterator[str]:
         earlier, later = (

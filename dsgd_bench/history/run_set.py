@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.io.trial_folder import Outcome
+from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report.collect import collect
 
 
@@ -62,7 +62,7 @@ def read_runs(folder: Path) -> RunSet:
         If there is no finished or failed trial.
     """
     rows: list[RunMetrics] = []
-    states: list[Outcome] = []
+    states: list[TrialOutcome] = []
     traces: dict[str, Path] = {}
     for study in collect(folder):
         valid = {trial.trial_id for trial in study.verified if not trial.failed}
@@ -70,7 +70,10 @@ def read_runs(folder: Path) -> RunSet:
         rows += [row for row in ran if row.trial.id in valid]
         states += study.states.values()
         traces |= study.traces
-    failed, finished = states.count(Outcome.FAILED), states.count(Outcome.FINISHED)
-    invalid = finished - len(rows) + states.count(Outcome.UNREADABLE)
-    unfinished = len(states) - failed - finished - states.count(Outcome.UNREADABLE)
+    failed, finished = (
+        states.count(TrialOutcome.FAILED),
+        states.count(TrialOutcome.FINISHED),
+    )
+    invalid = finished - len(rows) + states.count(TrialOutcome.UNREADABLE)
+    unfinished = len(states) - failed - finished - states.count(TrialOutcome.UNREADABLE)
     return RunSet(str(folder), tuple(rows), failed, invalid, unfinished, traces)

@@ -11,13 +11,13 @@ from pathlib import Path
 
 from msgspec import Struct
 
-UNLIMITED = 2**60
+UNLIMITED_BYTES = 2**60
 """Limits of this many bytes or more mean no limit; v1 reports 2^63 rounded to pages."""
 
 ROOT = Path("/")
 
 
-class Group(Struct, frozen=True):
+class Cgroup(Struct, frozen=True):
     """The cgroup of this process, or one of its ancestors.
 
     Attributes
@@ -37,7 +37,7 @@ class Group(Struct, frozen=True):
         status = self.folder.stat()
         return f"{status.st_dev}:{status.st_ino}"
 
-    def number(self, name: str) -> int:
+    def read_integer(self, name: str) -> int:
         """Return the integer in one of the cgroup's files.
 
         Raises
@@ -47,7 +47,7 @@ class Group(Struct, frozen=True):
         """
         return int((self.folder / name).read_text(encoding="utf-8"))
 
-    def table(self, name: str) -> dict[str, int]:
+    def read_table(self, name: str) -> dict[str, int]:
         """Return the name-value pairs in one of the cgroup's files.
 
         Raises
@@ -55,11 +55,11 @@ class Group(Struct, frozen=True):
         OSError, ValueError
             If the file is missing or malformed.
         """
-        words = (self.folder / name).read_text(encoding="utf-8").split()
-        return dict(zip(words[::2], map(int, words[1::2]), strict=True))
+        fields = (self.folder / name).read_text(encoding="utf-8").split()
+        return dict(zip(fields[::2], map(int, fields[1::2]), strict=True))
 
 
-def groups(controller: str, root: Path = ROOT) -> Iterator[Group]:
+def find_cgroups(controller: str, root: Path = ROOT) -> Iterator[Cgroup]:
     """Yield this process's cgroups for a controller, from innermost to outermost.
 
     Parameters
@@ -79,17 +79,19 @@ def groups(controller: str, root: Path = ROOT) -> Iterator[Group]:
             if version in mounts and (
                 version == 2 or controller in controllers.split(",")
             ):
-                top, inside = mounts[version]
-                for folder in _chain(top, inside, path):
-                    yield Group(folder, version)
+                mount_point, mounted_cgroup = mounts[version]
+                for folder in _ancestors(mount_point, mounted_cgroup, path):
+                    yield Cgroup(folder, version)
 
 
 def _mounts(controller: str, root: Path) -> dict[int, tuple[Path, str]]:
     """Return the mount point and the cgroup mounted there, by cgroup version."""
-    found: dict[int, tuple[Path, str]] = {}
+    mounts: dict[int, tuple[Path, str]] = {}
     for line in (root / "proc/self/mountinfo").read_text(encoding="utf-8").splitlines():
         before, _, after = line.partition(" - ")
-        inside, place = (_unescaped(word) for word in before.split()[3:5])
+        mounted_cgroup, mount_point = (
+            _unescape_mount_path(field) for field in before.split()[3:5]
+        )
         kind, _, options = after.split(" ", 2)
         if kind == "cgroup2":
             version = 2
@@ -97,86 +99,90 @@ def _mounts(controller: str, root: Path) -> dict[int, tuple[Path, str]]:
             version = 1
         else:
             continue
-        found.setdefault(version, (root / place.lstrip("/"), inside))
-    return found
+        mounts.setdefault(version, (root / mount_point.lstrip("/"), mounted_cgroup))
+    return mounts
 
 
-def _unescaped(word: str) -> str:
-    return word.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\")
+def _unescape_mount_path(path: str) -> str:
+    return path.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\")
 
 
-def _chain(top: Path, inside: str, path: str) -> Iterator[Path]:
+def _ancestors(mount_point: Path, mounted_cgroup: str, path: str) -> Iterator[Path]:
     """Yield the directories from a cgroup up to the mounted one.
 
     In a container, the mounted cgroup is often the process's own, while its path is
     reported as seen from the host. Only the mount point is yielded in that case.
     """
-    inside = inside.rstrip("/")
-    below = path.removeprefix(inside) if path.startswith(inside + "/") else ""
-    parts = [part for part in below.split("/") if part]
+    mounted_cgroup = mounted_cgroup.rstrip("/")
+    relative = (
+        path.removeprefix(mounted_cgroup)
+        if path.startswith(mounted_cgroup + "/")
+        else ""
+    )
+    parts = [part for part in relative.split("/") if part]
     if ".." in parts:  # the cgroup is outside the root of its namespace
         parts = []
     for count in range(len(parts), -1, -1):
-        folder = top.joinpath(*parts[:count])
+        folder = mount_point.joinpath(*parts[:count])
         if folder.is_dir():
             yield folder
 
 
-def quotas(root: Path = ROOT) -> dict[str, float]:
+def cpu_quotas(root: Path = ROOT) -> dict[str, float]:
     """Return the CPU quota in cores of each cgroup of this process, by identity.
 
     All processes in a cgroup share its quota. Cgroups without a quota are omitted.
     """
-    found = {}
-    for group in groups("cpu", root):
+    by_cgroup = {}
+    for group in find_cgroups("cpu", root):
         with suppress(OSError, ValueError):
-            found[group.identity] = _quota(group)
-    return found
+            by_cgroup[group.identity] = _cpu_quota(group)
+    return by_cgroup
 
 
-def _quota(group: Group) -> float:
+def _cpu_quota(group: Cgroup) -> float:
     """Return a cgroup's CPU quota in cores; raise ValueError if it has none."""
     if group.version == 2:
         quota, period = map(
             int, (group.folder / "cpu.max").read_text(encoding="utf-8").split()
         )
     else:
-        quota = group.number("cpu.cfs_quota_us")
-        period = group.number("cpu.cfs_period_us")
+        quota = group.read_integer("cpu.cfs_quota_us")
+        period = group.read_integer("cpu.cfs_period_us")
     if quota <= 0 or period <= 0:
         raise ValueError(quota)
     return quota / period
 
 
-def tightest(quotas: Mapping[str, float]) -> float | None:
+def smallest_quota(quotas: Mapping[str, float]) -> float | None:
     """Return the smallest quota in cores, or None if there is no quota."""
     return min(quotas.values(), default=None)
 
 
 def memory_limit(root: Path = ROOT) -> int | None:
     """Return the smallest cgroup memory limit in bytes, or None if there is none."""
-    return min((limit for limit, _ in _memory(root)), default=None)
+    return min((limit for limit, _ in _memory_limits(root)), default=None)
 
 
-def memory_left(root: Path = ROOT) -> int | None:
+def available_memory(root: Path = ROOT) -> int | None:
     """Return the bytes still available under the cgroup limits; None if unlimited.
 
     The page cache is reclaimable and does not count as used, but shared memory does.
     """
-    return min((limit - used for limit, used in _memory(root)), default=None)
+    return min((limit - used for limit, used in _memory_limits(root)), default=None)
 
 
-def _memory(root: Path) -> Iterator[tuple[int, int]]:
+def _memory_limits(root: Path) -> Iterator[tuple[int, int]]:
     """Yield (limit, usage) in bytes for every cgroup that has a memory limit."""
-    for group in groups("memory", root):
+    for group in find_cgroups("memory", root):
         with suppress(OSError, ValueError):
-            stat = group.table("memory.stat")
+            stat = group.read_table("memory.stat")
             if group.version == 2:
-                limit = group.number("memory.max")
+                limit = group.read_integer("memory.max")
                 used = stat.get("anon", 0) + stat.get("shmem", 0)
             else:  # an ancestor that is not visible here may have a tighter limit
-                around = stat.get("hierarchical_memory_limit", UNLIMITED)
-                limit = min(group.number("memory.limit_in_bytes"), around)
+                inherited = stat.get("hierarchical_memory_limit", UNLIMITED_BYTES)
+                limit = min(group.read_integer("memory.limit_in_bytes"), inherited)
                 used = stat.get("total_rss", 0) + stat.get("total_shmem", 0)
-            if limit < UNLIMITED:
+            if limit < UNLIMITED_BYTES:
                 yield limit, used

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from dsgd_bench.host.counters import number, text
+from dsgd_bench.host.counters import read_counter, read_text
 
 POWERCAP = Path("/sys/class/powercap")
-COUNTED = ("package", "dram")
+SUMMED_ZONES = ("package", "dram")
 """Name prefixes of the RAPL zones that are summed. The other zones are parts of a
 package or cover the whole platform."""
 
@@ -24,11 +24,11 @@ MSR_DRIVER = "intel-rapl"
 NVML = "libnvidia-ml.so.1"
 MICRO, MILLI = 1e-6, 1e-3
 
-Counter = Callable[[], float]
+EnergyCounter = Callable[[], float]
 """A function that returns cumulative joules since an arbitrary origin."""
 
 
-class Meter:
+class EnergyMeter:
     """An energy meter that sums this host's counters, starting at its creation.
 
     RAPL counters wrap around every few minutes, so `read` must be called more often
@@ -44,13 +44,13 @@ class Meter:
     """
 
     def __init__(self, powercap: Path = POWERCAP, library: str = NVML) -> None:
-        zones = [_Zone(path) for path in _zones(powercap)]
-        self._counters: list[Counter] = [zone.read for zone in zones]
-        gpus = _gpus(library) if zones else {}
+        zones = [_RaplZone(path) for path in _find_zones(powercap)]
+        self._counters: list[EnergyCounter] = [zone.read for zone in zones]
+        gpus = _gpu_counters(library) if zones else {}
         counted = [read for read in gpus.values() if not math.isnan(read())]
         self._counters += counted
         self._covers_gpus = 0 < len(counted) == len(gpus)
-        self._reading = threading.Lock()
+        self._lock = threading.Lock()
         self._start = 0.0
         self._start = self.read()
 
@@ -66,38 +66,38 @@ class Meter:
         """Return the joules used since creation; NaN if a counter is unavailable."""
         if not self._counters:
             return math.nan
-        with self._reading:  # an out-of-order reading would look like a wraparound
+        with self._lock:  # an out-of-order reading would look like a wraparound
             return sum(counter() for counter in self._counters) - self._start
 
 
-class _Zone:
+class _RaplZone:
     """One RAPL counter, corrected for wraparound."""
 
     def __init__(self, path: Path) -> None:
         self._file = path / "energy_uj"
-        self._full = number(path / "max_energy_range_uj")
-        self._last, self._rounds = 0.0, 0
+        self._range = read_counter(path / "max_energy_range_uj")
+        self._last, self._wraparounds = 0.0, 0
 
     def read(self) -> float:
-        now = number(self._file)
-        self._rounds += now < self._last
+        now = read_counter(self._file)
+        self._wraparounds += now < self._last
         self._last = now
-        return (now + self._rounds * self._full) * MICRO
+        return (now + self._wraparounds * self._range) * MICRO
 
 
-def why_not(powercap: Path = POWERCAP, library: str = NVML) -> str:
+def unavailable_reason(powercap: Path = POWERCAP, library: str = NVML) -> str:
     """Return why some or all runs on this host report no energy; empty if all do."""
-    zones = _zones(powercap)
+    zones = _find_zones(powercap)
     if not zones:
         return f"no CPU energy counters (RAPL) under {powercap}"
     for zone in zones:
         for file in (zone / "energy_uj", zone / "max_energy_range_uj"):
-            if math.isnan(number(file)):
+            if math.isnan(read_counter(file)):
                 return (
                     f"{file} cannot be read: many systems restrict it to root; ask an "
                     "administrator for chmod a+r"
                 )
-    gpus = _gpus(library)
+    gpus = _gpu_counters(library)
     if missing := [str(index) for index, read in gpus.items() if math.isnan(read())]:
         return (
             f"NVML has no energy counter for GPU {', '.join(missing)} (it needs Volta "
@@ -106,7 +106,7 @@ def why_not(powercap: Path = POWERCAP, library: str = NVML) -> str:
     return ""
 
 
-def _zones(powercap: Path) -> list[Path]:
+def _find_zones(powercap: Path) -> list[Path]:
     """Return the package and DRAM zones of a single powercap control type.
 
     Several drivers can expose the same counter, such as ``intel-rapl:0`` and
@@ -114,12 +114,12 @@ def _zones(powercap: Path) -> list[Path]:
     """
     by_driver: dict[str, list[Path]] = {}
     for path in sorted(powercap.glob("*:*")):
-        if text(path / "name").startswith(COUNTED):
+        if read_text(path / "name").startswith(SUMMED_ZONES):
             by_driver.setdefault(path.name.partition(":")[0], []).append(path)
     return by_driver.get(MSR_DRIVER) or next(iter(by_driver.values()), [])
 
 
-def _gpus(name: str) -> dict[int, Counter]:
+def _gpu_counters(name: str) -> dict[int, EnergyCounter]:
     """Return a counter for every GPU that this process may open, by NVML index.
 
     NVML also counts GPUs that belong to other jobs, but returns no handle for them.
@@ -131,7 +131,7 @@ def _gpus(name: str) -> dict[int, Counter]:
             return {}
     except (OSError, AttributeError):
         return {}
-    counters: dict[int, Counter] = {}
+    counters: dict[int, EnergyCounter] = {}
     for index in range(count.value):
         device = ctypes.c_void_p()
         if not library.nvmlDeviceGetHandleByIndex_v2(index, ctypes.byref(device)):

@@ -11,25 +11,41 @@ from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import cgroups
 
-THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 """Variables that set the thread count of BLAS libraries."""
 
-STARTED_AS = ("OMPI_COMM_WORLD_SIZE", "PMI_SIZE", *job_env.names("tasks"))
+WORLD_SIZE_VARIABLES = (
+    "OMPI_COMM_WORLD_SIZE",
+    "PMI_SIZE",
+    *job_env.variable_names("tasks"),
+)
 """Variables in which launchers report the number of ranks, most reliable first."""
 
-RANK_IS = ("OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK", *job_env.names("rank"))
+RANK_VARIABLES = (
+    "OMPI_COMM_WORLD_RANK",
+    "PMI_RANK",
+    "PMIX_RANK",
+    *job_env.variable_names("rank"),
+)
 """Variables in which launchers report a process's rank, most reliable first."""
 
-LEAST = dict.fromkeys((*STARTED_AS, *job_env.names("nodes"), *THREADS), 1)
+MINIMUM_VALUES = dict.fromkeys(
+    (*WORLD_SIZE_VARIABLES, *job_env.variable_names("nodes"), *THREAD_VARIABLES), 1
+)
 """Minimum values of the variables that must be positive."""
 
-COUNTED = (*STARTED_AS, *RANK_IS, *job_env.names("nodes"), *job_env.names("restarts"))
+INTEGER_VARIABLES = (
+    *WORLD_SIZE_VARIABLES,
+    *RANK_VARIABLES,
+    *job_env.variable_names("nodes"),
+    *job_env.variable_names("restarts"),
+)
 """Variables of launchers and batch systems that are read as numbers."""
 
-DIGITS = re.compile(r"[0-9]{1,18}")
+INTEGER_PATTERN = re.compile(r"[0-9]{1,18}")
 """Pattern of a valid integer value; 18 digits always fit into a 64-bit counter."""
 
-SITE_MPI = {
+SITE_MPI_VARIABLES = {
     "CRAY_MPICH_DIR": "Cray MPICH",
     "MPICH_DIR": "MPICH",
     "I_MPI_ROOT": "Intel MPI",
@@ -45,7 +61,7 @@ MPI_MODULES = ("mpich", "openmpi", "ompi", "impi", "intelmpi", "intel-mpi", "mva
 """Substrings that identify an environment module as providing an MPI library."""
 
 
-def number(name: str, variables: Mapping[str, str] | None = None) -> int | None:
+def read_integer(name: str, variables: Mapping[str, str] | None = None) -> int | None:
     """Return the integer in an environment variable, or None if it is not set.
 
     An empty variable counts as unset, because scripts often clear variables that way.
@@ -61,39 +77,40 @@ def number(name: str, variables: Mapping[str, str] | None = None) -> int | None:
     Raises
     ------
     ConfigError
-        If the value is not a non-negative integer, or is below its minimum in `LEAST`.
+        If the value is not a non-negative integer, or is below its minimum in
+        `MINIMUM_VALUES`.
     """
     text = (os.environ if variables is None else variables).get(name, "")
     if not text:
         return None
-    least = LEAST.get(name, 0)
-    if not DIGITS.fullmatch(text) or int(text) < least:
+    minimum = MINIMUM_VALUES.get(name, 0)
+    if not INTEGER_PATTERN.fullmatch(text) or int(text) < minimum:
         raise ConfigError(
-            f"the environment variable {name} is {short(text)} but must be an integer "
-            f"of at least {least}; it is normally set by a launcher or a batch "
+            f"the environment variable {name} is {quote_value(text)} but must be an integer "
+            f"of at least {minimum}; it is normally set by a launcher or a batch "
             "system: unset it"
         )
     return int(text)
 
 
-def short(text: str) -> str:
+def quote_value(text: str) -> str:
     """Format a variable's value for a message: quoted, single-line and truncated."""
     return repr(text if len(text) <= 60 else f"{text[:60]}...")
 
 
-def check_numbers() -> None:
+def check_integer_variables() -> None:
     """Validate the integer variables of launchers and batch systems before use.
 
     Raises
     ------
     ConfigError
-        If a variable is invalid; see `number`.
+        If a variable is invalid; see `read_integer`.
     """
-    for name in COUNTED:
-        number(name)
+    for name in INTEGER_VARIABLES:
+        read_integer(name)
 
 
-def started_ranks() -> int | None:
+def launcher_world_size() -> int | None:
     """Return the number of ranks reported by the launcher; None outside MPI jobs.
 
     An interactive shell in a batch job may be a single-task step, which does not count
@@ -102,49 +119,57 @@ def started_ranks() -> int | None:
     Raises
     ------
     ConfigError
-        If a variable is invalid; see `number`.
+        If a variable is invalid; see `read_integer`.
     """
-    steps = any(os.environ.get(each.job) for each in job_env.SYSTEMS if each.launchers)
-    for name in STARTED_AS:
-        count = number(name)
-        shell = count == 1 and steps and "OMPI" not in name
-        if count is not None and not shell:
+    in_batch_job = any(
+        os.environ.get(system.job)
+        for system in job_env.JOB_VARIABLES
+        if system.launchers
+    )
+    for name in WORLD_SIZE_VARIABLES:
+        count = read_integer(name)
+        is_interactive_shell = count == 1 and in_batch_job and "OMPI" not in name
+        if count is not None and not is_interactive_shell:
             return count
     return None
 
 
-def started_rank() -> int | None:
+def launcher_rank() -> int | None:
     """Return this process's rank as reported by the launcher; None if not reported.
 
     Raises
     ------
     ConfigError
-        If a variable is invalid; see `number`.
+        If a variable is invalid; see `read_integer`.
     """
-    found = (number(name) for name in RANK_IS)
-    return next((rank for rank in found if rank is not None), None)
+    ranks = (read_integer(name) for name in RANK_VARIABLES)
+    return next((rank for rank in ranks if rank is not None), None)
 
 
-def mismatch(size: int, wanted: int, library: str, family: str) -> str:
+def launcher_mismatch_message(
+    size: int, expected: int, library: str, family: str
+) -> str:
     """Return the error message for a mismatch between launcher and MPI library.
 
     Parameters
     ----------
     size : int
         World size reported by the MPI library.
-    wanted : int
+    expected : int
         Expected number of ranks.
     library : str
         Path of the MPI library in this process.
     family : str
         ``mpich``, ``openmpi``, ``intel``, ``cray`` or ``unknown``.
     """
-    names = [name for name in (*STARTED_AS, *RANK_IS) if name in os.environ]
+    names = [
+        name for name in (*WORLD_SIZE_VARIABLES, *RANK_VARIABLES) if name in os.environ
+    ]
     seen = ", ".join(f"{name}={os.environ[name]}" for name in names)
-    own = "the mpiexec that belongs to that library"
-    remedy = job_env.job().launchers.get(family, own)
+    default_launcher = "the mpiexec that belongs to that library"
+    remedy = job_env.job_variables().launchers.get(family, default_launcher)
     return (
-        f"{wanted} ranks were requested, but this MPI job has size {size}: the "
+        f"{expected} ranks were requested, but this MPI job has size {size}: the "
         f"launcher does not match the MPI library {library} (launcher variables: "
         f"{seen or 'none'}); start with {remedy}"
     )
@@ -152,17 +177,17 @@ def mismatch(size: int, wanted: int, library: str, family: str) -> str:
 
 def site_mpi(variables: Mapping[str, str]) -> str:
     """Describe the site MPI library loaded by an environment module; empty if none."""
-    for name, what in SITE_MPI.items():
+    for name, library in SITE_MPI_VARIABLES.items():
         path = variables.get(name, "")
         if path and not path.startswith(sys.prefix):
-            return f"{what} at {path} ({name})"
+            return f"{library} at {path} ({name})"
     for module in variables.get("LOADEDMODULES", "").split(":"):
-        if any(word in module.lower() for word in MPI_MODULES):
+        if any(keyword in module.lower() for keyword in MPI_MODULES):
             return f"the module {module}"
     return ""
 
 
-def shadowed(library: str | None, variables: Mapping[str, str]) -> str:
+def shadowing_warning(library: str | None, variables: Mapping[str, str]) -> str:
     """Return a warning if a wheel's MPI library shadows the site's; empty otherwise.
 
     Parameters
@@ -175,7 +200,7 @@ def shadowed(library: str | None, variables: Mapping[str, str]) -> str:
     if not library or not library.startswith(sys.prefix + os.sep):
         return ""
     site = site_mpi(variables)
-    if not site and not job_env.job(variables).launchers:
+    if not site and not job_env.job_variables(variables).launchers:
         return ""
     return (
         "the MPI library of a Python wheel shadows "
@@ -187,15 +212,15 @@ def shadowed(library: str | None, variables: Mapping[str, str]) -> str:
 
 def available_memory() -> int | None:
     """Return the bytes of memory still available to this process; None if unknown."""
-    found = []
+    limits = []
     with suppress(OSError, ValueError, IndexError):
         lines = Path("/proc/meminfo").read_text(encoding="utf-8").splitlines()
         (line,) = [line for line in lines if line.startswith("MemAvailable:")]
-        found.append(1024 * int(line.split()[1]))
-    left = cgroups.memory_left()  # /proc/meminfo ignores container limits
-    if left is not None:
-        found.append(left)
-    return max(0, min(found)) if found else None
+        limits.append(1024 * int(line.split()[1]))
+    cgroup_bytes = cgroups.available_memory()  # /proc/meminfo ignores container limits
+    if cgroup_bytes is not None:
+        limits.append(cgroup_bytes)
+    return max(0, min(limits)) if limits else None
 
 
 def limit_threads() -> None:
@@ -205,29 +230,29 @@ def limit_threads() -> None:
     through threadpoolctl. Threads that synchronize after every small matrix product use
     four times as much CPU time.
     """
-    said = any(name in os.environ for name in THREADS)
-    for name in THREADS:
+    user_set = any(name in os.environ for name in THREAD_VARIABLES)
+    for name in THREAD_VARIABLES:
         os.environ.setdefault(name, "1")
-    if "numpy" in sys.modules and not said:
+    if "numpy" in sys.modules and not user_set:
         from threadpoolctl import threadpool_limits
 
         threadpool_limits(1, "blas")
 
 
-def threads() -> int:
+def thread_count() -> int:
     """Return this process's thread count from ``OMP_NUM_THREADS``; 1 if unset.
 
     Raises
     ------
     ConfigError
-        If the variable is invalid; see `number`.
+        If the variable is invalid; see `read_integer`.
     """
     # OpenMP allows a list, one number for each level of nesting; the outermost counts.
     first = os.environ.get("OMP_NUM_THREADS", "").partition(",")[0].strip()
-    return number("OMP_NUM_THREADS", {"OMP_NUM_THREADS": first}) or 1
+    return read_integer("OMP_NUM_THREADS", {"OMP_NUM_THREADS": first}) or 1
 
 
-def libmpi() -> str | None:
+def libmpi_path() -> str | None:
     """Return the real path of the loaded MPI library, or None if none is loaded.
 
     It is read from ``/proc/self/maps``, because variables and modules can be wrong.
@@ -237,8 +262,8 @@ def libmpi() -> str | None:
     except OSError:
         return None
     pattern = re.compile(r"/\S*/libmpi(?:_abi|_cray|_gnu\w*|_intel)?\.(?:so|dylib)\S*$")
-    found = {match[0] for line in maps.splitlines() if (match := pattern.search(line))}
-    return str(Path(min(found, key=len)).resolve()) if found else None
+    paths = {match[0] for line in maps.splitlines() if (match := pattern.search(line))}
+    return str(Path(min(paths, key=len)).resolve()) if paths else None
 
 
 @contextmanager
@@ -253,17 +278,17 @@ def scratch_folder() -> Iterator[Path]:
     import tempfile
 
     try:
-        made = tempfile.TemporaryDirectory(prefix="dsgd-bench-")
+        directory = tempfile.TemporaryDirectory(prefix="dsgd-bench-")
     except OSError as error:
         raise LaunchError(
             f"no temporary folder can be created ({error.strerror or error}): free "
             "some space there, or set TMPDIR to a writable folder"
         ) from None
-    with made as folder:
+    with directory as folder:
         yield Path(folder)
 
 
-def check_working_folder() -> None:
+def check_working_directory() -> None:
     """Check that the working directory still exists.
 
     Raises

@@ -19,17 +19,17 @@ from pathlib import Path
 
 from msgspec import Struct
 
-BOOT = Path("/proc/sys/kernel/random/boot_id")
-TIME, PROCESSES = Path("/proc/self/ns/time"), Path("/proc/self/ns/pid")
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+TIME_NAMESPACE, PID_NAMESPACE = Path("/proc/self/ns/time"), Path("/proc/self/ns/pid")
 
-COPY = re.compile(r" \(\d+\)$")
-"""Pattern of the suffix that `names` appends to duplicate host names."""
+DUPLICATE_SUFFIX = re.compile(r" \(\d+\)$")
+"""Pattern of the suffix that `unique_names` appends to duplicate host names."""
 
-MOST = 100_000
+MAX_RANGE_LENGTH = 100_000
 """Maximum length of a range in a host list; longer ranges are not expanded."""
 
 
-class Host(Struct, frozen=True):
+class HostIdentity(Struct, frozen=True):
     """The identity of the host on which a process runs.
 
     Attributes
@@ -47,96 +47,107 @@ class Host(Struct, frozen=True):
     time: str = ""
 
 
-def here(name: str = "") -> Host:
+def local_host(name: str = "") -> HostIdentity:
     """Return this process's host; `name` is the MPI processor name, if known."""
-    return Host(name or platform.node(), kernel(), namespace(TIME))
+    return HostIdentity(
+        name or platform.node(), boot_id(), read_namespace(TIME_NAMESPACE)
+    )
 
 
-def kernel() -> str:
+def boot_id() -> str:
     """Return the boot id of the running kernel; empty if unavailable."""
     try:
-        return BOOT.read_text(encoding="utf-8").strip()
+        return BOOT_ID.read_text(encoding="utf-8").strip()
     except OSError:
         return ""
 
 
-def namespace(path: Path) -> str:
+def read_namespace(path: Path) -> str:
     """Return the target of a namespace link in ``/proc``; empty if unavailable."""
     with suppress(OSError):
         return str(path.readlink())
     return ""
 
 
-def names(hosts: Iterable[Host]) -> list[str]:
+def unique_names(hosts: Iterable[HostIdentity]) -> list[str]:
     """Return a unique host name per rank; a second host named ``a`` becomes ``a (2)``.
 
     Parameters
     ----------
-    hosts : iterable of Host
+    hosts : iterable of HostIdentity
         The host of each rank, in rank order.
     """
-    kernels: dict[str, list[str]] = {}
-    found = []
+    boot_ids: dict[str, list[str]] = {}
+    result = []
     for host in hosts:
-        known = kernels.setdefault(host.name, [])
+        known = boot_ids.setdefault(host.name, [])
         if host.kernel not in known:
             known.append(host.kernel)
         number = known.index(host.kernel) + 1
-        found.append(host.name if number == 1 else f"{host.name} ({number})")
-    return found
+        result.append(host.name if number == 1 else f"{host.name} ({number})")
+    return result
 
 
-def clocks(hosts: Iterable[Host]) -> list[int]:
+def clock_indices(hosts: Iterable[HostIdentity]) -> list[int]:
     """Return the index of each rank's clock, numbered in order of first appearance.
 
     The host name is compared too, because virtual machines restored from one snapshot
     share a boot id. If the boot id is unknown, every rank gets its own index, since
     measuring the offset between two readers of the same clock is harmless.
     """
-    numbers: dict[object, int] = {}
+    indices: dict[object, int] = {}
     return [
-        numbers.setdefault(host if host.kernel else (rank, host), len(numbers))
+        indices.setdefault(host if host.kernel else (rank, host), len(indices))
         for rank, host in enumerate(hosts)
     ]
 
 
-def same(written: str, name: str) -> bool:
+def matches_host(user_name: str, name: str) -> bool:
     """Return whether a user-supplied name refers to the host called `name`.
 
     The comparison ignores case, and a short name matches that host in any domain.
     """
-    one, other = (
-        COPY.sub("", text).strip().rstrip(".").casefold() for text in (written, name)
+    first, second = (
+        DUPLICATE_SUFFIX.sub("", text).strip().rstrip(".").casefold()
+        for text in (user_name, name)
     )
-    short = one.partition(".")[0] == other.partition(".")[0]
-    return one == other or (short and not ("." in one and "." in other))
+    same_short_name = first.partition(".")[0] == second.partition(".")[0]
+    return first == second or (same_short_name and not ("." in first and "." in second))
 
 
-def unknown(written: Iterable[str], names: Sequence[str]) -> list[str]:
+def unmatched_names(user_names: Iterable[str], names: Sequence[str]) -> list[str]:
     """Return the user-supplied names that match none of the given hosts."""
-    return [word for word in written if not any(same(word, name) for name in names)]
+    return [
+        user_name
+        for user_name in user_names
+        if not any(matches_host(user_name, name) for name in names)
+    ]
 
 
-def in_list(text: str) -> list[str]:
+def expand_host_list(text: str) -> list[str]:
     """Expand a Slurm host list such as ``"n[01-03,7],login"`` into host names."""
-    found = []
-    for word in re.findall(r"(?:[^,\[]|\[[^\]]*\])+", text):
-        head, _, rest = word.partition("[")
+    hosts = []
+    for entry in re.findall(r"(?:[^,\[]|\[[^\]]*\])+", text):
+        head, _, rest = entry.partition("[")
         numbers, _, tail = rest.partition("]")
-        found += [f"{head}{number}{tail}" for number in _counted(numbers)]
-    return found
+        hosts += [f"{head}{number}{tail}" for number in _expand_ranges(numbers)]
+    return hosts
 
 
-def _counted(numbers: str) -> list[str]:
+def _expand_ranges(numbers: str) -> list[str]:
     """Expand ``"01-03,7"`` to ``["01", "02", "03", "7"]``, and ``""`` to ``[""]``."""
-    found = []
+    expanded = []
     for part in numbers.split(","):
         first, _, last = part.partition("-")
-        if last.isdecimal() and first.isdecimal() and int(last) - int(first) < MOST:
-            found += [
+        if (
+            last.isdecimal()
+            and first.isdecimal()
+            and int(last) - int(first) < MAX_RANGE_LENGTH
+        ):
+            expanded += [
                 str(number).zfill(len(first))
                 for number in range(int(first), int(last) + 1)
             ]
         else:
-            found.append(part)
-    return found
+            expanded.append(part)
+    return expanded

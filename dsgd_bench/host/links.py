@@ -12,28 +12,28 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.host import identity
-from dsgd_bench.host.provenance_lookup import fact
+from dsgd_bench.host.provenance_lookup import find_value
 from dsgd_bench.spec.machine import ETHERNET_MTU
 from dsgd_bench.spec.strict import exact, nearly
 
 Floats = NDArray[np.float64]
 
-BITS = 8
+BITS_PER_BYTE = 8
 
-TCP_HEADERS, FRAME_HEADER = 52, 14
+TCP_HEADER_BYTES, FRAME_HEADER_BYTES = 52, 14
 """Header bytes per frame: IP plus TCP with timestamps, and Ethernet."""
 
 PREFIXES = ((1e9, "Gbit/s"), (1e6, "Mbit/s"), (1e3, "kbit/s"))
 
 
-def payload(provenance: Mapping[str, Any]) -> float:
+def payload_fraction(provenance: Mapping[str, Any]) -> float:
     """Return the fraction of a full frame that is TCP payload, given the run's MTU."""
-    mtu = (fact(provenance, "links") or {}).get("mtu", ETHERNET_MTU)
-    return float((mtu - TCP_HEADERS) / (mtu + FRAME_HEADER))
+    mtu = (find_value(provenance, "links") or {}).get("mtu", ETHERNET_MTU)
+    return float((mtu - TCP_HEADER_BYTES) / (mtu + FRAME_HEADER_BYTES))
 
 
 @dataclass(frozen=True)
-class Links:
+class HostLinks:
     """The link bandwidths of the hosts in a run.
 
     Attributes
@@ -44,7 +44,7 @@ class Links:
         Default bandwidth of a host's link, in bit/s per direction.
     others : mapping of str to float
         Per-host overrides in bit/s, keyed by user-supplied names. See
-        `dsgd_bench.host.identity.same` for how the names are matched.
+        `dsgd_bench.host.identity.matches_host` for how the names are matched.
     """
 
     hosts: tuple[str, ...]
@@ -52,9 +52,9 @@ class Links:
     others: Mapping[str, float]
 
     @classmethod
-    def of(cls, provenance: Mapping[str, Any]) -> "Links | None":
+    def of(cls, provenance: Mapping[str, Any]) -> "HostLinks | None":
         """Return the links recorded in a trace's provenance, or None if absent."""
-        links, names = fact(provenance, "links"), fact(provenance, "hosts")
+        links, names = find_value(provenance, "links"), find_value(provenance, "hosts")
         if not links or not links.get("rate") or not isinstance(names, list | tuple):
             return None
         return cls(tuple(map(str, names)), links["rate"], dict(links["hosts"]))
@@ -62,14 +62,14 @@ class Links:
     @property
     def label(self) -> str:
         """The bandwidths as text, such as "200 Mbit/s, host3 20 Mbit/s"."""
-        words = [
+        overrides = [
             f"{host} {_rate(rate)}"
             for host in sorted(set(self.hosts))
-            if (rate := self._other(host)) is not None
+            if (rate := self._override(host)) is not None
         ]
-        return ", ".join([_rate(self.rate), *words])
+        return ", ".join([_rate(self.rate), *overrides])
 
-    def slower(self, factor: float) -> "Links":
+    def slower(self, factor: float) -> "HostLinks":
         """Return the links with all bandwidths divided by `factor`."""
         others = {host: rate / factor for host, rate in self.others.items()}
         return replace(self, rate=self.rate / factor, others=others)
@@ -77,30 +77,31 @@ class Links:
     @property
     def unknown(self) -> list[str]:
         """The user-supplied names that match no host of the run."""
-        return identity.unknown(self.others, self.hosts)
+        return identity.unmatched_names(self.others, self.hosts)
 
-    def _other(self, host: str) -> float | None:
+    def _override(self, host: str) -> float | None:
         """Return a host's bandwidth override, if any; the longest match wins."""
-        meant = [name for name in self.others if identity.same(name, host)]
-        meant.sort(key=len)
-        return self.others[meant[-1]] if meant else None
+        matches = [name for name in self.others if identity.matches_host(name, host)]
+        matches.sort(key=len)
+        return self.others[matches[-1]] if matches else None
 
     @property
     def uneven(self) -> bool:
         """Whether the hosts have links of different bandwidths."""
-        return len(set(self._rates.tolist())) > 1
+        return len(set(self._bytes_per_second.tolist())) > 1
 
     @property
-    def _rates(self) -> Floats:
+    def _bytes_per_second(self) -> Floats:
         """The link bandwidth of each rank's host, in bytes per second."""
-        found = {host: self._other(host) for host in set(self.hosts)}
+        overrides = {host: self._override(host) for host in set(self.hosts)}
         bits = [
-            self.rate if found[host] is None else found[host] for host in self.hosts
+            self.rate if overrides[host] is None else overrides[host]
+            for host in self.hosts
         ]
-        return np.array(bits, np.float64) / BITS
+        return np.array(bits, np.float64) / BITS_PER_BYTE
 
     @property
-    def _together(self) -> NDArray[np.bool_]:
+    def _same_host(self) -> NDArray[np.bool_]:
         """Mask of the rank pairs that share a host, shape (ranks, ranks)."""
         names = np.array(self.hosts)
         return np.asarray(names[:, None] == names[None, :])
@@ -118,17 +119,17 @@ class Links:
         array of shape (ranks,)
             Seconds for the busier of the two directions.
         """
-        together = self._together
-        crossing = np.where(together, 0.0, traffic)
-        out = together @ crossing.sum(axis=1)  # summed over the ranks of each host
-        into = together @ crossing.sum(axis=0)
-        return np.asarray(np.maximum(out, into) / self._rates)
+        same_host = self._same_host
+        crossing = np.where(same_host, 0.0, traffic)
+        sent = same_host @ crossing.sum(axis=1)  # summed over the ranks of each host
+        received = same_host @ crossing.sum(axis=0)
+        return np.asarray(np.maximum(sent, received) / self._bytes_per_second)
 
     def apart(self, nbytes: float) -> Floats:
         """Return a message's transfer time for each rank pair, at the slower link."""
-        rates = self._rates
+        rates = self._bytes_per_second
         seconds = nbytes / np.minimum(rates[:, None], rates[None, :])
-        return np.where(self._together, 0.0, seconds)
+        return np.where(self._same_host, 0.0, seconds)
 
 
 def _rate(bits: float) -> str:

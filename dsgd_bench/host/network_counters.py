@@ -8,7 +8,7 @@ import math
 from collections.abc import Iterator
 from pathlib import Path
 
-from dsgd_bench.host.counters import number, text
+from dsgd_bench.host.counters import read_counter, read_text
 
 DEVICES = Path("/sys/class/net")
 ADAPTERS = Path("/sys/class/infiniband")
@@ -41,22 +41,22 @@ def read(devices: Path = DEVICES, adapters: Path = ADAPTERS) -> tuple[float, flo
         Bytes sent and received; NaN if the counters are unavailable.
     """
     ports = sorted(adapters.glob("*/ports/*/counters"))
-    found = [*_devices(devices, skip_infiniband=bool(ports))]
-    if not found and not ports:
+    interfaces = [*_counted_devices(devices, skip_infiniband=bool(ports))]
+    if not interfaces and not ports:
         return math.nan, math.nan
-    sent = sum(number(path / "statistics/tx_bytes") for path in found)
-    received = sum(number(path / "statistics/rx_bytes") for path in found)
-    sent += LANES * sum(number(port / "port_xmit_data") for port in ports)
-    received += LANES * sum(number(port / "port_rcv_data") for port in ports)
+    sent = sum(read_counter(path / "statistics/tx_bytes") for path in interfaces)
+    received = sum(read_counter(path / "statistics/rx_bytes") for path in interfaces)
+    sent += LANES * sum(read_counter(port / "port_xmit_data") for port in ports)
+    received += LANES * sum(read_counter(port / "port_rcv_data") for port in ports)
     return sent, received
 
 
-def _devices(devices: Path, *, skip_infiniband: bool) -> Iterator[Path]:
+def _counted_devices(devices: Path, *, skip_infiniband: bool) -> Iterator[Path]:
     """Yield the devices to be counted."""
-    found = [path for path in sorted(devices.glob("*")) if path.name != LOOPBACK]
-    physical = [path for path in found if (path / "device").exists()]
-    for path in physical or found:
+    interfaces = [path for path in sorted(devices.glob("*")) if path.name != LOOPBACK]
+    physical = [path for path in interfaces if (path / "device").exists()]
+    for path in physical or interfaces:
         if not (path / "statistics").exists():
             continue  # bonding_masters and the like are files
-        if not (skip_infiniband and text(path / "type") == INFINIBAND):
+        if not (skip_infiniband and read_text(path / "type") == INFINIBAND):
             yield path

@@ -11,16 +11,16 @@ import msgspec
 
 from dsgd_bench.host import cgroups, environment, identity
 
-TOPOLOGY = "/sys/devices/system/cpu/cpu{}/topology/thread_siblings_list"
-GPUS = Path("/proc/driver/nvidia/gpus")
+THREAD_SIBLINGS_PATH = "/sys/devices/system/cpu/cpu{}/topology/thread_siblings_list"
+NVIDIA_GPUS_FOLDER = Path("/proc/driver/nvidia/gpus")
 
-SHARED_CORES = "DSGD_BENCH_SHARED_CORES"
+SHARED_CORES_VARIABLE = "DSGD_BENCH_SHARED_CORES"
 """Environment variable that marks hosts emulated on one machine (``jobs/emulate/``),
 whose ranks share cores although MPI sees separate nodes."""
 
 
-class Place(msgspec.Struct, frozen=True, kw_only=True):
-    """The placement of one rank, as determined locally by `here`.
+class LocalPlacement(msgspec.Struct, frozen=True, kw_only=True):
+    """The placement of one rank, as determined locally by `local_placement`.
 
     Attributes
     ----------
@@ -30,7 +30,7 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
         The hardware threads that the rank may use, and the corresponding physical
         cores, each identified by its first hardware thread.
     quotas : dict of str to float
-        CPU quota in cores of each of its cgroups (`cgroups.quotas`).
+        CPU quota in cores of each of its cgroups (`cgroups.cpu_quotas`).
     threads : int
         Number of BLAS threads.
     kernel : str
@@ -51,8 +51,8 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
     emulated: bool = False
 
 
-class Arranged(Place, frozen=True, kw_only=True):
-    """The placement of one rank relative to the others, as computed by `arrange`.
+class RankPlacement(LocalPlacement, frozen=True, kw_only=True):
+    """The placement of one rank relative to the others, as computed by `combine_placements`.
 
     Attributes
     ----------
@@ -68,27 +68,27 @@ class Arranged(Place, frozen=True, kw_only=True):
     shares: bool
 
 
-def here(host: str) -> Place:
+def local_placement(host: str) -> LocalPlacement:
     """Return the placement of this process on the host named `host`."""
-    allowed = cpus()
-    return Place(
+    allowed = allowed_cpus()
+    return LocalPlacement(
         host=host,
-        cpus=compact(allowed),
-        cores=compact(core_of(cpu) for cpu in allowed),
-        quotas=cgroups.quotas(),
-        threads=environment.threads(),
-        kernel=identity.kernel(),
-        gpu=gpu(os.environ.get("CUDA_VISIBLE_DEVICES", "")),
-        emulated=SHARED_CORES in os.environ,
+        cpus=format_cpu_list(allowed),
+        cores=format_cpu_list(core_of(cpu) for cpu in allowed),
+        quotas=cgroups.cpu_quotas(),
+        threads=environment.thread_count(),
+        kernel=identity.boot_id(),
+        gpu=describe_gpus(os.environ.get("CUDA_VISIBLE_DEVICES", "")),
+        emulated=SHARED_CORES_VARIABLE in os.environ,
     )
 
 
-def read(written: Any) -> list[Arranged]:
+def from_provenance(stored: Any) -> list[RankPlacement]:
     """Return the placements stored in a trace's provenance, in rank order.
 
     Parameters
     ----------
-    written : list of dict or None
+    stored : list of dict or None
         The ``placement`` entry written by any version; None for simulations.
 
     Raises
@@ -96,10 +96,10 @@ def read(written: Any) -> list[Arranged]:
     msgspec.ValidationError
         If the entry is malformed.
     """
-    return msgspec.convert(written or [], list[Arranged])
+    return msgspec.convert(stored or [], list[RankPlacement])
 
 
-def cpus() -> set[int]:
+def allowed_cpus() -> set[int]:
     """Return the hardware threads that this process may use."""
     if sys.platform == "linux":
         return os.sched_getaffinity(0)
@@ -110,13 +110,17 @@ def core_of(cpu: int) -> int:
     """Return the first hardware thread of the physical core that `cpu` belongs to."""
     try:
         return min(
-            spread(Path(TOPOLOGY.format(cpu)).read_text(encoding="utf-8").strip())
+            parse_cpu_list(
+                Path(THREAD_SIBLINGS_PATH.format(cpu))
+                .read_text(encoding="utf-8")
+                .strip()
+            )
         )
     except (OSError, ValueError):
         return cpu
 
 
-def gpu(visible: str, folder: Path = GPUS) -> str:
+def describe_gpus(visible: str, folder: Path = NVIDIA_GPUS_FOLDER) -> str:
     """Describe the visible GPUs, with PCI addresses if the driver provides them.
 
     Parameters
@@ -141,23 +145,23 @@ def gpu(visible: str, folder: Path = GPUS) -> str:
     )
 
 
-def arrange(places: Sequence[Place]) -> list[Arranged]:
+def combine_placements(places: Sequence[LocalPlacement]) -> list[RankPlacement]:
     """Add node indices, node-local ranks and core sharing to the placements.
 
     Parameters
     ----------
-    places : sequence of Place
-        The result of `here` for each rank, in rank order.
+    places : sequence of LocalPlacement
+        The result of `local_placement` for each rank, in rank order.
     """
     nodes: dict[str, list[int]] = defaultdict(list)
     for rank, place in enumerate(places):
         nodes[place.host].append(rank)
-    numbers = {host: number for number, host in enumerate(nodes)}
-    sharing = _sharing(places)
+    node_indices = {host: index for index, host in enumerate(nodes)}
+    sharing = _all_oversubscribed_ranks(places)
     return [
-        Arranged(
+        RankPlacement(
             **msgspec.structs.asdict(place),
-            node=numbers[place.host],
+            node=node_indices[place.host],
             node_rank=nodes[place.host].index(rank),
             node_ranks=len(nodes[place.host]),
             shares=rank in sharing,
@@ -166,7 +170,7 @@ def arrange(places: Sequence[Place]) -> list[Arranged]:
     ]
 
 
-def _sharing(places: Sequence[Place]) -> set[int]:
+def _all_oversubscribed_ranks(places: Sequence[LocalPlacement]) -> set[int]:
     """Return the ranks whose cores are oversubscribed, over all machines."""
     machines: dict[str, list[int]] = defaultdict(list)
     emulated = any(place.emulated for place in places)
@@ -175,15 +179,15 @@ def _sharing(places: Sequence[Place]) -> set[int]:
         machines["" if emulated else kernel].append(rank)
     sharing: set[int] = set()
     for ranks in machines.values():
-        cores = [spread(places[rank].cores) for rank in ranks]
+        cores = [parse_cpu_list(places[rank].cores) for rank in ranks]
         threads = [places[rank].threads for rank in ranks]
         quotas = [places[rank].quotas for rank in ranks]
-        crowd = crowded(cores, threads, quotas)
-        sharing.update(ranks[number] for number in crowd)
+        oversubscribed = oversubscribed_ranks(cores, threads, quotas)
+        sharing.update(ranks[index] for index in oversubscribed)
     return sharing
 
 
-def crowded(
+def oversubscribed_ranks(
     cores: Sequence[Collection[int]],
     threads: Sequence[int] | None = None,
     quotas: Sequence[Mapping[str, float]] = (),
@@ -200,40 +204,44 @@ def crowded(
     threads : sequence of int, optional
         Number of threads of each rank; defaults to one.
     quotas : sequence of mappings, optional
-        The cgroup CPU quotas of each rank (`cgroups.quotas`).
+        The cgroup CPU quotas of each rank (`cgroups.cpu_quotas`).
     """
     threads = [1] * len(cores) if threads is None else threads
-    found: set[int] = set()
-    for group, allowance in _limits(quotas).items():
-        members = [rank for rank, own in enumerate(quotas) if group in own]
+    oversubscribed: set[int] = set()
+    for group, allowance in _quotas_by_cgroup(quotas).items():
+        members = [
+            rank for rank, rank_quotas in enumerate(quotas) if group in rank_quotas
+        ]
         if sum(threads[rank] for rank in members) > allowance:
-            found.update(members)
-    alike: dict[frozenset[int], list[int]] = defaultdict(list)
+            oversubscribed.update(members)
+    by_core_set: dict[frozenset[int], list[int]] = defaultdict(list)
     for rank, allowed in enumerate(cores):
-        alike[frozenset(allowed)].append(rank)
-    together: list[tuple[set[int], list[int]]] = []
-    for allowed, ranks in alike.items():
+        by_core_set[frozenset(allowed)].append(rank)
+    overlapping: list[tuple[set[int], list[int]]] = []
+    for allowed, ranks in by_core_set.items():
         union, members = set(allowed), list(ranks)
-        for other in [other for other in together if other[0] & allowed]:
-            together.remove(other)
+        for other in [other for other in overlapping if other[0] & allowed]:
+            overlapping.remove(other)
             union |= other[0]
             members += other[1]
-        together.append((union, members))
+        overlapping.append((union, members))
     for union, ranks in [
-        *((set(one), group) for one, group in alike.items()),
-        *together,
+        *((set(core_set), group) for core_set, group in by_core_set.items()),
+        *overlapping,
     ]:
         if sum(threads[rank] for rank in ranks) > len(union):
-            found.update(ranks)
-    return found
+            oversubscribed.update(ranks)
+    return oversubscribed
 
 
-def _limits(quotas: Iterable[Mapping[str, float]]) -> dict[str, float]:
+def _quotas_by_cgroup(quotas: Iterable[Mapping[str, float]]) -> dict[str, float]:
     """Return the CPU quota of every cgroup that contains any of the ranks."""
-    return {group: cores for own in quotas for group, cores in own.items()}
+    return {
+        group: cores for rank_quotas in quotas for group, cores in rank_quotas.items()
+    }
 
 
-def usable(
+def usable_cores(
     cores: Sequence[Collection[int]], quotas: Sequence[Mapping[str, float]] = ()
 ) -> float:
     """Return the total number of cores available to the ranks of one machine.
@@ -241,71 +249,78 @@ def usable(
     Parameters
     ----------
     cores, quotas : sequences
-        As in `crowded`.
+        As in `oversubscribed_ranks`.
     """
-    found = [float(len(set().union(*cores)))]
-    limits = _limits(quotas)
-    found += [limits[group] for group in limits if all(group in own for own in quotas)]
+    bounds = [float(len(set().union(*cores)))]
+    limits = _quotas_by_cgroup(quotas)
+    bounds += [
+        limits[group]
+        for group in limits
+        if all(group in rank_quotas for rank_quotas in quotas)
+    ]
     if quotas and all(quotas):  # sum each rank's tightest quota, shared ones only once
-        inner = {min(own, key=lambda group: own[group]) for own in quotas}
-        found.append(sum(limits[group] for group in inner))
-    least = min(found)
-    return int(least) if least.is_integer() else least
+        tightest = {
+            min(rank_quotas, key=lambda group: rank_quotas[group])
+            for rank_quotas in quotas
+        }
+        bounds.append(sum(limits[group] for group in tightest))
+    smallest = min(bounds)
+    return int(smallest) if smallest.is_integer() else smallest
 
 
-def compact(numbers: Iterable[int]) -> str:
+def format_cpu_list(numbers: Iterable[int]) -> str:
     """Format numbers in the kernel's CPU list format, such as ``"0-3,8"``."""
-    words: list[str] = []
+    ranges: list[str] = []
     first = last = -2
     for number in sorted(set(numbers)):
         if number != last + 1:
             first = number
-            words.append("")
+            ranges.append("")
         last = number
-        words[-1] = str(first) if first == last else f"{first}-{last}"
-    return ",".join(words)
+        ranges[-1] = str(first) if first == last else f"{first}-{last}"
+    return ",".join(ranges)
 
 
-def spread(text: str) -> set[int]:
+def parse_cpu_list(text: str) -> set[int]:
     """Parse a CPU list such as ``"0-3,8"``."""
-    found: set[int] = set()
-    for word in filter(None, text.split(",")):
-        first, _, last = word.partition("-")
-        found.update(range(int(first), int(last or first) + 1))
-    return found
+    numbers: set[int] = set()
+    for part in filter(None, text.split(",")):
+        first, _, last = part.partition("-")
+        numbers.update(range(int(first), int(last or first) + 1))
+    return numbers
 
 
-def lines(places: Sequence[Place]) -> dict[str, str]:
+def describe_nodes(places: Sequence[LocalPlacement]) -> dict[str, str]:
     """Describe the binding of ranks to CPUs and GPUs, with one entry per node.
 
     Parameters
     ----------
-    places : sequence of Place
+    places : sequence of LocalPlacement
         The placements of all ranks, in rank order.
     """
     nodes: dict[str, dict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
     for rank, place in enumerate(places):
-        where = f"cpus {place.cpus}"
-        if quota := cgroups.tightest(place.quotas):
-            where += f", CPU quota of {quota:g} cores"
+        binding = f"cpus {place.cpus}"
+        if quota := cgroups.smallest_quota(place.quotas):
+            binding += f", CPU quota of {quota:g} cores"
         if place.gpu:
-            where += f", GPU {place.gpu}"
-        nodes[place.host][where].append(rank)
+            binding += f", GPU {place.gpu}"
+        nodes[place.host][binding].append(rank)
     return {
         host: "; ".join(
-            f"rank{'s' * (len(ranks) > 1)} {compact(ranks)} on {where}"
-            for where, ranks in groups.items()
+            f"rank{'s' * (len(ranks) > 1)} {format_cpu_list(ranks)} on {binding}"
+            for binding, ranks in groups.items()
         )
         for host, groups in nodes.items()
     }
 
 
-def summary(places: Sequence[Arranged]) -> str:
+def summarize(places: Sequence[RankPlacement]) -> str:
     """Summarize the node count, ranks per node and core sharing in one phrase."""
     counts = {place.node: place.node_ranks for place in places}
     sizes = sorted(set(counts.values()))
     ranks = f"{sizes[0]}" if len(sizes) == 1 else f"{sizes[0]} to {sizes[-1]}"
     sharing = sum(place.shares for place in places)
     where = f"each of {len(counts)} nodes" if len(counts) > 1 else "one node"
-    words = f"{ranks} rank{'s' * (ranks != '1')} on {where}"
-    return words + (f", {sharing} of which share cores" if sharing else "")
+    text = f"{ranks} rank{'s' * (ranks != '1')} on {where}"
+    return text + (f", {sharing} of which share cores" if sharing else "")

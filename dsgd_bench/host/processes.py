@@ -23,14 +23,14 @@ from typing import BinaryIO, Self
 from dsgd_bench.errors import HangError, LaunchError
 from dsgd_bench.host import identity, shared_memory
 
-MARK = shared_memory.LAUNCH
+MARKER_VARIABLE = shared_memory.LAUNCH_VARIABLE
 """Environment variable that all processes of one launch share."""
 
-QUIET_LOOKS = 8
+EMPTY_SCANS = 8
 """Number of consecutive empty process scans, 20 ms apart, after which a launch is
 considered gone. One suffices if the launcher exited cleanly, after its ranks."""
 
-HUNG = 2.0
+HANG_GRACE_SECONDS = 2.0
 """Seconds that a hung command is given to terminate before it is killed."""
 
 PR_SET_PDEATHSIG = 1
@@ -39,22 +39,22 @@ LIBC = ctypes.CDLL(None) if sys.platform == "linux" else None
 KEEP_SIZE, PUNCH_HOLE = 1, 2
 """Modes of fallocate."""
 
-GLANCE = 0.2
+POLL_SECONDS = 0.2
 """Polling interval for the command's output, in seconds."""
 
-CHUNK = 2**20
+CHUNK_BYTES = 2**20
 """Bytes of output that are read at a time."""
 
-Listener = Callable[[str], None]
+LineCallback = Callable[[str], None]
 
 
 def run(
     command: Sequence[str],
     env: Mapping[str, str],
     log: Path,
-    on_line: Listener | None = None,
+    on_line: LineCallback | None = None,
     *,
-    on_glance: Callable[[], None] | None = None,
+    on_poll: Callable[[], None] | None = None,
     timeout: float = 5.0,
 ) -> int:
     """Run a command to completion and return its exit status (-N for signal N).
@@ -62,7 +62,7 @@ def run(
     The command writes to an in-memory file, so it never blocks on this process and its
     final output is seen even if the disk is full. The output is copied to `log` as far
     as space permits. If this process is interrupted (Ctrl-C, SIGTERM or SIGHUP), or if
-    `on_line` or `on_glance` raises, all processes of the command are terminated before
+    `on_line` or `on_poll` raises, all processes of the command are terminated before
     the exception propagates. A second interrupt only shortens the grace period.
 
     Parameters
@@ -75,7 +75,7 @@ def run(
         File that receives standard output and standard error; it is overwritten.
     on_line : callable, optional
         Called with each output line, without the newline, soon after it is written.
-    on_glance : callable, optional
+    on_poll : callable, optional
         Called several times a second; raises `HangError` if the command hangs.
     timeout : float
         Grace period in seconds between SIGTERM and SIGKILL.
@@ -85,23 +85,27 @@ def run(
     LaunchError
         If the log cannot be written or the command cannot be started.
     HangError
-        If `on_glance` raises it.
+        If `on_poll` raises it.
     """
-    _end_orphans()
-    mark = f"{os.getpid()}-{time.monotonic_ns()}-{_numbered_by()}"
+    _kill_orphans()
+    marker = f"{os.getpid()}-{time.monotonic_ns()}-{_pid_scope()}"
     process = None
-    with _signals_interrupt(), _Output(command[0], log) as output:
+    with _interrupt_on_signals(), _CapturedOutput(command[0], log) as output:
         try:
-            process = _start(command, {**env, MARK: mark}, output.sink)
-            return _follow(process, output, on_line or _nothing, on_glance or _nothing)
+            process = _start(command, {**env, MARKER_VARIABLE: marker}, output.sink)
+            return _stream_output(
+                process, output, on_line or _ignore, on_poll or _ignore
+            )
         except HangError:
-            timeout = min(timeout, HUNG)
+            timeout = min(timeout, HANG_GRACE_SECONDS)
             raise
         finally:
-            _end(process, mark, timeout)
-            shared_memory.sweep()
+            _terminate(process, marker, timeout)
+            shared_memory.remove_leftovers()
             if process:
-                shared_memory.end_session(process.pid, env.get("TMPDIR", ""))
+                shared_memory.remove_session_directory(
+                    process.pid, env.get("TMPDIR", "")
+                )
 
 
 def _die_with_parent() -> None:
@@ -113,7 +117,7 @@ def _die_with_parent() -> None:
         LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
-class _Output:
+class _CapturedOutput:
     """A command's output, buffered in an in-memory file and copied to its log.
 
     Parameters
@@ -141,11 +145,11 @@ class _Output:
             raise LaunchError(
                 f"{name} cannot be started with its output in {log}: {error}"
             ) from error
-        self._file = _in_memory()
+        self._file = _open_memory_file()
         self.sink = self._file.fileno()
         decoder = codecs.getincrementaldecoder("utf-8")("replace")
         self._decoder = io.IncrementalNewlineDecoder(decoder, translate=True)
-        self._place = 0
+        self._offset = 0
 
     def __enter__(self) -> Self:
         return self
@@ -159,18 +163,18 @@ class _Output:
         """Return the output since the last call, and append it to the log."""
         parts = []
         # pread leaves the file offset, which the command writes at, unchanged
-        while part := os.pread(self.sink, CHUNK, self._place):
-            self._place += len(part)
+        while part := os.pread(self.sink, CHUNK_BYTES, self._offset):
+            self._offset += len(part)
             parts.append(self._decoder.decode(part))
             with suppress(OSError):  # on a full disk, `on_line` still gets the output
                 self._log.write(part)
         if parts and LIBC is not None:  # free the memory of the output already read
-            begin, length = ctypes.c_long(0), ctypes.c_long(self._place)
+            begin, length = ctypes.c_long(0), ctypes.c_long(self._offset)
             LIBC.fallocate(self.sink, PUNCH_HOLE | KEEP_SIZE, begin, length)
         return "".join(parts)
 
 
-def _in_memory() -> BinaryIO:
+def _open_memory_file() -> BinaryIO:
     """Return an anonymous file, in memory if the system supports it."""
     if hasattr(os, "memfd_create"):
         return os.fdopen(os.memfd_create("dsgd_bench_log"), "w+b")
@@ -194,33 +198,35 @@ def _start(
         raise LaunchError(f"{command[0]} cannot be started: {error}") from error
 
 
-def _nothing(*_: object) -> None:
+def _ignore(*_: object) -> None:
     pass
 
 
-def _follow(
+def _stream_output(
     process: subprocess.Popen[bytes],
-    lines: _Output,
-    on_line: Listener,
-    on_glance: Callable[[], None],
+    output: _CapturedOutput,
+    on_line: LineCallback,
+    on_poll: Callable[[], None],
 ) -> int:
     """Pass complete lines to `on_line` until the process exits; return its status."""
-    begun = ""
+    partial_line = ""
     status = None
     while status is None:
         with suppress(subprocess.TimeoutExpired):
-            status = process.wait(GLANCE)
-        *whole, begun = (begun + lines.read()).split("\n")
-        for line in whole:
+            status = process.wait(POLL_SECONDS)
+        *lines, partial_line = (partial_line + output.read()).split("\n")
+        for line in lines:
             on_line(line)
         if status is None:
-            on_glance()
-    if begun:
-        on_line(begun)
+            on_poll()
+    if partial_line:
+        on_line(partial_line)
     return status
 
 
-def _end(process: subprocess.Popen[bytes] | None, mark: str, timeout: float) -> None:
+def _terminate(
+    process: subprocess.Popen[bytes] | None, marker: str, timeout: float
+) -> None:
     """Send SIGTERM to the command, wait, then kill every process with its marker.
 
     `process` is None if the interrupt arrived during start-up. SIGCONT is sent too,
@@ -234,94 +240,100 @@ def _end(process: subprocess.Popen[bytes] | None, mark: str, timeout: float) -> 
     except (subprocess.TimeoutExpired, ProcessLookupError):
         pass
     finally:  # also runs if a second Ctrl-C interrupted the wait
-        with _signals_wait():
-            well = process is not None and process.returncode == 0
-            _kill_marked(mark, 1 if well else QUIET_LOOKS)
+        with _defer_interrupts():
+            clean_exit = process is not None and process.returncode == 0
+            _kill_marked(marker, 1 if clean_exit else EMPTY_SCANS)
             if process:
                 process.kill()  # for systems without /proc; a no-op if it has exited
                 process.wait()
 
 
-def _kill_marked(mark: str, quiet_looks: int = QUIET_LOOKS) -> None:
+def _kill_marked(marker: str, empty_scans: int = EMPTY_SCANS) -> None:
     # Repeat until several scans find nothing: a process may have forked meanwhile, and
     # its environment is not visible during exec. The loop is bounded because a process
     # in an uninterruptible system call cannot be killed until that call returns.
-    looks = 0
+    scans = 0
     for _ in range(100):
-        strays = _marked(mark)
-        looks = 0 if strays else looks + 1
-        if looks == quiet_looks:
+        pids = _marked_pids(marker)
+        scans = 0 if pids else scans + 1
+        if scans == empty_scans:
             return
-        for pid in strays:
+        for pid in pids:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         time.sleep(0.02)
 
 
-def _marked(mark: str) -> list[int]:
+def _marked_pids(marker: str) -> list[int]:
     """Return the PIDs on this host that have the marker; empty without /proc."""
-    return [process for process, found in _marks() if found == mark]
+    return [pid for pid, process_marker in _scan_markers() if process_marker == marker]
 
 
-def _marks() -> Iterator[tuple[int, str]]:
+def _scan_markers() -> Iterator[tuple[int, str]]:
     """Yield (PID, marker) for every process on this host that has a marker."""
-    begin = f"{MARK}=".encode()
+    prefix = f"{MARKER_VARIABLE}=".encode()
     for entry in list(Path("/proc").glob("[0-9]*")):
         # Other users' processes are unreadable, and any process may exit mid-scan.
         with suppress(OSError):
             for variable in (entry / "environ").read_bytes().split(b"\0"):
-                if variable.startswith(begin):
-                    yield int(entry.name), os.fsdecode(variable[len(begin) :])
+                if variable.startswith(prefix):
+                    yield int(entry.name), os.fsdecode(variable[len(prefix) :])
 
 
-def _numbered_by() -> str:
+def _pid_scope() -> str:
     """Return the boot id and PID namespace within which local PIDs are valid."""
-    return f"{identity.kernel()}.{identity.namespace(identity.PROCESSES)[5:-1]}"
+    return (
+        f"{identity.boot_id()}.{identity.read_namespace(identity.PID_NAMESPACE)[5:-1]}"
+    )
 
 
-def _end_orphans() -> None:
+def _kill_orphans() -> None:
     """Kill leftover processes of launches on this host whose dsgd-bench was killed.
 
     Their launchers receive SIGTERM in that case, but Intel MPI's launcher can leave a
     process behind that occupies a core indefinitely.
     """
-    for mark in {mark for _, mark in _marks()}:
-        starter, _, rest = mark.partition("-")
-        here = rest.partition("-")[2] == _numbered_by()
-        if here and starter.isdigit() and not shared_memory.lives(int(starter)):
-            _kill_marked(mark)
+    for marker in {marker for _, marker in _scan_markers()}:
+        parent_pid, _, rest = marker.partition("-")
+        is_local = rest.partition("-")[2] == _pid_scope()
+        if (
+            is_local
+            and parent_pid.isdigit()
+            and not shared_memory.is_running(int(parent_pid))
+        ):
+            _kill_marked(marker)
 
 
 @contextmanager
-def _signals_interrupt() -> Iterator[None]:
+def _interrupt_on_signals() -> Iterator[None]:
     """Make SIGTERM and SIGHUP raise KeyboardInterrupt, as SIGINT does."""
-    with _handlers(signal.default_int_handler, signal.SIGTERM, signal.SIGHUP):
+    with _signal_handler(signal.default_int_handler, signal.SIGTERM, signal.SIGHUP):
         yield
 
 
 @contextmanager
-def _signals_wait() -> Iterator[None]:
+def _defer_interrupts() -> Iterator[None]:
     """Defer interrupts until the block ends, so that cleanup always completes."""
-    came: list[int] = []
-    note = lambda number, _: came.append(number)  # noqa: E731
-    with _handlers(note, signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    received: list[int] = []
+    record = lambda number, _: received.append(number)  # noqa: E731
+    with _signal_handler(record, signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         yield
-    if came:
+    if received:
         raise KeyboardInterrupt
 
 
 @contextmanager
-def _handlers(handler: "signal._HANDLER", *numbers: int) -> Iterator[None]:
+def _signal_handler(handler: "signal._HANDLER", *numbers: int) -> Iterator[None]:
     """Install a handler for the given signals during a ``with`` block."""
     if threading.current_thread() is not threading.main_thread():
         yield  # only the main thread may set handlers, and only it is interrupted
         return
-    before = {}
+    previous = {}
     for number in numbers:
         if signal.getsignal(number) != signal.SIG_IGN:  # respect nohup
-            before[number] = signal.signal(number, handler)
+            previous[number] = signal.signal(number, handler)
     try:
         yield
     finally:
-        for number, former in before.items():
-            signal.signal(number, former)
+        for number, old_handler in previous.items():
+            signal.signal(number, old_handler)

@@ -21,7 +21,7 @@ import numpy as np
 
 from dsgd_bench.batch import job_env
 from dsgd_bench.host import cgroups, environment, identity
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 
 PACKAGES = (
     "dsgd-bench", "numpy", "mpi4py", "h5py", "greenlet", "msgspec", "scikit-learn",
@@ -29,15 +29,15 @@ PACKAGES = (
 )  # fmt: skip
 """Distributions whose versions are recorded, where installed."""
 
-PREFIXES = (
-    *job_env.names("prefix"),
+VARIABLE_PREFIXES = (
+    *job_env.variable_names("prefix"),
     "PBS_", "PMI_", "PMIX_", "OMPI_", "PRTE_", "MPIR_CVAR_", "MPICH_", "HYDRA_",
     "I_MPI_", "MPI4PY_", "UCX_", "FI_", "CUDA_", "CUPY_", "NCCL_", "OMP_", "MKL_",
     "OPENBLAS_", "HDF5_", "LOADEDMODULES", "LD_LIBRARY_PATH",
 )  # fmt: skip
 """Name prefixes of the environment variables that are recorded."""
 
-SECRET = re.compile(
+SECRET_NAME = re.compile(
     r"KEY|TOKEN|SECRET|PASS(WORD|WD|PHRASE)|CREDENTIAL|COOKIE|JWT|AUTH", re.IGNORECASE
 )
 LOGIN = re.compile(r"(?<=://)\S+(?=@)")
@@ -45,7 +45,7 @@ WITHHELD, UNSET = "(withheld)", "unset"
 """Placeholders for a value that may be secret, and for a missing setting."""
 
 
-class Host(msgspec.Struct, frozen=True):
+class HostInfo(msgspec.Struct, frozen=True):
     """Hardware, resource limits and load of this host.
 
     Attributes
@@ -88,7 +88,7 @@ class Host(msgspec.Struct, frozen=True):
     load_average: tuple[float, float, float]
 
 
-class Software(msgspec.Struct, frozen=True):
+class SoftwareInfo(msgspec.Struct, frozen=True):
     """Versions of Python, packages and BLAS, and the loaded MPI library.
 
     Attributes
@@ -110,7 +110,7 @@ class Software(msgspec.Struct, frozen=True):
     libmpi: str | None
 
 
-class Commit(msgspec.Struct, frozen=True):
+class GitCommit(msgspec.Struct, frozen=True):
     """The state of a Git checkout: its commit hash, and whether it is dirty."""
 
     hash: str | None
@@ -121,9 +121,9 @@ class Provenance(msgspec.Struct, frozen=True):
     """The record that `collect` builds, with the time of collection in `time_utc`."""
 
     time_utc: str
-    host: Host
-    software: Software
-    commit: Commit | None
+    host: HostInfo
+    software: SoftwareInfo
+    commit: GitCommit | None
     environment: dict[str, str]
 
 
@@ -133,28 +133,28 @@ def collect() -> dict[str, Any]:
     Unavailable values are None. The fabric and the trial add further entries. Readers
     must tolerate missing keys, because earlier versions used other names.
     """
-    found = Provenance(
+    record = Provenance(
         time_utc=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-        host=host(),
-        software=software(),
+        host=describe_host(),
+        software=describe_software(),
         commit=_loaded_commit(),
         environment=recorded_variables(),
     )
-    return dict(msgspec.to_builtins(found))
+    return dict(msgspec.to_builtins(record))
 
 
-def host() -> Host:
+def describe_host() -> HostInfo:
     """Return the hardware, resource limits and load of this host."""
     cpu = "/sys/devices/system/cpu"
-    return Host(
+    return HostInfo(
         name=platform.node(),
-        kernel_id=identity.kernel(),
+        kernel_id=identity.boot_id(),
         cpu=_cpu_model(),
         cpus_allowed=sorted(_cpus()),
-        cores_allowed=cores(),
-        cpu_quota=cgroups.tightest(cgroups.quotas()),
-        smt_active=_line(f"{cpu}/smt/active"),
-        governor=_line(f"{cpu}/cpu0/cpufreq/scaling_governor"),
+        cores_allowed=physical_cores(),
+        cpu_quota=cgroups.smallest_quota(cgroups.cpu_quotas()),
+        smt_active=_read_value(f"{cpu}/smt/active"),
+        governor=_read_value(f"{cpu}/cpu0/cpufreq/scaling_governor"),
         memory_bytes=os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
         memory_limit=cgroups.memory_limit(),
         kernel=f"{platform.system()} {platform.release()}",
@@ -162,13 +162,13 @@ def host() -> Host:
     )
 
 
-def cores() -> int:
+def physical_cores() -> int:
     """Return the number of physical cores that this process may use.
 
     The hardware threads of a core count as one, because ranks on them share the core.
     """
     topology = "/sys/devices/system/cpu/cpu{}/topology/thread_siblings_list"
-    return len({_line(topology.format(cpu)) or cpu for cpu in _cpus()})
+    return len({_read_value(topology.format(cpu)) or cpu for cpu in _cpus()})
 
 
 def usable_cores() -> float:
@@ -176,23 +176,23 @@ def usable_cores() -> float:
 
     The result is fractional if the cgroup quota is; see `cgroups`.
     """
-    quota = cgroups.tightest(cgroups.quotas())
-    return cores() if quota is None else min(cores(), quota)
+    quota = cgroups.smallest_quota(cgroups.cpu_quotas())
+    return physical_cores() if quota is None else min(physical_cores(), quota)
 
 
-def software() -> Software:
+def describe_software() -> SoftwareInfo:
     """Return the versions of Python, packages and BLAS, and the loaded MPI library."""
     blas = np.show_config(mode="dicts")["Build Dependencies"]["blas"]
-    return Software(
+    return SoftwareInfo(
         python=platform.python_version(),
         executable=sys.executable,
-        packages=_versions(),
+        packages=_package_versions(),
         blas=f"{blas.get('name')} {blas.get('version')}",
-        libmpi=environment.libmpi(),
+        libmpi=environment.libmpi_path(),
     )
 
 
-def commit(folder: Path | None = None) -> Commit | None:
+def git_commit(folder: Path | None = None) -> GitCommit | None:
     """Return the state of the package's Git checkout, or None if it is not in one.
 
     Parameters
@@ -204,15 +204,15 @@ def commit(folder: Path | None = None) -> Commit | None:
     # A virtual environment inside an unrelated checkout is not tracked by it.
     if _git(folder, "ls-files", "--error-unmatch", "provenance.py") is None:
         return None
-    return Commit(
+    return GitCommit(
         hash=_git(folder, "rev-parse", "HEAD"),
         dirty=_git(folder, "status", "--porcelain") != "",
     )
 
 
 @cache  # the loaded code stays the same even if the checkout changes later
-def _loaded_commit() -> Commit | None:
-    return commit()
+def _loaded_commit() -> GitCommit | None:
+    return git_commit()
 
 
 def recorded_variables(variables: Mapping[str, str] | None = None) -> dict[str, str]:
@@ -225,39 +225,39 @@ def recorded_variables(variables: Mapping[str, str] | None = None) -> dict[str, 
     """
     variables = os.environ if variables is None else variables
     return {
-        name: WITHHELD if SECRET.search(name) else LOGIN.sub(WITHHELD, value)
+        name: WITHHELD if SECRET_NAME.search(name) else LOGIN.sub(WITHHELD, value)
         for name, value in sorted(variables.items())
-        if name.startswith(PREFIXES)
+        if name.startswith(VARIABLE_PREFIXES)
     }
 
 
-def settings(machine: msgspec.Struct) -> dict[str, Any]:
+def flatten_settings(machine: msgspec.Struct) -> dict[str, Any]:
     """Return the settings of a machine file, keyed by dotted name."""
     flat: dict[str, Any] = {}
-    waiting = [("", msgspec.to_builtins(machine))]
-    while waiting:
-        prefix, table = waiting.pop()
+    stack = [("", msgspec.to_builtins(machine))]
+    while stack:
+        prefix, table = stack.pop()
         for key, value in table.items():
             if isinstance(value, dict):
-                waiting.append((f"{prefix}{key}.", value))
+                stack.append((f"{prefix}{key}.", value))
             elif value is not None:
                 flat[prefix + key] = value
     return flat
 
 
-def setting(key: str, flat: Mapping[str, Any]) -> str:
-    """Format one entry of `settings` as a single line, redacting possible secrets."""
+def format_setting(key: str, flat: Mapping[str, Any]) -> str:
+    """Format one entry of `flatten_settings` as a single line, redacting possible secrets."""
     if key not in flat:
         return UNSET
-    if SECRET.search(key):
+    if SECRET_NAME.search(key):
         return WITHHELD
-    return plain(json.dumps(_without_logins(flat[key]), ensure_ascii=False))
+    return printable(json.dumps(_without_logins(flat[key]), ensure_ascii=False))
 
 
-def texts(machine: msgspec.Struct) -> dict[str, str]:
-    """Return all `settings` of a machine file, each formatted by `setting`."""
-    flat = settings(machine)
-    return {plain(key): setting(key, flat) for key in flat}
+def format_settings(machine: msgspec.Struct) -> dict[str, str]:
+    """Return all `flatten_settings` of a machine file, each formatted by `format_setting`."""
+    flat = flatten_settings(machine)
+    return {printable(key): format_setting(key, flat) for key in flat}
 
 
 def _without_logins(value: Any) -> Any:
@@ -285,7 +285,7 @@ def _cpu_model() -> str:
     return next(names, platform.machine())
 
 
-def _line(path: str) -> str | None:
+def _read_value(path: str) -> str | None:
     try:
         return Path(path).read_text(encoding="utf-8", errors="replace").strip()
     except OSError:
@@ -293,7 +293,7 @@ def _line(path: str) -> str | None:
 
 
 @cache
-def _versions() -> dict[str, str]:
+def _package_versions() -> dict[str, str]:
     from importlib import metadata  # slow to import, and only rank 0 needs it
 
     versions = {}
@@ -305,10 +305,10 @@ def _versions() -> dict[str, str]:
     return versions
 
 
-def _git(folder: Path, *words: str) -> str | None:
+def _git(folder: Path, *arguments: str) -> str | None:
     try:
-        answer = subprocess.run(
-            ["git", "-C", str(folder), *words],
+        process = subprocess.run(
+            ["git", "-C", str(folder), *arguments],
             capture_output=True,
             check=True,
             text=True,
@@ -316,4 +316,4 @@ def _git(folder: Path, *words: str) -> str | None:
         )
     except (OSError, subprocess.SubprocessError):
         return None
-    return answer.stdout.strip()
+    return process.stdout.strip()

@@ -1,14 +1,14 @@
 """Cleanup of the shared-memory files that killed ranks leave in ``/dev/shm``.
 
 MPI libraries create files in ``/dev/shm`` and unlink them at exit, which a killed rank
-never reaches. Each rank therefore writes a record (`Note`) to the same directory at
-start-up, and later adds the files that it has mapped. The launching process, or the
+never reaches. Each rank therefore writes a record (`RankRecord`) to the same directory
+at start-up, and later adds the files that it has mapped. The launching process, or the
 next rank on that host, finds the records of dead ranks and removes the listed files
 that no live process uses.
 
 Files are not identified by name alone, because other jobs use the same name patterns.
 The exception is a rank that died in ``MPI_Init`` or while allocating a window, and so
-could not record the file that its library was creating (see `sweep`).
+could not record the file that its library was creating (see `remove_leftovers`).
 """
 
 import atexit
@@ -29,10 +29,10 @@ SHM = Path("/dev/shm")
 
 MIB = 2**20
 
-NOTE = "dsgd-bench-rank-"
+RECORD_PREFIX = "dsgd-bench-rank-"
 """File name prefix of a rank's record; the PID follows."""
 
-TRANSIENT = (
+WINDOW_FILES = (
     "mpich_shar_tmp*",
     "open_mpi.[0-9]*",
     "osc_sm.*",
@@ -44,34 +44,34 @@ TRANSIENT = (
 """Files that MPICH, Open MPI, Intel MPI and UCX create for each window, at any time,
 and unlink as soon as the ranks on the host have mapped them."""
 
-LASTING = ("mpich_shm_*", "sm_segment.*", "vader_segment.*")
+INIT_FILES = ("mpich_shm_*", "sm_segment.*", "vader_segment.*")
 """Files that MPICH and Open MPI 5 and 4 create in ``MPI_Init`` and keep until exit."""
 
-LAUNCH = "DSGD_BENCH_LAUNCH"
+LAUNCH_VARIABLE = "DSGD_BENCH_LAUNCH"
 """Environment variable shared by all processes of a launch: the PID of the launching
 process, followed by a suffix that is unique to the launch."""
 
-SESSION = "PMIX_SERVER_TMPDIR"
+SESSION_VARIABLE = "PMIX_SERVER_TMPDIR"
 """Variable in which Open MPI's launcher passes its temporary session directory."""
 
-SESSIONS = ("ompi.", "prte.")
+SESSION_PREFIXES = ("ompi.", "prte.")
 """Name prefixes of session directories."""
 
-STARTING = 10.0
+INIT_SECONDS = 10.0
 """Seconds after a rank's start within which ``MPI_Init`` creates its files."""
 
 PF_EXITING = 0x4
 """Kernel flag of a process that is exiting but may still hold its memory."""
 
-ALL_PROCESSES = "pid:[4026531836]"
+INITIAL_PID_NAMESPACE = "pid:[4026531836]"
 """The kernel's initial PID namespace, from which all processes are visible."""
 
-READABLE = 2**16
+MAX_RECORD_BYTES = 2**16
 """Maximum size of a record in bytes; genuine records are much smaller."""
 
 
 @dataclass(frozen=True)
-class Note:
+class RankRecord:
     """A rank's record of its identity and its shared-memory files.
 
     Attributes
@@ -98,81 +98,100 @@ class Note:
     ended: bool = False
 
 
-def left(folder: Path = SHM) -> int | None:
+def free_bytes(folder: Path = SHM) -> int | None:
     """Return the free bytes in ``/dev/shm``, or None if it does not exist."""
     try:
-        found = os.statvfs(folder)
+        status = os.statvfs(folder)
     except OSError:
         return None
-    return found.f_bavail * found.f_frsize
+    return status.f_bavail * status.f_frsize
 
 
-def short_of(need: int, there: int, folder: Path = SHM) -> str:
-    """Return the error text for needing `need` bytes when only `there` are free."""
+def shortage_message(needed: int, free: int, folder: Path = SHM) -> str:
+    """Return the error text for needing `needed` bytes when only `free` are free."""
     return (
-        f"need about {need / MIB:.0f} MiB of shared memory, but {folder} has only "
-        f"{there / MIB:.1f} MiB free: enlarge it (docker run --shm-size, mount -o "
+        f"need about {needed / MIB:.0f} MiB of shared memory, but {folder} has only "
+        f"{free / MIB:.1f} MiB free: enlarge it (docker run --shm-size, mount -o "
         "remount,size=), or remove the files that killed jobs left there"
     )
 
 
-def begin(folder: Path = SHM) -> None:
+def register_rank(folder: Path = SHM) -> None:
     """Clean up after dead ranks, and write the initial record of this rank."""
-    sweep(folder)
-    _write(None, folder)
-    atexit.register(_forget, os.getpid(), folder, os.environ.get(LAUNCH, ""))
+    remove_leftovers(folder)
+    _write_record(None, folder)
+    atexit.register(
+        _unregister_rank, os.getpid(), folder, os.environ.get(LAUNCH_VARIABLE, "")
+    )
 
 
-def record(folder: Path = SHM, *, ended: bool = False) -> None:
-    """Update this rank's record with its mapped files, if `begin` has created one."""
-    if _place(os.getpid(), folder).exists():
-        _write(sorted(_mapped(os.getpid(), folder)), folder, ended=ended)
+def update_record(folder: Path = SHM, *, ended: bool = False) -> None:
+    """Update this rank's record with its mapped files, if `register_rank` has created one."""
+    if _record_path(os.getpid(), folder).exists():
+        _write_record(sorted(_mapped_files(os.getpid(), folder)), folder, ended=ended)
 
 
-def _write(
+def _write_record(
     files: list[tuple[str, int, int]] | None, folder: Path, *, ended: bool = False
 ) -> None:
-    state = _state(os.getpid())
+    state = _process_state(os.getpid())
     if state is None:
         return  # without /proc, processes and their files cannot be identified
-    here = identity.here()
-    pids = identity.namespace(identity.PROCESSES)
-    session = os.environ.get(SESSION, "")
-    note = Note(
-        os.getpid(), state[1], here.kernel, pids, here.time, session, files, ended
+    host = identity.local_host()
+    pid_namespace = identity.read_namespace(identity.PID_NAMESPACE)
+    session = os.environ.get(SESSION_VARIABLE, "")
+    rank_record = RankRecord(
+        os.getpid(),
+        state[1],
+        host.kernel,
+        pid_namespace,
+        host.time,
+        session,
+        files,
+        ended,
     )
     with suppress(OSError):  # best effort: the directory may be missing or full
-        place = _place(note.process, folder)
+        record_path = _record_path(rank_record.process, folder)
         # Pad instead of truncating, so that a kill cannot leave an empty record.
-        with os.fdopen(os.open(place, os.O_WRONLY | os.O_CREAT, 0o644), "wb") as file:
-            file.write(json.dumps(asdict(note)).encode().ljust(place.stat().st_size))
+        with os.fdopen(
+            os.open(record_path, os.O_WRONLY | os.O_CREAT, 0o644), "wb"
+        ) as file:
+            file.write(
+                json.dumps(asdict(rank_record))
+                .encode()
+                .ljust(record_path.stat().st_size)
+            )
 
 
-def _forget(process: int, folder: Path, launch: str) -> None:
+def _unregister_rank(pid: int, folder: Path, launch: str) -> None:
     """Remove a rank's record at normal exit, unless the launching process is local.
 
     The MPI library unlinks its files later and may be killed before it does. If the
-    launching process is on this host, the record is kept for its final `sweep`.
+    launching process is on this host, the record is kept for its final
+    `remove_leftovers`.
     """
-    starter = launch.partition("-")[0]
-    waiting = starter.isdigit() and _state(int(starter)) is not None
-    if process != os.getpid():
+    parent_pid = launch.partition("-")[0]
+    parent_is_local = (
+        parent_pid.isdigit() and _process_state(int(parent_pid)) is not None
+    )
+    if pid != os.getpid():
         return  # a forked child of the rank
-    if waiting:
-        record(folder, ended=True)
+    if parent_is_local:
+        update_record(folder, ended=True)
     else:
         with suppress(OSError):
-            _place(process, folder).unlink()
+            _record_path(pid, folder).unlink()
 
 
-def sweep(folder: Path = SHM) -> list[str]:
+def remove_leftovers(folder: Path = SHM) -> list[str]:
     """Remove the leftover files and records of this user's dead ranks on this host.
 
     A file is removed if a record lists it and no process has it mapped or open. If a
-    rank was killed, this user's unused `TRANSIENT` files that are newer than its record
-    are removed too. If it had not listed any files yet, so are unused `LASTING` files
-    from the `STARTING` seconds after its start. These two rules apply only if all
-    processes of the machine are visible, and therefore not in a container.
+    rank was killed, this user's unused `WINDOW_FILES` files that are newer than its
+    record are removed too. If it had not listed any files yet, so are unused
+    `INIT_FILES` files from the `INIT_SECONDS` seconds after its start. These two rules
+    apply only if all processes of the machine are visible, and therefore not in a
+    container.
 
     Parameters
     ----------
@@ -184,25 +203,34 @@ def sweep(folder: Path = SHM) -> list[str]:
     list of str
         The removed paths, excluding the records.
     """
-    dead = [(place, note) for place, note in _notes(folder) if not _lives(note)]
-    left = set().union(*(_left_by(place, note, folder) for place, note in dead))
-    used = set().union(*map(_used, _processes())) if left else set()
+    dead = [
+        (record_path, rank_record)
+        for record_path, rank_record in _read_records(folder)
+        if not _is_rank_running(rank_record)
+    ]
+    leftovers = set().union(
+        *(
+            _leftover_files(record_path, rank_record, folder)
+            for record_path, rank_record in dead
+        )
+    )
+    used = set().union(*map(_files_in_use, _running_pids())) if leftovers else set()
     removed = []
-    for path, device, inode in left:
-        if (device, inode) not in used and _identity(path) == (device, inode):
+    for path, device, inode in leftovers:
+        if (device, inode) not in used and _file_id(path) == (device, inode):
             with suppress(OSError):
                 Path(path).unlink()
                 removed.append(path)
-    for place, note in dead:
-        if session := _dead_session(note):
+    for record_path, rank_record in dead:
+        if session := _dead_session(rank_record):
             shutil.rmtree(session, ignore_errors=True)
             removed.append(str(session))
         with suppress(OSError):
-            place.unlink()
+            record_path.unlink()
     return removed
 
 
-def end_session(launcher: int, temporary: str) -> None:
+def remove_session_directory(launcher: int, temporary: str) -> None:
     """Remove the session directory of a launcher that was killed.
 
     The launcher may have died before any of its ranks could record that directory.
@@ -214,153 +242,167 @@ def end_session(launcher: int, temporary: str) -> None:
     temporary : str
         The launcher's ``TMPDIR``; empty for the default.
     """
-    for begin in SESSIONS:
-        session = Path(temporary or tempfile.gettempdir()) / f"{begin}{launcher}"
+    for prefix in SESSION_PREFIXES:
+        session = Path(temporary or tempfile.gettempdir()) / f"{prefix}{launcher}"
         with suppress(OSError):
-            if session.lstat().st_uid == os.getuid() and _state(launcher) is None:
+            if (
+                session.lstat().st_uid == os.getuid()
+                and _process_state(launcher) is None
+            ):
                 shutil.rmtree(session, ignore_errors=True)
 
 
-def _notes(folder: Path) -> Iterator[tuple[Path, Note]]:
+def _read_records(folder: Path) -> Iterator[tuple[Path, RankRecord]]:
     """Yield this user's records from the current boot and PID namespace."""
-    here = identity.kernel(), identity.namespace(identity.PROCESSES)
-    for place in list(folder.glob(NOTE + "*")):  # the caller may stop iterating early
+    scope = identity.boot_id(), identity.read_namespace(identity.PID_NAMESPACE)
+    for record_path in list(
+        folder.glob(RECORD_PREFIX + "*")
+    ):  # the caller may stop iterating early
         with suppress(OSError, ValueError, TypeError):
-            status = place.lstat()
-            if status.st_uid != os.getuid() or status.st_size > READABLE:
+            status = record_path.lstat()
+            if status.st_uid != os.getuid() or status.st_size > MAX_RECORD_BYTES:
                 continue
-            note = Note(**json.loads(place.read_text(encoding="utf-8")))
-            files = [(str(p), int(d), int(i)) for p, d, i in note.files or ()]
-            if (note.kernel, note.processes) == here and files == [
-                tuple(file) for file in note.files or ()
+            rank_record = RankRecord(
+                **json.loads(record_path.read_text(encoding="utf-8"))
+            )
+            files = [(str(p), int(d), int(i)) for p, d, i in rank_record.files or ()]
+            if (rank_record.kernel, rank_record.processes) == scope and files == [
+                tuple(file) for file in rank_record.files or ()
             ]:
-                yield place, note
+                yield record_path, rank_record
 
 
 def sees_all_processes() -> bool:
     """Return whether ``/proc`` shows all processes, unlike in a container."""
-    return identity.namespace(identity.PROCESSES) == ALL_PROCESSES
+    return identity.read_namespace(identity.PID_NAMESPACE) == INITIAL_PID_NAMESPACE
 
 
-def lives(process: int) -> bool:
+def is_running(pid: int) -> bool:
     """Return whether a process with this PID is running."""
-    state = _state(process)
+    state = _process_state(pid)
     return state is not None and state[0] not in "ZX"
 
 
-def _lives(note: Note) -> bool:
-    state = _state(note.process)
+def _is_rank_running(rank_record: RankRecord) -> bool:
+    state = _process_state(rank_record.process)
     if state is None or state[0] in "ZX":
         return False
     # Start times from different time namespaces are not comparable.
-    return identity.here().time != note.time or state[1] == note.started
+    return (
+        identity.local_host().time != rank_record.time
+        or state[1] == rank_record.started
+    )
 
 
-def _left_by(place: Path, note: Note, folder: Path) -> set[tuple[str, int, int]]:
+def _leftover_files(
+    record_path: Path, rank_record: RankRecord, folder: Path
+) -> set[tuple[str, int, int]]:
     """Return the files of a dead rank that still exist."""
-    found = {
+    leftovers = {
         (path, device, inode)
-        for path, device, inode in note.files or ()
-        if Path(path).parent == folder and _identity(path) == (device, inode)
+        for path, device, inode in rank_record.files or ()
+        if Path(path).parent == folder and _file_id(path) == (device, inode)
     }
-    if not note.ended and sees_all_processes():
-        found |= _made_after(place, TRANSIENT, math.inf)
-        if note.files is None:
-            found |= _made_after(place, LASTING, STARTING)
-    return found
+    if not rank_record.ended and sees_all_processes():
+        leftovers |= _files_modified_after(record_path, WINDOW_FILES, math.inf)
+        if rank_record.files is None:
+            leftovers |= _files_modified_after(record_path, INIT_FILES, INIT_SECONDS)
+    return leftovers
 
 
-def _made_after(
-    place: Path, kinds: Iterable[str], seconds: float
+def _files_modified_after(
+    record_path: Path, patterns: Iterable[str], seconds: float
 ) -> set[tuple[str, int, int]]:
     """Return this user's matching files modified within `seconds` after a record."""
-    found = set()
-    for path in [one for kind in kinds for one in place.parent.glob(kind)]:
+    matches = set()
+    for path in [
+        match for pattern in patterns for match in record_path.parent.glob(pattern)
+    ]:
         with suppress(OSError):  # files of running jobs come and go
             status = path.lstat()
-            ours = status.st_uid == os.getuid()
-            if ours and 0 <= status.st_mtime - place.stat().st_mtime <= seconds:
-                found.add((str(path), status.st_dev, status.st_ino))
-    return found
+            is_own = status.st_uid == os.getuid()
+            if is_own and 0 <= status.st_mtime - record_path.stat().st_mtime <= seconds:
+                matches.add((str(path), status.st_dev, status.st_ino))
+    return matches
 
 
-def _dead_session(note: Note) -> Path | None:
+def _dead_session(rank_record: RankRecord) -> Path | None:
     """Return a dead launcher's session directory, whose name ends in its PID.
 
     A launcher that is still running, or exits normally, removes the directory itself.
     """
-    path = Path(note.session)
-    number = path.name.rpartition(".")[2]
-    known = path.name.startswith(SESSIONS) and number.isdigit()
-    if not note.session or not known or path.parent != Path(tempfile.gettempdir()):
+    path = Path(rank_record.session)
+    pid = path.name.rpartition(".")[2]
+    known = path.name.startswith(SESSION_PREFIXES) and pid.isdigit()
+    if (
+        not rank_record.session
+        or not known
+        or path.parent != Path(tempfile.gettempdir())
+    ):
         return None
     with suppress(OSError):
-        if path.lstat().st_uid == os.getuid() and _state(int(number)) is None:
+        if path.lstat().st_uid == os.getuid() and _process_state(int(pid)) is None:
             return path
     return None
 
 
-def _place(process: int, folder: Path) -> Path:
-    return folder / f"{NOTE}{process}"
+def _record_path(pid: int, folder: Path) -> Path:
+    return folder / f"{RECORD_PREFIX}{pid}"
 
 
-def _state(process: int) -> tuple[str, int] | None:
+def _process_state(pid: int) -> tuple[str, int] | None:
     """Return a process's state and start time in clock ticks; None if it is gone."""
     try:
-        words = (
-            Path(f"/proc/{process}/stat")
+        fields = (
+            Path(f"/proc/{pid}/stat")
             .read_text(encoding="utf-8")
             .rpartition(")")[2]
             .split()
         )
     except OSError:
         return None
-    return "X" if int(words[6]) & PF_EXITING else words[0], int(words[19])
+    return "X" if int(fields[6]) & PF_EXITING else fields[0], int(fields[19])
 
 
-def _identity(path: str) -> tuple[int, int] | None:
+def _file_id(path: str) -> tuple[int, int] | None:
     with suppress(OSError):
         status = os.lstat(path)
         return status.st_dev, status.st_ino
     return None
 
 
-def _processes() -> Iterable[int]:
-    return filter(lives, [int(path.name) for path in Path("/proc").glob("[0-9]*")])
+def _running_pids() -> Iterable[int]:
+    return filter(is_running, [int(path.name) for path in Path("/proc").glob("[0-9]*")])
 
 
-def _mapped(process: int, folder: Path) -> set[tuple[str, int, int]]:
+def _mapped_files(pid: int, folder: Path) -> set[tuple[str, int, int]]:
     """Return (path, device, inode) of each file in `folder` that a process maps."""
-    found = set()
+    files = set()
     with suppress(OSError):
-        for line in (
-            Path(f"/proc/{process}/maps").read_text(encoding="utf-8").splitlines()
-        ):
-            words = line.split(None, 5)
-            if len(words) == 6 and Path(words[5]).parent == folder:
-                major, _, minor = words[3].partition(":")
+        for line in Path(f"/proc/{pid}/maps").read_text(encoding="utf-8").splitlines():
+            fields = line.split(None, 5)
+            if len(fields) == 6 and Path(fields[5]).parent == folder:
+                major, _, minor = fields[3].partition(":")
                 device = os.makedev(int(major, 16), int(minor, 16))
-                found.add((words[5], device, int(words[4])))
-    return found
+                files.add((fields[5], device, int(fields[4])))
+    return files
 
 
-def _used(process: int) -> set[tuple[int, int]]:
+def _files_in_use(pid: int) -> set[tuple[int, int]]:
     """Return (device, inode) of every file that a process has open or mapped.
 
     Open files are read first: a file is closed only after it is mapped, so this order
     cannot miss one.
     """
-    found: set[Any] = set()
+    files: set[Any] = set()
     with suppress(OSError):
-        for path in Path(f"/proc/{process}/fd").iterdir():
+        for path in Path(f"/proc/{pid}/fd").iterdir():
             with suppress(OSError):
                 status = path.stat()
-                found.add((status.st_dev, status.st_ino))
+                files.add((status.st_dev, status.st_ino))
     with suppress(OSError):
-        for line in (
-            Path(f"/proc/{process}/maps").read_text(encoding="utf-8").splitlines()
-        ):
-            words = line.split(None, 5)
-            major, _, minor = words[3].partition(":")
-            found.add((os.makedev(int(major, 16), int(minor, 16)), int(words[4])))
-    return found
+        for line in Path(f"/proc/{pid}/maps").read_text(encoding="utf-8").splitlines():
+            fields = line.split(None, 5)
+            major, _, minor = fields[3].partition(":")
+            files.add((os.makedev(int(major, 16), int(minor, 16)), int(fields[4])))
+    return files

@@ -3,8 +3,8 @@
 File names, strings from a configuration or a trace, and messages of other programs may
 contain line breaks, terminal escape sequences, bidirectional control characters, or
 markup. All such text must pass through the function for its output format. JSON output
-is safe to display, because non-ASCII characters are escaped, but needs `utf8` so that
-other parsers can read it.
+is safe to display, because non-ASCII characters are escaped, but needs `valid_utf8` so
+that other parsers can read it.
 """
 
 import json
@@ -12,58 +12,58 @@ import re
 import unicodedata
 from typing import Any
 
-HIDDEN = {"Cc", "Cf", "Co", "Cs", "Zl", "Zp"}
+INVISIBLE_CATEGORIES = {"Cc", "Cf", "Co", "Cs", "Zl", "Zp"}
 """Unicode categories that are invisible or disturb the layout: control, format and
 private-use characters, surrogates, and line and paragraph separators."""
 
-FORMULA = ("=", "+", "-", "@")
+FORMULA_PREFIXES = ("=", "+", "-", "@")
 """Leading characters that make a spreadsheet treat a cell as a formula."""
 
 _MARKDOWN = re.compile(r"[\\`*~|$]|(?<!\w)_|_(?!\w)|(?<=\])\(")
 """Inline Markdown syntax. An underscore inside a word is not markup, and brackets form
 a link only if a parenthesis follows."""
 
-_PARTS = re.compile(r"[\s,\[\]]+")
+_FIELD_SEPARATORS = re.compile(r"[\s,\[\]]+")
 """Field separators in machine-readable lines."""
 
 
-def plain(text: str) -> str:
+def printable(text: str) -> str:
     r"""Return `text` on one line, with invisible characters escaped as in ``\x1b``."""
     if text.isprintable():
         return text
-    return "".join(map(_shown, text))
+    return "".join(map(_escape_character, text))
 
 
 def token(text: str) -> str:
     """Return `text` as a machine-readable token without spaces, brackets or commas."""
-    return plain(_PARTS.sub("_", text))
+    return printable(_FIELD_SEPARATORS.sub("_", text))
 
 
 def markdown(text: str) -> str:
     """Escape `text` so that Markdown renders it literally, without HTML or links."""
-    shown = plain(text).replace("&", "&amp;").replace("<", "&lt;")
-    return _MARKDOWN.sub(lambda found: "\\" + found[0], shown)
+    escaped = printable(text).replace("&", "&amp;").replace("<", "&lt;")
+    return _MARKDOWN.sub(lambda match: "\\" + match[0], escaped)
 
 
 def html(text: str) -> str:
     """Escape `text` for HTML element content or an attribute value."""
     import html as markup  # deferred: it loads large tables, and ranks write no HTML
 
-    return markup.escape(plain(text))
+    return markup.escape(printable(text))
 
 
-def cell(value: Any) -> Any:
+def csv_cell(value: Any) -> Any:
     """Escape a CSV cell against formula injection; non-strings are left unchanged.
 
     A string that starts like a formula is prefixed with an apostrophe, following OWASP.
     """
     if not isinstance(value, str):
         return value
-    text = plain(value)
-    return f"'{text}" if text.startswith(FORMULA) else text
+    text = printable(value)
+    return f"'{text}" if text.startswith(FORMULA_PREFIXES) else text
 
 
-def utf8(value: Any) -> Any:
+def valid_utf8(value: Any) -> Any:
     """Return a JSON-compatible value with each invalid UTF-8 byte replaced by ``?``.
 
     Python represents such bytes in paths and environment variables as lone surrogates,
@@ -73,7 +73,7 @@ def utf8(value: Any) -> Any:
     return json.loads(text.encode("utf-8", errors="replace"))
 
 
-def _shown(letter: str) -> str:
-    if unicodedata.category(letter) not in HIDDEN:
-        return letter
-    return letter.encode("unicode_escape").decode("ascii")
+def _escape_character(character: str) -> str:
+    if unicodedata.category(character) not in INVISIBLE_CATEGORIES:
+        return character
+    return character.encode("unicode_escape").decode("ascii")

@@ -68,7 +68,7 @@ def describe(head: bytes) -> str:
     return ""
 
 
-def decompressing(file: BinaryIO) -> BinaryIO:
+def open_decompressed(file: BinaryIO) -> BinaryIO:
     """Wrap a gzip, bzip2 or xz file in a decompressor; return others unchanged."""
     head = file.read(HEAD_BYTES)
     file.seek(0)
@@ -93,12 +93,12 @@ def decompress(content: bytes, limit: int) -> bytes:
     import zlib
 
     try:
-        with decompressing(io.BytesIO(content)) as stream:
-            plain = stream.read(limit + 1)
+        with open_decompressed(io.BytesIO(content)) as stream:
+            unpacked = stream.read(limit + 1)
     except (OSError, EOFError, zlib.error, lzma.LZMAError) as error:
         raise ConfigError(
             f"is compressed and damaged ({error}): copy or download it again"
         ) from None
-    if len(plain) > limit:
+    if len(unpacked) > limit:
         raise ConfigError(f"has more than {limit} bytes when unpacked: shorten it")
-    return plain
+    return unpacked

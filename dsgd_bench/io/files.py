@@ -14,19 +14,19 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-SCRATCH = ".dsgd-bench-"
+SCRATCH_PREFIX = ".dsgd-bench-"
 """Name prefix of the temporary files used for atomic writes."""
 
-READ_LIMIT = 64 * 2**20
+MAX_READ_BYTES = 64 * 2**20
 """Default size limit for reading a file, in bytes."""
 
-FULL = (errno.ENOSPC, errno.EDQUOT)
+DISK_FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 """Error numbers for a full disk and an exceeded quota."""
 
-BEGINNING, END = 2**10, 2**16
+HEAD_BYTES, TAIL_BYTES = 2**10, 2**16
 """Bytes to read from a file's start to identify it, and from its end for its tail."""
 
-KINDS = (
+SPECIAL_FILE_TYPES = (
     (stat.S_ISDIR, "a folder"),
     (stat.S_ISFIFO, "a FIFO"),
     (stat.S_ISCHR, "a device"),
@@ -35,7 +35,7 @@ KINDS = (
 )
 
 
-def read_bytes(path: Path, *, limit: int = READ_LIMIT) -> bytes:
+def read_bytes(path: Path, *, limit: int = MAX_READ_BYTES) -> bytes:
     """Return the content of a regular file, without blocking on a FIFO or device.
 
     Parameters
@@ -50,14 +50,14 @@ def read_bytes(path: Path, *, limit: int = READ_LIMIT) -> bytes:
     OSError
         If the file is unreadable, is not a regular file, or is larger than `limit`.
     """
-    with _opened(path) as file:
+    with _open_regular_file(path) as file:
         content = file.read(limit + 1)
     if len(content) > limit:
         raise OSError(errno.EFBIG, f"it has more than {limit} bytes", str(path))
     return content
 
 
-def read_text(path: Path, *, limit: int = READ_LIMIT) -> str:
+def read_text(path: Path, *, limit: int = MAX_READ_BYTES) -> str:
     """Return the text of a regular file, replacing invalid UTF-8 with U+FFFD.
 
     Raises
@@ -76,12 +76,12 @@ def size(path: Path) -> int:
     OSError
         If the file is missing or is not a regular file.
     """
-    found = path.stat()
-    _refuse_other_kinds(path, found.st_mode)
-    return found.st_size
+    status = path.stat()
+    _require_regular_file(path, status.st_mode)
+    return status.st_size
 
 
-def read_beginning(path: Path, *, nbytes: int = BEGINNING) -> str:
+def read_head(path: Path, *, nbytes: int = HEAD_BYTES) -> str:
     """Return the first `nbytes` bytes of a regular file of any size, as text.
 
     Raises
@@ -89,11 +89,11 @@ def read_beginning(path: Path, *, nbytes: int = BEGINNING) -> str:
     OSError
         If the file is unreadable or is not a regular file.
     """
-    with _opened(path) as file:
+    with _open_regular_file(path) as file:
         return file.read(nbytes).decode("utf-8", errors="replace")
 
 
-def read_end(path: Path, *, nbytes: int = END) -> str:
+def read_tail(path: Path, *, nbytes: int = TAIL_BYTES) -> str:
     """Return the last `nbytes` bytes of a regular file of any size, as text.
 
     Raises
@@ -101,18 +101,18 @@ def read_end(path: Path, *, nbytes: int = END) -> str:
     OSError
         If the file is unreadable or is not a regular file.
     """
-    with _opened(path) as file:
+    with _open_regular_file(path) as file:
         file.seek(max(0, os.fstat(file.fileno()).st_size - nbytes))
         return file.read(nbytes).decode("utf-8", errors="replace")
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[BinaryIO]:
+def _open_regular_file(path: Path) -> Iterator[BinaryIO]:
     # Check before opening, because opening a device can have side effects.
-    _refuse_other_kinds(path, path.stat().st_mode)
+    _require_regular_file(path, path.stat().st_mode)
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     with os.fdopen(descriptor, "rb") as file:
-        _refuse_other_kinds(path, os.fstat(descriptor).st_mode)
+        _require_regular_file(path, os.fstat(descriptor).st_mode)
         yield file
 
 
@@ -122,9 +122,9 @@ def write_bytes(path: Path, content: bytes) -> None:
     Raises
     ------
     OSError
-        See `replacing`.
+        See `atomic_replace`.
     """
-    with replacing(path) as scratch:
+    with atomic_replace(path) as scratch:
         scratch.write_bytes(content)
 
 
@@ -134,13 +134,13 @@ def write_text(path: Path, text: str) -> None:
     Raises
     ------
     OSError
-        See `replacing`.
+        See `atomic_replace`.
     """
     write_bytes(path, text.encode("utf-8", errors="replace"))
 
 
 @contextmanager
-def replacing(path: Path) -> Iterator[Path]:
+def atomic_replace(path: Path) -> Iterator[Path]:
     """Provide a temporary path that atomically replaces `path` after the block.
 
     Parameters
@@ -158,20 +158,20 @@ def replacing(path: Path) -> Iterator[Path]:
     OSError
         If the destination cannot be written, or exists and is not a regular file.
     """
-    place = _place(path)
-    scratch = _beside(place)
+    destination = _resolve_destination(path)
+    scratch = _scratch_path(destination)
     try:
         yield scratch
         with suppress(FileNotFoundError):
-            shutil.copymode(place, scratch)
-        scratch.replace(place)
+            shutil.copymode(destination, scratch)
+        scratch.replace(destination)
     except BaseException:
         with suppress(OSError):
             scratch.unlink()
         raise
 
 
-def no_room(error: BaseException, path: Path | None = None) -> str:
+def disk_full_message(error: BaseException, path: Path | None = None) -> str:
     """Return an error message with advice if `error` means a full disk, or else "".
 
     Parameters
@@ -181,11 +181,11 @@ def no_room(error: BaseException, path: Path | None = None) -> str:
     path : Path, optional
         The file being written; defaults to the file name in the exception, if any.
     """
-    if not isinstance(error, OSError) or error.errno not in FULL:
+    if not isinstance(error, OSError) or error.errno not in DISK_FULL_ERRNOS:
         return ""
-    what = path or error.filename or "a file"
+    target = path or error.filename or "a file"
     return (
-        f"cannot write {what} ({os.strerror(error.errno)}): free some space there, or "
+        f"cannot write {target} ({os.strerror(error.errno)}): free some space there, or "
         "choose another --results folder"
     )
 
@@ -199,10 +199,10 @@ def check_writable(path: Path) -> None:
         If its directory is missing, it is not writable, the disk is full, or it exists
         and is not a regular file.
     """
-    place = _place(path)
+    destination = _resolve_destination(path)
     with suppress(FileNotFoundError):
-        os.close(os.open(place, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC))
-    scratch = _beside(place)
+        os.close(os.open(destination, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC))
+    scratch = _scratch_path(destination)
     try:
         scratch.write_bytes(b"\0" * 4096)
     finally:
@@ -210,18 +210,18 @@ def check_writable(path: Path) -> None:
             scratch.unlink()
 
 
-def _place(path: Path) -> Path:
+def _resolve_destination(path: Path) -> Path:
     """Resolve a path, rejecting an existing target that is not a regular file."""
     try:
-        place = path.resolve()
+        destination = path.resolve()
     except RuntimeError:  # a symbolic link loop, before Python 3.13
         number = errno.ELOOP
         raise OSError(number, os.strerror(number), str(path)) from None
-    refuse_other_kinds(path)
-    return place
+    reject_special_file(path)
+    return destination
 
 
-def refuse_other_kinds(path: Path) -> None:
+def reject_special_file(path: Path) -> None:
     """Reject a destination that is a directory, FIFO, device or socket.
 
     Raises
@@ -230,17 +230,19 @@ def refuse_other_kinds(path: Path) -> None:
         If the path exists and is neither a regular file nor a link to one.
     """
     with suppress(FileNotFoundError):
-        _refuse_other_kinds(path, path.stat().st_mode)
+        _require_regular_file(path, path.stat().st_mode)
 
 
-def _beside(place: Path) -> Path:
+def _scratch_path(destination: Path) -> Path:
     # The name is random because PIDs are not unique across hosts and containers.
-    return place.with_name(f"{SCRATCH}{os.urandom(8).hex()}")
+    return destination.with_name(f"{SCRATCH_PREFIX}{os.urandom(8).hex()}")
 
 
-def _refuse_other_kinds(path: Path, mode: int) -> None:
+def _require_regular_file(path: Path, mode: int) -> None:
     if stat.S_ISREG(mode):
         return
-    kind = next((name for test, name in KINDS if test(mode)), "a special file")
+    kind = next(
+        (name for test, name in SPECIAL_FILE_TYPES if test(mode)), "a special file"
+    )
     number = errno.EISDIR if stat.S_ISDIR(mode) else errno.EINVAL
     raise OSError(number, f"it is {kind}, not a file", str(path))

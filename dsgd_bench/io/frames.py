@@ -10,11 +10,11 @@ from dsgd_bench.errors import ConfigError
 if TYPE_CHECKING:
     from xarray import Dataset
 
-Variable = tuple[tuple[str, ...], NDArray[Any], Mapping[str, str]]
+DatasetVariable = tuple[tuple[str, ...], NDArray[Any], Mapping[str, str]]
 """Dimensions, values and attributes (``units``, ``long_name``) of a variable."""
 
 
-def frame(columns: Mapping[str, NDArray[Any]], units: Mapping[str, str]) -> Any:
+def to_dataframe(columns: Mapping[str, NDArray[Any]], units: Mapping[str, str]) -> Any:
     """Return columns as a `pandas.DataFrame`, with their units in its ``attrs``.
 
     Raises
@@ -25,13 +25,15 @@ def frame(columns: Mapping[str, NDArray[Any]], units: Mapping[str, str]) -> Any:
     try:
         import pandas
     except ImportError:
-        raise _missing("pandas") from None
-    made = pandas.DataFrame(dict(columns))
-    made.attrs["units"] = dict(units)
-    return made
+        raise _missing_library_error("pandas") from None
+    table = pandas.DataFrame(dict(columns))
+    table.attrs["units"] = dict(units)
+    return table
 
 
-def dataset(variables: Mapping[str, Variable], facts: Mapping[str, Any]) -> "Dataset":
+def to_dataset(
+    variables: Mapping[str, DatasetVariable], attributes: Mapping[str, Any]
+) -> "Dataset":
     """Return variables as an `xarray.Dataset`, each with its unit.
 
     Raises
@@ -42,11 +44,11 @@ def dataset(variables: Mapping[str, Variable], facts: Mapping[str, Any]) -> "Dat
     try:
         from xarray import Dataset
     except ImportError:
-        raise _missing("xarray") from None
-    return Dataset(dict(variables), attrs=dict(facts))
+        raise _missing_library_error("xarray") from None
+    return Dataset(dict(variables), attrs=dict(attributes))
 
 
-def _missing(library: str) -> ConfigError:
+def _missing_library_error(library: str) -> ConfigError:
     return ConfigError(
         f"{library} is not installed: pip install 'dsgd-bench[report]', or use the "
         "NumPy arrays directly"

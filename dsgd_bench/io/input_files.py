@@ -1,7 +1,8 @@
 """Input files of trials: content hashes, and redirection to the copies kept for a job.
 
 An input is a file or a directory. A submitted job whose input has been edited reads the
-copy that `submit` kept, so code that opens an input resolves its path with `located`.
+copy that `submit` kept, so code that opens an input resolves its path with
+`apply_redirects`.
 """
 
 import hashlib
@@ -36,25 +37,25 @@ class TooManyFilesError(OSError):
 
 
 def redirect(copies: Mapping[str, str]) -> None:
-    """Make `located` map each key of `copies` to its value, until the next call."""
+    """Make `apply_redirects` map each key of `copies` to its value, until the next call."""
     _copies.clear()
     _copies.update(copies)
 
 
-def located(value: Any) -> Any:
+def apply_redirects(value: Any) -> Any:
     """Return a path, or a nested setting, with redirected paths replaced."""
     if not _copies:
         return value
     if isinstance(value, str):
         return _copies.get(value, value)
     if isinstance(value, dict):
-        return {key: located(item) for key, item in value.items()}
+        return {key: apply_redirects(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return type(value)(map(located, value))
+        return type(value)(map(apply_redirects, value))
     return value
 
 
-def version(path: Path) -> tuple[int, ...]:
+def change_key(path: Path) -> tuple[int, ...]:
     """Return a cache key that changes whenever the file at `path` may have changed."""
     try:
         status = path.stat()
@@ -65,7 +66,7 @@ def version(path: Path) -> tuple[int, ...]:
     return (*key, time.monotonic_ns()) if recent else key
 
 
-def members(path: Path) -> list[Path]:
+def member_files(path: Path) -> list[Path]:
     """Return the regular files of an input: the file itself, or those in a directory.
 
     Raises
@@ -89,10 +90,10 @@ def content_hash(path: Path) -> str:
     OSError
         If it cannot be read, or is a directory with too many files.
     """
-    files = members(path)
+    files = member_files(path)
     too_large = sum(file.stat().st_size for file in files) > MAX_HASHED_BYTES
     hashes = [
-        _metadata_hash(file) if too_large else _file_hash(file, version(file))
+        _metadata_hash(file) if too_large else _file_hash(file, change_key(file))
         for file in files
     ]
     if not path.is_dir():

@@ -20,7 +20,7 @@ READY, ERROR, STOPPED = "READY", "ERROR", "STOPPED"
 JOB, LOG, TRACE = "job.json", "log.txt", "trace.h5"
 """The ranks' input, their printed output, and their merged trace."""
 
-LOCK, CLAIM = ".lock", ".claim"
+LOCK, LEASE = ".lock", ".claim"
 """The lock file (within a host) and lease file (across hosts) of the folder's owner."""
 
 CHECKPOINT = "checkpoint"
@@ -30,15 +30,15 @@ CHECKPOINT_PART, CHECKPOINT_OLD = f"{CHECKPOINT}.part", f"{CHECKPOINT}.old"
 SHARDS = "rank-*.h5"
 """Glob pattern of the per-rank trace and checkpoint shards; also shown in messages."""
 
-RECORDS = re.compile(
+RUN_FILE_PATTERN = re.compile(
     r"log\.txt|(\.?trace(-\d+)?|rank-\d{4,})\.h5"
-    rf"|\.(claim-.*|clock-.*|probe)-\d+|{re.escape(files.SCRATCH)}[0-9a-f]+"
+    rf"|\.(claim-.*|clock-.*|probe)-\d+|{re.escape(files.SCRATCH_PREFIX)}[0-9a-f]+"
 )
-"""Pattern of the files that a run leaves in a trial's folder, except `MARKS` and `JOB`.
+"""Pattern of the files that a run leaves in a trial's folder, except `MARKER_FILES` and `JOB`.
 Names that contain a PID or start with a dot are temporary files."""
 
 
-class Outcome(enum.StrEnum):
+class TrialOutcome(enum.StrEnum):
     """The status of a trial according to its folder, as printed in reports."""
 
     FINISHED = "finished"
@@ -51,29 +51,29 @@ class Outcome(enum.StrEnum):
     """Finished, with a trace that cannot be read."""
 
 
-MARKED = {
-    READY: Outcome.FINISHED,
-    ERROR: Outcome.FAILED,
-    STOPPED: Outcome.STOPPED,
+MARKER_OUTCOMES = {
+    READY: TrialOutcome.FINISHED,
+    ERROR: TrialOutcome.FAILED,
+    STOPPED: TrialOutcome.STOPPED,
 }
 """The outcome for each marker file, in order of precedence."""
 
-MARKS = frozenset(MARKED)
-BEGUN = MARKS | {JOB, TRACE}
+MARKER_FILES = frozenset(MARKER_OUTCOMES)
+STARTED_FILES = MARKER_FILES | {JOB, TRACE}
 """A folder in which a trial was ever started has at least one of these files."""
 
 
-def shard_of(folder: Path, rank: int) -> Path:
+def shard_path(folder: Path, rank: int) -> Path:
     """Return the path of a rank's trace or checkpoint shard."""
     return folder / f"rank-{rank:04d}.h5"
 
 
-def shards_in(folder: Path) -> list[Path]:
+def list_shards(folder: Path) -> list[Path]:
     """Return the shards in a folder, in arbitrary order."""
     return list(folder.glob(SHARDS))
 
 
-def rank_of(shard: Path) -> int | None:
+def shard_rank(shard: Path) -> int | None:
     """Return the rank in a shard's file name, or None if the name has none."""
     number = shard.stem.removeprefix("rank-")
     return int(number) if number.isascii() and number.isdigit() else None
@@ -134,9 +134,9 @@ class TrialFolder(Struct, frozen=True):
         return self.path / LOCK
 
     @property
-    def claim(self) -> Path:
+    def lease(self) -> Path:
         """The lease file, which excludes processes on other hosts."""
-        return self.path / CLAIM
+        return self.path / LEASE
 
     @property
     def checkpoint(self) -> Path:
@@ -154,12 +154,12 @@ class TrialFolder(Struct, frozen=True):
         return self.path / CHECKPOINT_OLD
 
     @property
-    def outcome(self) -> Outcome:
+    def outcome(self) -> TrialOutcome:
         """The outcome according to the marker files, without reading the trace."""
-        for mark, found in MARKED.items():
-            if (self.path / mark).exists():
-                return found
-        return Outcome.MISSING
+        for marker, marked in MARKER_OUTCOMES.items():
+            if (self.path / marker).exists():
+                return marked
+        return TrialOutcome.MISSING
 
     @property
     def reason(self) -> str:
@@ -180,28 +180,28 @@ class TrialFolder(Struct, frozen=True):
         return [
             path
             for path in self.path.iterdir()
-            if path.name in MARKS or RECORDS.fullmatch(path.name)
+            if path.name in MARKER_FILES or RUN_FILE_PATTERN.fullmatch(path.name)
         ]
 
-    def fail(self, sentence: str) -> bool:
+    def fail(self, reason: str) -> bool:
         """Record the failure reason; return False if one was already recorded."""
         try:
             with self.error.open("x", encoding="utf-8", errors="replace") as file:
-                file.write(sentence + "\n")
+                file.write(reason + "\n")
         except FileExistsError:
             return False
         except OSError:
             return True  # not writable, so let the caller at least print it
         return True
 
-    def first_reason(self, sentence: str) -> str:
-        """Return the first recorded failure reason, or record and return `sentence`.
+    def first_failure_reason(self, reason: str) -> str:
+        """Return the first recorded failure reason, or record and return `reason`.
 
         An empty marker file means that the disk was full when a rank wrote it.
         """
-        self.fail(sentence)
+        self.fail(reason)
         with suppress(OSError):
             if first := files.read_text(self.error).strip():
                 return first
-            files.write_text(self.error, sentence + "\n")
-        return sentence
+            files.write_text(self.error, reason + "\n")
+        return reason

@@ -11,7 +11,7 @@ ERROR_VALUES = frozenset(
 )
 """Spreadsheet error values that are recognized wherever they occur."""
 
-_MARKS = str.maketrans(
+_SEPARATOR_TRANSLATION = str.maketrans(
     dict.fromkeys("\xa0\u2009\u202f\u2019\u066c'", " ") | {"\u066b": ".", "\uff0e": "."}
 )
 """Thousands separators that are never a decimal mark, and other decimal points."""
@@ -21,8 +21,8 @@ def is_error_value(cell: str) -> bool:
     """Return whether a cell looks like a spreadsheet error, in any language."""
     if cell in ERROR_VALUES or (len(cell) > 2 and not cell.strip("#")):
         return True
-    shouted = cell.startswith("#") and cell.isupper() and " " not in cell
-    return shouted and cell.endswith(("!", "?"))
+    upper_case = cell.startswith("#") and cell.isupper() and " " not in cell
+    return upper_case and cell.endswith(("!", "?"))
 
 
 def is_number(cell: str) -> bool:
@@ -31,7 +31,7 @@ def is_number(cell: str) -> bool:
 
 
 @dataclass(frozen=True)
-class Notation:
+class NumberFormat:
     """The number format of one file.
 
     Attributes
@@ -46,7 +46,7 @@ class Notation:
     grouped: bool = False
 
     @classmethod
-    def infer(cls, cells: Iterable[str]) -> "Notation":
+    def infer(cls, cells: Iterable[str]) -> "NumberFormat":
         """Return the notation inferred from the first unambiguous cells."""
         decimal, grouped = "", False
         for cell in cells:
@@ -55,10 +55,10 @@ class Notation:
             marks = [mark for mark in ".," if _without_grouping(cell, mark)]
             if len(marks) == 1 and decimal in ("", marks[0]):
                 decimal = marks[0]
-                grouped = grouped or _other(decimal) in cell
+                grouped = grouped or _other_mark(decimal) in cell
         return cls(decimal, grouped)
 
-    def plain(self, cell: str) -> str:
+    def normalize(self, cell: str) -> str:
         """Return a cell as the text of a finite number that `float` can parse.
 
         Raises
@@ -68,10 +68,10 @@ class Notation:
         """
         decimal = self.decimal or "."
         text = _without_grouping(cell, decimal)
-        if text and (self.grouped or _other(decimal) not in cell):
+        if text and (self.grouped or _other_mark(decimal) not in cell):
             return text
         if text:
-            fraction = float(_without_grouping(cell, _other(decimal)) or "nan")
+            fraction = float(_without_grouping(cell, _other_mark(decimal)) or "nan")
             raise ValueError(f"is ambiguous: write {text} or {fraction:.4f}")
         if is_number(cell):
             raise ValueError(
@@ -83,17 +83,17 @@ class Notation:
         raise ValueError("is not a finite number: write a number without a unit")
 
 
-def _other(mark: str) -> str:
+def _other_mark(mark: str) -> str:
     return "," if mark == "." else "."
 
 
 def _without_grouping(cell: str, decimal: str) -> str:
     """Return a cell with a decimal point and no grouping; "" if it is not a number."""
-    whole, mark, fraction = cell.translate(_MARKS).partition(decimal)
-    if _other(decimal) in whole and " " in whole:  # two kinds of grouping
+    whole, mark, fraction = cell.translate(_SEPARATOR_TRANSLATION).partition(decimal)
+    if _other_mark(decimal) in whole and " " in whole:  # two kinds of grouping
         return ""
-    first, *groups = whole.replace(_other(decimal), " ").split() or [""]
-    if _other(decimal) in whole or (groups and groups[0].isdecimal()):
+    first, *groups = whole.replace(_other_mark(decimal), " ").split() or [""]
+    if _other_mark(decimal) in whole or (groups and groups[0].isdecimal()):
         leading = first.isdecimal() and len(first) <= 3 and int(first) > 0
         # Indian grouping has two digits in all groups but the last.
         sizes = groups and len(groups[-1]) == 3 and {*map(len, groups)} <= {2, 3}

@@ -15,7 +15,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
 from dsgd_bench.io.user_numbers import (
     ERROR_VALUES,
-    Notation,
+    NumberFormat,
     is_error_value,
     is_number,
 )
@@ -23,18 +23,18 @@ from dsgd_bench.io.user_numbers import (
 SEPARATORS = ",;\t"
 """Cell separators other than runs of spaces."""
 
-TITLE_LINES = 50
+MAX_TITLE_LINES = 50
 """Number of leading lines, excluding comments, that are searched for the header."""
 
-CELL_LINES = 20
+MAX_CELL_LINES = 20
 """Maximum number of lines that a quoted cell may span."""
 
-SHOWN = 40
+MAX_QUOTED_CHARACTERS = 40
 """Maximum number of characters of a line or cell quoted in an error message."""
 
 
 @dataclass(frozen=True)
-class Column:
+class InputColumn:
     """A column of a table.
 
     Attributes
@@ -43,7 +43,7 @@ class Column:
         Header names in lower case, the preferred one first.
     kind : str
         A ``label`` is a name, an integer or a range of integers.
-    least, most : float
+    minimum, maximum : float
         The range of a number. An optional column may also hold 0.
     expected : str
         Description of the valid values, for error messages.
@@ -53,8 +53,8 @@ class Column:
 
     names: tuple[str, ...]
     kind: Literal["number", "integer", "label"] = "number"
-    least: float = 0.0
-    most: float = math.inf
+    minimum: float = 0.0
+    maximum: float = math.inf
     expected: str = "a number that is not negative"
     optional: bool = False
 
@@ -67,8 +67,10 @@ class Column:
             If the value is invalid. The message is meant to follow the quoted cell.
         """
         value = float(text.replace(" ", ""))
-        inside = self.least <= value <= self.most or (self.optional and value == 0)
-        if not (inside and math.isfinite(value)):
+        in_range = self.minimum <= value <= self.maximum or (
+            self.optional and value == 0
+        )
+        if not (in_range and math.isfinite(value)):
             raise ValueError(f"is out of range: write {self.expected}")
         if self.kind != "number" and not value.is_integer():
             raise ValueError(f"is not an integer: write {self.expected}")
@@ -76,10 +78,10 @@ class Column:
 
 
 @dataclass(frozen=True)
-class Layout:
+class InputLayout:
     """The columns of one kind of table, and an example row for messages."""
 
-    columns: tuple[Column, ...]
+    columns: tuple[InputColumn, ...]
     example: str
 
     @property
@@ -88,7 +90,7 @@ class Layout:
         return ",".join(column.names[0] for column in self.columns)
 
 
-class Record(NamedTuple):
+class InputRow(NamedTuple):
     """A data row: its line number, its text, and its cells in the layout's order."""
 
     line: int
@@ -96,15 +98,15 @@ class Record(NamedTuple):
     cells: list[str]
 
 
-class Header(NamedTuple):
+class InputHeader(NamedTuple):
     """A header: the index of its line, its separator, and its names in lower case."""
 
-    at: int
+    line_index: int
     separator: str
     names: list[str]
 
 
-def read(path: Path, layout: Layout) -> list[str]:
+def read(path: Path, layout: InputLayout) -> list[str]:
     """Return the rows of a table file as comma-separated cells in Python's notation.
 
     Raises
@@ -112,10 +114,10 @@ def read(path: Path, layout: Layout) -> list[str]:
     ConfigError
         If the file cannot be read, a column is missing, or a cell is invalid.
     """
-    return _rows(user_text.read_export(path), layout)
+    return _parse_table(user_text.read_export(path), layout)
 
 
-def rows(text: str, heading: str, example: str) -> list[str]:
+def parse_rows(text: str, heading: str, example: str) -> list[str]:
     """Return the columns named in `heading`, as `read` does, without range checks.
 
     Raises
@@ -125,28 +127,30 @@ def rows(text: str, heading: str, example: str) -> list[str]:
     """
     names = heading.split(",")
     columns = (
-        Column((name,), "label")
+        InputColumn((name,), "label")
         if name in ("from", "to")
-        else Column((name,), optional="from" in names)
+        else InputColumn((name,), optional="from" in names)
         for name in names
     )
-    return _rows(text, Layout(tuple(columns), example))
+    return _parse_table(text, InputLayout(tuple(columns), example))
 
 
-def _rows(text: str, layout: Layout) -> list[str]:
+def _parse_table(text: str, layout: InputLayout) -> list[str]:
     lines = text.splitlines()
     header = find_header(lines, layout)
     if header is None:
-        raise _missing_header(lines, layout)
-    found = records(lines, header, layout)
-    if not found:
+        raise _missing_header_error(lines, layout)
+    table_rows = data_rows(lines, header, layout)
+    if not table_rows:
         raise ConfigError(
             f'has no rows below its header: add lines such as "{layout.example}"'
         )
-    return [",".join(record.cells).rstrip(",") for record in normalize(found, layout)]
+    return [
+        ",".join(record.cells).rstrip(",") for record in normalize(table_rows, layout)
+    ]
 
 
-def split(line: str, separator: str) -> list[str]:
+def split_cells(line: str, separator: str) -> list[str]:
     """Return the stripped cells of a line; the separator " " is any white space.
 
     Raises
@@ -159,7 +163,9 @@ def split(line: str, separator: str) -> list[str]:
     try:
         cells = next(csv.reader([line], delimiter=separator, skipinitialspace=True))
     except csv.Error as error:
-        raise ConfigError(f'has "{line[:SHOWN]}" ({error}): save it as CSV') from None
+        raise ConfigError(
+            f'has "{line[:MAX_QUOTED_CHARACTERS]}" ({error}): save it as CSV'
+        ) from None
     return [cell.strip() for cell in cells]
 
 
@@ -182,43 +188,47 @@ def is_comment(line: str, separator: str) -> bool:
     return not (is_row and is_error_value(first))
 
 
-def find_header(lines: Sequence[str], layout: Layout) -> Header | None:
+def find_header(lines: Sequence[str], layout: InputLayout) -> InputHeader | None:
     """Return the header below any title rows, or else the one in a leading comment."""
     commented, seen = None, 0
-    for at, line in enumerate(lines):
+    for line_index, line in enumerate(lines):
         if is_blank(line):
             continue
         if not line.lstrip().startswith("#"):
-            if header := _as_header(at, line, layout):
+            if header := _parse_header(line_index, line, layout):
                 return header
             seen += 1
-            if seen == TITLE_LINES:
+            if seen == MAX_TITLE_LINES:
                 break
         elif not seen:  # numpy.savetxt writes its header as a comment
-            commented = _as_header(at, line.lstrip("# "), layout) or commented
+            commented = (
+                _parse_header(line_index, line.lstrip("# "), layout) or commented
+            )
     return commented
 
 
-def _as_header(at: int, line: str, layout: Layout) -> Header | None:
+def _parse_header(
+    line_index: int, line: str, layout: InputLayout
+) -> InputHeader | None:
     for separator in (*sorted(SEPARATORS, key=line.count, reverse=True), " "):
-        names = [name.replace(" ", "") for name in split(line.lower(), separator)]
-        places = list(zip(layout.columns, _places(names, layout), strict=True))
-        if all(place is not None or column.optional for column, place in places):
-            known = sum(place is not None for _, place in places)
+        names = [name.replace(" ", "") for name in split_cells(line.lower(), separator)]
+        indices = list(zip(layout.columns, _column_indices(names, layout), strict=True))
+        if all(index is not None or column.optional for column, index in indices):
+            known = sum(index is not None for _, index in indices)
             # A title such as "cables from A to B" also matches if split at spaces.
-            if known > 1 and (separator != " " or _names_only(names, layout)):
+            if known > 1 and (separator != " " or _has_plausible_names(names, layout)):
                 while not names[-1]:
                     names.pop()
-                return Header(at, separator, names)
+                return InputHeader(line_index, separator, names)
     return None
 
 
-def _names_only(names: Sequence[str], layout: Layout) -> bool:
-    places = _places(names, layout)
-    return None not in places or len(names) == len(places) - places.count(None)
+def _has_plausible_names(names: Sequence[str], layout: InputLayout) -> bool:
+    indices = _column_indices(names, layout)
+    return None not in indices or len(names) == len(indices) - indices.count(None)
 
 
-def _places(names: Sequence[str], layout: Layout) -> list[int | None]:
+def _column_indices(names: Sequence[str], layout: InputLayout) -> list[int | None]:
     """Return the index of each column of the layout; None for a missing one."""
     return [
         next((names.index(name) for name in column.names if name in names), None)
@@ -226,7 +236,7 @@ def _places(names: Sequence[str], layout: Layout) -> list[int | None]:
     ]
 
 
-def _missing_header(lines: Sequence[str], layout: Layout) -> ConfigError:
+def _missing_header_error(lines: Sequence[str], layout: InputLayout) -> ConfigError:
     content = (line for line in lines if not (is_blank(line) or is_comment(line, ",")))
     first = next(content, "")
     fix = (
@@ -235,14 +245,18 @@ def _missing_header(lines: Sequence[str], layout: Layout) -> ConfigError:
     )
     if not first:
         return ConfigError(f"is empty: {fix}")
-    text = "\n".join(lines[:TITLE_LINES]).lower()
+    text = "\n".join(lines[:MAX_TITLE_LINES]).lower()
     required = [column.names for column in layout.columns if not column.optional]
     absent = [names[0] for names in required if not any(n in text for n in names)]
     cause = f"no column {absent[0]}" if 0 < len(absent) < len(required) else "no header"
-    return ConfigError(f'begins with "{first[:SHOWN]}" and has {cause}: {fix}')
+    return ConfigError(
+        f'begins with "{first[:MAX_QUOTED_CHARACTERS]}" and has {cause}: {fix}'
+    )
 
 
-def records(lines: Sequence[str], header: Header, layout: Layout) -> list[Record]:
+def data_rows(
+    lines: Sequence[str], header: InputHeader, layout: InputLayout
+) -> list[InputRow]:
     """Return the data rows below a header, with their cells as they are written.
 
     Raises
@@ -250,106 +264,118 @@ def records(lines: Sequence[str], header: Header, layout: Layout) -> list[Record
     ConfigError
         If data would be lost, or it is unclear which column a value belongs to.
     """
-    places = _places(header.names, layout)
-    _check_header(lines, header, places)
-    needed = 1 + max(place for place in places if place is not None)
-    found = list(_split_rows(lines, header, needed))
-    if _has_row_names(found, header):
-        found = [record._replace(cells=record.cells[1:]) for record in found]
-    if found and None in places:
-        _check_unused(found, header, places, layout.columns[places.index(None)])
+    indices = _column_indices(header.names, layout)
+    _check_header(lines, header, indices)
+    needed = 1 + max(index for index in indices if index is not None)
+    table_rows = list(_split_rows(lines, header, needed))
+    if _has_row_names(table_rows, header):
+        table_rows = [record._replace(cells=record.cells[1:]) for record in table_rows]
+    if table_rows and None in indices:
+        _check_unused(table_rows, header, indices, layout.columns[indices.index(None)])
     selected = []
-    for line, text, cells in found:
+    for line, text, cells in table_rows:
         if any(cells[len(header.names) :]):
             raise ConfigError(
-                f'has "{text[:SHOWN]}" at line {line}, with more cells than the '
+                f'has "{text[:MAX_QUOTED_CHARACTERS]}" at line {line}, with more cells than the '
                 "header: write one value per column, and numbers with a decimal point"
             )
         padded = cells + [""] * (needed - len(cells))
-        taken = ["" if place is None else padded[place] for place in places]
-        selected.append(Record(line, text, taken))
+        ordered = ["" if index is None else padded[index] for index in indices]
+        selected.append(InputRow(line, text, ordered))
     return selected
 
 
 def _check_header(
-    lines: Sequence[str], header: Header, places: Sequence[int | None]
+    lines: Sequence[str], header: InputHeader, indices: Sequence[int | None]
 ) -> None:
-    for name in (header.names[place] for place in places if place is not None):
+    for name in (header.names[index] for index in indices if index is not None):
         if header.names.count(name) > 1:
             raise ConfigError(
-                f"has two columns named {name} at line {header.at + 1}: remove one"
+                f"has two columns named {name} at line {header.line_index + 1}: remove one"
             )
-    for number, line in enumerate(lines[: header.at], start=1):
+    for number, line in enumerate(lines[: header.line_index], start=1):
         if not is_comment(line, header.separator):
-            cells = [cell for cell in split(line, header.separator) if cell]
+            cells = [cell for cell in split_cells(line, header.separator) if cell]
             if len(cells) > 1 and (is_number(cells[0]) and is_number(cells[-1])):
                 raise ConfigError(
-                    f'has the data "{line[:SHOWN]}" at line {number}, above its '
-                    f"header at line {header.at + 1}: move the header to the top"
+                    f'has the data "{line[:MAX_QUOTED_CHARACTERS]}" at line {number}, above its '
+                    f"header at line {header.line_index + 1}: move the header to the top"
                 )
 
 
 def _check_unused(
-    found: Sequence[Record],
-    header: Header,
-    places: Sequence[int | None],
-    missing: Column,
+    table_rows: Sequence[InputRow],
+    header: InputHeader,
+    indices: Sequence[int | None],
+    missing: InputColumn,
 ) -> None:
     """Reject a column of numbers that may be the missing optional column."""
-    for place, name in enumerate(header.names):
-        if place in places or not name or name.startswith("unnamed:"):
+    for index, name in enumerate(header.names):
+        if index in indices or not name or name.startswith("unnamed:"):
             continue
         if missing.names[0] in name or any(
-            is_number(cell) for row in found for cell in row.cells[place : place + 1]
+            is_number(cell)
+            for row in table_rows
+            for cell in row.cells[index : index + 1]
         ):
             raise ConfigError(
-                f'has a column "{name[:SHOWN]}" at line {header.at + 1} and no column '
+                f'has a column "{name[:MAX_QUOTED_CHARACTERS]}" at line {header.line_index + 1} and no column '
                 f"{missing.names[0]}: rename it if it holds {missing.expected}, or "
                 "remove it"
             )
 
 
-def _split_rows(lines: Sequence[str], header: Header, needed: int) -> Iterator[Record]:
+def _split_rows(
+    lines: Sequence[str], header: InputHeader, needed: int
+) -> Iterator[InputRow]:
     """Yield rows, but not comments or the repeated header of an appended file."""
-    separator, at = header.separator, header.at + 1
-    while at < len(lines):
-        line, span = lines[at], 1
+    separator, line_index = header.separator, header.line_index + 1
+    while line_index < len(lines):
+        line, span = lines[line_index], 1
         if not (is_blank(line) or is_comment(line, separator)):
             if line.count('"') % 2:
-                span = _span(lines[at : at + CELL_LINES], separator, needed)
-            cells = split(" ".join(lines[at : at + span]), separator)
+                span = _row_line_count(
+                    lines[line_index : line_index + MAX_CELL_LINES], separator, needed
+                )
+            cells = split_cells(
+                " ".join(lines[line_index : line_index + span]), separator
+            )
             if [cell.lower() for cell in cells[:needed]] != header.names[:needed]:
-                yield Record(at + 1, line, cells)
-        at += span
+                yield InputRow(line_index + 1, line, cells)
+        line_index += span
 
 
-def _span(lines: Sequence[str], separator: str, needed: int) -> int:
+def _row_line_count(lines: Sequence[str], separator: str, needed: int) -> int:
     """Return the number of lines of a row with an open quote; 1 for a stray quote."""
     reader = csv.reader(lines, delimiter=separator, skipinitialspace=True, strict=True)
     try:
         next(reader)
     except csv.Error:
         return 1
-    own = lines[: reader.line_num]
-    complete = sum(len(split(line, separator)) >= needed for line in own)
-    return 1 if complete > 1 else len(own)
+    row_lines = lines[: reader.line_num]
+    complete = sum(len(split_cells(line, separator)) >= needed for line in row_lines)
+    return 1 if complete > 1 else len(row_lines)
 
 
-def _has_row_names(found: Sequence[Record], header: Header) -> bool:
+def _has_row_names(table_rows: Sequence[InputRow], header: InputHeader) -> bool:
     """Return whether rows begin with a name that has no header, as in R's tables."""
-    if not all(len(row.cells) == len(header.names) + 1 for row in found):
+    if not all(len(row.cells) == len(header.names) + 1 for row in table_rows):
         return False
-    if not any(row.cells[-1] for row in found):
+    if not any(row.cells[-1] for row in table_rows):
         return False
-    if all(row.text.startswith('"') and not row.text.endswith('"') for row in found):
+    if all(
+        row.text.startswith('"') and not row.text.endswith('"') for row in table_rows
+    ):
         return True
-    names = [row.cells[0] for row in found]
-    counted = [str(number) for number in range(len(found) + 1)]
-    numbered = len(found) > 1 and names in (counted[1:], counted[:-1])
+    names = [row.cells[0] for row in table_rows]
+    numbers = [str(number) for number in range(len(table_rows) + 1)]
+    numbered = len(table_rows) > 1 and names in (numbers[1:], numbers[:-1])
     return numbered and header.separator != ","
 
 
-def normalize(found: Sequence[Record], layout: Layout) -> Iterator[Record]:
+def normalize(
+    table_rows: Sequence[InputRow], layout: InputLayout
+) -> Iterator[InputRow]:
     """Yield rows with checked cells in Python's notation.
 
     A number that is already in this notation keeps its spelling, because the text of a
@@ -361,36 +387,38 @@ def normalize(found: Sequence[Record], layout: Layout) -> Iterator[Record]:
         If a cell is invalid or ambiguous.
     """
     numeric = [k for k, column in enumerate(layout.columns) if column.kind != "label"]
-    notation = Notation.infer(row.cells[k] for row in found for k in numeric)
-    for line, text, cells in found:
-        plain = []
+    number_format = NumberFormat.infer(
+        row.cells[k] for row in table_rows for k in numeric
+    )
+    for line, text, cells in table_rows:
+        normalized = []
         for column, cell in zip(layout.columns, cells, strict=True):
             try:
-                plain.append(_plain(cell, column, notation))
+                normalized.append(_normalize_cell(cell, column, number_format))
             except ValueError as error:
-                value = f'"{cell[:SHOWN]}"' if cell else "a cell"
+                value = f'"{cell[:MAX_QUOTED_CHARACTERS]}"' if cell else "a cell"
                 raise ConfigError(
                     f"has {value} at line {line} in column {column.names[0]}, which "
                     f"{error}"
                 ) from None
-        yield Record(line, text, plain)
+        yield InputRow(line, text, normalized)
 
 
-def _plain(cell: str, column: Column, notation: Notation) -> str:
+def _normalize_cell(cell: str, column: InputColumn, number_format: NumberFormat) -> str:
     if column.optional and cell in ("", "NA"):  # NA is R's empty cell
         return ""
     if not cell:
         raise ValueError(f"is empty: write {column.expected}, or delete the row")
     if column.kind == "label" and not (is_number(cell) or is_error_value(cell)):
-        return label(cell)
-    text = cell if cell.isdecimal() else notation.plain(cell)
+        return parse_label(cell)
+    text = cell if cell.isdecimal() else number_format.normalize(cell)
     value = column.number(text)
     if column.kind != "number":
         return text if text.isascii() and text.isdecimal() else str(int(value))
     return repr(abs(value)) if text.strip("0123456789.e+") else text
 
 
-def label(cell: str) -> str:
+def parse_label(cell: str) -> str:
     """Return a name that begins with a letter, or a range such as "0-15".
 
     Raises

@@ -17,19 +17,19 @@ from typing import Any
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files
 
-LIMIT = 2**20
+MAX_FILE_BYTES = 2**20
 """Maximum size of a configuration file in bytes, far above any handwritten one."""
 
-SILENCE = 10.0
+PIPE_TIMEOUT_SECONDS = 10.0
 """Seconds without data after which reading from a pipe times out."""
 
-DEEPEST = 20
+MAX_DEPTH = 20
 """Maximum nesting depth of tables and lists; built-in keys need at most five levels."""
 
-LONGEST_KEY = 200
+MAX_KEY_LENGTH = 200
 """Maximum length of a key, in characters."""
 
-MARKS = (  # UTF-32 first, because its little-endian BOM starts with UTF-16's
+BYTE_ORDER_MARKS = (  # UTF-32 first, because its little-endian BOM starts with UTF-16's
     (codecs.BOM_UTF32_LE, "UTF-32"),
     (codecs.BOM_UTF32_BE, "UTF-32"),
     (codecs.BOM_UTF16_LE, "UTF-16"),
@@ -42,14 +42,14 @@ LONG_NUMBER = re.compile(r"[0-9][0-9_]{4299}")
 SURROGATE = re.compile("[\ud800-\udfff]")
 """Surrogate code points, which Python uses to represent bytes that are not UTF-8."""
 
-DEEP = re.compile(r"(?:[\[{]\s*(?:[\w.\"-]+\s*=\s*)?){50}")
+DEEP_NESTING = re.compile(r"(?:[\[{]\s*(?:[\w.\"-]+\s*=\s*)?){50}")
 """Pattern of fifty nested brackets."""
 
-HEADER = re.compile(r"^[ \t]*\[+([^\[\]\n]+)\]+[ \t]*$", re.MULTILINE)
-KEY = re.compile(r"^[ \t]*([^\s=#\[\]]+)[ \t]*=", re.MULTILINE)
+TOML_HEADER = re.compile(r"^[ \t]*\[+([^\[\]\n]+)\]+[ \t]*$", re.MULTILINE)
+TOML_KEY = re.compile(r"^[ \t]*([^\s=#\[\]]+)[ \t]*=", re.MULTILINE)
 
 
-def read(path: Path, *, limit: int = LIMIT) -> str:
+def read(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
     """Return the text of a regular file, or of an anonymous pipe from the shell.
 
     Raises
@@ -57,10 +57,10 @@ def read(path: Path, *, limit: int = LIMIT) -> str:
     ConfigError
         If the file cannot be read, is too large, or is not UTF-8 text.
     """
-    return decode(_content(path, limit))
+    return decode(_read_bytes(path, limit))
 
 
-def read_data(path: Path, *, limit: int = LIMIT) -> str:
+def read_data(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
     """Return the text of a UTF-8 file that may be compressed with gzip, bzip2 or xz.
 
     Raises
@@ -68,10 +68,10 @@ def read_data(path: Path, *, limit: int = LIMIT) -> str:
     ConfigError
         As `read`; `limit` also applies after decompression.
     """
-    return decode(_unpacked(path, limit))
+    return decode(_read_decompressed(path, limit))
 
 
-def read_export(path: Path, *, limit: int = LIMIT) -> str:
+def read_export(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
     """Return the text of a table, which may also be UTF-16, UTF-32 or Windows-1252.
 
     Numbers and separators are ASCII in other code pages too, so decoding those as
@@ -82,8 +82,10 @@ def read_export(path: Path, *, limit: int = LIMIT) -> str:
     ConfigError
         As `read_data`.
     """
-    content = _unpacked(path, limit)
-    encoding = next((name for mark, name in MARKS if content.startswith(mark)), "")
+    content = _read_decompressed(path, limit)
+    encoding = next(
+        (name for mark, name in BYTE_ORDER_MARKS if content.startswith(mark)), ""
+    )
     if encoding:
         content = content.decode(encoding, errors="replace").encode()
     try:
@@ -95,20 +97,20 @@ def read_export(path: Path, *, limit: int = LIMIT) -> str:
     return text.replace("\ufeff", "")  # concatenated files have several BOMs
 
 
-def _content(path: Path, limit: int) -> bytes:
+def _read_bytes(path: Path, limit: int) -> bytes:
     try:
         pipe = path.is_fifo() and path.resolve().name.startswith("pipe:[")
-        return _drained(path, limit) if pipe else files.read_bytes(path, limit=limit)
+        return _read_pipe(path, limit) if pipe else files.read_bytes(path, limit=limit)
     except OSError as error:
         raise ConfigError(f"cannot be read: {error.strerror or error}") from None
     except ValueError as error:  # the path contains a NUL character
         raise ConfigError(f"cannot be read: {error}") from None
 
 
-def _unpacked(path: Path, limit: int) -> bytes:
+def _read_decompressed(path: Path, limit: int) -> bytes:
     from dsgd_bench.io import file_types  # most ranks never need it
 
-    return file_types.decompress(_content(path, limit), limit)
+    return file_types.decompress(_read_bytes(path, limit), limit)
 
 
 def _binary_type(content: bytes) -> str:
@@ -117,7 +119,7 @@ def _binary_type(content: bytes) -> str:
     return file_types.describe(content)
 
 
-def is_there(path: Path) -> bool:
+def exists(path: Path) -> bool:
     """Return whether `path` exists, treating an invalid path as missing."""
     with suppress(OSError, ValueError):  # too long, or a NUL character in it
         return path.exists()
@@ -132,7 +134,7 @@ def decode(content: bytes) -> str:
     ConfigError
         If the content is binary, is in another encoding, or contains NUL.
     """
-    for mark, name in MARKS:
+    for mark, name in BYTE_ORDER_MARKS:
         if content.startswith(mark):
             raise ConfigError(f"is {name}: save it as UTF-8")
     try:
@@ -143,7 +145,7 @@ def decode(content: bytes) -> str:
         before = error.object[: error.start].decode("utf-8", errors="replace")
         byte = error.object[error.start]
         raise ConfigError(
-            f"is not UTF-8 at {_place(before)} (byte 0x{byte:02x}): save it as UTF-8"
+            f"is not UTF-8 at {_format_position(before)} (byte 0x{byte:02x}): save it as UTF-8"
         ) from None
     before, nul, _ = text.partition("\0")
     if nul and (binary := _binary_type(content)):
@@ -153,7 +155,9 @@ def decode(content: bytes) -> str:
             "has a NUL in every other byte, like UTF-16: save it as UTF-8"
         )
     if nul:
-        raise ConfigError(f"has a NUL character at {_place(before)}: remove it")
+        raise ConfigError(
+            f"has a NUL character at {_format_position(before)}: remove it"
+        )
     return text
 
 
@@ -162,7 +166,7 @@ def is_utf_8(text: str) -> bool:
     return not SURROGATE.search(text)
 
 
-def toml(text: str) -> dict[str, Any]:
+def parse_toml(text: str) -> dict[str, Any]:
     """Parse TOML text into a table.
 
     Raises
@@ -181,12 +185,12 @@ def toml(text: str) -> dict[str, Any]:
         raise ConfigError(f"is not TOML: {error}{_toml_hint(text, error)}") from None
     except ValueError:  # Python's limit on the digits of an integer
         raise ConfigError(
-            f"has a number with thousands of digits{_found(LONG_NUMBER, text)}: use "
+            f"has a number with thousands of digits{_locate_match(LONG_NUMBER, text)}: use "
             "fewer than 20"
         ) from None
     except RecursionError:
-        raise _deep(_found(DEEP, text)) from None
-    return flat(table)
+        raise _nesting_error(_locate_match(DEEP_NESTING, text)) from None
+    return check_nesting(table)
 
 
 def _toml_hint(text: str, error: Exception) -> str:
@@ -215,83 +219,89 @@ def _toml_hint(text: str, error: Exception) -> str:
     return ""
 
 
-def flat(table: dict[str, Any]) -> dict[str, Any]:
+def check_nesting(table: dict[str, Any]) -> dict[str, Any]:
     """Return a table unchanged after checking its nesting depth and key lengths.
 
     Raises
     ------
     ConfigError
-        If the depth exceeds `DEEPEST`, or a key is longer than `LONGEST_KEY`.
+        If the depth exceeds `MAX_DEPTH`, or a key is longer than `MAX_KEY_LENGTH`.
     """
     for names, depth in _walk(table):
-        if depth > DEEPEST:
-            raise _deep(f" in {'.'.join(names[:3])}")
-        if names and len(names[-1]) > LONGEST_KEY:
+        if depth > MAX_DEPTH:
+            raise _nesting_error(f" in {'.'.join(names[:3])}")
+        if names and len(names[-1]) > MAX_KEY_LENGTH:
             raise ConfigError(
                 f"has a key of {len(names[-1])} characters, {names[-1][:20]}...: use "
-                f"at most {LONGEST_KEY}"
+                f"at most {MAX_KEY_LENGTH}"
             )
     return table
 
 
-def _deep(where: str) -> ConfigError:
+def _nesting_error(where: str) -> ConfigError:
     return ConfigError(
-        f"has values nested more than {DEEPEST} levels deep{where}: reduce the nesting"
+        f"has values nested more than {MAX_DEPTH} levels deep{where}: reduce the nesting"
     )
 
 
 def _walk(table: dict[str, Any]) -> Iterator[tuple[tuple[str, ...], int]]:
     """Yield the key path and depth of every table and list, without recursion."""
-    left: list[tuple[tuple[str, ...], int, Any]] = [((), 0, table)]
-    while left:
-        names, depth, value = left.pop()
+    stack: list[tuple[tuple[str, ...], int, Any]] = [((), 0, table)]
+    while stack:
+        names, depth, value = stack.pop()
         yield names, depth
-        if depth > DEEPEST:
+        if depth > MAX_DEPTH:
             return
         items = value.items() if isinstance(value, dict) else ((None, v) for v in value)
         for key, item in items:
             inner = names if key is None else (*names, key)
             if isinstance(item, dict | list):
-                left.append((inner, depth + 1, item))
-            elif key is not None and len(key) > LONGEST_KEY:
+                stack.append((inner, depth + 1, item))
+            elif key is not None and len(key) > MAX_KEY_LENGTH:
                 yield inner, depth
 
 
-def _found(pattern: re.Pattern[str], text: str) -> str:
+def _locate_match(pattern: re.Pattern[str], text: str) -> str:
     """Describe the key and line at which a pattern first matches; empty if none."""
     match = pattern.search(text)
     if match is None:
         return ""
     before = text[: match.start() + 1]
-    keys, headers = list(KEY.finditer(before)), list(HEADER.finditer(before))
-    names = [found[-1][1].strip()[:LONGEST_KEY] for found in (headers, keys) if found]
+    keys, headers = list(TOML_KEY.finditer(before)), list(TOML_HEADER.finditer(before))
+    names = [
+        matches[-1][1].strip()[:MAX_KEY_LENGTH]
+        for matches in (headers, keys)
+        if matches
+    ]
     key = f" in {'.'.join(names)}" if names else ""
-    return f"{key} at line {_line(before)}"
+    return f"{key} at line {_line_number(before)}"
 
 
-def _place(before: str) -> str:
+def _format_position(before: str) -> str:
     column = len(before.rpartition("\n")[2]) + 1
-    return f"line {_line(before)}, column {column}"
+    return f"line {_line_number(before)}, column {column}"
 
 
-def _line(before: str) -> int:
+def _line_number(before: str) -> int:
     return before.count("\n") + 1
 
 
-def _drained(path: Path, limit: int) -> bytes:
+def _read_pipe(path: Path, limit: int) -> bytes:
     """Read from a pipe until all its writers have closed it."""
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         poll = select.poll()
         poll.register(descriptor, select.POLLIN)
         content = b""
-        while poll.poll(1e3 * SILENCE):
-            piece = os.read(descriptor, limit + 1 - len(content))
-            content += piece
+        while poll.poll(1e3 * PIPE_TIMEOUT_SECONDS):
+            chunk = os.read(descriptor, limit + 1 - len(content))
+            content += chunk
             if len(content) > limit:
                 raise OSError(errno.EFBIG, f"it has more than {limit} bytes", str(path))
-            if not piece:
+            if not chunk:
                 return content
     finally:
         os.close(descriptor)
-    raise OSError(errno.ETIMEDOUT, f"no data received for {SILENCE:g} s", str(path))
+    raise OSError(
+        errno.ETIMEDOUT, f"no data received for {PIPE_TIMEOUT_SECONDS:g} s", str(path)
+    )

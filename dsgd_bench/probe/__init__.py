@@ -94,7 +94,7 @@ class Probe:
         """Return the reason why this rank cannot take part, or "" if it can."""
         largest, output = max(self._options.sizes), self._options.output
         need = VECTORS_HELD * self._per_node * largest
-        host = provenance.host()
+        host = provenance.describe_host()
         if need > MEMORY_SHARE * (host.memory_limit or host.memory_bytes):
             return (
                 f"{self._per_node} ranks on a node need {need / GIB:.3g} GiB for "
@@ -244,7 +244,7 @@ class Probe:
         times: dict[str, GradientTime],
     ) -> Profile:
         origin = self._fabric.describe()
-        family, _ = mpi_bugs.identify(origin["mpi_library"])
+        family, _ = mpi_bugs.identify_library(origin["mpi_library"])
         measured = {
             who: {name: one.measured() for name, one in all_.items() if one.samples}
             for who, all_ in series.items()

@@ -113,7 +113,7 @@ def remedies(busy: Busy, family: str) -> tuple[str, ...]:
     busy : Busy
         Results of the progress test.
     family : str
-        Family of the MPI library, one of `mpi_bugs.LIBRARIES`.
+        Family of the MPI library, one of `mpi_bugs.VERSION_PATTERNS`.
     """
     said = []
     for pair, flavors in busy.items():

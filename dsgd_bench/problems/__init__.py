@@ -82,7 +82,10 @@ def make(spec: ProblemSpec, seed: int, *, device: Device = HOST) -> Problem:
                 f"{_suggestion(name, known)}"
             )
     return PROBLEMS[spec.kind](
-        **input_files.located(spec.settings), dtype=spec.dtype, seed=seed, device=device
+        **input_files.apply_redirects(spec.settings),
+        dtype=spec.dtype,
+        seed=seed,
+        device=device,
     )
 
 

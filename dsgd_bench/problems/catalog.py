@@ -203,7 +203,7 @@ def _check_extracted(
 def _locate(directory: Path, file: PublishedFile) -> Path | None:
     """Return the path of a file in `directory` or its `CIFAR_FOLDER`, or None."""
     paths = (directory / file.name, directory / CIFAR_FOLDER / file.name)
-    return next(filter(user_text.is_there, paths), None)
+    return next(filter(user_text.exists, paths), None)
 
 
 def _read_file(path: Path, limit: int) -> bytes:

@@ -186,7 +186,7 @@ def load_libsvm(path: Path, dtype: np.dtype[Any]) -> LabeledData:
     ConfigError
         If the file is missing or invalid.
     """
-    return _cached_libsvm(path, dtype, input_files.version(path))
+    return _cached_libsvm(path, dtype, input_files.change_key(path))
 
 
 @lru_cache(maxsize=1)

@@ -31,7 +31,7 @@ class LibsvmLines(io.RawIOBase):
 
     def __init__(self, file: BinaryIO) -> None:
         super().__init__()
-        self._file = file_types.decompressing(file)
+        self._file = file_types.open_decompressed(file)
         self.number, self.line = 0, b""
 
     def __iter__(self) -> Iterator[bytes]:
@@ -73,7 +73,7 @@ def _check_text(head: bytes) -> None:
     if kind := file_types.describe(head):
         raise NotTextError(kind)
     encoding = next(
-        (name for mark, name in user_text.MARKS if head.startswith(mark)), ""
+        (name for mark, name in user_text.BYTE_ORDER_MARKS if head.startswith(mark)), ""
     )
     if encoding:
         raise NotTextError(f"is {encoding}: save it as UTF-8")

@@ -2,7 +2,7 @@
 
 from dsgd_bench.config.plugin_facts import algorithm_plugins
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.plugins import loader
 from dsgd_bench.trace import Trace
 
@@ -31,6 +31,6 @@ def permit_plugins(trace: Trace, *, run_plugins: bool) -> None:
         if not run_plugins:
             raise ConfigError(
                 f"replaying {trace.path} executes the plug-in {name} "
-                f"({plain(source.place)}): pass --run-plugins if you trust its author"
+                f"({printable(source.place)}): pass --run-plugins if you trust its author"
             )
         loader.trust({digest: source})

@@ -51,7 +51,7 @@ def replay(record: Record, network: NetworkSpec, change: Change) -> Trace:
             resumes=False,
             together=together,
         )
-        simulation.world_of(trial, problem).run(work)
+        simulation.build_world(trial, problem).run(work)
         return trace.open_trace(trace.write_trace(folder, together.shards))
 
 

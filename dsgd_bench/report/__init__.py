@@ -13,9 +13,9 @@ import numpy as np
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.errors import TraceError
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.io.files import write_text
-from dsgd_bench.io.trial_folder import Outcome
+from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report import brief, verdict
 from dsgd_bench.report.collect import collect
 from dsgd_bench.report.export import fom, mllog, summary_files
@@ -93,13 +93,13 @@ class Report:
             parts += [*verification.render_text(study.verified, width)]
             parts += [*expectations.render_text(study.answers, width), ""]
         for title, table, notes in supplementary.sections(self.studies):
-            parts += [plain(f"{title}:"), renderers.render_text(table, width)]
+            parts += [printable(f"{title}:"), renderers.render_text(table, width)]
             parts += [*(_wrap_warning(note, width, "  ") for note in notes), ""]
         for study in self.studies:
             if len(self.studies) > 1 and study.verdicts:
-                parts.append(plain(f"{study.name}:"))
+                parts.append(printable(f"{study.name}:"))
             parts += brief.format_verdicts(study, width)
-        return "\n".join([*parts, *self._closing_lines(width), plain(self.command)])
+        return "\n".join([*parts, *self._closing_lines(width), printable(self.command)])
 
     def brief(self, *, columns: int | None = None) -> str:
         """Return the short report: sorted tables, warnings, verdicts, the page's path.
@@ -111,7 +111,7 @@ class Report:
         """
         width = renderers.terminal_width() if columns is None else columns
         parts = [*brief.render(self.studies, width), *self._closing_lines(width)]
-        return "\n".join([*parts, plain(f"details: {self.command} --verbose")])
+        return "\n".join([*parts, printable(f"details: {self.command} --verbose")])
 
     def summary(self, *, columns: int | None = None) -> str:
         """Return only the tables of `terminal`, their warnings and the verdicts."""
@@ -131,7 +131,9 @@ class Report:
     def _closing_lines(self, width: int) -> list[str]:
         """Return the remarks, and the path of the page if it was written."""
         remarks = [_wrap_warning(remark, width) for remark in self.remarks]
-        pages = [plain(f"report: {file}") for file in self.files if file.name == PAGE]
+        pages = [
+            printable(f"report: {file}") for file in self.files if file.name == PAGE
+        ]
         return [*remarks, "", *pages] if remarks else pages
 
     def write(
@@ -235,10 +237,12 @@ class Report:
             verified = [each for each in verified if each.trial_id in ids]
             outcomes = [(trial, state) for trial, state in outcomes if trial in ids]
             outcomes += [
-                (trial, Outcome.MISSING) for trial in ids if trial not in dict(outcomes)
+                (trial, TrialOutcome.MISSING)
+                for trial in ids
+                if trial not in dict(outcomes)
             ]
         outcomes = [
-            (trial, Outcome.FAILED if trial in failed else outcome)
+            (trial, TrialOutcome.FAILED if trial in failed else outcome)
             for trial, outcome in outcomes
         ]
         return StudyStatus(self, tuple(runs), tuple(verified), tuple(outcomes))
@@ -268,12 +272,12 @@ class StudyStatus:
     @property
     def crashed(self) -> bool:
         """Whether a trial has failed to run."""
-        return any(state == Outcome.FAILED for _, state in self.states)
+        return any(state == TrialOutcome.FAILED for _, state in self.states)
 
     @property
     def invalid(self) -> bool:
         """Whether any finished trial fails verification or is unreadable."""
-        unreadable = any(state == Outcome.UNREADABLE for _, state in self.states)
+        unreadable = any(state == TrialOutcome.UNREADABLE for _, state in self.states)
         return unreadable or any(trial.failed for trial in self.verified)
 
     @property
@@ -345,10 +349,10 @@ def _format_results(study: StudyReport, width: int) -> list[str]:
     ]
     return [
         *brief.format_control_warning(study, width),
-        plain(study.heading),
+        printable(study.heading),
         renderers.render_text(study.results, width),
         *(
-            plain(n) if len(n) <= width else _wrap_warning(n, width, "")
+            printable(n) if len(n) <= width else _wrap_warning(n, width, "")
             for n in study.notes
         ),
         *(_wrap_warning(warning.text, width) for warning in warnings),

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.expectations.findings import FAILS
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.report import verdict
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import renderers, results, supplementary, verification
@@ -134,7 +134,7 @@ def _columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:
 
 
 def _label(config: ConfigSummary) -> str:
-    return plain(config.algorithm) + " (control)" * config.is_control
+    return printable(config.algorithm) + " (control)" * config.is_control
 
 
 def _epoch_cell(config: ConfigSummary) -> str:

@@ -17,7 +17,7 @@ from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import DsgdError, TraceError
 from dsgd_bench.host import provenance
-from dsgd_bench.io.trial_folder import Outcome, TrialFolder
+from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.spec.job import Job
 from dsgd_bench.trace import Trace, open_trace, read_fabric, trials
 from dsgd_bench.trace.reading import translate_errors
@@ -48,7 +48,7 @@ class CollectedTrials:
     unidentified : list of (TrialFolder, str)
         Folder and failure reason of each failed trial whose settings cannot be read.
         These trials have no entry in `rows`.
-    states : dict of TrialFolder to Outcome
+    states : dict of TrialFolder to TrialOutcome
         Outcome of each trial: ``finished``, ``failed``, ``unreadable``, ``stopped`` or
         ``missing``.
     ids : dict of TrialFolder to str
@@ -67,7 +67,7 @@ class CollectedTrials:
     unreadable: list[tuple[Path, str]] = field(default_factory=list)
     unfinished: list[TrialFolder] = field(default_factory=list)
     unidentified: list[tuple[TrialFolder, str]] = field(default_factory=list)
-    states: dict[TrialFolder, Outcome] = field(default_factory=dict)
+    states: dict[TrialFolder, TrialOutcome] = field(default_factory=dict)
     ids: dict[TrialFolder, str] = field(default_factory=dict)
     traces: dict[str, Path] = field(default_factory=dict)
     duplicates: list[TrialFolder] = field(default_factory=list)
@@ -106,13 +106,13 @@ def collect(folder: Path, ids: Collection[str] | None = None) -> list[CollectedT
         )
         collected.states[trial] = state
         collected.ids[trial] = identifier
-        if state == Outcome.FINISHED:
+        if state == TrialOutcome.FINISHED:
             _add_finished(collected, trial, trace)
-        elif state == Outcome.FAILED:
+        elif state == TrialOutcome.FAILED:
             _add_crashed(collected, trial, trace)
         else:
             collected.unfinished.append(trial)
-    ended = {Outcome.FINISHED, Outcome.FAILED, Outcome.UNREADABLE}
+    ended = {TrialOutcome.FINISHED, TrialOutcome.FAILED, TrialOutcome.UNREADABLE}
     if not any(ended & set(study.states.values()) for study in studies.values()):
         raise TraceError(_no_results_message(folder, list(studies.values())))
     for collected in studies.values():
@@ -147,15 +147,17 @@ def _add_finished(
     except DsgdError as error:
         problem = " ".join(str(error).split())
         collected.unreadable.append((path, problem))
-        collected.states[folder] = Outcome.UNREADABLE
+        collected.states[folder] = TrialOutcome.UNREADABLE
         _add_from_job_file(collected, folder, status="unreadable", reason=problem)
         return
     if _exclude_if_duplicate(collected, folder, run.trial.id):
         return
     if run.status == "crashed":  # the trace overrides the folder's marker file
-        collected.states[folder] = Outcome.FAILED
+        collected.states[folder] = TrialOutcome.FAILED
     with suppress(DsgdError):  # job file of another version; the trace is sufficient
-        run = replace(run, machine=provenance.texts(Job.read(folder.job).machine))
+        run = replace(
+            run, machine=provenance.format_settings(Job.read(folder.job).machine)
+        )
     collected.rows.append(run)
     collected.traces[run.trial.id] = path
     collected.verified.append(verified)

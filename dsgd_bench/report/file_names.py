@@ -33,7 +33,7 @@ def is_unrelated_file(path: Path) -> bool:
     missing or unreadable file gives False, leaving any error to the subsequent write.
     """
     try:
-        beginning = files.read_beginning(path)
+        beginning = files.read_head(path)
     except OSError:
         return False
     return bool(beginning) and not FILE_SIGNATURES[path.name].match(beginning)

@@ -8,16 +8,18 @@ from dsgd_bench.analysis.recorded_series import (
     ending_before,
     starting_after,
 )
-from dsgd_bench.host.links import Links
-from dsgd_bench.io.escape import plain
+from dsgd_bench.host.links import HostLinks
+from dsgd_bench.io.escape import printable
 from dsgd_bench.report.evidence import WarningContext
 from dsgd_bench.report.tables.numbers import format_number
 
 
 def check_unknown_link_hosts(context: WarningContext) -> Iterator[str]:
     """Warn about hosts that have links in the machine file but ran no rank."""
-    all_links = [links for run in context.rows if (links := Links.of(run.provenance))]
-    unknown = sorted({plain(name) for links in all_links for name in links.unknown})
+    all_links = [
+        links for run in context.rows if (links := HostLinks.of(run.provenance))
+    ]
+    unknown = sorted({printable(name) for links in all_links for name in links.unknown})
     if unknown:
         yield (
             f"The machine file lists links for {', '.join(unknown)}, where no rank of"

@@ -14,7 +14,7 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.servers import ServerLoad
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.host import placement
-from dsgd_bench.io.trial_folder import Outcome, TrialFolder
+from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.report import provenance_warnings, verdict, warnings
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.evidence import WarningContext
@@ -46,7 +46,7 @@ class StudyReport:
         Verification result of each finished trial.
     folder : Path
         The study's results folder.
-    states : mapping of TrialFolder to Outcome
+    states : mapping of TrialFolder to TrialOutcome
         Outcome of each trial; see `CollectedTrials`.
     ids : mapping of TrialFolder to str
         Trial id of each folder in `states`.
@@ -65,7 +65,7 @@ class StudyReport:
     answers: tuple[ExpectationResult, ...] = ()
     verified: tuple[TrialVerification, ...] = ()
     folder: Path = Path()
-    states: Mapping[TrialFolder, Outcome] = field(default_factory=dict)
+    states: Mapping[TrialFolder, TrialOutcome] = field(default_factory=dict)
     ids: Mapping[TrialFolder, str] = field(default_factory=dict)
     traces: Mapping[str, Path] = field(default_factory=dict)
     verdicts: tuple[Verdict, ...] = ()
@@ -170,7 +170,7 @@ class StudyReport:
         for group in self.groups:
             for run in group.rows:
                 facts = provenance_warnings.flatten_provenance(run.provenance)
-                placements = placement.lines(run.origin.placement)
+                placements = placement.describe_nodes(run.origin.placement)
                 facts |= {f"node {host}": text for host, text in placements.items()}
                 for name, value in facts.items():
                     values.setdefault(name, Counter())[value] += 1

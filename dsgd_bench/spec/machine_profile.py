@@ -12,7 +12,7 @@ from msgspec import Struct, structs
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, user_text
-from dsgd_bench.io.escape import utf8
+from dsgd_bench.io.escape import valid_utf8
 from dsgd_bench.spec.network import (
     AllReduceSpec,
     CodecSpec,
@@ -319,7 +319,7 @@ class Profile(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
         ConfigError
             If it cannot be written.
         """
-        content = utf8(msgspec.to_builtins(self))
+        content = valid_utf8(msgspec.to_builtins(self))
         text = msgspec.json.format(msgspec.json.encode(content), indent=1)
         try:
             files.write_bytes(path, text + b"\n")

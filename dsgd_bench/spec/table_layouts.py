@@ -1,6 +1,6 @@
 """Columns and valid values of the tables of speeds, rates and cables."""
 
-from dsgd_bench.io.user_table import Column, Layout
+from dsgd_bench.io.user_table import InputColumn, InputLayout
 from dsgd_bench.spec.ranges import FASTEST, SLOWEST
 
 LATEST_SECONDS = 1e9
@@ -9,31 +9,31 @@ LATEST_SECONDS = 1e9
 LARGEST_FACTOR = 1e4
 """Largest slowdown factor."""
 
-SECONDS = Column(
+SECONDS = InputColumn(
     ("seconds",),
-    most=LATEST_SECONDS,
+    maximum=LATEST_SECONDS,
     expected="seconds since the start of the run (from Unix timestamps, subtract the "
     "first one)",
 )
-RANK = Column(("rank",), "integer", most=1e9, expected="a rank, counted from 0")
-NODE = Column(("node",), "integer", most=1e9, expected="a node, counted from 0")
-FACTOR = Column(
+RANK = InputColumn(("rank",), "integer", maximum=1e9, expected="a rank, counted from 0")
+NODE = InputColumn(("node",), "integer", maximum=1e9, expected="a node, counted from 0")
+FACTOR = InputColumn(
     ("factor",),
-    least=1.0,
-    most=LARGEST_FACTOR,
+    minimum=1.0,
+    maximum=LARGEST_FACTOR,
     expected=f"a slowdown factor from 1 to {LARGEST_FACTOR:g}",
 )
 
 _BIT_RATE = f"bit/s from {SLOWEST:g} to {FASTEST:g}"
-RATE = Column(("rate",), least=SLOWEST, most=FASTEST, expected=_BIT_RATE)
-CABLE_RATE = Column(
-    ("rate",), least=SLOWEST, most=FASTEST, expected=_BIT_RATE, optional=True
+RATE = InputColumn(("rate",), minimum=SLOWEST, maximum=FASTEST, expected=_BIT_RATE)
+CABLE_RATE = InputColumn(
+    ("rate",), minimum=SLOWEST, maximum=FASTEST, expected=_BIT_RATE, optional=True
 )
 
 _END = "the number of a node or the name of a switch"
-FROM = Column(("from", "source"), "label", expected=_END)
-TO = Column(("to", "target"), "label", expected=_END)
+FROM = InputColumn(("from", "source"), "label", expected=_END)
+TO = InputColumn(("to", "target"), "label", expected=_END)
 
-SPEEDS = Layout((SECONDS, RANK, FACTOR), "60,3,4")
-RATES = Layout((SECONDS, NODE, RATE), "60,3,1e9")
-CABLES = Layout((FROM, TO, CABLE_RATE), "0-15,leaf0,10e9")
+SPEEDS = InputLayout((SECONDS, RANK, FACTOR), "60,3,4")
+RATES = InputLayout((SECONDS, NODE, RATE), "60,3,1e9")
+CABLES = InputLayout((FROM, TO, CABLE_RATE), "0-15,leaf0,10e9")

@@ -8,7 +8,7 @@ from dsgd_bench.host.shared_memory import MIB, SHM
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
 
-RANK_BYTES = 8 * MIB
+SHARED_BYTES_PER_RANK = 8 * MIB
 """Shared memory per rank that the MPICH 5 wheel needs in addition to RMA windows.
 
 1 MiB is in a file of MPICH itself and the rest in UCX files. Measured with file systems
@@ -17,27 +17,33 @@ with slightly too little of a segmentation fault. Open MPI 5 needs less, and kee
 running if it is not available.
 """
 
-DIED_OF_IT = {7: "SIGBUS", 11: "SIGSEGV", 15: "SIGTERM"}
+FULL_SHM_SIGNALS = {7: "SIGBUS", 11: "SIGSEGV", 15: "SIGTERM"}
 """Signals that kill ranks when ``/dev/shm`` is full.
 
 Ranks that access the unbacked memory get SIGBUS or SIGSEGV. The launcher then sends
 SIGTERM to the other ranks, and may report that signal instead.
 """
 
-COMPLAINTS = ("not enough space for /dev/shm", "Bus error", "No space left on device")
+FULL_SHM_MESSAGES = (
+    "not enough space for /dev/shm",
+    "Bus error",
+    "No space left on device",
+)
 """Messages that MPI libraries print when ``/dev/shm`` is full."""
 
 
-def crowding(ranks: int, machine: Machine) -> str:
+def oversubscription_warning(ranks: int, machine: Machine) -> str:
     """Return a warning if the ranks would oversubscribe the cores, else "".
 
-    CPU quotas of cgroups are taken into account. See `launch.shares_cores` for the
-    cases that cannot be detected.
+    CPU quotas of cgroups are taken into account. See `launch.oversubscribes_cores` for
+    the cases that cannot be detected.
     """
-    if not launch.shares_cores(ranks, machine):
+    if not launch.oversubscribes_cores(ranks, machine):
         return ""
     cores = provenance.usable_cores()
-    quota = f" (cgroup CPU quota: {cores:g})" if cores < provenance.cores() else ""
+    quota = (
+        f" (cgroup CPU quota: {cores:g})" if cores < provenance.physical_cores() else ""
+    )
     return (
         f"{ranks} ranks on {cores:g} cores{quota}: the cores are oversubscribed; use "
         "at most one rank per core for reliable timings"
@@ -49,20 +55,21 @@ def shared_memory_needed(ranks: int, model_bytes: int = 0) -> int:
 
     Each rank needs the MPI library's own segments and one model-sized RMA window.
     """
-    return ranks * (RANK_BYTES + model_bytes)
+    return ranks * (SHARED_BYTES_PER_RANK + model_bytes)
 
 
-def too_little_shared_memory(
-    ranks: int, model_bytes: int = 0, folder: Path = SHM
-) -> str:
+def shared_memory_warning(ranks: int, model_bytes: int = 0, folder: Path = SHM) -> str:
     """Return a warning if ``/dev/shm`` is too small for the ranks, else ""."""
-    need, left = shared_memory_needed(ranks, model_bytes), shared_memory.left(folder)
-    if left is None or left >= need:
+    needed, free = (
+        shared_memory_needed(ranks, model_bytes),
+        shared_memory.free_bytes(folder),
+    )
+    if free is None or free >= needed:
         return ""
-    return f"{ranks} ranks on one host {shared_memory.short_of(need, left, folder)}"
+    return f"{ranks} ranks on one host {shared_memory.shortage_message(needed, free, folder)}"
 
 
-def killed_by_memory(status: int, said: Iterable[str]) -> bool:
+def indicates_full_shared_memory(status: int, output: Iterable[str]) -> bool:
     """Return whether a failure has the symptoms of exhausted shared memory.
 
     Parameters
@@ -70,9 +77,11 @@ def killed_by_memory(status: int, said: Iterable[str]) -> bool:
     status : int
         Exit status of the launcher. Depending on the launcher, a rank killed by signal
         N is reported as -N, 128 + N or N.
-    said : iterable of str
+    output : iterable of str
         Output lines of the ranks and the launcher.
     """
     signal = -status if status < 0 else status % 128
-    text = "\n".join(said)
-    return signal in DIED_OF_IT or any(word in text for word in COMPLAINTS)
+    text = "\n".join(output)
+    return signal in FULL_SHM_SIGNALS or any(
+        message in text for message in FULL_SHM_MESSAGES
+    )

@@ -26,28 +26,28 @@ from dsgd_bench.host import (
     provenance,
     shared_memory,
 )
-from dsgd_bench.host.placement import Arranged
+from dsgd_bench.host.placement import RankPlacement
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import capacity, launch, rank_process
 
-GOOD, NOTE, BAD = "ok", "note", "bad"
-ANSWER = "DSGD_BENCH_DOCTOR "
+OK, NOTE, BAD = "ok", "note", "bad"
+RESULT_PREFIX = "DSGD_BENCH_DOCTOR "
 GIB, MIB = 2**30, 2**20
 LARGE_MESSAGE_BYTES = 2 * MIB
 """Size of a test all-reduce, large enough for the rendezvous and single-copy paths."""
 
 
 @dataclass(frozen=True)
-class Finding:
+class Diagnostic:
     """One line of the diagnosis: the item checked, the result and a verdict."""
 
-    what: str
-    found: str
+    item: str
+    detail: str
     verdict: str
 
 
-class Answer(msgspec.Struct, frozen=True):
+class MpiDiagnostics(msgspec.Struct, frozen=True):
     """Results of the MPI test job, which rank 0 prints as JSON.
 
     Attributes
@@ -59,7 +59,7 @@ class Answer(msgspec.Struct, frozen=True):
         Path of the loaded MPI library.
     cores : int or float
         Total number of cores available to the ranks of one node.
-    placement : list of Arranged
+    placement : list of RankPlacement
         Placement of each rank, indexed by rank.
     environment : dict of str to str
         MPI-related environment variables of rank 0, with secrets redacted.
@@ -76,144 +76,153 @@ class Answer(msgspec.Struct, frozen=True):
     thread_level: str
     libmpi_path: str | None
     cores: int | float
-    placement: list[Arranged]
+    placement: list[RankPlacement]
     environment: dict[str, str]
     progress: preflight.PreflightResult
     known_bugs: list[str]
     cma_forbidden: bool = False
 
 
-def examine(machine: Machine, ranks: int) -> list[Finding]:
+def diagnose(machine: Machine, ranks: int) -> list[Diagnostic]:
     """Examine this machine with a job of `ranks` ranks."""
-    return [*_here(machine, ranks), *_in_job(machine, ranks)]
+    return [*_check_host(machine, ranks), *_check_mpi_job(machine, ranks)]
 
 
-def _here(machine: Machine, ranks: int) -> list[Finding]:
-    cores, usable = provenance.cores(), provenance.usable_cores()
-    cpus = len(provenance.host().cpus_allowed)
+def _check_host(machine: Machine, ranks: int) -> list[Diagnostic]:
+    cores, usable = provenance.physical_cores(), provenance.usable_cores()
+    cpus = len(provenance.describe_host().cpus_allowed)
     threads = machine.threads_per_rank
-    said = f"{cores} cores and {cpus} hardware threads available"
+    detail = f"{cores} cores and {cpus} hardware threads available"
     if usable < cores:
-        said += f"; the cgroup CPU quota is {usable:g} cores"
+        detail += f"; the cgroup CPU quota is {usable:g} cores"
     return [
-        Finding("python", f"{sys.version.split()[0]} at {sys.executable}", GOOD),
-        Finding("cores", said, NOTE if usable < cores else GOOD),
-        _memory(),
-        _shared_memory(ranks),
-        Finding("BLAS threads", f"{threads} per rank, set for every rank", GOOD),
-        _hdf5(),
-        _gpu(),
-        _energy(),
+        Diagnostic("python", f"{sys.version.split()[0]} at {sys.executable}", OK),
+        Diagnostic("cores", detail, NOTE if usable < cores else OK),
+        _check_memory(),
+        _check_shared_memory(ranks),
+        Diagnostic("BLAS threads", f"{threads} per rank, set for every rank", OK),
+        _check_hdf5(),
+        _check_gpu(),
+        _check_energy(),
     ]
 
 
-def _energy() -> Finding:
-    why_not = energy.why_not()
-    return Finding(
+def _check_energy() -> Diagnostic:
+    reason = energy.unavailable_reason()
+    return Diagnostic(
         "energy",
-        why_not or ("energy counters are available"),
-        NOTE if why_not else GOOD,
+        reason or ("energy counters are available"),
+        NOTE if reason else OK,
     )
 
 
-def _memory() -> Finding:
-    left, limit = environment.available_memory(), cgroups.memory_limit()
-    said = "unknown" if left is None else f"{left / GIB:.1f} GiB available"
+def _check_memory() -> Diagnostic:
+    available, limit = environment.available_memory(), cgroups.memory_limit()
+    detail = "unknown" if available is None else f"{available / GIB:.1f} GiB available"
     if limit is not None:
-        said += f"; the cgroup memory limit is {limit / GIB:.1f} GiB"
-    return Finding("memory", said, GOOD)
+        detail += f"; the cgroup memory limit is {limit / GIB:.1f} GiB"
+    return Diagnostic("memory", detail, OK)
 
 
-def _shared_memory(ranks: int) -> Finding:
+def _check_shared_memory(ranks: int) -> Diagnostic:
     """Compare what ranks need in ``/dev/shm`` with what is there."""
-    left, need = shared_memory.left(), capacity.shared_memory_needed(ranks)
-    if left is None:
-        return Finding("shared memory", f"{shared_memory.SHM} does not exist", NOTE)
-    if lack := capacity.too_little_shared_memory(ranks):
-        return Finding("shared memory", lack, NOTE)  # the test job may still succeed
-    said = (
-        f"{left / MIB:.0f} MiB free in {shared_memory.SHM}; {ranks} ranks need about "
+    free, needed = shared_memory.free_bytes(), capacity.shared_memory_needed(ranks)
+    if free is None:
+        return Diagnostic("shared memory", f"{shared_memory.SHM} does not exist", NOTE)
+    if warning := capacity.shared_memory_warning(ranks):
+        return Diagnostic(
+            "shared memory", warning, NOTE
+        )  # the test job may still succeed
+    detail = (
+        f"{free / MIB:.0f} MiB free in {shared_memory.SHM}; {ranks} ranks need about "
     )
-    return Finding("shared memory", f"{said}{need / MIB:.0f} MiB + RMA windows", GOOD)
+    return Diagnostic(
+        "shared memory", f"{detail}{needed / MIB:.0f} MiB + RMA windows", OK
+    )
 
 
-def _gpu() -> Finding:
+def _check_gpu() -> Diagnostic:
     """Describe the GPU that `compute.device = "cuda"` would use on this machine."""
     if find_spec("cupy") is None:
-        return Finding("GPU", "CuPy is not installed: ranks compute on the CPU", GOOD)
+        return Diagnostic("GPU", "CuPy is not installed: ranks compute on the CPU", OK)
     try:
-        place = arrays.get_device("cuda")
-        with place.guard(0):
-            gpu = place.describe()
+        device = arrays.get_device("cuda")
+        with device.guard(0):
+            gpu = device.describe()
     except (ConfigError, GpuError) as error:
-        return Finding("GPU", str(error), NOTE)
+        return Diagnostic("GPU", str(error), NOTE)
     mps = (
         ("is running")
         if gpu["mps"]
         else ("is not running, so ranks that share a GPU are time-sliced")
     )
-    return Finding(
+    return Diagnostic(
         "GPU",
         f"{gpu['name']}, {gpu['memory'] / 2**30:.0f} GiB, CuPy {gpu['cupy']}; the "
         f"Multi-Process Service {mps}",
-        GOOD,
+        OK,
     )
 
 
-def _hdf5() -> Finding:
+def _check_hdf5() -> Diagnostic:
     from dsgd_bench import trace
 
     version, parallel = trace.hdf5_build()
     kind = "parallel" if parallel else "serial (parallel HDF5 is not needed)"
-    return Finding("HDF5", f"{version}, {kind}", GOOD)
+    return Diagnostic("HDF5", f"{version}, {kind}", OK)
 
 
-def _in_job(machine: Machine, ranks: int) -> list[Finding]:
+def _check_mpi_job(machine: Machine, ranks: int) -> list[Diagnostic]:
     """Launch the MPI test job and return its findings."""
-    answers: list[Answer] = []
-    complaints: list[str] = []
+    results: list[MpiDiagnostics] = []
+    output: list[str] = []
 
     def listen(line: str) -> None:
-        if line.startswith(ANSWER):
+        if line.startswith(RESULT_PREFIX):
             # msgspec's JSON decoder rejects names that are not valid UTF-8
-            written = json.loads(line.removeprefix(ANSWER))
-            answers.append(msgspec.convert(written, Answer))
+            decoded = json.loads(line.removeprefix(RESULT_PREFIX))
+            results.append(msgspec.convert(decoded, MpiDiagnostics))
         else:
-            complaints.append(line)
+            output.append(line)
 
-    ask = ["doctor-rank", str(ranks), machine.progress]
+    arguments = ["doctor-rank", str(ranks), machine.progress]
     try:
-        launcher = launch.find(machine.launcher[0], sys.executable)
-        status = rank_process.start(machine, ranks, ask, listen)
+        launcher = launch.find_launcher(machine.launcher[0], sys.executable)
+        status = rank_process.launch_subcommand(machine, ranks, arguments, listen)
     except LaunchError as error:
-        return [Finding("launcher", str(error), BAD)]
-    found = [Finding("launcher", f"{launcher} ({launch.family(launcher)})", GOOD)]
-    if status or not answers:
-        said = next((line for line in complaints if "dsgd-bench:" in line), None)
-        said = said or " ".join(complaints[-3:]) or "no output"
-        if capacity.killed_by_memory(status, complaints):
-            said = capacity.too_little_shared_memory(ranks) or said
-        said = cma.explain_failure(complaints) or said
-        return [*found, Finding("ranks", f"exit status {status}: {said}", BAD)]
-    return [*found, *_judge(answers[0], ranks)]
-
-
-def _judge(answer: Answer, ranks: int) -> list[Finding]:
-    path = answer.libmpi_path or "unknown"
-    findings = [
-        Finding("ranks", f"{ranks} started in one MPI job", GOOD),
-        Finding(
-            "MPI library",
-            f"{answer.mpi_library}, standard {answer.mpi_version}, at {path}",
-            GOOD,
-        ),
-        Finding("thread level", answer.thread_level, GOOD),
-        *_judge_library(answer),
-        *_judge_placement(answer.placement, answer.cores),
+        return [Diagnostic("launcher", str(error), BAD)]
+    diagnostics = [
+        Diagnostic("launcher", f"{launcher} ({launch.mpi_family(launcher)})", OK)
     ]
-    for where, pair in answer.progress.pairs.items():
-        for name, found in pair.operations.items():
-            how = {
+    if status or not results:
+        cause = next((line for line in output if "dsgd-bench:" in line), None)
+        cause = cause or " ".join(output[-3:]) or "no output"
+        if capacity.indicates_full_shared_memory(status, output):
+            cause = capacity.shared_memory_warning(ranks) or cause
+        cause = cma.explain_failure(output) or cause
+        return [
+            *diagnostics,
+            Diagnostic("ranks", f"exit status {status}: {cause}", BAD),
+        ]
+    return [*diagnostics, *_check_mpi_results(results[0], ranks)]
+
+
+def _check_mpi_results(result: MpiDiagnostics, ranks: int) -> list[Diagnostic]:
+    path = result.libmpi_path or "unknown"
+    diagnostics = [
+        Diagnostic("ranks", f"{ranks} started in one MPI job", OK),
+        Diagnostic(
+            "MPI library",
+            f"{result.mpi_library}, standard {result.mpi_version}, at {path}",
+            OK,
+        ),
+        Diagnostic("thread level", result.thread_level, OK),
+        *_check_library(result),
+        *_check_placement(result.placement, result.cores),
+    ]
+    for locality, pair in result.progress.pairs.items():
+        for name, progress in pair.operations.items():
+            description = {
                 "passive": "progresses while the target rank computes",
                 "with-thread": (
                     "progresses while the target rank computes, using the progress "
@@ -223,83 +232,95 @@ def _judge(answer: Answer, ranks: int) -> list[Finding]:
                     "no asynchronous RMA progress: blocks while the target rank "
                     "computes; set progress = 'thread' in the machine file"
                 ),
-            }[found.verdict]
-            findings.append(
-                Finding(
-                    f"{name}, {where.replace('_', ' ')}",
-                    f"{how} ({found.seconds * 1e3:.3g} ms)",
-                    BAD if found.verdict == preflight.WAITS else GOOD,
+            }[progress.verdict]
+            diagnostics.append(
+                Diagnostic(
+                    f"{name}, {locality.replace('_', ' ')}",
+                    f"{description} ({progress.seconds * 1e3:.3g} ms)",
+                    BAD if progress.verdict == preflight.WAITS else OK,
                 )
             )
-    return findings
+    return diagnostics
 
 
-def _judge_library(answer: Answer) -> list[Finding]:
+def _check_library(result: MpiDiagnostics) -> list[Diagnostic]:
     """Check the MPI library: shadowing of the site's MPI, CMA and known bugs."""
-    findings = []
-    if hidden := environment.shadowed(answer.libmpi_path, answer.environment):
-        sure = environment.site_mpi(answer.environment)
-        findings.append(Finding("site's MPI", hidden, BAD if sure else NOTE))
-    if answer.cma_forbidden:
+    diagnostics = []
+    if warning := environment.shadowing_warning(result.libmpi_path, result.environment):
+        site_library = environment.site_mpi(result.environment)
+        diagnostics.append(
+            Diagnostic("site's MPI", warning, BAD if site_library else NOTE)
+        )
+    if result.cma_forbidden:
         text = (
             "process_vm_readv is forbidden, as in many containers, so CMA is disabled "
             "and large intra-node messages need an extra copy; grant CAP_SYS_PTRACE "
             "to allow it"
         )
-        findings.append(Finding("cross-memory attach", text, NOTE))
-    if not answer.known_bugs:
+        diagnostics.append(Diagnostic("cross-memory attach", text, NOTE))
+    if not result.known_bugs:
         text = "none applies to this library on these nodes"
-        findings.append(Finding("known bugs", text, GOOD))
-    bugs = (Finding("known bug", sentence, NOTE) for sentence in answer.known_bugs)
-    return [*findings, *bugs]
+        diagnostics.append(Diagnostic("known bugs", text, OK))
+    bugs = (
+        Diagnostic("known bug", description, NOTE) for description in result.known_bugs
+    )
+    return [*diagnostics, *bugs]
 
 
-def _judge_placement(places: list[Arranged], cores: float) -> list[Finding]:
+def _check_placement(places: list[RankPlacement], cores: float) -> list[Diagnostic]:
     """Report the placement of ranks on nodes and cores, and any oversubscription."""
-    shares = any(place.shares for place in places)
+    oversubscribed = any(place.shares for place in places)
     threads = max(place.threads for place in places)
-    said = f"{placement.summary(places)}, {threads} thread{'s' * (threads > 1)} each"
-    if shares:
-        on = f"{len(places)} ranks on {cores:g} cores: "
-        on = on if len({place.node for place in places}) == 1 else ""
-        said += f"; {on}the cores are oversubscribed, so timings are unreliable"
-    verdict = NOTE if shares else GOOD
-    nodes = placement.lines(places).items()
+    detail = (
+        f"{placement.summarize(places)}, {threads} thread{'s' * (threads > 1)} each"
+    )
+    if oversubscribed:
+        counts = f"{len(places)} ranks on {cores:g} cores: "
+        counts = counts if len({place.node for place in places}) == 1 else ""
+        detail += f"; {counts}the cores are oversubscribed, so timings are unreliable"
+    verdict = NOTE if oversubscribed else OK
+    nodes = placement.describe_nodes(places).items()
     return [
-        Finding("oversubscription", said, verdict),
-        *(Finding(f"node {host}", text, verdict) for host, text in nodes),
+        Diagnostic("oversubscription", detail, verdict),
+        *(Diagnostic(f"node {host}", text, verdict) for host, text in nodes),
     ]
 
 
 def _site_variables() -> dict[str, str]:
     """Return this rank's environment variables that identify a site's MPI library."""
-    names = (*environment.SITE_MPI, job_env.job().job, "LOADEDMODULES")
+    names = (
+        *environment.SITE_MPI_VARIABLES,
+        job_env.job_variables().job,
+        "LOADEDMODULES",
+    )
     return {name: os.environ[name] for name in names if name in os.environ}
 
 
-def on_rank(ranks: int, mode: str) -> int:
+def run_rank(ranks: int, mode: str) -> int:
     """Run one rank of the MPI test job; rank 0 prints the results as JSON."""
     try:
-        fabric = rank_process.meet(ranks)
+        fabric = rank_process.connect_with_watchdog(ranks)
     except LaunchError as error:
-        printing.complain(f"dsgd-bench: {error}")
-        return rank_process.REFUSED
-    with rank_process.answering(fabric):
-        described, path = fabric.describe(), environment.libmpi()
+        printing.print_stderr(f"dsgd-bench: {error}")
+        return rank_process.EXIT_INVALID
+    with rank_process.progress_watchdog(fabric):
+        description, path = fabric.describe(), environment.libmpi_path()
         fabric.sum(np.zeros(LARGE_MESSAGE_BYTES // 4, np.float32))
-        answer = Answer(
-            mpi_library=described["mpi_library"],
-            mpi_version=described["mpi_version"],
-            thread_level=described["thread_level"],
+        result = MpiDiagnostics(
+            mpi_library=description["mpi_library"],
+            mpi_version=description["mpi_version"],
+            thread_level=description["thread_level"],
             libmpi_path=path,
-            cores=described["cores"],
-            placement=placement.read(described["placement"]),
+            cores=description["cores"],
+            placement=placement.from_provenance(description["placement"]),
             environment=provenance.recorded_variables() | _site_variables(),
             progress=preflight.preflight(fabric, mode),
-            known_bugs=mpi_bugs.on_these_ranks(described, path),
+            known_bugs=mpi_bugs.bugs_of_running_job(description, path),
             cma_forbidden=any(fabric.gather(cma.is_forbidden())),
         )
         if fabric.rank == 0:
-            printing.lines([ANSWER + json.dumps(msgspec.to_builtins(answer))])
-    rank_process.leave(fabric)
+            printing.print_lines(
+                [RESULT_PREFIX + json.dumps(msgspec.to_builtins(result))]
+            )
+    rank_process.finalize(fabric)
     return 0

@@ -12,18 +12,25 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import lock, rank_process, runner
-from dsgd_bench.study.decision import FINISHED, STOPPED, Decision, Ended, decide, failed
+from dsgd_bench.study.decision import (
+    FINISHED,
+    STOPPED,
+    Decision,
+    TrialResult,
+    decide,
+    failed,
+)
 from dsgd_bench.study.watchdog import Watchdog
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 
-def run_study_here(
+def run_study_in_mpi_job(
     study: Study,
     machine: Machine,
     results: Path,
-    display: runner.Display,
+    display: runner.StudyDisplay,
     fabric: "MpiFabric",
 ) -> runner.StudyOutcome:
     """Run the study on the ranks of the MPI job that this process belongs to.
@@ -39,55 +46,59 @@ def run_study_here(
             f"study {study.name} needs {largest} ranks but this MPI job has "
             f"{fabric.size}: start it with mpiexec -n {largest}, or without mpiexec"
         )
-    outcome = runner.begun(results / study.name, machine)
-    with rank_process.answering(fabric, machine.watchdog) as watchdog:
-        for number, job in enumerate(runner.jobs_of(study, machine), 1):
+    outcome = runner.begin_study(results / study.name, machine)
+    with rank_process.progress_watchdog(fabric, machine.watchdog) as watchdog:
+        for number, job in enumerate(runner.build_jobs(study, machine), 1):
             trial = job.trial
             # Only rank 0 looks it up: other nodes may have a stale view of the files.
-            first = outcome.places.of(trial) if fabric.rank == 0 else None
-            folder = fabric.gather(first)[0]
-            with _held_by_first(fabric, job, folder, outcome.since) as decided:
-                if decided is not Decision.SKIP:
+            root_folder = outcome.places.of(trial) if fabric.rank == 0 else None
+            folder = fabric.gather(root_folder)[0]
+            with _lock_and_decide(fabric, job, folder, outcome.since) as action:
+                if action is not Decision.ALREADY_FINISHED:
                     display.starting(trial, number, len(study.trials))
-                if isinstance(decided, Job):
-                    informed = outcome.informed(decided)
-                    ended = _on_ranks(fabric, informed, folder, watchdog, display)
-                    runner.note(outcome, trial, ended, display)
-                elif isinstance(decided, Ended):
-                    runner.note(outcome, trial, decided, display)
+                if isinstance(action, Job):
+                    ready_job = outcome.with_previous_trial(action)
+                    result = _run_trial_on_ranks(
+                        fabric, ready_job, folder, watchdog, display
+                    )
+                    runner.note(outcome, trial, result, display)
+                elif isinstance(action, TrialResult):
+                    runner.note(outcome, trial, action, display)
                 else:
-                    outcome.elsewhere += decided is Decision.LEAVE
-                    runner.pass_over(decided, folder, outcome, trial, display)
+                    outcome.locked += action is Decision.LOCKED
+                    runner.pass_over(action, folder, outcome, trial, display)
     return outcome
 
 
-def _on_ranks(
+def _run_trial_on_ranks(
     fabric: "MpiFabric",
     job: Job,
     folder: TrialFolder,
     watchdog: Watchdog,
-    display: runner.Display,
-) -> Ended:
+    display: runner.StudyDisplay,
+) -> TrialResult:
     """Run one trial on the lowest ranks of the job while the others wait.
 
     The outcome is finished or stopped, since a failure on any rank aborts the job.
     """
-    part = fabric.part(range(job.trial.ranks))
-    with rank_process.in_trial(watchdog, fabric, part, folder, job.machine.watchdog):
-        if part is not None:
+    trial_fabric = fabric.part(range(job.trial.ranks))
+    with rank_process.watch_trial(
+        watchdog, fabric, trial_fabric, folder, job.machine.watchdog
+    ):
+        if trial_fabric is not None:
             run = rank_process.run_trial
-            work = partial(run, part, job, folder, display.evaluating)
-            rank_process.guarded(part, folder, work)
-            part.close()
+            work = partial(run, trial_fabric, job, folder, display.evaluating)
+            rank_process.run_or_abort(trial_fabric, folder, work)
+            trial_fabric.close()
         fabric.barrier()
     stopped: bool = fabric.gather(folder.stopped.exists())[0]
     return STOPPED if stopped else FINISHED
 
 
 @contextmanager
-def _held_by_first(
+def _lock_and_decide(
     fabric: "MpiFabric", job: Job, folder: TrialFolder, since: float
-) -> Iterator[Job | Decision | Ended]:
+) -> Iterator[Job | Decision | TrialResult]:
     """Lock the folder on rank 0, decide there, and yield the result on all ranks.
 
     Yields the job, with verified inputs, if the trial is to be run. If the folder
@@ -97,18 +108,20 @@ def _held_by_first(
     if fabric.rank:
         yield fabric.gather(None)[0]
         return
-    with ExitStack() as holding:
+    with ExitStack() as stack:
         try:
-            ours = holding.enter_context(lock.held(folder.path))
-            decided = _readied(job, folder, decide(job, folder, since, ours=ours))
+            acquired = stack.enter_context(lock.lock_folder(folder.path))
+            action = _prepare_trial(
+                job, folder, decide(job, folder, since, acquired=acquired)
+            )
         except TraceError as error:
-            decided = failed(str(error))
-        yield fabric.gather(decided)[0]
+            action = failed(str(error))
+        yield fabric.gather(action)[0]
 
 
-def _readied(
+def _prepare_trial(
     job: Job, folder: TrialFolder, decision: Decision
-) -> Job | Decision | Ended:
+) -> Job | Decision | TrialResult:
     """Prepare a locked folder for the ranks if the decision is to run the trial."""
     if decision is not Decision.RUN:
         return decision
@@ -117,9 +130,9 @@ def _readied(
     except ConfigError as error:
         return failed(str(error))
     try:
-        runner.prepare(folder.path)
-        runner.clear(job, folder)
+        runner.check_folder_writable(folder.path)
+        runner.clear_previous_run(job, folder)
         job.write(folder.job)
     except TraceError as error:
-        return failed(folder.first_reason(str(error)))
+        return failed(folder.first_failure_reason(str(error)))
     return job

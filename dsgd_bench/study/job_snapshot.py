@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.batch.groups import JOBS
+from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, input_files, printing
@@ -21,7 +21,7 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.spec.input_file import InputFile
 from dsgd_bench.spec.trial import Study, Trial
 
-SNAPSHOT = "trials.jsonl"
+SNAPSHOT_FILE = "trials.jsonl"
 """File in a job's folder with one resolved trial per line."""
 
 MAX_COPIED_BYTES = 256 * 2**20
@@ -30,7 +30,7 @@ MAX_COPIED_BYTES = 256 * 2**20
 
 def input_store(study_folder: Path) -> Path:
     """Return the folder with the copies of inputs, given a study's results folder."""
-    return study_folder / JOBS / "inputs"
+    return study_folder / JOBS_FOLDER / "inputs"
 
 
 def write(job_folder: Path, trials: Sequence[Trial]) -> None:
@@ -44,13 +44,13 @@ def write(job_folder: Path, trials: Sequence[Trial]) -> None:
         If an input changes while it is being copied.
     """
     lines = "".join(f"{trial.to_json()}\n" for trial in trials)
-    files.write_text(job_folder / SNAPSHOT, lines)
+    files.write_text(job_folder / SNAPSHOT_FILE, lines)
     store = input_store(job_folder.parents[1])
     for file, trial in {file: t for t in trials for file in t.inputs}.items():
         inputs.verify(trial, store)
         original, copy = inputs.resolve(file.path, trial), inputs.copy_path(store, file)
         if original is not None and not copy.exists():
-            _copy(original, copy, file)
+            _copy_input(original, copy, file)
 
 
 def read(study_file: Path, trial_list: Path | None) -> Study | None:
@@ -64,7 +64,7 @@ def read(study_file: Path, trial_list: Path | None) -> Study | None:
     if trial_list is None:
         return None
     job_folder = trial_list.absolute().parent
-    path = job_folder / SNAPSHOT
+    path = job_folder / SNAPSHOT_FILE
     if not path.is_file() or job_folder not in study_file.absolute().parents:
         return None
     try:
@@ -92,17 +92,19 @@ def _check_rule(trial: Trial, path: Path) -> None:
         )
 
 
-def _copy(original: Path, copy: Path, file: InputFile) -> None:
+def _copy_input(original: Path, copy: Path, file: InputFile) -> None:
     """Copy an input atomically; if it is too large, warn instead."""
-    members = input_files.members(original)
+    members = input_files.member_files(original)
     if sum(member.stat().st_size for member in members) > MAX_COPIED_BYTES:
-        printing.complain(
+        printing.print_stderr(
             f"dsgd-bench: {file.path} is larger than {MAX_COPIED_BYTES // 2**20} MiB "
             "and is not copied: do not change it until the job has ended"
         )
         return
     copy.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix=files.SCRATCH, dir=copy.parent) as scratch:
+    with tempfile.TemporaryDirectory(
+        prefix=files.SCRATCH_PREFIX, dir=copy.parent
+    ) as scratch:
         partial = Path(scratch) / copy.name
         if original.is_dir():
             partial.mkdir()

@@ -14,13 +14,20 @@ from pathlib import Path
 from dsgd_bench.batch import job_env
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import environment, provenance
-from dsgd_bench.host.environment import THREADS
+from dsgd_bench.host.environment import THREAD_VARIABLES
 from dsgd_bench.spec.machine import Machine
 
-MPIEXEC = ("mpiexec", "mpirun", "mpiexec.hydra", "mpirun.hydra", "prterun", "orterun")
+MPIEXEC_NAMES = (
+    "mpiexec",
+    "mpirun",
+    "mpiexec.hydra",
+    "mpirun.hydra",
+    "prterun",
+    "orterun",
+)
 """Launchers that ship with an MPI library, unlike site launchers such as srun."""
 
-SHARING = {
+YIELD_VARIABLES = {
     "mpich": {
         "MPIR_CVAR_CH4_PROGRESS_THROTTLE": "true",
         "MPIR_CVAR_CH4_PROGRESS_THROTTLE_NO_PROGRESS_COUNT": "1",
@@ -35,7 +42,7 @@ Source: mpi4py's continuous integration, ``.ci/env.*``.
 """
 
 
-WHEEL_PMI2 = {"MPIR_CVAR_CH4_NETMOD": "ofi"}
+WHEEL_PMI2_VARIABLES = {"MPIR_CVAR_CH4_NETMOD": "ofi"}
 """Settings for the MPICH wheel under Slurm's PMI2, which limits lines to 1,023 bytes.
 
 A rank's UCX address is sent in lines of up to 1,077 bytes, whereas its libfabric
@@ -43,7 +50,7 @@ address has 16 bytes. Other MPICH builds may lack libfabric and would fail to st
 this setting.
 """
 
-OVER_TCP = {"UCX_RNDV_SCHEME": "am"}
+UCX_TCP_VARIABLES = {"UCX_RNDV_SCHEME": "am"}
 """Settings for UCX when TCP is the only inter-node transport.
 
 By default, large messages in opposite directions are sent one after the other, so an
@@ -51,7 +58,7 @@ exchange with two neighbors takes 2.0 times the serialization time instead of 1.
 (`dsgd-bench bench links`).
 """
 
-WITHOUT_RDMA = {
+NON_RDMA_TRANSPORTS = {
     "tcp",
     "self",
     "sm",
@@ -66,12 +73,14 @@ WITHOUT_RDMA = {
 """Transports in ``UCX_TLS`` that use TCP or intra-node memory."""
 
 
-def command(trial: Path, ranks: int, machine: Machine, python: str) -> list[str]:
+def trial_command(
+    job_file: Path, ranks: int, machine: Machine, python: str
+) -> list[str]:
     """Return the command line that runs one trial.
 
     Parameters
     ----------
-    trial : Path
+    job_file : Path
         JSON file that describes the trial; the ranks need no other configuration.
     ranks : int
         Number of ranks.
@@ -85,20 +94,20 @@ def command(trial: Path, ranks: int, machine: Machine, python: str) -> list[str]
     LaunchError
         If the machine's ``mpiexec`` cannot be found.
     """
-    worker = program(python, "worker", str(trial))
-    return [*starter(ranks, machine, python), *worker]
+    worker = rank_command(python, "worker", str(job_file))
+    return [*launcher_command(ranks, machine, python), *worker]
 
 
-def program(python: str, *words: str) -> list[str]:
+def rank_command(python: str, *arguments: str) -> list[str]:
     """Return the command line of one rank for a subcommand and its arguments.
 
     ``-P`` prevents a ``random.py`` or ``numpy.py`` in the working directory from
     shadowing the real module: ``-m`` alone would search that directory first.
     """
-    return [python, "-P", "-m", "mpi4py", "-m", "dsgd_bench", *words]
+    return [python, "-P", "-m", "mpi4py", "-m", "dsgd_bench", *arguments]
 
 
-def starter(ranks: int, machine: Machine, python: str) -> list[str]:
+def launcher_command(ranks: int, machine: Machine, python: str) -> list[str]:
     """Return the start of the command line: the launcher and its options.
 
     Raises
@@ -106,15 +115,15 @@ def starter(ranks: int, machine: Machine, python: str) -> list[str]:
     LaunchError
         If the machine's ``mpiexec`` cannot be found.
     """
-    starts, *words = _launcher(machine, python)
-    words = [word.replace("{ranks}", str(ranks)) for word in words]
-    if family(starts) == "openmpi" and shares_cores(ranks, machine):
+    executable, *options = _resolve_launcher(machine, python)
+    options = [option.replace("{ranks}", str(ranks)) for option in options]
+    if mpi_family(executable) == "openmpi" and oversubscribes_cores(ranks, machine):
         # Open MPI refuses more ranks than cores and would pin several to one core.
-        words = ["--map-by", ":OVERSUBSCRIBE", "--bind-to", "none", *words]
-    return [starts, *words]
+        options = ["--map-by", ":OVERSUBSCRIBE", "--bind-to", "none", *options]
+    return [executable, *options]
 
 
-def variables(
+def launcher_environment(
     ranks: int,
     machine: Machine,
     python: str,
@@ -132,32 +141,37 @@ def variables(
         If the launcher cannot be found, or the files that it needs cannot be written.
     """
     inherited = os.environ if inherited is None else inherited
-    words = _launcher(machine, python)
+    launcher = _resolve_launcher(machine, python)
     # mpiexec may not be the first argument: a wrapper may start it on another host.
-    program = next((word for word in words if Path(word).name in MPIEXEC), words[0])
-    ours: dict[str, str] = {}
-    if "--mpi=pmi2" in words:
-        beside = str(Path(python).parent / "mpiexec")
-        ours |= WHEEL_PMI2 if family(beside) == "mpich" else {}
-    if family(program) == "openmpi":
+    executable = next(
+        (argument for argument in launcher if Path(argument).name in MPIEXEC_NAMES),
+        launcher[0],
+    )
+    defaults: dict[str, str] = {}
+    if "--mpi=pmi2" in launcher:
+        wheel_mpiexec = str(Path(python).parent / "mpiexec")
+        defaults |= WHEEL_PMI2_VARIABLES if mpi_family(wheel_mpiexec) == "mpich" else {}
+    if mpi_family(executable) == "openmpi":
         _check_temporary_folder({**inherited, **machine.env}.get("TMPDIR", ""))
-        ours |= _openmpi(bundled=Path(program).parent == Path(python).parent)
+        defaults |= _openmpi_variables(
+            bundled=Path(executable).parent == Path(python).parent
+        )
     transports = {**inherited, **machine.env}.get("UCX_TLS", "").split(",")
-    if "tcp" in transports and WITHOUT_RDMA.issuperset(transports):
-        ours |= OVER_TCP
-    if shares_cores(ranks, machine, inherited):
-        ours |= SHARING[family(program)]
-    ours |= {"PYTHONSAFEPATH": "1"}  # for subprocesses of the ranks
-    threads = dict.fromkeys(THREADS, str(machine.threads_per_rank))
-    return {**ours, **inherited, **threads, **machine.env}
+    if "tcp" in transports and NON_RDMA_TRANSPORTS.issuperset(transports):
+        defaults |= UCX_TCP_VARIABLES
+    if oversubscribes_cores(ranks, machine, inherited):
+        defaults |= YIELD_VARIABLES[mpi_family(executable)]
+    defaults |= {"PYTHONSAFEPATH": "1"}  # for subprocesses of the ranks
+    threads = dict.fromkeys(THREAD_VARIABLES, str(machine.threads_per_rank))
+    return {**defaults, **inherited, **threads, **machine.env}
 
 
-def _launcher(machine: Machine, python: str) -> list[str]:
+def _resolve_launcher(machine: Machine, python: str) -> list[str]:
     """Return the machine's launcher arguments, with ``mpiexec`` resolved to a path."""
-    return [find(word, python) for word in machine.launcher]
+    return [find_launcher(argument, python) for argument in machine.launcher]
 
 
-def find(program: str, python: str) -> str:
+def find_launcher(program: str, python: str) -> str:
     """Locate an ``mpiexec``, first next to `python` and then on the PATH.
 
     An MPI library installed from a wheel puts its own launcher in the environment's
@@ -167,28 +181,28 @@ def find(program: str, python: str) -> str:
     Raises
     ------
     LaunchError
-        If `program` is an ``mpiexec`` and is in neither place.
+        If `rank_command` is an ``mpiexec`` and is in neither place.
     """
-    if program not in MPIEXEC:
+    if program not in MPIEXEC_NAMES:
         return program
-    beside = Path(python).parent / program
-    found = str(beside) if os.access(beside, os.X_OK) else shutil.which(program)
-    if found is None:
+    sibling = Path(python).parent / program
+    path = str(sibling) if os.access(sibling, os.X_OK) else shutil.which(program)
+    if path is None:
         raise LaunchError(
             f"the launcher {program!r} is neither next to {python} nor on the PATH: "
             "install an MPI library, for example `pip install mpich`, or set another "
             "launcher in the machine file"
         )
-    return found
+    return path
 
 
 @lru_cache
-def family(program: str) -> str:
+def mpi_family(program: str) -> str:
     """Return the MPI family of a launcher: mpich, openmpi, intel or unknown."""
-    if Path(program).name not in MPIEXEC:
+    if Path(program).name not in MPIEXEC_NAMES:
         return "unknown"
     try:
-        answer = subprocess.run(
+        output = subprocess.run(
             [program, "--version"],
             capture_output=True,
             check=False,
@@ -197,14 +211,14 @@ def family(program: str) -> str:
         ).stdout
     except (OSError, subprocess.TimeoutExpired):
         return "unknown"
-    if "Intel(R) MPI" in answer:
+    if "Intel(R) MPI" in output:
         return "intel"
-    if "Open MPI" in answer or "OpenRTE" in answer or "PRRTE" in answer:
+    if "Open MPI" in output or "OpenRTE" in output or "PRRTE" in output:
         return "openmpi"
-    return "mpich" if "HYDRA" in answer else "unknown"
+    return "mpich" if "HYDRA" in output else "unknown"
 
 
-def shares_cores(
+def oversubscribes_cores(
     ranks: int, machine: Machine, inherited: Mapping[str, str] | None = None
 ) -> bool:
     """Return whether the ranks are known to oversubscribe the available cores.
@@ -220,16 +234,18 @@ def shares_cores(
         If the node count in the environment is not a number.
     """
     inherited = os.environ if inherited is None else inherited
-    if goes_elsewhere(machine):
+    if has_custom_launcher(machine):
         return False
-    nodes = environment.number(job_env.job(inherited).nodes, inherited) or 1
+    nodes = (
+        environment.read_integer(job_env.job_variables(inherited).nodes, inherited) or 1
+    )
     return ranks * machine.threads_per_rank > nodes * provenance.usable_cores()
 
 
-def goes_elsewhere(machine: Machine) -> bool:
+def has_custom_launcher(machine: Machine) -> bool:
     """Return whether the launcher is anything but a plain ``mpiexec -n {ranks}``."""
-    program, *words = machine.launcher
-    return Path(program).name not in MPIEXEC or words not in (
+    program, *options = machine.launcher
+    return Path(program).name not in MPIEXEC_NAMES or options not in (
         ["-n", "{ranks}"],
         ["-np", "{ranks}"],
     )
@@ -244,7 +260,7 @@ def _check_temporary_folder(folder: str) -> None:
         )
 
 
-def _openmpi(*, bundled: bool) -> dict[str, str]:
+def _openmpi_variables(*, bundled: bool) -> dict[str, str]:
     settings = {}
     if os.geteuid() == 0:
         # Containers usually run as root, which Open MPI allows only if both are set.

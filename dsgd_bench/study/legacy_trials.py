@@ -13,14 +13,16 @@ from msgspec import structs
 from dsgd_bench.config.identity import runnable, trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import printing
-from dsgd_bench.io.trial_folder import Outcome, TrialFolder
+from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, unhashed_results
 from dsgd_bench.trace import trials
 from dsgd_bench.trace.trials import SUPERSEDED
 
 
-def set_aside(study: Study, results: Path, *, dry_run: bool = False) -> set[str]:
+def move_to_superseded(
+    study: Study, results: Path, *, dry_run: bool = False
+) -> set[str]:
     """Move the study's finished legacy trials aside, and print how many there were.
 
     Parameters
@@ -42,24 +44,29 @@ def set_aside(study: Study, results: Path, *, dry_run: bool = False) -> set[str]
     TraceError
         If a folder cannot be moved.
     """
-    home = results / study.name
-    study = unhashed_results.match(study, home)
+    study_folder = results / study.name
+    study = unhashed_results.match(study, study_folder)
     wanted = set(map(_id_without_rule, study.trials))
-    moved, others = [], 0
-    for folder in trials.find(home):
-        if folder.path.parent != home or (trial := _legacy_trial(folder)) is None:
+    moved, unselected = [], 0
+    for folder in trials.find(study_folder):
+        if (
+            folder.path.parent != study_folder
+            or (trial := _legacy_trial(folder)) is None
+        ):
             continue
         if wanted.isdisjoint(map(_id_without_rule, (trial, runnable(trial)))):
-            others += 1
+            unselected += 1
         elif dry_run or _move(folder):
             moved.append(trial_id(trial))
     if moved:
-        verb = "would be moved" if dry_run else "moved"
-        printing.complain(f"legacy trials {verb} to {home / SUPERSEDED}: {len(moved)}")
-    if others:
-        printing.complain(
-            f"legacy trials in {home} that this command does not select: {others}; "
-            f"rerun them with their own settings, or move them to {home / SUPERSEDED}"
+        action = "would be moved" if dry_run else "moved"
+        printing.print_stderr(
+            f"legacy trials {action} to {study_folder / SUPERSEDED}: {len(moved)}"
+        )
+    if unselected:
+        printing.print_stderr(
+            f"legacy trials in {study_folder} that this command does not select: {unselected}; "
+            f"rerun them with their own settings, or move them to {study_folder / SUPERSEDED}"
         )
     return set(moved) & set(map(trial_id, study.trials))
 
@@ -71,7 +78,7 @@ def _id_without_rule(trial: Trial) -> str:
 
 def _legacy_trial(folder: TrialFolder) -> Trial | None:
     """Return the trial of a folder if it has finished with a legacy time to target."""
-    if folder.outcome != Outcome.FINISHED or not trials.predates_causal(folder):
+    if folder.outcome != TrialOutcome.FINISHED or not trials.predates_causal(folder):
         return None
     trial = trials.read_trial(folder)
     return trial if trial is not None and trial.measure.has_target else None
@@ -79,10 +86,10 @@ def _legacy_trial(folder: TrialFolder) -> Trial | None:
 
 def _move(folder: TrialFolder) -> bool:
     """Move a trial's folder; return False if another process got there first."""
-    with lock.held(folder.path) as ours:
-        if not ours or _legacy_trial(folder) is None:
+    with lock.lock_folder(folder.path) as acquired:
+        if not acquired or _legacy_trial(folder) is None:
             return False
-        target = _free_path(folder.path.parent / SUPERSEDED, folder.name)
+        target = _unused_path(folder.path.parent / SUPERSEDED, folder.name)
         try:
             target.parent.mkdir(parents=True, exist_ok=True)
             if folder.path.is_symlink():  # a relative link would break one level down
@@ -90,7 +97,7 @@ def _move(folder: TrialFolder) -> bool:
                 folder.path.unlink()
             else:
                 folder.path.rename(target)
-            TrialFolder(target).claim.unlink(missing_ok=True)
+            TrialFolder(target).lease.unlink(missing_ok=True)
         except OSError as error:
             raise TraceError(
                 f"{folder} cannot be moved to {target} ({error.strerror}): make that "
@@ -99,7 +106,7 @@ def _move(folder: TrialFolder) -> bool:
     return True
 
 
-def _free_path(parent: Path, name: str) -> Path:
+def _unused_path(parent: Path, name: str) -> Path:
     numbered = (parent / str(number) / name for number in itertools.count(2))
     paths = itertools.chain([parent / name], numbered)
     return next(path for path in paths if not os.path.lexists(path))

@@ -66,7 +66,7 @@ def read_study(
     ...
     dsgd_bench.errors.ConfigError: study: the key study.rank (did you mean 'ranks'?) ...
     """
-    study = _traced(source)
+    study = _study_from_trace(source)
     if study is None:
         return config.read_study(source, changes, name=name)
     if changes:
@@ -79,7 +79,7 @@ def read_study(
     return study
 
 
-def _traced(source: AnyStudy) -> Study | None:
+def _study_from_trace(source: AnyStudy) -> Study | None:
     """Return the single-trial study if `source` comes from a trace, else None."""
     if isinstance(source, Study):
         return None if source.tables else source

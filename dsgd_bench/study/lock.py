@@ -2,9 +2,9 @@
 
 Within a host, `flock` provides a lock that the kernel releases when its owner dies.
 Across hosts, `flock` works only on some file systems, so there is also a lease file
-(`CLAIM`) that names its owner, which refreshes it periodically. A lease is stale if it
-has not been refreshed for `STALE` seconds, or if it belongs to an earlier run of the
-same requeued batch job.
+(`LEASE`) that names its owner, which refreshes it periodically. A lease is stale if it
+has not been refreshed for `STALE_SECONDS` seconds, or if it belongs to an earlier run
+of the same requeued batch job.
 """
 
 import errno
@@ -25,25 +25,25 @@ from dsgd_bench.batch import job_env
 from dsgd_bench.errors import TraceError
 from dsgd_bench.host import identity
 from dsgd_bench.io import files
-from dsgd_bench.io.trial_folder import CLAIM, LOCK
+from dsgd_bench.io.trial_folder import LEASE, LOCK
 
-HEARTBEAT = 15.0
+HEARTBEAT_SECONDS = 15.0
 """Seconds between refreshes of the lease file."""
 
-STALE = 90.0
+STALE_SECONDS = 90.0
 """Seconds without a refresh after which the owner of a lease is presumed dead."""
 
-TAKEN, OURS, UNKNOWN = "taken", "ours", "unknown"
+BUSY, ACQUIRED, UNSUPPORTED = "taken", "ours", "unknown"
 """Results of `flock`: held by another process, acquired, or not supported."""
 
-SETTLING = 0.2
+TAKEOVER_WAIT_SECONDS = 0.2
 """Seconds to wait after taking over a stale lease, to see which process won."""
 
-ATTEMPTS = 100
+MAX_ATTEMPTS = 100
 """Maximum attempts to create a folder that other processes keep removing."""
 
 
-class Holder(msgspec.Struct, frozen=True):
+class LeaseOwner(msgspec.Struct, frozen=True):
     """The owner named in a lease file; empty fields are unknown.
 
     Attributes
@@ -69,20 +69,20 @@ class Holder(msgspec.Struct, frozen=True):
     start: str = ""
 
     @classmethod
-    def read(cls, text: str) -> "Holder":
+    def from_json(cls, text: str) -> "LeaseOwner":
         """Parse a lease file; return an unknown owner if it is damaged."""
         try:
             return msgspec.json.decode(text, type=cls)
         except (ValueError, RecursionError):
             return cls()
 
-    def text(self) -> str:
+    def to_json(self) -> str:
         """Return the contents of the lease file, as JSON."""
         return json.dumps(msgspec.structs.asdict(self))
 
 
 @contextmanager
-def held(folder: Path) -> Iterator[bool]:
+def lock_folder(folder: Path) -> Iterator[bool]:
     """Lock a trial's folder for a ``with`` block; yield whether that succeeded.
 
     The folder is created if it is missing. A process that does not own the folder
@@ -93,75 +93,79 @@ def held(folder: Path) -> Iterator[bool]:
     TraceError
         If the folder cannot be created or written.
     """
-    with _locked(folder) as lock:
-        ours = _ourselves().text()
-        if lock == TAKEN or not _claimed(folder, ours, sure=lock == OURS):
+    with _host_lock(folder) as state:
+        lease = _current_owner().to_json()
+        if state == BUSY or not _acquire_lease(
+            folder, lease, has_host_lock=state == ACQUIRED
+        ):
             yield False
             return
-        over = threading.Event()
-        heart = threading.Thread(target=_beat, args=(folder, over), daemon=True)
-        heart.start()
+        released = threading.Event()
+        heartbeat = threading.Thread(
+            target=_refresh_lease, args=(folder, released), daemon=True
+        )
+        heartbeat.start()
         try:
             yield True
         finally:
-            over.set()
-            heart.join()
-            _give_back(folder / CLAIM, ours)
+            released.set()
+            heartbeat.join()
+            _release_lease(folder / LEASE, lease)
 
 
 @contextmanager
-def _locked(folder: Path) -> Iterator[str]:
-    """Try to hold the host-local lock; yield `OURS`, `TAKEN` or `UNKNOWN`."""
+def _host_lock(folder: Path) -> Iterator[str]:
+    """Try to hold the host-local lock; yield `ACQUIRED`, `BUSY` or `UNSUPPORTED`."""
     try:
-        descriptor, lock = _lock(folder)
+        descriptor, state = _open_lock_file(folder)
     except OSError as error:
         raise TraceError(_unwritable(folder, error)) from None
     try:
-        yield lock
+        yield state
     finally:
         os.close(descriptor)
 
 
-def _lock(folder: Path) -> tuple[int, str]:
+def _open_lock_file(folder: Path) -> tuple[int, str]:
     """Create the folder and try to lock it; return the descriptor and the lock state.
 
     Other processes may remove and recreate the folder between any two steps. A lock on
     an unlinked file excludes nobody, so in that case the attempt is repeated.
     """
     path = folder / LOCK
-    for _ in range(ATTEMPTS):
+    for _ in range(MAX_ATTEMPTS):
         try:
             folder.mkdir(parents=True, exist_ok=True)
             # no truncation: the file may belong to somebody else
-            files.refuse_other_kinds(path)
+            files.reject_special_file(path)
             flags = os.O_RDWR | os.O_CREAT | os.O_NONBLOCK | os.O_CLOEXEC
             descriptor = os.open(path, flags, 0o666)
         except FileNotFoundError:
             continue
-        lock = _flock(descriptor)
+        state = _try_flock(descriptor)
         with suppress(FileNotFoundError):
             if os.path.samestat(os.fstat(descriptor), path.stat()):
-                return descriptor, lock
+                return descriptor, state
         os.close(descriptor)
     raise FileNotFoundError(
         errno.ENOENT, ("another process keeps removing it"), str(folder)
     )
 
 
-def _flock(descriptor: int) -> str:
+def _try_flock(descriptor: int) -> str:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        return TAKEN
+        return BUSY
     except OSError:  # flock is not supported, so rely on the lease alone
-        return UNKNOWN
-    return OURS
+        return UNSUPPORTED
+    return ACQUIRED
 
 
-def _give_back(path: Path, ours: str) -> None:
+def _release_lease(path: Path, lease: str) -> None:
     """Remove the lease file, unless another process has taken it over as stale."""
     with suppress(OSError):
-        if files.read_text(path) == ours:
+        if files.read_text(path) == lease:
             path.unlink()
 
 
@@ -172,20 +176,20 @@ def _unwritable(folder: Path, error: OSError) -> str:
     )
 
 
-def _claimed(folder: Path, ours: str, *, sure: bool) -> bool:
+def _acquire_lease(folder: Path, lease: str, *, has_host_lock: bool) -> bool:
     """Acquire the lease unless its owner may be alive; return whether that succeeded.
 
-    `sure` is true if this process holds the host-local lock, in which case no other
-    process on this host owns the folder.
+    `has_host_lock` is true if this process holds the host-local lock, in which case no
+    other process on this host owns the folder.
     """
-    path = folder / CLAIM
+    path = folder / LEASE
     try:
         with path.open("x", encoding="utf-8") as file:
-            file.write(ours)
+            file.write(lease)
     except FileExistsError:
-        if _alive(path, sure=sure):
+        if _owner_may_be_alive(path, has_host_lock=has_host_lock):
             return False
-        return _taken_over(path, ours)
+        return _take_over_lease(path, lease)
     except OSError as error:
         with suppress(OSError):
             path.unlink()  # a full disk leaves an empty lease that would block others
@@ -193,23 +197,23 @@ def _claimed(folder: Path, ours: str, *, sure: bool) -> bool:
     return True
 
 
-def _taken_over(path: Path, ours: str) -> bool:
+def _take_over_lease(path: Path, lease: str) -> bool:
     """Replace a stale lease; if several processes try at once, only one succeeds."""
     try:
-        files.write_text(path, ours)
-        threading.Event().wait(SETTLING)
-        return files.read_text(path) == ours
+        files.write_text(path, lease)
+        threading.Event().wait(TAKEOVER_WAIT_SECONDS)
+        return files.read_text(path) == lease
     except OSError:  # removed: another process owns the folder, or did in the meantime
         return False
 
 
-def _ourselves() -> Holder:
+def _current_owner() -> LeaseOwner:
     """Describe this process as a lease owner, with a fresh random token."""
-    job = job_env.job()
-    return Holder(
+    job = job_env.job_variables()
+    return LeaseOwner(
         host=platform.node(),
-        kernel=identity.kernel(),
-        processes=identity.namespace(identity.PROCESSES),
+        kernel=identity.boot_id(),
+        processes=identity.read_namespace(identity.PID_NAMESPACE),
         process=os.getpid(),
         token=os.urandom(8).hex(),
         job=os.environ.get(job.job, ""),
@@ -217,33 +221,33 @@ def _ourselves() -> Holder:
     )
 
 
-def _alive(path: Path, *, sure: bool) -> bool:
+def _owner_may_be_alive(path: Path, *, has_host_lock: bool) -> bool:
     """Return whether the owner of a lease may be alive."""
     try:
         text = files.read_text(path)
-        age = now_there(path.parent) - path.stat().st_mtime
+        age = file_system_time(path.parent) - path.stat().st_mtime
     except FileNotFoundError:
         return True  # just released; the next attempt can acquire it
     except OSError as error:  # a FIFO or a device, which retrying would not fix
         raise TraceError(_unwritable(path.parent, error)) from None
-    holder, ours = Holder.read(text), _ourselves()
-    if holder.kernel and holder.kernel == ours.kernel:
-        if sure:
+    owner, current = LeaseOwner.from_json(text), _current_owner()
+    if owner.kernel and owner.kernel == current.kernel:
+        if has_host_lock:
             return False
-        if holder.process and holder.processes == ours.processes:
-            return _runs(holder.process)
-        return age < STALE  # another container, whose PIDs are meaningless here
-    if holder.job and holder.job == ours.job:
-        return holder.start == ours.start and age < STALE
-    return age < STALE
+        if owner.process and owner.processes == current.processes:
+            return _is_other_process_running(owner.process)
+        return age < STALE_SECONDS  # another container, whose PIDs are meaningless here
+    if owner.job and owner.job == current.job:
+        return owner.start == current.start and age < STALE_SECONDS
+    return age < STALE_SECONDS
 
 
-def _runs(process: int) -> bool:
+def _is_other_process_running(pid: int) -> bool:
     """Return whether another process with this PID is running on this host."""
-    if process == os.getpid():
+    if pid == os.getpid():
         return False  # left by an earlier process: PIDs are reused after a restart
     try:
-        os.kill(process, 0)
+        os.kill(pid, 0)
     except ProcessLookupError:
         return False
     except (PermissionError, OverflowError):
@@ -251,7 +255,7 @@ def _runs(process: int) -> bool:
     return True
 
 
-def now_there(folder: Path) -> float:
+def file_system_time(folder: Path) -> float:
     """Return the current time of the file system, which may differ from this host's.
 
     The time is read from an anonymous temporary file, so nothing appears in the folder.
@@ -260,7 +264,7 @@ def now_there(folder: Path) -> float:
         return os.fstat(probe.fileno()).st_mtime
 
 
-def _beat(folder: Path, over: threading.Event) -> None:
-    while not over.wait(HEARTBEAT):
+def _refresh_lease(folder: Path, released: threading.Event) -> None:
+    while not released.wait(HEARTBEAT_SECONDS):
         with suppress(OSError):
-            os.utime(folder / CLAIM)
+            os.utime(folder / LEASE)

@@ -29,7 +29,7 @@ from dsgd_bench.trial.extent import EvaluationLimits, choose_limits
 from dsgd_bench.trial.live_evaluation import frame_capacity
 from dsgd_bench.trial.snapshots import snapshot_capacity
 
-START_SECONDS = 2.0
+TRIAL_OVERHEAD_SECONDS = 2.0
 """Approximate time for the start-up, warm-up, evaluation and merging of one trial."""
 
 GIB = 2**30
@@ -52,18 +52,18 @@ RECORD_BYTES = 8 * len(COLUMN_NAMES)
 TRACE_BYTES = 1.5 * RECORD_BYTES
 """Memory per step while the trace is built, with all ranks padded to the longest."""
 
-LOOKED_AT = 64
+MAX_SAMPLED = 64
 """Number of ranks, and of gradients per rank, searched for the longest step."""
 
-TAIL = 20.0
+MAX_STANDARD_DEVIATIONS = 20.0
 """Upper bound on a sampled gradient time, in standard deviations above the mean."""
 
-LARGEST_GAP = 2048
+MAX_RANKS_FOR_SPECTRAL_GAP = 2048
 """Maximum number of ranks for which the spectral gap, an O(n^3) task, is computed."""
 
 
 @dataclass(frozen=True)
-class Cost:
+class TrialCost:
     """Estimated cost of one trial.
 
     Attributes
@@ -85,7 +85,8 @@ class Cost:
         Mean number of messages that one rank sends along the graph per gradient; None
         without a graph, or if known only after the run.
     spectral_gap : float or None
-        Spectral gap of the graph; None without a graph or above `LARGEST_GAP` ranks.
+        Spectral gap of the graph; None without a graph or above
+        `MAX_RANKS_FOR_SPECTRAL_GAP` ranks.
     evaluation : EvaluationLimits
         Minimum amount of evaluation after the timed phase.
     samples, held : int, int or None
@@ -109,7 +110,7 @@ class Cost:
     seconds: float | None
 
 
-def cost(trial: Trial) -> Cost:
+def estimate_cost(trial: Trial) -> TrialCost:
     """Estimate the cost of one trial.
 
     Raises
@@ -119,36 +120,38 @@ def cost(trial: Trial) -> Cost:
         if the algorithm cannot run on the graph.
     """
     algorithm = ALGORITHMS[trial.algorithm.kind]
-    problem = _dealt_out(trial, algorithm)
-    model = _on_wire(trial, problem)
+    problem = _build_sharded_problem(trial, algorithm)
+    wire_bytes = _wire_bytes(trial, problem)
     settings = trial.algorithm.settings
-    sent = algorithm.sent(settings, trial.ranks)
+    models_sent = algorithm.sent(settings, trial.ranks)
     graph = algorithm.setup(settings, trial.ranks).graph
-    seconds = gradient_time.mean_seconds(trial.compute)
-    per_rank, memory = _memory(trial, problem, algorithm, seconds)
+    gradient_seconds = gradient_time.mean_seconds(trial.compute)
+    per_rank, memory = _estimate_memory(trial, problem, algorithm, gradient_seconds)
     workers = trial.ranks - algorithm.servers(settings, trial.ranks)
     gradients = total_samples(trial, workers, problem.samples) or 0.0
-    return Cost(
+    return TrialCost(
         trial=trial,
-        model_bytes=model,
-        bytes_per_step=None if sent is None else sent * model,
+        model_bytes=wire_bytes,
+        bytes_per_step=None if models_sent is None else models_sent * wire_bytes,
         memory_per_rank=per_rank,
         memory=memory,
         graph=graph.name if graph else "",
-        messages_per_step=sent if graph else None,
-        spectral_gap=_gap(graph) if graph and graph.size <= LARGEST_GAP else None,
+        messages_per_step=models_sent if graph else None,
+        spectral_gap=_spectral_gap(graph)
+        if graph and graph.size <= MAX_RANKS_FOR_SPECTRAL_GAP
+        else None,
         evaluation=choose_limits(trial.measure, problem, gradients),
         samples=problem.samples,
         held=problem.held,
-        seconds=_seconds(trial, problem.samples, algorithm, seconds),
+        seconds=_estimate_seconds(trial, problem.samples, algorithm, gradient_seconds),
     )
 
 
-def _dealt_out(trial: Trial, algorithm: Algorithm) -> problems.Problem:
+def _build_sharded_problem(trial: Trial, algorithm: Algorithm) -> problems.Problem:
     """Build a trial's problem and check that it can be sharded across the workers."""
     spec, shards = trial.problem, trial.problem.shards
     try:
-        problem = _problem(msgspec.json.encode(spec), trial.seed, trial.inputs)
+        problem = _build_problem(msgspec.json.encode(spec), trial.seed, trial.inputs)
         servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
         problems.Batches(
             problem,
@@ -169,54 +172,67 @@ def _dealt_out(trial: Trial, algorithm: Algorithm) -> problems.Problem:
     return problem
 
 
-def _on_wire(trial: Trial, problem: problems.Problem) -> int:
+def _wire_bytes(trial: Trial, problem: problems.Problem) -> int:
     """Return the model size in bytes as transferred and as recorded in the trace."""
-    stands_for = trial.network.wire_bytes if trial.network else 0
-    return stands_for or problem.dimension * problem.dtype.itemsize
+    override = trial.network.wire_bytes if trial.network else 0
+    return override or problem.dimension * problem.dtype.itemsize
 
 
-def _memory(
-    trial: Trial, problem: problems.Problem, algorithm: Algorithm, compute: float
+def _estimate_memory(
+    trial: Trial,
+    problem: problems.Problem,
+    algorithm: Algorithm,
+    gradient_seconds: float,
 ) -> tuple[int, int | None]:
     """Return the memory of one rank and, if simulated, of the whole process."""
-    model = problem.dimension * problem.dtype.itemsize
-    state = 2 if trial.optimizer.kind != "sgd" else bool(trial.optimizer.momentum)
+    vector_bytes = problem.dimension * problem.dtype.itemsize
+    optimizer_vectors = (
+        2 if trial.optimizer.kind != "sgd" else bool(trial.optimizer.momentum)
+    )
     setup = algorithm.setup(trial.algorithm.settings, trial.ranks)
-    own = int(evaluate_amount(algorithm.vectors, setup))
-    vectors = own + state
+    algorithm_vectors = int(evaluate_amount(algorithm.vectors, setup))
+    vectors = algorithm_vectors + optimizer_vectors
     if trial.network is None:
-        vectors += snapshot_capacity(trial.measure, model)
+        vectors += snapshot_capacity(trial.measure, vector_bytes)
     else:
         vectors += 1 + frame_capacity(trial, problem)
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
-    more = max(0, int(evaluate_amount(algorithm.server_vectors, setup)) - own)
-    more *= model  # total over all servers, each of which holds one part
-    process = INTERPRETER_BYTES + LIBRARY_BYTES.get(trial.problem.kind, 0)
-    process += problem.data_bytes + _work_bytes(problem, trial.problem.batch)
+    server_bytes = max(
+        0, int(evaluate_amount(algorithm.server_vectors, setup)) - algorithm_vectors
+    )
+    server_bytes *= vector_bytes  # total over all servers, each of which holds one part
+    process_bytes = INTERPRETER_BYTES + LIBRARY_BYTES.get(trial.problem.kind, 0)
+    process_bytes += problem.data_bytes + _work_bytes(problem, trial.problem.batch)
     if trial.network is None:
-        return vectors * model + more // max(servers, 1) + process, None
-    steps = _steps(trial, problem.samples, algorithm, compute) or 0.0
-    rank = (vectors + SIMULATED_VECTORS) * model + SIMULATED_RANK_BYTES
-    rank += algorithm.peer_bytes * setup.workers
-    served = _served(trial, setup, steps, _on_wire(trial, problem))
-    rank += int(RECORD_BYTES * steps + TRACE_BYTES * max(steps, served))
-    more += int(RECORD_BYTES * served * servers)
-    return rank, trial.ranks * rank + more + process
+        return vectors * vector_bytes + server_bytes // max(
+            servers, 1
+        ) + process_bytes, None
+    steps = (
+        _max_worker_steps(trial, problem.samples, algorithm, gradient_seconds) or 0.0
+    )
+    rank_bytes = (vectors + SIMULATED_VECTORS) * vector_bytes + SIMULATED_RANK_BYTES
+    rank_bytes += algorithm.peer_bytes * setup.workers
+    server_steps = _max_server_steps(trial, setup, steps, _wire_bytes(trial, problem))
+    rank_bytes += int(RECORD_BYTES * steps + TRACE_BYTES * max(steps, server_steps))
+    server_bytes += int(RECORD_BYTES * server_steps * servers)
+    return rank_bytes, trial.ranks * rank_bytes + server_bytes + process_bytes
 
 
-def _served(trial: Trial, setup: Setup, steps: float, model: int) -> float:
+def _max_server_steps(
+    trial: Trial, setup: Setup, steps: float, wire_bytes: int
+) -> float:
     """Return an upper bound on the steps of a simulated server, one per message."""
     network, seconds = trial.network, trial.budget.seconds
     if network is None or not setup.servers:
         return 0.0
-    each = steps / setup.every
-    most = setup.workers * each
+    messages_per_worker = steps / setup.every
+    messages = setup.workers * messages_per_worker
     if not seconds or not network.far.rate:
-        return most
+        return messages
     # NIC bandwidth limits all but each worker's last message and intra-node messages.
-    part = model / setup.servers
-    through_port = seconds * network.far.rate / (8 * part) + setup.workers
-    return min(most, through_port + (network.ranks_per_node - 1) * each)
+    shard_bytes = wire_bytes / setup.servers
+    nic_limit = seconds * network.far.rate / (8 * shard_bytes) + setup.workers
+    return min(messages, nic_limit + (network.ranks_per_node - 1) * messages_per_worker)
 
 
 def _work_bytes(problem: problems.Problem, batch: int) -> int:
@@ -225,7 +241,7 @@ def _work_bytes(problem: problems.Problem, batch: int) -> int:
 
 
 @lru_cache
-def _gap(graph: Graph) -> float:
+def _spectral_gap(graph: Graph) -> float:
     """Return the spectral gap, cached because many trials use the same graph."""
     return graph.spectral_gap()
 
@@ -238,19 +254,21 @@ def model_bytes(trial: Trial) -> int:
     ConfigError
         If the problem cannot be built.
     """
-    problem = _problem(msgspec.json.encode(trial.problem), trial.seed, trial.inputs)
+    problem = _build_problem(
+        msgspec.json.encode(trial.problem), trial.seed, trial.inputs
+    )
     return problem.dimension * problem.dtype.itemsize
 
 
 @lru_cache(maxsize=1)
-def _problem(spec: bytes, seed: int, inputs: Hashable) -> problems.Problem:
+def _build_problem(spec: bytes, seed: int, inputs: Hashable) -> problems.Problem:
     """Build a problem from its JSON spec, cached because its data may be large."""
     del inputs  # part of the cache key, so that an edited input file is read again
     return problems.make(msgspec.json.decode(spec, type=ProblemSpec), seed)
 
 
-def _seconds(
-    trial: Trial, epoch: int, algorithm: Algorithm, compute: float
+def _estimate_seconds(
+    trial: Trial, epoch_samples: int, algorithm: Algorithm, gradient_seconds: float
 ) -> float | None:
     """Estimate the duration analytically from the budget and emulated gradient time.
 
@@ -258,37 +276,37 @@ def _seconds(
     run at their own speed, which gives AD-PSGD's T0 / ((n - m)/n + m/(n s)) if m of n
     workers are s times slower.
     """
-    budget, slow = trial.budget, trial.slowdown
+    budget, slowdown = trial.budget, trial.slowdown
     n = trial.ranks - algorithm.servers(trial.algorithm.settings, trial.ranks)
-    known = [budget.seconds] if budget.seconds else []
-    limits = step_limits(trial, n, epoch)
-    if compute and limits:
-        kind = slowdowns.kind_of(slow)
+    estimates = [budget.seconds] if budget.seconds else []
+    limits = step_limits(trial, n, epoch_samples)
+    if gradient_seconds and limits:
+        kind = slowdowns.kind_of(slowdown)
         m = len(kind.named) or n
-        together = algorithm.end_together or bool(algorithm.keeps_step)
-        s = kind.slowest(m if together else 1)
-        stretch = s if together else 1 / ((n - m) / n + m / (n * s))
-        known += [r * compute * stretch for r in limits]
-    return min(known) + START_SECONDS if known else None
+        synchronous = algorithm.end_together or bool(algorithm.keeps_step)
+        s = kind.slowest(m if synchronous else 1)
+        stretch = s if synchronous else 1 / ((n - m) / n + m / (n * s))
+        estimates += [r * gradient_seconds * stretch for r in limits]
+    return min(estimates) + TRIAL_OVERHEAD_SECONDS if estimates else None
 
 
-def _steps(
-    trial: Trial, epoch: int, algorithm: Algorithm, compute: float
+def _max_worker_steps(
+    trial: Trial, epoch_samples: int, algorithm: Algorithm, gradient_seconds: float
 ) -> float | None:
     """Return the maximum steps per worker of a simulated trial, or None if unknown."""
     workers = trial.ranks - algorithm.servers(trial.algorithm.settings, trial.ranks)
-    limits = step_limits(trial, workers, epoch)
-    if trial.budget.seconds and compute:
-        limits.append(trial.budget.seconds / compute)
+    limits = step_limits(trial, workers, epoch_samples)
+    if trial.budget.seconds and gradient_seconds:
+        limits.append(trial.budget.seconds / gradient_seconds)
     return min(limits, default=None)
 
 
-def check_memory(costs: Sequence[Cost], processes: int = 1) -> None:
+def check_memory(costs: Sequence[TrialCost], processes: int = 1) -> None:
     """Reject simulated trials that do not fit in this machine's memory.
 
     Parameters
     ----------
-    costs : sequence of Cost
+    costs : sequence of TrialCost
         Cost estimates of the trials.
     processes : int
         Number of trials that are simulated in parallel.
@@ -307,30 +325,30 @@ def check_memory(costs: Sequence[Cost], processes: int = 1) -> None:
                 f"{available / GIB:.1f} GiB is available: use fewer ranks, a smaller "
                 "model, fewer measure.snapshots or a shorter budget"
             )
-    most = sum(sorted(cost.memory or 0 for cost in costs)[-processes:])
-    if available is not None and most > available:
+    peak = sum(sorted(cost.memory or 0 for cost in costs)[-processes:])
+    if available is not None and peak > available:
         raise ConfigError(
-            f"{processes} parallel simulations may need {most / GIB:.1f} GiB, but "
+            f"{processes} parallel simulations may need {peak / GIB:.1f} GiB, but "
             f"only {available / GIB:.1f} GiB is available: run fewer in parallel (-j)"
         )
 
 
-def lacks(study: Study, machine: Machine) -> list[str]:
+def capacity_warnings(study: Study, machine: Machine) -> list[str]:
     """Return warnings if this machine has too few cores or too little shared memory.
 
     CPU quotas are taken into account. The check applies only if all ranks will run on
     this host, and ignores simulated trials.
     """
     trials = [trial for trial in study.trials if trial.network is None]
-    several = (environment.number(job_env.job().nodes) or 1) > 1
-    if not trials or several or launch.goes_elsewhere(machine):
+    multi_node = (environment.read_integer(job_env.job_variables().nodes) or 1) > 1
+    if not trials or multi_node or launch.has_custom_launcher(machine):
         return []
     largest = max(trials, key=lambda trial: trial.ranks)
-    sentences = (
-        capacity.crowding(largest.ranks, machine),
-        capacity.too_little_shared_memory(largest.ranks, model_bytes(largest)),
+    warnings = (
+        capacity.oversubscription_warning(largest.ranks, machine),
+        capacity.shared_memory_warning(largest.ranks, model_bytes(largest)),
     )
-    return [sentence for sentence in sentences if sentence]
+    return [warning for warning in warnings if warning]
 
 
 def check(study: Study, machine: Machine) -> None:
@@ -341,14 +359,14 @@ def check(study: Study, machine: Machine) -> None:
     ConfigError
         If the study has such a trial.
     """
-    costs(study)
+    estimate_costs(study)
     check_watchdog(study, machine)
 
 
 def check_watchdog(study: Study, machine: Machine) -> None:
     """Reject a watchdog timeout that an intentionally slow step would exceed.
 
-    If random step times have no upper bound below the timeout, the first `LOOKED_AT`
+    If random step times have no upper bound below the timeout, the first `MAX_SAMPLED`
     gradient times of each rank are sampled exactly as the run will sample them.
 
     Raises
@@ -357,7 +375,9 @@ def check_watchdog(study: Study, machine: Machine) -> None:
         If there is such a step; the message names the first trial and the duration.
     """
     for trial in study.trials:
-        if trial.network is None and (longest := _longest(trial, machine.watchdog)):
+        if trial.network is None and (
+            longest := _step_exceeding_watchdog(trial, machine.watchdog)
+        ):
             raise ConfigError(
                 f"{study.path}: a step of {naming.description(trial)} is configured "
                 f"to take {longest:.4g} s, but the watchdog aborts ranks that make no "
@@ -366,42 +386,48 @@ def check_watchdog(study: Study, machine: Machine) -> None:
             )
 
 
-def _longest(trial: Trial, watchdog: float) -> float:
+def _step_exceeding_watchdog(trial: Trial, watchdog: float) -> float:
     """Return the longest emulated step time if it reaches `watchdog`, else 0."""
-    spec, slow = trial.compute, trial.slowdown
-    most = slowdowns.kind_of(slow).longest
-    bound = spec.seconds * (1 + TAIL * spec.variation) * most + slow.links.seconds
+    spec, slowdown = trial.compute, trial.slowdown
+    max_factor = slowdowns.kind_of(slowdown).longest
+    bound = (
+        spec.seconds * (1 + MAX_STANDARD_DEVIATIONS * spec.variation) * max_factor
+        + slowdown.links.seconds
+    )
     if bound < watchdog and spec.mode != "resampled":
         return 0.0
-    steps = min(trial.budget.steps or LOOKED_AT, LOOKED_AT)
+    steps = min(trial.budget.steps or MAX_SAMPLED, MAX_SAMPLED)
     longest = 0.0
-    for rank in range(min(trial.ranks, LOOKED_AT)):
+    for rank in range(min(trial.ranks, MAX_SAMPLED)):
         times = gradient_time.for_rank(spec, seed=trial.seed, rank=rank)
-        factors = slowdowns.Slowdown(slow, seed=trial.seed, rank=rank)
-        taken = (times.seconds(step) * factors.factor(step) for step in range(steps))
-        longest = max(longest, *taken)
-    longest += slow.links.seconds
+        factors = slowdowns.Slowdown(slowdown, seed=trial.seed, rank=rank)
+        durations = (
+            times.seconds(step) * factors.factor(step) for step in range(steps)
+        )
+        longest = max(longest, *durations)
+    longest += slowdown.links.seconds
     return longest if longest >= watchdog else 0.0
 
 
-def costs(study: Study) -> list[Cost]:
+def estimate_costs(study: Study) -> list[TrialCost]:
     """Estimate the cost of every trial of a study, in execution order.
 
     Repeats differ only in their seed, so they share one estimate.
     """
-    alike = [structs.replace(t, seed=0, repeat=0).to_json() for t in study.trials]
+    keys = [structs.replace(t, seed=0, repeat=0).to_json() for t in study.trials]
     by_problem = sorted(
-        zip(alike, study.trials, strict=True),
+        zip(keys, study.trials, strict=True),
         key=lambda pair: msgspec.json.encode(pair[1].problem),
     )
-    found: dict[str, Cost] = {}
+    estimates: dict[str, TrialCost] = {}
     for key, trial in by_problem:
-        if key not in found:
-            found[key] = cost(trial)
-    # After `cost`, so that this process builds each plug-in problem a second time. That
-    # exposes generators that are seeded only on import, which then give different data.
+        if key not in estimates:
+            estimates[key] = estimate_cost(trial)
+    # After `estimate_cost`, so that this process builds each plug-in problem a second
+    # time. That exposes generators that are seeded only on import, which then give
+    # different data.
     check_plugins(trial for _, trial in by_problem)
     return [
-        replace(found[key], trial=trial)
-        for key, trial in zip(alike, study.trials, strict=True)
+        replace(estimates[key], trial=trial)
+        for key, trial in zip(keys, study.trials, strict=True)
     ]

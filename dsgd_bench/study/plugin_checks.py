@@ -45,10 +45,10 @@ def check_plugins(trials: Iterable[Trial]) -> None:
     distinct = {key: trial for trial in trials if any(key := _plugin_key(trial))}
     if not distinct:
         return
-    here = [_fingerprints(trial) for trial in distinct.values()]
-    there = _fingerprints_in_new_process(list(distinct.values()))
-    for one, other in zip(here, there, strict=False):
-        if message := consistency.mismatch(one, other, "each time it is built"):
+    in_this_process = [_fingerprints(trial) for trial in distinct.values()]
+    in_new_process = _fingerprints_in_new_process(list(distinct.values()))
+    for first, second in zip(in_this_process, in_new_process, strict=False):
+        if message := consistency.mismatch(first, second, "each time it is built"):
             raise ConfigError(message)
 
 
@@ -77,7 +77,7 @@ def _fingerprints_in_new_process(trials: Sequence[Trial]) -> list[Fingerprints]:
     The list is empty if that process fails; the ranks then report the cause. It is also
     empty inside an MPI job, where forking is unsafe and the ranks compare fingerprints.
     """
-    if environment.started_rank() is not None:
+    if environment.launcher_rank() is not None:
         return []
     with environment.scratch_folder() as folder:
         result = folder / "fingerprints.json"

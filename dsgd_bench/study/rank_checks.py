@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import identity
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.spec.machine import Machine
 
 
@@ -25,15 +25,18 @@ def check_links(machine: Machine, names: Sequence[str]) -> None:
     ConfigError
         If there is such a name, since the reported bounds would use the wrong links.
     """
-    there = [*names, *identity.in_list(os.environ.get(job_env.job().hosts, ""))]
-    if strange := identity.unknown(machine.links.hosts, there):
+    job_hosts = [
+        *names,
+        *identity.expand_host_list(os.environ.get(job_env.job_variables().hosts, "")),
+    ]
+    if unmatched := identity.unmatched_names(machine.links.hosts, job_hosts):
         raise ConfigError(
-            f"links.hosts in the machine file lists {_listed(strange)}, but the ranks "
-            f"of this trial run on {_listed(dict.fromkeys(names))}: use these host "
+            f"links.hosts in the machine file lists {_join_names(unmatched)}, but the ranks "
+            f"of this trial run on {_join_names(dict.fromkeys(names))}: use these host "
             "names (case is ignored, and host1 matches host1.any.domain), or remove "
             "the entry"
         )
 
 
-def _listed(names: Iterable[str]) -> str:
-    return ", ".join(map(plain, names))
+def _join_names(names: Iterable[str]) -> str:
+    return ", ".join(map(printable, names))

@@ -37,30 +37,39 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch, stopping
 from dsgd_bench.study.rank_checks import check_links
-from dsgd_bench.study.watchdog import STARTING, Listener, Watchdog, end_within
+from dsgd_bench.study.watchdog import (
+    MIN_STARTUP_SECONDS,
+    HeartbeatMonitor,
+    Watchdog,
+    kill_after,
+)
 from dsgd_bench.trial.evaluation import ProgressCallback
 from dsgd_bench.trial.run import TrialRun
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
-FAILED = 1
-REFUSED = 2
+EXIT_FAILED = 1
+EXIT_INVALID = 2
 """Exit statuses for a runtime failure and for an invalid request."""
 
-SAYS, BUG, EVALUATED = "dsgd-bench: ", "known bug: ", "evaluation points done: "
+MESSAGE_PREFIX, BUG_PREFIX, EVALUATION_PREFIX = (
+    "dsgd-bench: ",
+    "known bug: ",
+    "evaluation points done: ",
+)
 """The prefix of dsgd-bench messages, and the two sub-prefixes of non-fatal ones."""
 
-GRACE = 2.0
+REPORT_GRACE_SECONDS = 2.0
 """Seconds that other ranks wait so that rank 0 can report a shared error once."""
 
 TIMEOUT_SECONDS = Machine().watchdog
 """Timeout outside trials for MPI initialization, communication and finalization."""
 
-UNHEARD = 600.0
+NO_HEARTBEAT_SECONDS = 600.0
 """Maximum seconds between output lines of ranks whose heartbeat is not visible."""
 
-BEAT = "DSGD_BENCH_BEAT"
+HEARTBEAT_VARIABLE = "DSGD_BENCH_BEAT"
 """Environment variable naming the heartbeat file, which rank 0 touches if it can."""
 
 PR_SET_PDEATHSIG, PR_SET_TIMERSLACK = 1, 29
@@ -69,133 +78,151 @@ PR_SET_PDEATHSIG, PR_SET_TIMERSLACK = 1, 29
 def main(path: Path) -> int:
     """Run one rank of the job in the file `path`; return its exit status."""
     prepare_process()
-    milestones.passed("imports")
+    milestones.record_phase_end("imports")
     folder = TrialFolder(path.parent)
     try:
         job = Job.read(path)
         loader.trust(job.trial.sources)
         seconds = job.machine.watchdog
-        with _starting(seconds, folder, beat=path) as watchdog:
+        with _startup_watchdog(seconds, folder, heartbeat_file=path) as watchdog:
             fabric = connect(job.trial.ranks)
             gc.freeze()  # scanning the imported modules costs a tenth of the start-up
             gc.enable()
-            watchdog.beat = None if fabric.rank else path
-            milestones.passed("MPI_Init")
+            watchdog.heartbeat_file = None if fabric.rank else path
+            milestones.record_phase_end("MPI_Init")
             watchdog.last_resort = False  # the launching process monitors the heartbeat
-            watchdog.follow(seconds, *_watched(fabric, folder))
-            work = partial(run_trial, fabric, job, folder, say_evaluated)
-            guarded(fabric, folder, work)
+            watchdog.reconfigure(seconds, *_watchdog_arguments(fabric, folder))
+            work = partial(run_trial, fabric, job, folder, print_evaluation_progress)
+            run_or_abort(fabric, folder, work)
             watchdog.last_resort = True
-            watchdog.follow(max(seconds, STARTING), *_watched(fabric, folder))
+            watchdog.reconfigure(
+                max(seconds, MIN_STARTUP_SECONDS), *_watchdog_arguments(fabric, folder)
+            )
             fabric.leave()
     except DsgdError as error:
-        refuse(folder, str(error))
-        return REFUSED
-    end_within(max(seconds, STARTING))
+        report_failure(folder, str(error))
+        return EXIT_INVALID
+    kill_after(max(seconds, MIN_STARTUP_SECONDS))
     return 0
 
 
-Watched: TypeAlias = tuple[Callable[[], object], Callable[[str], None], str]
+WatchdogArguments: TypeAlias = tuple[Callable[[], object], Callable[[str], None], str]
 """Arguments of a watchdog: a progress indicator, an abort function and a name."""
 
 
-def _watched(fabric: "MpiFabric", folder: TrialFolder | None = None) -> Watched:
+def _watchdog_arguments(
+    fabric: "MpiFabric", folder: TrialFolder | None = None
+) -> WatchdogArguments:
     """Return the watchdog arguments for a rank that has initialized MPI."""
 
-    def end(sentence: str) -> None:
-        _say(folder, sentence)
-        fabric.abort(FAILED)
+    def end(message: str) -> None:
+        _report_abort(folder, message)
+        fabric.abort(EXIT_FAILED)
 
-    ledger = fabric.ledger
-    return lambda: (ledger.steps, fabric.heartbeats), end, f"rank {fabric.rank}"
+    timers = fabric.ledger
+    return lambda: (timers.steps, fabric.heartbeats), end, f"rank {fabric.rank}"
 
 
 @contextmanager
-def _starting(
-    seconds: float, folder: TrialFolder | None = None, *, beat: Path | None = None
+def _startup_watchdog(
+    seconds: float,
+    folder: TrialFolder | None = None,
+    *,
+    heartbeat_file: Path | None = None,
 ) -> Iterator[Watchdog]:
     """Run a watchdog for this process, starting before MPI is initialized.
 
-    The timeout is at least `STARTING`. The process that will be rank 0 touches `beat`.
+    The timeout is at least `MIN_STARTUP_SECONDS`. The process that will be rank 0
+    touches `heartbeat_file`.
     """
 
-    def end(sentence: str) -> None:
-        _say(folder, sentence)
-        os._exit(FAILED)  # a process that hangs in MPI_Init cannot call MPI_Abort
+    def end(message: str) -> None:
+        _report_abort(folder, message)
+        os._exit(EXIT_FAILED)  # a process that hangs in MPI_Init cannot call MPI_Abort
 
-    number = environment.started_rank()
-    name = f"rank {number or 0}, during MPI initialization,"
-    limit = max(seconds, STARTING)
+    rank = environment.launcher_rank()
+    name = f"rank {rank or 0}, during MPI initialization,"
+    limit = max(seconds, MIN_STARTUP_SECONDS)
     with Watchdog(
-        limit, lambda: None, end, name, beat=None if number else beat
+        limit, lambda: None, end, name, heartbeat_file=None if rank else heartbeat_file
     ) as watchdog:
         yield watchdog
 
 
-def _say(folder: TrialFolder | None, sentence: str) -> None:
+def _report_abort(folder: TrialFolder | None, message: str) -> None:
     """Report why the job is aborted, and record it unless the trial has finished."""
     if folder is not None and not folder.ready.exists():
-        refuse(folder, sentence)
+        report_failure(folder, message)
     else:
-        printing.complain(f"dsgd-bench: {sentence}")
+        printing.print_stderr(f"dsgd-bench: {message}")
 
 
-def meet(ranks: int | None = None) -> "MpiFabric":
+def connect_with_watchdog(ranks: int | None = None) -> "MpiFabric":
     """Call `connect` under a watchdog, for use outside a trial."""
-    with _starting(TIMEOUT_SECONDS, beat=_beat()):
+    with _startup_watchdog(TIMEOUT_SECONDS, heartbeat_file=_heartbeat_file()):
         return connect(ranks)
 
 
-def busy(fabric: "MpiFabric") -> Watchdog:
+def heartbeat_only_watchdog(fabric: "MpiFabric") -> Watchdog:
     """Return a watchdog for a block in which a rank may work indefinitely.
 
     It never times out, and only sends heartbeats to the launching process.
     """
-    _, end, name = _watched(fabric)
-    beat = None if fabric.rank else _beat()
-    return Watchdog(TIMEOUT_SECONDS, time.monotonic, end, name, beat=beat)
+    _, end, name = _watchdog_arguments(fabric)
+    heartbeat_file = None if fabric.rank else _heartbeat_file()
+    return Watchdog(
+        TIMEOUT_SECONDS, time.monotonic, end, name, heartbeat_file=heartbeat_file
+    )
 
 
-def answering(fabric: "MpiFabric", seconds: float = TIMEOUT_SECONDS) -> Watchdog:
+def progress_watchdog(
+    fabric: "MpiFabric", seconds: float = TIMEOUT_SECONDS
+) -> Watchdog:
     """Return a watchdog for a block in which ranks should wait only briefly.
 
     It aborts the job if this rank makes no progress within the timeout.
     """
-    beat = None if fabric.rank else _beat()
-    return Watchdog(max(seconds, STARTING), *_watched(fabric), beat=beat)
+    heartbeat_file = None if fabric.rank else _heartbeat_file()
+    return Watchdog(
+        max(seconds, MIN_STARTUP_SECONDS),
+        *_watchdog_arguments(fabric),
+        heartbeat_file=heartbeat_file,
+    )
 
 
 @contextmanager
-def in_trial(
+def watch_trial(
     watchdog: Watchdog,
     fabric: "MpiFabric",
-    part: "MpiFabric | None",
+    trial_fabric: "MpiFabric | None",
     folder: TrialFolder | None,
     seconds: float,
 ) -> Iterator[None]:
-    """Switch `watchdog` to a trial that runs on `part` for the duration of the block.
+    """Switch `watchdog` to a trial that runs on `trial_fabric` for the duration of the block.
 
     All ranks of the job call this. Ranks outside the trial wait without a timeout.
     """
-    if part is None:
-        _, end, name = _watched(fabric)
-        watchdog.follow(TIMEOUT_SECONDS, time.monotonic, end, name)
+    if trial_fabric is None:
+        _, end, name = _watchdog_arguments(fabric)
+        watchdog.reconfigure(TIMEOUT_SECONDS, time.monotonic, end, name)
     else:
-        watchdog.follow(seconds, *_watched(part, folder))
+        watchdog.reconfigure(seconds, *_watchdog_arguments(trial_fabric, folder))
     yield
-    watchdog.follow(max(seconds, STARTING), *_watched(fabric))
+    watchdog.reconfigure(
+        max(seconds, MIN_STARTUP_SECONDS), *_watchdog_arguments(fabric)
+    )
 
 
-def leave(fabric: "MpiFabric") -> None:
+def finalize(fabric: "MpiFabric") -> None:
     """Finalize MPI at the end of the process, under a watchdog."""
-    with answering(fabric):
+    with progress_watchdog(fabric):
         fabric.leave()
-    end_within(TIMEOUT_SECONDS)
+    kill_after(TIMEOUT_SECONDS)
 
 
-def _beat() -> Path | None:
-    """Return the heartbeat file that `start` monitors."""
-    name = os.environ.get(BEAT)
+def _heartbeat_file() -> Path | None:
+    """Return the heartbeat file that `launch_subcommand` monitors."""
+    name = os.environ.get(HEARTBEAT_VARIABLE)
     return Path(name) if name else None
 
 
@@ -208,22 +235,24 @@ def run_trial(
     """
     input_files.redirect(job.input_copies)
     machine = job.machine
-    with stopping.Watch(machine.stop_margin) as watch:
-        origin = fabric.describe()
-        origin["links"] = msgspec.structs.asdict(machine.links)
+    with stopping.StopMonitor(machine.stop_margin) as stop_monitor:
+        description = fabric.describe()
+        description["links"] = msgspec.structs.asdict(machine.links)
         if fabric.rank == 0:
-            origin |= provenance.collect() | {"libmpi_path": environment.libmpi()}
+            description |= provenance.collect() | {
+                "libmpi_path": environment.libmpi_path()
+            }
             if job.largest:
-                check_links(machine, origin["hosts"])
-            origin["known_bugs"] = warn_of_bugs(origin)
+                check_links(machine, description["hosts"])
+            description["known_bugs"] = warn_of_bugs(description)
         fabric.barrier()  # MPI's collectives would busy-wait for rank 0 in the meantime
         run = TrialRun(
             job.trial,
             folder.path,
             job.study,
             machine.progress,
-            origin,
-            watch if stopping.expected() else None,
+            description,
+            stop_monitor if stopping.may_be_stopped() else None,
             machine.when_stopped == "resume",
             machine.gpu,
             machine.transport,
@@ -234,24 +263,24 @@ def run_trial(
         if fabric.rank == 0 and finished:
             folder.ready.touch()
         elif fabric.rank == 0:
-            then = "resumes" if run.resumes else "restarts"
-            said = f"stopped cleanly: the trial {then} on the next run\n"
-            files.write_text(folder.stopped, said)
+            action = "resumes" if run.resumes else "restarts"
+            note = f"stopped cleanly: the trial {action} on the next run\n"
+            files.write_text(folder.stopped, note)
         fabric.barrier()
 
 
-def warn_of_bugs(origin: dict[str, Any]) -> list[str]:
+def warn_of_bugs(description: dict[str, Any]) -> list[str]:
     """Print and return a warning for each known MPI bug that can affect this job."""
     from dsgd_bench.host import mpi_bugs  # only rank 0 needs it
 
-    found = mpi_bugs.on_these_ranks(origin, environment.libmpi())
-    for sentence in found:
-        printing.complain(f"{SAYS}{BUG}{sentence}")
-    return found
+    bugs = mpi_bugs.bugs_of_running_job(description, environment.libmpi_path())
+    for message in bugs:
+        printing.print_stderr(f"{MESSAGE_PREFIX}{BUG_PREFIX}{message}")
+    return bugs
 
 
-def start(
-    machine: Machine, ranks: int, words: list[str], on_line: Callable[[str], None]
+def launch_subcommand(
+    machine: Machine, ranks: int, arguments: list[str], on_line: Callable[[str], None]
 ) -> int:
     """Launch a dsgd-bench subcommand on `ranks` ranks; return the exit status.
 
@@ -261,7 +290,7 @@ def start(
         The machine whose launcher is used.
     ranks : int
         Number of ranks.
-    words : list of str
+    arguments : list of str
         The subcommand and its arguments.
     on_line : callable
         Called with each line of output.
@@ -273,14 +302,18 @@ def start(
         heartbeat times out.
     """
     python = sys.executable
-    command = launch.starter(ranks, machine, python)
-    command += launch.program(python, *words)
+    command = launch.launcher_command(ranks, machine, python)
+    command += launch.rank_command(python, *arguments)
     with environment.scratch_folder() as folder:
-        log, beat = folder / "log", folder / "beat"
-        beat.touch()
-        variables = launch.variables(ranks, machine, python) | {BEAT: str(beat)}
-        listener = Listener(machine.watchdog, beat, log, unheard=UNHEARD)
-        return processes.run(command, variables, log, on_line, on_glance=listener)
+        log, heartbeat_file = folder / "log", folder / "beat"
+        heartbeat_file.touch()
+        variables = launch.launcher_environment(ranks, machine, python) | {
+            HEARTBEAT_VARIABLE: str(heartbeat_file)
+        }
+        monitor = HeartbeatMonitor(
+            machine.watchdog, heartbeat_file, log, initial_timeout=NO_HEARTBEAT_SECONDS
+        )
+        return processes.run(command, variables, log, on_line, on_poll=monitor)
 
 
 def connect(ranks: int | None = None) -> "MpiFabric":
@@ -292,7 +325,7 @@ def connect(ranks: int | None = None) -> "MpiFabric":
         If no MPI library can be loaded, or if the world is too small. A launcher from a
         different MPI library than the loaded one starts N jobs of one rank each.
     """
-    shared_memory.begin()
+    shared_memory.register_rank()
     cma.disable_if_forbidden(os.environ)
     try:
         from dsgd_bench.fabric.mpi.fabric import create_world_fabric
@@ -302,78 +335,90 @@ def connect(ranks: int | None = None) -> "MpiFabric":
             "install mpich`, or load the site's MPI module"
         ) from None
     fabric = create_world_fabric()
-    shared_memory.record()
-    started = environment.started_ranks()
-    wanted = ranks or started
-    alone = any(count not in (None, fabric.size) for count in (wanted, started))
-    if alone or (environment.started_rank() or 0) >= fabric.size:
-        _refuse_to_be_alone(fabric, max(wanted or 0, started or 0, 2))
+    shared_memory.update_record()
+    started = environment.launcher_world_size()
+    expected = ranks or started
+    mismatched = any(count not in (None, fabric.size) for count in (expected, started))
+    if mismatched or (environment.launcher_rank() or 0) >= fabric.size:
+        _reject_world_size(fabric, max(expected or 0, started or 0, 2))
     return fabric
 
 
-def _refuse_to_be_alone(fabric: "MpiFabric", wanted: int) -> NoReturn:
+def _reject_world_size(fabric: "MpiFabric", expected: int) -> NoReturn:
     """Fail because the world size is wrong; only the first process reports it."""
-    if environment.started_rank():
-        raise SystemExit(REFUSED)
+    if environment.launcher_rank():
+        raise SystemExit(EXIT_INVALID)
     from dsgd_bench.host import mpi_bugs
 
-    library = environment.libmpi() or "the MPI library"
-    family, _ = mpi_bugs.identify(fabric.library)
-    raise LaunchError(environment.mismatch(fabric.size, wanted, library, family))
+    library = environment.libmpi_path() or "the MPI library"
+    family, _ = mpi_bugs.identify_library(fabric.library)
+    raise LaunchError(
+        environment.launcher_mismatch_message(fabric.size, expected, library, family)
+    )
 
 
-def guarded(fabric: "MpiFabric", folder: TrialFolder, work: Callable[[], None]) -> None:
+def run_or_abort(
+    fabric: "MpiFabric", folder: TrialFolder, work: Callable[[], None]
+) -> None:
     """Call `work`; if it raises on this rank, report the error and abort the job."""
     try:
         work()
     except DsgdError as error:
-        refuse(folder, str(error))
-        fabric.abort(FAILED)
+        report_failure(folder, str(error))
+        fabric.abort(EXIT_FAILED)
     except Exception as error:  # noqa: BLE001 - the others would wait forever
-        full = files.no_room(error)
-        said = full or f"raised {traceback.format_exception_only(error)[-1].strip()}"
-        if refuse(folder, f"rank {fabric.rank} {said}") and not full:
-            printing.stacks(error)
-        fabric.abort(FAILED)
+        disk_full = files.disk_full_message(error)
+        cause = (
+            disk_full or f"raised {traceback.format_exception_only(error)[-1].strip()}"
+        )
+        if report_failure(folder, f"rank {fabric.rank} {cause}") and not disk_full:
+            printing.print_traceback(error)
+        fabric.abort(EXIT_FAILED)
 
 
-def end_all(fabric: "MpiFabric", error: Exception) -> None:
+def abort_job(fabric: "MpiFabric", error: Exception) -> None:
     """Abort the job after an error outside a trial, letting rank 0 report it first.
 
     The other ranks may have hit the same error, or may be waiting for this rank.
     """
     if fabric.rank:
-        time.sleep(GRACE)
+        time.sleep(REPORT_GRACE_SECONDS)
     if isinstance(error, DsgdError):
-        printing.complain(f"dsgd-bench: {error}")
+        printing.print_stderr(f"dsgd-bench: {error}")
     else:
-        printing.stacks(error)
-    fabric.abort(REFUSED if isinstance(error, DsgdError) else FAILED)
+        printing.print_traceback(error)
+    fabric.abort(EXIT_INVALID if isinstance(error, DsgdError) else EXIT_FAILED)
 
 
-def refuse(folder: TrialFolder, sentence: str) -> bool:
+def report_failure(folder: TrialFolder, message: str) -> bool:
     """Record and print an error once per job; return whether this rank was first."""
-    first = folder.fail(sentence)
+    first = folder.fail(message)
     if first:
-        printing.complain(f"{SAYS}{sentence}")
+        printing.print_stderr(f"{MESSAGE_PREFIX}{message}")
     return first
 
 
-def sentence(line: str) -> str:
+def parse_error_message(line: str) -> str:
     """Return the fatal error message in a line of a rank's output, or ""."""
-    _, said, words = line.partition(SAYS)
-    return words if said and not words.startswith((BUG, EVALUATED)) else ""
+    _, prefix, message = line.partition(MESSAGE_PREFIX)
+    return (
+        message
+        if prefix and not message.startswith((BUG_PREFIX, EVALUATION_PREFIX))
+        else ""
+    )
 
 
-def say_evaluated(done: int, of: int) -> None:
+def print_evaluation_progress(done: int, total: int) -> None:
     """Print the progress of the evaluation for the launching process to parse."""
-    printing.complain(f"{SAYS}{EVALUATED}{done} of {of}")
+    printing.print_stderr(f"{MESSAGE_PREFIX}{EVALUATION_PREFIX}{done} of {total}")
 
 
-def evaluated(line: str) -> tuple[int, int] | None:
-    """Parse a line printed by `say_evaluated`; return None for any other line."""
-    found = re.fullmatch(rf"{SAYS}{EVALUATED}(\d{{1,9}}) of (\d{{1,9}})", line)
-    return (int(found[1]), int(found[2])) if found else None
+def parse_evaluation_progress(line: str) -> tuple[int, int] | None:
+    """Parse a line printed by `print_evaluation_progress`; return None for any other line."""
+    match = re.fullmatch(
+        rf"{MESSAGE_PREFIX}{EVALUATION_PREFIX}(\d{{1,9}}) of (\d{{1,9}})", line
+    )
+    return (int(match[1]), int(match[2])) if match else None
 
 
 def prepare_process() -> None:

@@ -26,8 +26,8 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import runner
-from dsgd_bench.study.decision import FINISHED, Ended, failed
-from dsgd_bench.study.helpers import helping
+from dsgd_bench.study.decision import FINISHED, TrialResult, failed
+from dsgd_bench.study.process_pool import helper_processes
 from dsgd_bench.study.runner import StudyOutcome
 from dsgd_bench.trace import trials
 from dsgd_bench.trial import final_all_reduce, gradient_batching
@@ -37,7 +37,7 @@ from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.shared_state import SharedState
 
 
-class Simulated:
+class SimulationProgress:
     """Progress of one simulated trial, which can be queried at any time.
 
     Attributes
@@ -49,7 +49,7 @@ class Simulated:
     def __init__(self, trial: Trial, world: World, together: SharedState) -> None:
         self.trial = trial
         self._world, self._together = world, together
-        self._steps = _steps(trial, together.problem.samples)
+        self._steps = _total_step_budget(trial, together.problem.samples)
         self._began = time.monotonic()
 
     @property
@@ -63,7 +63,7 @@ class Simulated:
         return sum(map(len, self._together.rows))
 
     @property
-    def share(self) -> float:
+    def fraction_done(self) -> float:
         """Fraction of the budget used, for the limit that is closest to its end."""
         seconds = self.trial.budget.seconds
         used = [self.time / seconds] if seconds else []
@@ -76,15 +76,15 @@ class Simulated:
         return self.steps / max(time.monotonic() - self._began, 1e-9)
 
 
-class Display(runner.Display, Protocol):
+class SimulationDisplay(runner.StudyDisplay, Protocol):
     """Progress display for a simulated study."""
 
-    def running(self, progress: Simulated, /) -> None:
+    def running(self, progress: SimulationProgress, /) -> None:
         """Start showing the progress of a trial."""
 
 
 def simulate_study(
-    study: Study, results: Path, display: Display, processes: int = 1
+    study: Study, results: Path, display: SimulationDisplay, processes: int = 1
 ) -> StudyOutcome:
     """Simulate every unfinished trial of a study.
 
@@ -94,7 +94,7 @@ def simulate_study(
         The study; each of its trials must specify a network.
     results : Path
         Parent directory of the study's results folder.
-    display : Display
+    display : SimulationDisplay
         Progress display.
     processes : int
         Maximum number of parallel simulations, including the one in this process.
@@ -104,24 +104,28 @@ def simulate_study(
     TraceError
         If the results folder cannot be written.
     """
-    start = partial(_simulate, display=display)
+    execute = partial(_simulate_trial, display=display)
     helpers = min(processes, len(study.trials)) - 1
     gc.freeze()  # so that the collection after each trial skips the imported modules
     try:
         if not helpers:
-            return runner.run_study(study, Machine(), results, display, start)
-        with helping(helpers, simulate_study, study, results) as helped:
-            return runner.run_study(study, Machine(), results, display, start, helped)
+            return runner.run_study(study, Machine(), results, display, execute)
+        with helper_processes(helpers, simulate_study, study, results) as helpers_alive:
+            return runner.run_study(
+                study, Machine(), results, display, execute, helpers_alive
+            )
     finally:
         gc.unfreeze()
 
 
-def _simulate(job: Job, folder: TrialFolder, display: Display) -> Ended:
+def _simulate_trial(
+    job: Job, folder: TrialFolder, display: SimulationDisplay
+) -> TrialResult:
     """Simulate one trial and return the outcome."""
     trials.clear(folder, checkpoints=True)
     try:
         job.write(folder.job)
-        _run(job, folder, display)
+        _run_ranks(job, folder, display)
         folder.ready.touch()
         return FINISHED
     except KeyboardInterrupt:
@@ -132,17 +136,20 @@ def _simulate(job: Job, folder: TrialFolder, display: Display) -> Ended:
     except MemoryError:
         reason = "out of memory while simulating this number of ranks"
     except Exception as error:  # noqa: BLE001 (the other trials do not depend on it)
-        said = traceback.format_exception_only(error)[-1].strip()
-        reason = files.no_room(error, folder.path) or f"a simulated rank raised {said}"
+        summary = traceback.format_exception_only(error)[-1].strip()
+        reason = (
+            files.disk_full_message(error, folder.path)
+            or f"a simulated rank raised {summary}"
+        )
         with suppress(OSError):  # the disk may be full
             files.write_text(folder.log, traceback.format_exc())
     finally:
         gc.collect()  # thousands of ranks form reference cycles
     # Returned directly, since a full disk may prevent writing the error file.
-    return failed(folder.first_reason(" ".join(reason.split())))
+    return failed(folder.first_failure_reason(" ".join(reason.split())))
 
 
-def _run(job: Job, folder: TrialFolder, display: Display) -> None:
+def _run_ranks(job: Job, folder: TrialFolder, display: SimulationDisplay) -> None:
     """Run all ranks of a trial, and write its trace."""
     trial = job.trial
     problem = problems.make(trial.problem, trial.seed)
@@ -151,8 +158,8 @@ def _run(job: Job, folder: TrialFolder, display: Display) -> None:
         in_flight=gradient_batching.make_batcher(problem, trial.problem.batch),
         live=LiveEvaluation(trial, problem, all_reduce_seconds(trial, problem)),
     )
-    world = world_of(trial, problem)
-    progress = Simulated(trial, world, together)
+    world = build_world(trial, problem)
+    progress = SimulationProgress(trial, world, together)
     display.running(progress)
     work = TrialRun(
         trial,
@@ -172,10 +179,10 @@ def all_reduce_seconds(trial: Trial, problem: Problem) -> float:
     if not final_all_reduce.is_needed(trial):
         return math.nan
     measure = partial(final_all_reduce.measure, like=problem.initial())
-    return float(world_of(trial, problem).run(measure)[0])
+    return float(build_world(trial, problem).run(measure)[0])
 
 
-def world_of(trial: Trial, problem: Problem) -> World:
+def build_world(trial: Trial, problem: Problem) -> World:
     """Return the simulated `World` for a trial's ranks and network."""
     spec, links = trial.network, trial.slowdown.links
     if spec is None:
@@ -192,9 +199,9 @@ def world_of(trial: Trial, problem: Problem) -> World:
     return World(trial.ranks, network, spec.seed)
 
 
-def _steps(trial: Trial, epoch: int) -> float:
+def _total_step_budget(trial: Trial, epoch_samples: int) -> float:
     """Return the budget as total steps of all workers; 0 if steps are not limited."""
     algorithm = ALGORITHMS[trial.algorithm.kind]
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
     workers = trial.ranks - servers
-    return workers * min(step_limits(trial, workers, epoch), default=0.0)
+    return workers * min(step_limits(trial, workers, epoch_samples), default=0.0)

@@ -14,7 +14,7 @@ from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
 
-REMOVE = (
+REMOVE_SCRIPT = (
     "for left in /dev/shm/mpich_shm_*; do "
     'grep -qsF "$left" /proc/[0-9]*/maps || rm -f "$left"; done'
 )
@@ -24,7 +24,7 @@ TIMEOUT_SECONDS = 60
 """Seconds after which the cleanup is abandoned and the run continues."""
 
 
-def words(machine: Machine, variables: Mapping[str, str]) -> list[str]:
+def cleanup_command(machine: Machine, variables: Mapping[str, str]) -> list[str]:
     """Return the command that removes stale segments from all nodes of this job.
 
     Parameters
@@ -44,25 +44,25 @@ def words(machine: Machine, variables: Mapping[str, str]) -> list[str]:
     ConfigError
         If the restart count or node count in the environment is not a number.
     """
-    job = job_env.job(variables)
-    again = environment.number(job.restarts, variables)
-    if not again or "--mpi=pmi2" not in machine.launcher:
+    job = job_env.job_variables(variables)
+    restarts = environment.read_integer(job.restarts, variables)
+    if not restarts or "--mpi=pmi2" not in machine.launcher:
         return []
-    nodes = environment.number(job.nodes, variables) or 1
-    everywhere = [f"--nodes={nodes}", f"--ntasks={nodes}", "--ntasks-per-node=1"]
-    return ["srun", "--mpi=none", *everywhere, "sh", "-c", REMOVE]
+    nodes = environment.read_integer(job.nodes, variables) or 1
+    one_task_per_node = [f"--nodes={nodes}", f"--ntasks={nodes}", "--ntasks-per-node=1"]
+    return ["srun", "--mpi=none", *one_task_per_node, "sh", "-c", REMOVE_SCRIPT]
 
 
 def remove(machine: Machine) -> None:
     """Remove stale segments from all nodes of this job, before a rank starts there."""
-    if not (command := words(machine, os.environ)):
+    if not (command := cleanup_command(machine, os.environ)):
         return
     try:
         subprocess.run(
             command, stdin=subprocess.DEVNULL, timeout=TIMEOUT_SECONDS, check=True
         )
     except (OSError, subprocess.SubprocessError) as error:
-        printing.complain(
+        printing.print_stderr(
             "dsgd-bench: stale shared-memory segments in /dev/shm could not be "
             f"removed ({error}); if ranks fail in MPI_Init, use mpiexec as the "
             "launcher"

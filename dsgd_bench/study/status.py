@@ -6,17 +6,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from dsgd_bench.batch import records, states, table
-from dsgd_bench.batch.groups import JOBS
+from dsgd_bench.batch import records, registry, states
+from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs, naming
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.errors import TraceError
-from dsgd_bench.io.trial_folder import Outcome, TrialFolder
+from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, submit, unhashed_results
 from dsgd_bench.trace import read_fabric, trials
 
-STATES = {
+STATE_EXPLANATIONS = {
     "finished": "",
     "failed": "submit --failed resubmits only these",
     "stopped": "stopped before the job ended; run or submit continues them",
@@ -31,7 +31,7 @@ STATES = {
 
 
 @dataclass
-class Status:
+class StatusSummary:
     """Status of a study.
 
     Attributes
@@ -39,7 +39,7 @@ class Status:
     folder : Path
         The study's results folder.
     trials : dict of str to (str, str)
-        Trial id -> (description, one of `STATES`).
+        Trial id -> (description, one of `STATE_EXPLANATIONS`).
     reasons : dict of str to str
         Id of each failed trial -> error message.
     jobs : list of (Record, str)
@@ -51,17 +51,17 @@ class Status:
     folder: Path
     trials: dict[str, tuple[str, str]] = field(default_factory=dict)
     reasons: dict[str, str] = field(default_factory=dict)
-    jobs: list[tuple[records.Record, str]] = field(default_factory=list)
+    jobs: list[tuple[records.JobRecord, str]] = field(default_factory=list)
     notes: tuple[str, ...] = ()
 
     @property
     def counts(self) -> dict[str, int]:
         """Number of trials in each state, omitting states with no trials."""
         counted = Counter(state for _, state in self.trials.values())
-        return {state: counted[state] for state in STATES if counted[state]}
+        return {state: counted[state] for state in STATE_EXPLANATIONS if counted[state]}
 
 
-def look(folder: Path, study: Study | None = None) -> Status:
+def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
     """Return the status of the study whose results are in `folder`.
 
     Parameters
@@ -78,34 +78,42 @@ def look(folder: Path, study: Study | None = None) -> Status:
     LaunchError
         If there are jobs and their states cannot be obtained from the batch system.
     """
-    found = records.read(folder / JOBS)
-    told = table.states(found)
-    known = _asked(folder, study) if study is not None else _known(folder, found)
-    if not known:
+    job_records = records.read_records(folder / JOBS_FOLDER)
+    job_states = registry.query_states(job_records)
+    index = (
+        _index_study_trials(folder, study)
+        if study is not None
+        else _index_stored_trials(folder, job_records)
+    )
+    if not index:
         raise TraceError(
             f"{folder} contains no trials and no jobs: give a study's results folder, "
             "such as results/smoke, or a study file with --results"
         )
-    status = Status(folder, jobs=[(found[path], told[path]) for path in found])
-    status.notes = submit.notes(found, told)
-    hands: dict[str, set[str]] = {}
+    status = StatusSummary(
+        folder, jobs=[(job_records[path], job_states[path]) for path in job_records]
+    )
+    status.notes = submit.unknown_state_notes(job_records, job_states)
+    states_by_trial: dict[str, set[str]] = {}
     for record, state in status.jobs:
         for trial in record.trials:
-            hands.setdefault(trial, set()).add(state)
-    for name, (words, place) in known.items():
-        jobs = hands.get(name, set()) | hands.get(place.name, set())
-        state = _state(place, jobs)
-        status.trials[name] = (words, state)
+            states_by_trial.setdefault(trial, set()).add(state)
+    for name, (description, trial_folder) in index.items():
+        jobs = states_by_trial.get(name, set()) | states_by_trial.get(
+            trial_folder.name, set()
+        )
+        state = _trial_state(trial_folder, jobs)
+        status.trials[name] = (description, state)
         if state == "failed":
-            status.reasons[name] = place.reason.splitlines()[0]
+            status.reasons[name] = trial_folder.reason.splitlines()[0]
     return status
 
 
-Known = dict[str, tuple[str, TrialFolder]]
+TrialIndex = dict[str, tuple[str, TrialFolder]]
 """Trial id -> its description and its folder."""
 
 
-def _asked(folder: Path, study: Study) -> Known:
+def _index_study_trials(folder: Path, study: Study) -> TrialIndex:
     """Return the trials of a study."""
     places = trials.TrialLocator(folder)
     matched = unhashed_results.match(study, folder).trials
@@ -115,54 +123,62 @@ def _asked(folder: Path, study: Study) -> Known:
     }
 
 
-def _with_removed_inputs(asked: Sequence[Trial], folder: Path) -> Sequence[Trial]:
+def _with_removed_inputs(selected: Sequence[Trial], folder: Path) -> Sequence[Trial]:
     """Replace trials whose input files are gone by the stored ones that read them."""
-    if not any(any(inputs.candidates(trial)) for trial in asked):
-        return asked
+    if not any(any(inputs.candidates(trial)) for trial in selected):
+        return selected
     stored = {
         unhashed_id(trial): trial
         for trial in filter(None, map(trials.read_trial, trials.find(folder)))
         if any(inputs.resolve(file.path, trial) is None for file in trial.inputs)
     }
-    return [stored.get(unhashed_id(trial), trial) for trial in asked]
+    return [stored.get(unhashed_id(trial), trial) for trial in selected]
 
 
-def _known(folder: Path, found: dict[Path, records.Record]) -> Known:
+def _index_stored_trials(
+    folder: Path, job_records: dict[Path, records.JobRecord]
+) -> TrialIndex:
     """Return all trials in a results folder that were submitted or started."""
-    words: dict[str, str] = {}
-    for path in found:
-        words |= records.trials_of(path)
-    known = {name: (said, TrialFolder(folder / name)) for name, said in words.items()}
-    for each in trials.find(folder):
-        if each.path.parent != folder or each.name in known:
+    descriptions: dict[str, str] = {}
+    for path in job_records:
+        descriptions |= records.read_job_trials(path)
+    index = {
+        name: (description, TrialFolder(folder / name))
+        for name, description in descriptions.items()
+    }
+    for trial_folder in trials.find(folder):
+        if trial_folder.path.parent != folder or trial_folder.name in index:
             continue
-        name = trials.stored_trial_id(each)
-        if TrialFolder(folder / name).outcome != Outcome.MISSING:
-            name = each.name  # this folder is a copy of another one
-        trial = trials.read_trial(each)
-        said = "damaged, or written by another version of dsgd-bench"
-        known[name] = (naming.description(trial) if trial else said, each)
-    return known
+        name = trials.stored_trial_id(trial_folder)
+        if TrialFolder(folder / name).outcome != TrialOutcome.MISSING:
+            name = trial_folder.name  # this folder is a copy of another one
+        trial = trials.read_trial(trial_folder)
+        description = "damaged, or written by another version of dsgd-bench"
+        index[name] = (
+            naming.description(trial) if trial else description,
+            trial_folder,
+        )
+    return index
 
 
-def _state(folder: TrialFolder, jobs: set[str]) -> str:
+def _trial_state(folder: TrialFolder, jobs: set[str]) -> str:
     """Derive a trial's state from its folder and the states of its jobs."""
     state = folder.outcome
-    if state == Outcome.FINISHED:
-        return state if read_fabric(folder.trace) else Outcome.UNREADABLE
-    if state == Outcome.FAILED:
+    if state == TrialOutcome.FINISHED:
+        return state if read_fabric(folder.trace) else TrialOutcome.UNREADABLE
+    if state == TrialOutcome.FAILED:
         return state
-    alive = any(map(states.alive, jobs))
-    if _claimed(folder) and (alive or not jobs):
+    alive = any(map(states.is_active, jobs))
+    if _has_fresh_lease(folder) and (alive or not jobs):
         return "running"
     if alive:
         return "queued"
     return state
 
 
-def _claimed(folder: TrialFolder) -> bool:
+def _has_fresh_lease(folder: TrialFolder) -> bool:
     """Return whether the trial's lease is fresh; its owner may have died recently."""
     try:
-        return time.time() - folder.claim.stat().st_mtime < lock.STALE
+        return time.time() - folder.lease.stat().st_mtime < lock.STALE_SECONDS
     except OSError:
         return False

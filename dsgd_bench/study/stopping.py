@@ -18,27 +18,27 @@ from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 
-FILE = job_env.STOP
+STOP_VARIABLE = job_env.STOP_VARIABLE
 
-NO_END = ("unknown", "none", "n/a", "unlimited")
+NO_LIMIT_VALUES = ("unknown", "none", "n/a", "unlimited")
 """Values of the end-time variable that mean that the job has no time limit."""
 
-PERIOD = 0.5
+POLL_SECONDS = 0.5
 """Polling interval in seconds."""
 
 
-def expected() -> bool:
+def may_be_stopped() -> bool:
     """Return whether this process may be asked to stop.
 
     Raises
     ------
     ConfigError
-        See `end`.
+        See `job_end_time`.
     """
-    return bool(os.environ.get(FILE)) or end() is not None
+    return bool(os.environ.get(STOP_VARIABLE)) or job_end_time() is not None
 
 
-def end() -> int | None:
+def job_end_time() -> int | None:
     """Return the end of the enclosing batch job as a Unix time, or None if unlimited.
 
     Raises
@@ -46,13 +46,13 @@ def end() -> int | None:
     ConfigError
         If the environment variable is not a valid time.
     """
-    name = job_env.job().end
-    if os.environ.get(name, "").lower() in NO_END:
+    name = job_env.job_variables().end
+    if os.environ.get(name, "").lower() in NO_LIMIT_VALUES:
         return None
-    return environment.number(name)
+    return environment.read_integer(name)
 
 
-def refuse_past() -> None:
+def check_job_not_ended() -> None:
     """Refuse to start if the job's end time has passed, since no trial would run.
 
     A shell can keep the variable from a job that has ended. Exit status 75 would then
@@ -63,22 +63,24 @@ def refuse_past() -> None:
     ConfigError
         If the job's end time is in the past or is not a valid time.
     """
-    ends = end()
-    if ends is None or time.time() < ends:
+    end_time = job_end_time()
+    if end_time is None or time.time() < end_time:
         return
     try:
-        when = f" ({datetime.fromtimestamp(ends).astimezone():%Y-%m-%d %H:%M:%S %z})"
+        when = (
+            f" ({datetime.fromtimestamp(end_time).astimezone():%Y-%m-%d %H:%M:%S %z})"
+        )
     except (ValueError, OverflowError, OSError):  # outside the range of `datetime`
         when = ""
-    name = job_env.job().end
+    name = job_env.job_variables().end
     raise ConfigError(
-        f"the environment variable {name} is {ends}{when}, which is in the past, so "
+        f"the environment variable {name} is {end_time}{when}, which is in the past, so "
         f"no trial would start: it was set by a job that has ended; unset {name}, or "
         "start a new job"
     )
 
 
-def due(margin: float) -> bool:
+def is_stop_due(margin: float) -> bool:
     """Return whether it is time to stop.
 
     Parameters
@@ -89,16 +91,16 @@ def due(margin: float) -> bool:
     Raises
     ------
     ConfigError
-        See `end`.
+        See `job_end_time`.
     """
-    name, ends = os.environ.get(FILE, ""), end()
+    name, end_time = os.environ.get(STOP_VARIABLE, ""), job_end_time()
     if name and Path(name).exists():
         return True
-    return ends is not None and time.time() >= ends - margin
+    return end_time is not None and time.time() >= end_time - margin
 
 
-class Watch:
-    """Context manager that polls `due` in a background thread.
+class StopMonitor:
+    """Context manager that polls `is_stop_due` in a background thread.
 
     Parameters
     ----------
@@ -109,11 +111,11 @@ class Watch:
     def __init__(self, margin: float) -> None:
         self._margin = margin
         self._due = False
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._look, daemon=True)
+        self._exited = threading.Event()
+        self._thread = threading.Thread(target=self._poll, daemon=True)
 
     def __enter__(self) -> Self:
-        if expected():
+        if may_be_stopped():
             self._thread.start()
         return self
 
@@ -123,7 +125,7 @@ class Watch:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._over.set()
+        self._exited.set()
         if self._thread.is_alive():
             self._thread.join()
 
@@ -131,6 +133,6 @@ class Watch:
         """Return whether a stop is due, from a cached flag that is cheap to read."""
         return self._due
 
-    def _look(self) -> None:
-        while not self._due and not self._over.wait(PERIOD):
-            self._due = due(self._margin)
+    def _poll(self) -> None:
+        while not self._due and not self._exited.wait(POLL_SECONDS):
+            self._due = is_stop_due(self._margin)

@@ -10,9 +10,9 @@ from pathlib import Path
 
 from msgspec import structs
 
-from dsgd_bench.batch import records, script, states, table
-from dsgd_bench.batch.base import Answer, BatchSystem
-from dsgd_bench.batch.groups import JOBS, Group, Order
+from dsgd_bench.batch import records, registry, script, states
+from dsgd_bench.batch.base import BatchSystem, SubmitResponse
+from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
@@ -23,12 +23,12 @@ from dsgd_bench.trace import trials
 
 
 @dataclass(frozen=True)
-class Missing:
+class SubmissionPlan:
     """The trials of a study that remain to be submitted.
 
     Attributes
     ----------
-    groups : list of Group
+    groups : list of TrialGroup
         Trials to submit, grouped by number of ranks.
     finished, held, unsure, other : int
         Numbers of trials that are not submitted because they have finished, belong to
@@ -38,7 +38,7 @@ class Missing:
         For each job in an unknown state, a message that explains how to check it.
     """
 
-    groups: list[Group]
+    groups: list[TrialGroup]
     finished: int
     held: int
     unsure: int
@@ -46,19 +46,19 @@ class Missing:
     notes: tuple[str, ...]
 
     @property
-    def rest(self) -> str:
+    def skipped_summary(self) -> str:
         """One-line summary of the trials that are not submitted; empty if none."""
-        said = {
+        counts = {
             "finished": self.finished,
             "in pending or running jobs": self.held,
             "in jobs that may be queued": self.unsure,
             "not failed": self.other,
         }
-        return ", ".join(f"{count} {what}" for what, count in said.items() if count)
+        return ", ".join(f"{count} {label}" for label, count in counts.items() if count)
 
 
 @contextmanager
-def alone(jobs: Path) -> Iterator[None]:
+def lock_jobs_folder(jobs: Path) -> Iterator[None]:
     """Lock the jobs folder against concurrent submissions.
 
     Raises
@@ -75,8 +75,8 @@ def alone(jobs: Path) -> Iterator[None]:
             f"the results folder {jobs} cannot be written ({error}): choose another "
             "with --results"
         ) from None
-    with lock.held(jobs) as ours:
-        if not ours:
+    with lock.lock_folder(jobs) as acquired:
+        if not acquired:
             raise LaunchError(
                 f"another dsgd-bench submit is running in {jobs}: try again when it "
                 "has finished; only trials that are still missing will be submitted"
@@ -84,18 +84,18 @@ def alone(jobs: Path) -> Iterator[None]:
         yield
 
 
-def missing(
-    order: Order, *, failed: bool = False, again: Collection[str] = ()
-) -> Missing:
+def plan_submission(
+    submission: Submission, *, failed: bool = False, resubmit: Collection[str] = ()
+) -> SubmissionPlan:
     """Find the trials to submit: those that are unfinished and not in an active job.
 
     Parameters
     ----------
-    order : Order
+    submission : Submission
         The study and the machine.
     failed : bool
         Submit only failed trials.
-    again : collection of str
+    resubmit : collection of str
         Ids of trials to submit even if they have finished or have not failed.
 
     Raises
@@ -105,74 +105,87 @@ def missing(
     LaunchError
         If the states of earlier jobs cannot be obtained from the batch system.
     """
-    found = records.read(order.folder / JOBS)
-    told = table.states(found)
-    taken = _taken(found, told, states.alive)
-    unsure = _taken(found, told, states.unsure)
+    job_records = records.read_records(submission.folder / JOBS_FOLDER)
+    job_states = registry.query_states(job_records)
+    reserved = _trials_in_state(job_records, job_states, states.is_active)
+    uncertain = _trials_in_state(job_records, job_states, states.is_unknown)
     counts = dict.fromkeys(("finished", "held", "unsure", "other"), 0)
-    left: list[Trial] = []
-    places = trials.TrialLocator(order.folder)
-    for trial in order.study.trials:
+    to_submit: list[Trial] = []
+    places = trials.TrialLocator(submission.folder)
+    for trial in submission.study.trials:
         folder = places.of(trial)
         names = {trial_id(trial), folder.name}  # the folder may have a legacy id
-        if trial_id(trial) in again:
-            left.append(trial)
+        if trial_id(trial) in resubmit:
+            to_submit.append(trial)
         elif folder.ready.exists():
             counts["finished"] += 1
-        elif names & taken:
-            counts["unsure" if names & unsure else "held"] += 1
+        elif names & reserved:
+            counts["unsure" if names & uncertain else "held"] += 1
         elif failed and not folder.error.exists():
             counts["other"] += 1
         else:
-            left.append(trial)
-    costs = [plan.cost(trial) for trial in left]
-    return Missing(_grouped(order, costs), **counts, notes=notes(found, told))
+            to_submit.append(trial)
+    costs = [plan.estimate_cost(trial) for trial in to_submit]
+    return SubmissionPlan(
+        _group_by_ranks(submission, costs),
+        **counts,
+        notes=unknown_state_notes(job_records, job_states),
+    )
 
 
-def _grouped(order: Order, costs: Sequence[plan.Cost]) -> list[Group]:
+def _group_by_ranks(
+    submission: Submission, costs: Sequence[plan.TrialCost]
+) -> list[TrialGroup]:
     """Group trials by their number of ranks, in ascending order."""
-    asked = order.batch
-    by_ranks: dict[int, list[plan.Cost]] = {}
+    batch = submission.batch
+    by_ranks: dict[int, list[plan.TrialCost]] = {}
     for cost in costs:
         by_ranks.setdefault(cost.trial.ranks, []).append(cost)
     groups = []
     for _, members in sorted(by_ranks.items()):
-        known = [cost.seconds for cost in members if cost.seconds is not None]
+        estimates = [cost.seconds for cost in members if cost.seconds is not None]
         groups.append(
-            Group(
+            TrialGroup(
                 trials=tuple(cost.trial for cost in members),
-                seconds=sum(known) if len(known) == len(members) else None,
-                batch=asked,
-                cores_per_rank=asked.cores_per_rank or order.machine.threads_per_rank,
+                seconds=sum(estimates) if len(estimates) == len(members) else None,
+                batch=batch,
+                cores_per_rank=batch.cores_per_rank
+                or submission.machine.threads_per_rank,
             )
         )
     return groups
 
 
-def _taken(
-    found: dict[Path, records.Record],
-    told: dict[Path, str],
-    so: Callable[[str], bool],
+def _trials_in_state(
+    job_records: dict[Path, records.JobRecord],
+    job_states: dict[Path, str],
+    predicate: Callable[[str], bool],
 ) -> set[str]:
-    """Return the trial ids of all jobs whose state satisfies the predicate `so`."""
+    """Return the trial ids of all jobs whose state satisfies the predicate `predicate`."""
     return {
         trial
-        for folder, record in found.items()
-        if so(told[folder])
+        for folder, record in job_records.items()
+        if predicate(job_states[folder])
         for trial in record.trials
     }
 
 
-def notes(found: dict[Path, records.Record], told: dict[Path, str]) -> tuple[str, ...]:
+def unknown_state_notes(
+    job_records: dict[Path, records.JobRecord], job_states: dict[Path, str]
+) -> tuple[str, ...]:
     """Return a message for each job whose state is unknown."""
     return tuple(
-        table.SYSTEMS[record.system].unknown(folder, record, told[folder])
-        for folder, record in found.items()
-        if states.unsure(told[folder])
+        registry.SYSTEMS[record.system].describe_unknown_state(
+            folder, record, job_states[folder]
+        )
+        for folder, record in job_records.items()
+        if states.is_unknown(job_states[folder])
     )
 
 
-def send(order: Order, groups: Sequence[Group]) -> Iterator[records.Record]:
+def submit_groups(
+    submission: Submission, groups: Sequence[TrialGroup]
+) -> Iterator[records.JobRecord]:
     """Submit one job or job array per group; yield the record of each accepted one.
 
     Raises
@@ -185,17 +198,17 @@ def send(order: Order, groups: Sequence[Group]) -> Iterator[records.Record]:
     TraceError
         If the results folder cannot be written.
     """
-    system = table.SYSTEMS[order.batch.system]
-    jobs = order.folder / JOBS
+    system = registry.SYSTEMS[submission.batch.system]
+    jobs = submission.folder / JOBS_FOLDER
     for group in groups:
-        number = max(_numbers(jobs), default=0) + 1
+        number = max(_job_folder_numbers(jobs), default=0) + 1
         folder = jobs / f"{number:04}-{group.ranks}-ranks"
-        text = system.render(order, group, folder)
-        record = _record(order, group, system.cluster)
-        _keep(folder, order, group, text, record)
-        answer = _submitted(system, folder, record)
-        cluster = answer.cluster or record.cluster
-        record = structs.replace(record, job=answer.job, cluster=cluster)
+        text = system.render(submission, group, folder)
+        record = _build_record(submission, group, system.cluster)
+        _create_job_folder(folder, submission, group, text, record)
+        response = _submit_job(system, folder, record)
+        cluster = response.cluster or record.cluster
+        record = structs.replace(record, job=response.job, cluster=cluster)
         try:
             record.write(folder)
         except OSError as error:
@@ -207,9 +220,11 @@ def send(order: Order, groups: Sequence[Group]) -> Iterator[records.Record]:
         yield record
 
 
-def _record(order: Order, group: Group, cluster: str) -> records.Record:
+def _build_record(
+    submission: Submission, group: TrialGroup, cluster: str
+) -> records.JobRecord:
     """Return the job record that is stored before submission, without a job id."""
-    return records.Record(
+    return records.JobRecord(
         job="",
         submitted=datetime.now().astimezone().isoformat(timespec="seconds"),
         ranks=group.ranks,
@@ -218,14 +233,18 @@ def _record(order: Order, group: Group, cluster: str) -> records.Record:
         time=group.batch.time,
         restarts=group.batch.restarts,
         trials=tuple(trial_id(trial) for trial in group.trials),
-        name=script.unique_name(order, group),
+        name=script.unique_name(submission, group),
         cluster=cluster,
         system=group.batch.system,
     )
 
 
-def _keep(
-    folder: Path, order: Order, group: Group, text: str, record: records.Record
+def _create_job_folder(
+    folder: Path,
+    submission: Submission,
+    group: TrialGroup,
+    text: str,
+    record: records.JobRecord,
 ) -> None:
     """Create and fill the folder of a job, and remove it again on failure.
 
@@ -236,69 +255,76 @@ def _keep(
     ConfigError
         If an input file has changed since the study was read.
     """
-    made = False
+    created = False
     try:
         folder.mkdir(parents=True)
-        made = True
-        _fill(folder, order, group, text)
+        created = True
+        _write_job_files(folder, submission, group, text)
         job_snapshot.write(folder, group.trials)
         record.write(folder)
     except ConfigError:
-        _take_back(folder)
+        _remove_job_folder(folder)
         raise
     except OSError as error:
-        if made:
-            _take_back(folder)
+        if created:
+            _remove_job_folder(folder)
         raise TraceError(
             f"{folder} cannot be written ({error}): choose another folder with "
             "--results, or free some space"
         ) from None
 
 
-def _numbers(jobs: Path) -> Iterator[int]:
+def _job_folder_numbers(jobs: Path) -> Iterator[int]:
     """Yield the sequence numbers of existing job folders, ignoring other names."""
     for path in jobs.iterdir():
         if match := re.match(r"([0-9]{1,9})-", path.name, re.ASCII):
             yield int(match[1])
 
 
-def _fill(folder: Path, order: Order, group: Group, text: str) -> None:
+def _write_job_files(
+    folder: Path, submission: Submission, group: TrialGroup, text: str
+) -> None:
     """Write the script and copy the job's files, so that later edits have no effect."""
-    study, machine = folder / script.study_place(order), folder / script.MACHINE
-    for place in (study.parent, machine):
-        place.mkdir(exist_ok=True)
-    copied = (order.machine_file, *group.batch.templates)
-    places = {machine / path.name: path for path in copied}
-    for place, path in (places | {study: order.study.path}).items():
-        files.write_bytes(place, files.read_bytes(path))
-    for name, code in _own_code(order.study):
+    study, machine = (
+        folder / script.study_copy_path(submission),
+        folder / script.MACHINE_FOLDER,
+    )
+    for destination in (study.parent, machine):
+        destination.mkdir(exist_ok=True)
+    copied = (submission.machine_file, *group.batch.templates)
+    copies = {machine / path.name: path for path in copied}
+    for destination, path in (copies | {study: submission.study.path}).items():
+        files.write_bytes(destination, files.read_bytes(path))
+    for name, code in _plugin_files(submission.study):
         (study.parent / name).parent.mkdir(parents=True, exist_ok=True)
         files.write_text(study.parent / name, code)
     lines = (
         f"{trial_id(trial)} {naming.description(trial)}\n" for trial in group.trials
     )
-    files.write_text(folder / script.TRIALS, "".join(lines))
-    files.write_text(folder / script.SCRIPT, text)
-    (folder / script.SCRIPT).chmod(0o755)
+    files.write_text(folder / script.TRIALS_FILE, "".join(lines))
+    files.write_text(folder / script.SCRIPT_FILE, text)
+    (folder / script.SCRIPT_FILE).chmod(0o755)
 
 
-def _own_code(study: Study) -> Iterator[tuple[Path, str]]:
+def _plugin_files(study: Study) -> Iterator[tuple[Path, str]]:
     """Yield the relative path and source code of each plug-in file.
 
     A study may name a plug-in relative to the study file or to the working directory,
     so both paths are yielded. Files outside both are named by absolute path.
     """
-    for place, code in {
+    for path, code in {
         Path(source.place): source.text
         for trial in study.trials
         for source in trial.sources.values()
     }.items():
         for folder in (study.path.resolve().parent, Path.cwd()):
-            if place.is_relative_to(folder):
-                yield place.relative_to(folder), code
+            if path.is_relative_to(folder):
+                yield path.relative_to(folder), code
 
 
-def _submitted(system: BatchSystem, folder: Path, record: records.Record) -> Answer:
+def _submit_job(
+    system: BatchSystem, folder: Path, record: records.JobRecord
+) -> SubmitResponse:
     """Submit the script in a job's folder; return the job's id and cluster.
 
     Raises
@@ -308,27 +334,27 @@ def _submitted(system: BatchSystem, folder: Path, record: records.Record) -> Ans
         its response is inconclusive, in which case the folder and record are kept.
     """
     try:
-        answer = system.submit(folder, record)
+        response = system.submit(folder, record)
     except DsgdError:
-        _take_back(folder)
+        _remove_job_folder(folder)
         raise
-    if answer.job:
-        return answer
-    if answer.refused:
-        _take_back(folder)
+    if response.job:
+        return response
+    if response.rejected:
+        _remove_job_folder(folder)
         raise LaunchError(
-            f"{system.name} rejected the job {folder.name}: {answer.refused}, then "
+            f"{system.name} rejected the job {folder.name}: {response.rejected}, then "
             "submit again; jobs that were already accepted are not submitted twice"
         )
     raise LaunchError(
         f"it is unclear whether {system.name} has accepted the job {folder.name}, so "
         f"it may be queued, and its {len(record.trials)} trials will not be "
-        f"resubmitted: {answer.unclear}; {system.how_to_find(folder, record)}"
+        f"resubmitted: {response.inconclusive}; {system.lookup_instructions(folder, record)}"
     )
 
 
-def _take_back(folder: Path) -> None:
+def _remove_job_folder(folder: Path) -> None:
     """Remove the newly created folder of a job that was not submitted."""
     with suppress(OSError):
-        (folder / records.RECORD).unlink()  # first, because it reserves the trials
+        (folder / records.RECORD_FILE).unlink()  # first, because it reserves the trials
     shutil.rmtree(folder, ignore_errors=True)

@@ -1,8 +1,8 @@
 """Reuse of results whose plug-ins were identified without the modules they import.
 
-The first run that finds such results writes the plug-in's current hash to `RECORD` in
-the study's results folder. While the imported modules are unchanged, the plug-in keeps
-the name that those results have. Any edit gives it a new name.
+The first run that finds such results writes the plug-in's current hash to `RECORD_FILE`
+in the study's results folder. While the imported modules are unchanged, the plug-in
+keeps the name that those results have. Any edit gives it a new name.
 """
 
 from contextlib import suppress
@@ -18,7 +18,7 @@ from dsgd_bench.spec.source import Source
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.trace import trials
 
-RECORD = "assumed-imports.json"
+RECORD_FILE = "assumed-imports.json"
 """Hash of a plug-in's text -> the hash with imports that is assumed for it."""
 
 
@@ -33,15 +33,15 @@ def adopt(study: Study, folder: Path, *, record: bool = True) -> Study:
     assumed = _assumed_digests(study, folder)
     if record and assumed and assumed != _read_record(folder):
         with suppress(OSError):  # the run itself reports a folder that is not writable
-            files.write_bytes(folder / RECORD, msgspec.json.encode(assumed))
+            files.write_bytes(folder / RECORD_FILE, msgspec.json.encode(assumed))
     sources = _sources_with_imports(study)
-    if places := sorted(sources[d].place for d in assumed.values() if d in sources):
-        printing.complain(
+    if paths := sorted(sources[d].place for d in assumed.values() if d in sources):
+        printing.print_stderr(
             f"dsgd-bench: warning: {folder} has results that recorded no hash of the "
-            f"modules that {', '.join(places)} imports; they are assumed to come from "
+            f"modules that {', '.join(paths)} imports; they are assumed to come from "
             "the current modules: if they do not, use another --results folder"
         )
-    return _renamed(study, assumed)
+    return _with_assumed_names(study, assumed)
 
 
 def match(study: Study, folder: Path) -> Study:
@@ -52,7 +52,7 @@ def match(study: Study, folder: Path) -> Study:
     TraceError
         If the record is damaged.
     """
-    return _renamed(study, _assumed_digests(study, folder))
+    return _with_assumed_names(study, _assumed_digests(study, folder))
 
 
 def _sources_with_imports(study: Study) -> dict[str, Source]:
@@ -76,16 +76,16 @@ def _assumed_digests(study: Study, folder: Path) -> dict[str, str]:
     }
     if not current:
         return {}
-    found = {
+    stored = {
         old: current[old] if source.imports is None else loader.source_digest(source)
         for trial in filter(None, map(trials.read_trial, trials.find(folder)))
         for old, source in trial.sources.items()
         if old in current and source.imports != {}
     }
-    return found | _read_record(folder)
+    return stored | _read_record(folder)
 
 
-def _renamed(study: Study, assumed: dict[str, str]) -> Study:
+def _with_assumed_names(study: Study, assumed: dict[str, str]) -> Study:
     # The record is untrusted: it may only map a plug-in to the hash of its own text.
     old_digests = {
         new: old
@@ -107,7 +107,7 @@ def _renamed(study: Study, assumed: dict[str, str]) -> Study:
 
 
 def _read_record(folder: Path) -> dict[str, str]:
-    path = folder / RECORD
+    path = folder / RECORD_FILE
     try:
         return msgspec.json.decode(files.read_bytes(path), type=dict[str, str])
     except (FileNotFoundError, NotADirectoryError):

@@ -1,9 +1,10 @@
 """Reuse of results that recorded no content hash of their input files.
 
 Releases before input hashing identified a file by its path. The first run that finds
-such results writes the file's current hash to `RECORD` in the study's results folder.
-While the file has that content, its hash is left out of trial ids, so the results are
-reused and further trials are comparable with them. Any other content gives new ids.
+such results writes the file's current hash to `RECORD_FILE` in the study's results
+folder. While the file has that content, its hash is left out of trial ids, so the
+results are reused and further trials are comparable with them. Any other content gives
+new ids.
 """
 
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ import msgspec
 from msgspec import structs
 
 from dsgd_bench.batch import records
-from dsgd_bench.batch.groups import JOBS
+from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs
 from dsgd_bench.config.identity import unhashed_id
 from dsgd_bench.errors import TraceError
@@ -23,7 +24,7 @@ from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import unhashed_imports
 from dsgd_bench.trace import trials
 
-RECORD = "assumed-inputs.json"
+RECORD_FILE = "assumed-inputs.json"
 """Input path -> the content hash that is assumed for results that recorded none."""
 
 
@@ -49,11 +50,11 @@ def adopt(study: Study, results: Path, *, record: bool = True) -> Study:
     assumed = _assumed_hashes(study, folder)
     if record and assumed and assumed != _read_record(folder):
         with suppress(OSError):  # the run itself reports a folder that is not writable
-            files.write_bytes(folder / RECORD, msgspec.json.encode(assumed))
-    study = _marked(study, assumed)
+            files.write_bytes(folder / RECORD_FILE, msgspec.json.encode(assumed))
+    study = _with_assumed_hashes(study, assumed)
     used = {file.path for t in study.trials for file in t.inputs if file.assumed}
     if used:
-        printing.complain(
+        printing.print_stderr(
             f"dsgd-bench: warning: {folder} has results that recorded no hash of "
             f"{', '.join(sorted(used))}; they are assumed to come from the current "
             "content: if they do not, use another --results folder"
@@ -70,10 +71,10 @@ def match(study: Study, folder: Path) -> Study:
         If the record is damaged.
     """
     study = unhashed_imports.match(study, folder)
-    return _marked(study, _assumed_hashes(study, folder))
+    return _with_assumed_hashes(study, _assumed_hashes(study, folder))
 
 
-def _marked(study: Study, assumed: dict[str, str]) -> Study:
+def _with_assumed_hashes(study: Study, assumed: dict[str, str]) -> Study:
     def marked(trial: Trial) -> Trial:
         marked_inputs = tuple(
             structs.replace(file, assumed=assumed.get(file.path) == file.sha256)
@@ -109,7 +110,7 @@ def _unhashed_paths(study: Study, folder: Path) -> Iterator[tuple[str, str]]:
         yield from ((file.path, file.sha256) for file in trial.inputs if file.assumed)
     submitted: set[str] = set()
     with suppress(TraceError):  # `submit` and `status` report damaged job records
-        jobs = records.read(folder / JOBS).values()
+        jobs = records.read_records(folder / JOBS_FOLDER).values()
         submitted = {name for job in jobs for name in job.trials}
     for trial in study.trials if submitted else ():
         if unhashed_id(trial) in submitted:
@@ -117,7 +118,7 @@ def _unhashed_paths(study: Study, folder: Path) -> Iterator[tuple[str, str]]:
 
 
 def _read_record(folder: Path) -> dict[str, str]:
-    path = folder / RECORD
+    path = folder / RECORD_FILE
     try:
         return msgspec.json.decode(files.read_bytes(path), type=dict[str, str])
     except (FileNotFoundError, NotADirectoryError):

@@ -21,30 +21,30 @@ from typing import Self
 from dsgd_bench.errors import HangError
 from dsgd_bench.io import printing
 
-GRACE = 2.0
+STACK_DUMP_SECONDS = 2.0
 """Seconds for the other ranks to write their stacks too."""
 
-LAST_RESORT = 5.0
+LAST_RESORT_SECONDS = 5.0
 """Extra seconds after which a process exits if even its watchdog thread cannot run."""
 
-STARTING = 10.0
+MIN_STARTUP_SECONDS = 10.0
 """Minimum timeout for MPI initialization and finalization, which are slow on
 oversubscribed machines however short a step is."""
 
-MARGIN = 10.0
-"""Extra seconds in the `Listener` timeout, so that a rank's watchdog fires first."""
+MONITOR_MARGIN_SECONDS = 10.0
+"""Extra seconds in the `HeartbeatMonitor` timeout, so that a rank's watchdog fires first."""
 
-SHORTEST = 5.0
-"""Minimum rank timeout that `Listener` assumes before it adds `MARGIN`."""
+MIN_RANK_TIMEOUT_SECONDS = 5.0
+"""Minimum rank timeout that `HeartbeatMonitor` assumes before it adds `MONITOR_MARGIN_SECONDS`."""
 
-ENDING = 7.0
+SHUTDOWN_SECONDS = 7.0
 """Heartbeat timeout in seconds once the ranks have recorded the trial's outcome."""
 
-PERIOD = 1.0
+POLL_SECONDS = 1.0
 """Maximum polling interval in seconds."""
 
 
-class Silence:
+class StallTimer:
     """Timer for how long a polled value has stayed unchanged.
 
     Each poll adds at most two periods. If the polling process was itself suspended,
@@ -52,17 +52,17 @@ class Silence:
     """
 
     def __init__(self) -> None:
-        self._sign: object = None
-        self._looked = time.monotonic()
+        self._value: object = None
+        self._polled_at = time.monotonic()
         self._seconds = 0.0
 
-    def __call__(self, sign: object) -> float:
+    def __call__(self, value: object) -> float:
         """Record the current value; return the seconds since it last changed."""
         now = time.monotonic()
-        self._seconds += min(now - self._looked, 2 * PERIOD)
-        self._looked = now
-        if sign != self._sign:
-            self._sign, self._seconds = sign, 0.0
+        self._seconds += min(now - self._polled_at, 2 * POLL_SECONDS)
+        self._polled_at = now
+        if value != self._value:
+            self._value, self._seconds = value, 0.0
         return self._seconds
 
 
@@ -73,53 +73,53 @@ class Watchdog:
     ----------
     seconds : float
         Timeout.
-    sign_of_life : callable
+    progress : callable
         Returns a value that changes as long as the rank makes progress.
-    end : callable
+    abort : callable
         Aborts the job; called from the watchdog's thread.
     name : str
         Name of the rank in the error message.
-    beat : Path, optional
+    heartbeat_file : Path, optional
         Heartbeat file for the launching process, touched as long as the watchdog's
         thread can run.
 
     Attributes
     ----------
     last_resort : bool
-        Whether the process exits if no Python thread runs for `LAST_RESORT` seconds
-        beyond the timeout. That timer keeps counting while the process is suspended,
-        so it can be disabled while another process monitors the heartbeat.
+        Whether the process exits if no Python thread runs for `LAST_RESORT_SECONDS`
+        seconds beyond the timeout. That timer keeps counting while the process is
+        suspended, so it can be disabled while another process monitors the heartbeat.
     """
 
     def __init__(
         self,
         seconds: float,
-        sign_of_life: Callable[[], object],
-        end: Callable[[str], None],
+        progress: Callable[[], object],
+        abort: Callable[[str], None],
         name: str,
         *,
-        beat: Path | None = None,
+        heartbeat_file: Path | None = None,
     ) -> None:
-        self.beat, self.last_resort = beat, True
+        self.heartbeat_file, self.last_resort = heartbeat_file, True
         self._seconds, self._name = seconds, name
-        self._sign_of_life, self._end = sign_of_life, end
-        self._over = threading.Event()
+        self._progress, self._abort = progress, abort
+        self._exited = threading.Event()
         self._thread = threading.Thread(target=self._watch, daemon=True)
 
-    def follow(
+    def reconfigure(
         self,
         seconds: float,
-        sign_of_life: Callable[[], object],
-        end: Callable[[str], None],
+        progress: Callable[[], object],
+        abort: Callable[[str], None],
         name: str,
     ) -> None:
         """Replace the timeout and callbacks; see the class for the parameters."""
         self._seconds, self._name = seconds, name
-        self._sign_of_life, self._end = sign_of_life, end
-        self._still_here()
+        self._progress, self._abort = progress, abort
+        self._send_heartbeat()
 
     def __enter__(self) -> Self:
-        self._still_here()
+        self._send_heartbeat()
         self._thread.start()
         return self
 
@@ -129,38 +129,42 @@ class Watchdog:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._over.set()
+        self._exited.set()
         self._thread.join()
         faulthandler.cancel_dump_traceback_later()
 
-    def _still_here(self) -> None:
+    def _send_heartbeat(self) -> None:
         if self.last_resort:  # a C timer, which fires even if no Python thread can run
-            faulthandler.dump_traceback_later(self._seconds + LAST_RESORT, exit=True)
+            faulthandler.dump_traceback_later(
+                self._seconds + LAST_RESORT_SECONDS, exit=True
+            )
         else:
             faulthandler.cancel_dump_traceback_later()
-        if self.beat is not None:
+        if self.heartbeat_file is not None:
             with suppress(OSError):  # the folder may not be mounted on this host
-                os.utime(self.beat)
+                os.utime(self.heartbeat_file)
 
     def _watch(self) -> None:
-        silence = Silence()
-        while not self._over.wait(min(PERIOD, self._seconds / 4)):
-            self._still_here()
-            sign = self._name, self._sign_of_life()
-            if silence(sign) >= self._seconds:
-                self._bite()
+        stall_timer = StallTimer()
+        while not self._exited.wait(min(POLL_SECONDS, self._seconds / 4)):
+            self._send_heartbeat()
+            value = self._name, self._progress()
+            if stall_timer(value) >= self._seconds:
+                self._handle_timeout()
                 return
 
-    def _bite(self) -> None:
-        faulthandler.dump_traceback_later(GRACE + LAST_RESORT, exit=True)
-        what = f"{self._name} has made no progress for {self._seconds:g} s"
-        printing.complain(f"watchdog: {what}; stack traces of its threads:")
+    def _handle_timeout(self) -> None:
+        faulthandler.dump_traceback_later(
+            STACK_DUMP_SECONDS + LAST_RESORT_SECONDS, exit=True
+        )
+        message = f"{self._name} has made no progress for {self._seconds:g} s"
+        printing.print_stderr(f"watchdog: {message}; stack traces of its threads:")
         faulthandler.dump_traceback(file=sys.stderr, all_threads=True)
-        time.sleep(GRACE)
-        self._end(f"{what}: the stack traces of all ranks are in the output")
+        time.sleep(STACK_DUMP_SECONDS)
+        self._abort(f"{message}: the stack traces of all ranks are in the output")
 
 
-def end_within(seconds: float) -> None:
+def kill_after(seconds: float) -> None:
     """Have the kernel kill this process if it still exists after `seconds`.
 
     This covers interpreter shutdown, when no Python thread runs any more.
@@ -169,7 +173,7 @@ def end_within(seconds: float) -> None:
     signal.setitimer(signal.ITIMER_REAL, seconds)
 
 
-class Listener:
+class HeartbeatMonitor:
     """Heartbeat monitor for launched ranks, to be called periodically.
 
     Parameters
@@ -178,10 +182,10 @@ class Listener:
         Timeout of the ranks' watchdogs, in seconds.
     files : sequence of Path
         Files that change while the ranks are alive: the heartbeat file and the log.
-    over : callable, optional
+    has_outcome : callable, optional
         Returns whether the ranks have recorded their outcome, after which the timeout
-        is `ENDING`.
-    unheard : float
+        is `SHUTDOWN_SECONDS`.
+    initial_timeout : float
         Minimum timeout in seconds until the first file has changed once, since ranks on
         another host may have no access to it.
     """
@@ -190,13 +194,16 @@ class Listener:
         self,
         watchdog: float,
         *files: Path,
-        over: Callable[[], bool] = lambda: False,
-        unheard: float = 0.0,
+        has_outcome: Callable[[], bool] = lambda: False,
+        initial_timeout: float = 0.0,
     ) -> None:
-        self._limit = max(watchdog, SHORTEST) + MARGIN
-        self._files, self._over = files, over
-        self._unheard, self._first = unheard, _state(files[0])
-        self._silence = Silence()
+        self._limit = max(watchdog, MIN_RANK_TIMEOUT_SECONDS) + MONITOR_MARGIN_SECONDS
+        self._files, self._has_outcome = files, has_outcome
+        self._initial_timeout, self._initial_state = (
+            initial_timeout,
+            _file_state(files[0]),
+        )
+        self._stall_timer = StallTimer()
 
     def __call__(self) -> None:
         """Poll the files once.
@@ -206,18 +213,18 @@ class Listener:
         HangError
             If no file has changed within the timeout.
         """
-        limit = ENDING if self._over() else self._limit
-        states = [_state(path) for path in self._files]
-        if states[0] == self._first:
-            limit = max(limit, self._unheard)
-        if self._silence(states) >= limit:
+        limit = SHUTDOWN_SECONDS if self._has_outcome() else self._limit
+        states = [_file_state(path) for path in self._files]
+        if states[0] == self._initial_state:
+            limit = max(limit, self._initial_timeout)
+        if self._stall_timer(states) >= limit:
             raise HangError(
                 f"the launcher and its ranks sent no heartbeat for {limit:g} s and "
                 "were terminated"
             )
 
 
-def _state(path: Path) -> tuple[int, int] | None:
+def _file_state(path: Path) -> tuple[int, int] | None:
     """Return a file's modification time and size, or None if it cannot be opened.
 
     The file is opened because NFS caches the result of `stat` for up to a minute.
@@ -227,7 +234,7 @@ def _state(path: Path) -> tuple[int, int] | None:
     except OSError:
         return None
     try:
-        found = os.fstat(descriptor)
+        status = os.fstat(descriptor)
     finally:
         os.close(descriptor)
-    return found.st_mtime_ns, found.st_size
+    return status.st_mtime_ns, status.st_size

@@ -76,7 +76,7 @@ class LaunchedRanks:
         fabric, results = self._fabric, None
         group = fabric.part(range(size))  # has its own ledger
         self.in_local_work = True
-        with rank_process.in_trial(
+        with rank_process.watch_trial(
             self._watchdog, fabric, group, None, WATCHDOG_SECONDS
         ):
             if group is not None:
@@ -155,7 +155,7 @@ def check_in_job(
             )
 
     arguments = ["check-rank", loader.reference_to(kind), str(size), *names]
-    status = rank_process.start(machine, size, arguments, handle_line)
+    status = rank_process.launch_subcommand(machine, size, arguments, handle_line)
     if status and started and started[-1] not in results:
         reason = abort_parser.sentence() or f"the MPI job exited with status {status}"
         results[started[-1]] = Violation(case, ContractError(reason))
@@ -179,7 +179,7 @@ class AbortParser:
 
     def parse_line(self, line: str) -> None:
         """Process one line of output."""
-        self._message = self._message or rank_process.sentence(line)
+        self._message = self._message or rank_process.parse_error_message(line)
         if hung := HUNG_RANK_PATTERN.match(line):
             self._rank = hung[1]
         elif frame := self._frame.match(line):  # the innermost frame comes first
@@ -202,8 +202,8 @@ def run_check_rank(algorithm: str, size: int, names: Sequence[str]) -> None:
     """Run this process as one rank of the job that `check_in_job` launches."""
     rank_process.prepare_process()
     kind = resolve_algorithm(algorithm)
-    fabric = rank_process.meet(size)
-    with rank_process.answering(fabric, WATCHDOG_SECONDS) as watchdog:
+    fabric = rank_process.connect_with_watchdog(size)
+    with rank_process.progress_watchdog(fabric, WATCHDOG_SECONDS) as watchdog:
         ranks = LaunchedRanks(fabric, watchdog)
         for name in names:
             if fabric.rank == 0:
@@ -216,12 +216,12 @@ def run_check_rank(algorithm: str, size: int, names: Sequence[str]) -> None:
             if fabric.rank == 0 or ranks.in_local_work:
                 _report(name, error)
             if ranks.in_local_work:
-                fabric.abort(rank_process.FAILED)
-    rank_process.leave(fabric)
+                fabric.abort(rank_process.EXIT_FAILED)
+    rank_process.finalize(fabric)
 
 
 def _report(
     name: str, error: ContractError | None = None, *, ended: bool = True
 ) -> None:
     report = {"contract": name, "ended": ended, "error": error and asdict(error)}
-    printing.lines([RESULT_PREFIX + json.dumps(report)])
+    printing.print_lines([RESULT_PREFIX + json.dumps(report)])

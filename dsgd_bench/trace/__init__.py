@@ -20,7 +20,7 @@ from dsgd_bench.algorithms.facts import Bound
 from dsgd_bench.config import identity
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import user_text
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.plugins.loader import is_pinned
 from dsgd_bench.spec.strict import nearest
 from dsgd_bench.spec.trial import Trial
@@ -88,13 +88,13 @@ class Trace:
     def __init__(self, path: Path) -> None:
         self.path = path
         remedy = reading.advice_for(path)
-        if not user_text.is_there(path):
+        if not user_text.exists(path):
             raise TraceError(f"{path} does not exist: {remedy}")
         with reading.open_hdf5(path, remedy) as file:
             schema = file.attrs.get("dsgd_schema_version", "none")
             if schema not in legacy.READABLE_SCHEMAS:
                 raise TraceError(
-                    f"{path} has schema {plain(str(schema))}, but this version of "
+                    f"{path} has schema {printable(str(schema))}, but this version of "
                     f"dsgd-bench reads 1 to {SCHEMA}: rerun the trial"
                 )
             self._read_attributes(dict(file.attrs))
@@ -182,7 +182,7 @@ class Trace:
             for name, (dimensions, unit, description) in VARIABLES.items()
         }
         attributes = {"study": self.study, "trial": self.trial.to_json()}
-        dataset: xarray.Dataset = frames.dataset(
+        dataset: xarray.Dataset = frames.to_dataset(
             variables, {**attributes, "fabric": self.fabric, "status": self.status}
         )
         return dataset
@@ -205,7 +205,8 @@ def open_trace(path: str | os.PathLike[str]) -> Trace:
 def _decode_json(text: Any, expected_type: type[Decoded]) -> Decoded:
     """Parse JSON text and validate it against a type.
 
-    Text written by earlier versions may contain lone surrogates; see `escape.utf8`.
+    Text written by earlier versions may contain lone surrogates; see
+    `escape.valid_utf8`.
     """
     return msgspec.convert(json.loads(text), expected_type)
 

@@ -11,8 +11,8 @@ import numpy as np
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import Bound, BoundInputs, Floats
 from dsgd_bench.fabric.traffic_patterns import TRAFFIC_PATTERNS
-from dsgd_bench.host.links import Links
-from dsgd_bench.host.provenance_lookup import fact
+from dsgd_bench.host.links import HostLinks
+from dsgd_bench.host.provenance_lookup import find_value
 from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
 from dsgd_bench.spec.trial import Trial
 
@@ -22,7 +22,7 @@ Bounds = tuple[Bound | None, Bound | None]
 
 def run_bounds(trial: Trial, model_bytes: int, provenance: Mapping[str, Any]) -> Bounds:
     """Return both bounds of a run; this calls the trial's algorithm and graph."""
-    links = Links.of(provenance)
+    links = HostLinks.of(provenance)
     if links is None:
         return None, None
     measured_links = _measured_links(links, model_bytes, provenance)
@@ -33,10 +33,10 @@ def run_bounds(trial: Trial, model_bytes: int, provenance: Mapping[str, Any]) ->
 
 
 def _measured_links(
-    links: Links, model_bytes: int, provenance: Mapping[str, Any]
-) -> Links | None:
+    links: HostLinks, model_bytes: int, provenance: Mapping[str, Any]
+) -> HostLinks | None:
     """Return the links, scaled to the bandwidth of the raw-MPI baseline."""
-    baseline, ranks = fact(provenance, "bare_traffic"), len(links.hosts)
+    baseline, ranks = find_value(provenance, "bare_traffic"), len(links.hosts)
     if not baseline or baseline["form"] not in TRAFFIC_PATTERNS:
         return None
     if not baseline["seconds"] or ranks < 2:
@@ -48,7 +48,7 @@ def _measured_links(
     return links.slower(measured / float(nominal)) if nominal > 0 else None
 
 
-def step_time_bound(trial: Trial, model_bytes: int, links: Links) -> Bound | None:
+def step_time_bound(trial: Trial, model_bytes: int, links: HostLinks) -> Bound | None:
     """Return the lower bound on the time per step; None if none is available.
 
     Parameters
@@ -58,7 +58,7 @@ def step_time_bound(trial: Trial, model_bytes: int, links: Links) -> Bound | Non
         known in advance.
     model_bytes : int
         Model size in bytes (M in the formulas).
-    links : Links
+    links : HostLinks
         Bandwidth of each host (B in the formulas).
     """
     algorithm = ALGORITHMS.get(trial.algorithm.kind)

@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.columns import COLUMN_NAMES
-from dsgd_bench.io.trial_folder import TrialFolder, shard_of, shards_in
+from dsgd_bench.io.trial_folder import TrialFolder, list_shards, shard_path
 from dsgd_bench.trace import reading, writing
 
 SCHEMA = 3
@@ -105,7 +105,7 @@ def write(folder: Path, rank: int, checkpoint: Checkpoint, *, trial: str) -> Non
     TraceError
         If the file cannot be written.
     """
-    path = shard_of(TrialFolder(folder).checkpoint_part, rank)
+    path = shard_path(TrialFolder(folder).checkpoint_part, rank)
     try:
         path.parent.mkdir(exist_ok=True)
         with writing.create_hdf5(path) as file:
@@ -176,7 +176,7 @@ def read(location: Path, rank: int, *, trial: str) -> Checkpoint:
         If the file is missing or damaged, has a newer format, or belongs to another
         rank or trial.
     """
-    path = shard_of(location, rank)
+    path = shard_path(location, rank)
     advice = f"remove {location} to restart the trial from step 0"
     with reading.open_hdf5(path, advice) as file:
         metadata = json.loads(file.attrs["facts"])
@@ -247,6 +247,6 @@ def remove(location: Path) -> None:
         if location.is_symlink():
             location.unlink()
             return
-        for path in shards_in(location):
+        for path in list_shards(location):
             path.unlink()
         location.rmdir()

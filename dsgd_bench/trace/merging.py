@@ -14,9 +14,9 @@ from numpy.typing import NDArray
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.columns import COLUMN_NAMES, TIME_CATEGORIES
 from dsgd_bench.host import placement
-from dsgd_bench.host.placement import Arranged
+from dsgd_bench.host.placement import RankPlacement
 from dsgd_bench.io import files
-from dsgd_bench.io.trial_folder import SHARDS, TRACE, rank_of, shards_in
+from dsgd_bench.io.trial_folder import SHARDS, TRACE, list_shards, shard_rank
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import reading, time_to_target, writing
 from dsgd_bench.trace.evaluations import Evaluations
@@ -111,7 +111,7 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
     attributes |= _optional_attributes(trial, facts)
     path = folder / TRACE
     try:
-        with files.replacing(path) as scratch:
+        with files.atomic_replace(path) as scratch:
             _write(scratch, arrays, attributes)
             reading.seal(scratch)
     except OSError as error:
@@ -147,8 +147,8 @@ def _optional_attributes(trial: Trial, facts: dict[str, Any]) -> dict[str, Any]:
 def _read_shards(folder: Path) -> tuple[dict[int, Shard], list[int]]:
     """Return the readable shards, and the ranks that have no readable shard."""
     shards: dict[int, Shard] = {}
-    for path in sorted(shards_in(folder)):
-        if (rank := rank_of(path)) is not None:
+    for path in sorted(list_shards(folder)):
+        if (rank := shard_rank(path)) is not None:
             with suppress(TraceError):  # counted as missing below
                 shards[rank] = Shard.read(path)
     if not shards:
@@ -203,7 +203,9 @@ def _assemble(shards: dict[int, Shard], facts: dict[str, Any]) -> Arrays:
     attributed = sum(arrays[name] for name in TIME_CATEGORIES)
     arrays["other"] = arrays["duration"] - attributed
     _add_rank_totals(arrays, shards, ranks)
-    _add_placement(arrays, placement.read(facts["provenance"].get("placement")))
+    _add_placement(
+        arrays, placement.from_provenance(facts["provenance"].get("placement"))
+    )
     arrays["serves"] = np.zeros(ranks)
     arrays["serves"][ranks - facts["servers"] :] = 1.0
     _add_evaluations(arrays, shards, ranks, facts["trial"]["problem"]["batch"])
@@ -273,7 +275,7 @@ def _add_pairs(arrays: Arrays, shards: dict[int, Shard]) -> None:
     arrays["pair_rank"], arrays["pair_partner"], arrays["exchanges"] = table.T
 
 
-def _add_placement(arrays: Arrays, places: Sequence[Arranged]) -> None:
+def _add_placement(arrays: Arrays, places: Sequence[RankPlacement]) -> None:
     """Store each rank's node placement; its cores are listed in the provenance."""
     for rank, place in enumerate(places):
         arrays["node"][rank] = place.node

@@ -27,7 +27,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files, user_text
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.trace import inspector
 
@@ -41,7 +41,7 @@ DEFAULT_ADVICE = "rerun the trial"
 
 def advice_for(path: Path) -> str:
     """Return advice for the user if the trace at `path` cannot be read."""
-    is_file = user_text.is_there(path) and path.is_file()
+    is_file = user_text.exists(path) and path.is_file()
     is_trace = is_file and path.suffix == Path(TRACE).suffix
     return DEFAULT_ADVICE if is_trace else f"give a {TRACE} written by dsgd-bench"
 
@@ -67,13 +67,13 @@ def translate_errors(path: Path, advice: str = DEFAULT_ADVICE) -> Iterator[None]
     except TraceError:
         raise
     except Exception as error:  # noqa: BLE001 - h5py, JSON and NumPy raise many types
-        reason = plain(" ".join(str(error).split())) or type(error).__name__
+        reason = printable(" ".join(str(error).split())) or type(error).__name__
         if isinstance(error, MemoryError):
             reason = "reading it needs too much memory"
         elif isinstance(error, KeyError):
             reason = f"{reason} is missing"
         elif isinstance(error, OSError) and error.strerror and error.errno:
-            reason = plain(error.strerror)
+            reason = printable(error.strerror)
         raise TraceError(f"{path} cannot be read ({reason}): {advice}") from None
 
 

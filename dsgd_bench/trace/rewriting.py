@@ -33,7 +33,7 @@ def copy_trace(
         attributes = select(dict(original.attrs))
         variables = {name: item for name, item in original.items() if _is_numeric(item)}
         try:
-            with files.replacing(target) as scratch:
+            with files.atomic_replace(target) as scratch:
                 with writing.create_hdf5(scratch) as copy:
                     copy.attrs.update(attributes)
                     _copy_variables(variables, copy)

@@ -19,8 +19,8 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric import step_timers
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.preflight import PreflightResult
-from dsgd_bench.io.escape import utf8
-from dsgd_bench.io.trial_folder import shard_of
+from dsgd_bench.io.escape import valid_utf8
+from dsgd_bench.io.trial_folder import shard_path
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import reading
 from dsgd_bench.trace.checkpoint import Checkpoint
@@ -72,7 +72,7 @@ class TrialMetadata:
 
     def table(self) -> dict[str, Any]:
         """Return the facts as a JSON-serializable dict."""
-        table: dict[str, Any] = utf8(
+        table: dict[str, Any] = valid_utf8(
             asdict(self)
             | {
                 "trial": json.loads(self.trial.to_json()),
@@ -119,7 +119,7 @@ class ShardWriter:
         self._checkpoint = checkpoint or Checkpoint(0, 0.0, {}, {}, empty)
         self._ledger, self._rank = fabric.ledger, fabric.rank
         self._threaded = fabric.kind == "mpi"
-        self._path = shard_of(folder, fabric.rank)
+        self._path = shard_path(folder, fabric.rank)
         self.drained: dict[str, float] = {}
         self._ended = threading.Event()
         with self._translate_errors():
@@ -322,7 +322,7 @@ class Shard(Struct, frozen=True):
         with reading.open_hdf5(path) as file:
             attributes = dict(file.attrs)
             owner = int(attributes["rank"])
-            if shard_of(path.parent, owner) != path:
+            if shard_path(path.parent, owner) != path:
                 raise ValueError(f"it belongs to rank {owner}")
             data = {name: reading.StoredVariable(file, name).values() for name in file}
             return cls._from_contents(attributes, data)

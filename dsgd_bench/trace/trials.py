@@ -22,7 +22,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.plugin_facts import evaluate_plugin_facts
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files
-from dsgd_bench.io.trial_folder import BEGUN, JOB, TrialFolder
+from dsgd_bench.io.trial_folder import JOB, STARTED_FILES, TrialFolder
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.trace import checkpoint, legacy, reading
@@ -57,7 +57,7 @@ class TrialLocator:
         """Return the folder of a trial, which may not exist yet."""
         name = trial_id(trial)
         folder = self.home / name
-        started = any(os.path.lexists(folder / marker) for marker in BEGUN)
+        started = any(os.path.lexists(folder / marker) for marker in STARTED_FILES)
         return TrialFolder(
             folder if started else self._legacy_folders.get(name, folder)
         )
@@ -158,7 +158,7 @@ def find(folder: Path) -> list[TrialFolder]:
         if (status.st_dev, status.st_ino) in seen:
             continue
         seen.add((status.st_dev, status.st_ino))
-        if {entry.name for entry in entries} & BEGUN:
+        if {entry.name for entry in entries} & STARTED_FILES:
             trial_paths.append(current)
         for entry in entries if depth else ():
             path = current / entry.name
@@ -205,7 +205,7 @@ def _reject_foreign_files(folder: TrialFolder, run_files: list[Path]) -> None:
             if path.is_symlink() and not path.exists():
                 continue  # a dangling link
             try:
-                files.refuse_other_kinds(path)
+                files.reject_special_file(path)
             except OSError as error:
                 raise TraceError(
                     f"{path} is in the way ({error.strerror}): remove or rename it"

@@ -132,13 +132,13 @@ def mean_seconds(spec: ComputeSpec) -> float:
 
 def _measured_times(path: str) -> tuple[Times, ...]:
     """Return each worker's gradient times in a trace, excluding injected slowdowns."""
-    path = input_files.located(path)
-    return _cached_times(path, input_files.version(Path(path)))
+    path = input_files.apply_redirects(path)
+    return _cached_times(path, input_files.change_key(Path(path)))
 
 
 @lru_cache(maxsize=2)  # thousands of simulated ranks sample from the same trace
 def _cached_times(path: str, _version: tuple[int, ...]) -> tuple[Times, ...]:
-    if user_text.is_there(Path(path)) and not Path(path).is_file():
+    if user_text.exists(Path(path)) and not Path(path).is_file():
         raise TraceError(
             f"{path} is a folder, a FIFO or a device, so gradient times cannot be "
             "sampled from it: give a trace written by dsgd-bench run"

@@ -14,7 +14,7 @@ from dsgd_bench import trace
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.preflight import PreflightResult
-from dsgd_bench.io.escape import utf8
+from dsgd_bench.io.escape import valid_utf8
 
 MATCHING_KEYS = (
     "mpi_library",
@@ -73,7 +73,7 @@ def _read_if_matching(
         verdict = msgspec.convert(progress, PreflightResult)
     except (TraceError, msgspec.ValidationError):
         return None  # the preflight is then run again
-    current = utf8(provenance)
+    current = valid_utf8(provenance)
     if any(stored.get(name) != current.get(name) for name in MATCHING_KEYS):
         return None
     return structs.replace(verdict, trial=verdict.trial or earlier_trace.parent.name)

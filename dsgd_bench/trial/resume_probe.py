@@ -113,7 +113,7 @@ def loses_state(trial: Trial) -> bool:
     """Return whether the probe shows that a trial's algorithm cannot be resumed."""
     spec = trial.algorithm
     algorithm = ALGORITHMS[spec.kind]
-    settings = input_files.located(spec.settings)
+    settings = input_files.apply_redirects(spec.settings)
     small = PROBE_WORKERS + algorithm.servers(spec.settings, trial.ranks)
     sizes = (min(small, trial.ranks), trial.ranks) if algorithm.end_together else (1,)
     for ranks in dict.fromkeys(size for size in sizes if size <= MAX_RANKS):

@@ -156,7 +156,7 @@ class TrialRun(Struct, frozen=True):
             fabric, self.earlier_trace, provenance
         )
         verdict = verdict or preflight.preflight(fabric, self.progress)
-        milestones.passed("preflight")
+        milestones.record_phase_end("preflight")
         self._warm_up(algorithm, problem, fabric)
         metadata = self._metadata(fabric, problem, verdict, provenance | baseline)
         saved = self._last_checkpoint(fabric)
@@ -179,9 +179,9 @@ class TrialRun(Struct, frozen=True):
                 self._save_checkpoint(fabric, shard, result, offsets)
         fabric.barrier()  # every shard is closed
         if self.together is None:
-            milestones.passed("trial")
+            milestones.record_phase_end("trial")
             self._merge_or_publish(fabric, finished)
-            milestones.passed("merging")
+            milestones.record_phase_end("merging")
         return finished
 
     def _merge_or_publish(self, fabric: Fabric, finished: bool) -> None:
@@ -226,7 +226,9 @@ class TrialRun(Struct, frozen=True):
 
     def _settings(self) -> Mapping[str, Any]:
         """Return the algorithm's settings, with the paths of input files resolved."""
-        settings: Mapping[str, Any] = input_files.located(self.trial.algorithm.settings)
+        settings: Mapping[str, Any] = input_files.apply_redirects(
+            self.trial.algorithm.settings
+        )
         return settings
 
     def _check_plugins(self, problem: Problem, fabric: Fabric) -> None:
@@ -248,7 +250,7 @@ class TrialRun(Struct, frozen=True):
 
         loses_state = fabric.rank == 0 and resume_probe.loses_state(self.trial)
         if loses_state:
-            printing.complain(
+            printing.print_stderr(
                 f"warning: algorithm {kind} loses state when stopped, so the "
                 f"trial restarts from step 0: {resume_probe.REMEDY}"
             )

@@ -19,7 +19,7 @@ from dsgd_bench.analysis.metrics.step_time import nic_traffic_ratio
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
-from dsgd_bench.host.links import Links
+from dsgd_bench.host.links import HostLinks
 from dsgd_bench.report.tables import results
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -39,7 +39,7 @@ from tests.support.worlds import Ranks
 COPY = "under-another-name"
 RANKS, FACTORS = 4, (1.0, 5.0)
 NETWORK = AdversarialNetwork(latency=20e-6, bandwidth=1e8)
-LINKS = Links(("a", "b", "c", "d"), 1e6, {})
+LINKS = HostLinks(("a", "b", "c", "d"), 1e6, {})
 EXCEPTIONS = {("probe", "allreduce")}
 """Allowed (package, name) pairs: `probe` measures the MPI operation of that name."""
 

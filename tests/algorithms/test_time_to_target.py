@@ -62,7 +62,7 @@ def simulate(trial, folder, *, live=True):
     run = TrialRun(
         trial, folder, "target", "none", {}, resumes=False, together=together
     )
-    simulation.world_of(trial, problem).run(run)
+    simulation.build_world(trial, problem).run(run)
     return trace.open_trace(trace.write_trace(folder, together.shards)), witness.yields
 
 

@@ -31,7 +31,7 @@ from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.io.trial_folder import JOB, READY, TRACE, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.study import runner
-from dsgd_bench.study.decision import FINISHED, STOPPED, Ended, failed
+from dsgd_bench.study.decision import FINISHED, STOPPED, TrialResult, failed
 from dsgd_bench.study.runner import run_study
 from dsgd_bench.trace import checkpoint, trials
 from dsgd_bench.trace.reading import SEAL_BYTES, SEAL_MARKER
@@ -82,7 +82,7 @@ def command(*words: object) -> tuple[int, str, str]:
 
 def virtual(
     job: Job, folder: TrialFolder, ends: Any = None, fresh: Path | None = None
-) -> Ended:
+) -> TrialResult:
     """Run a trial on simulated ranks and return its outcome.
 
     A trial without a checkpoint reads no files, so its precomputed results are copied
@@ -111,7 +111,7 @@ def draw(wanted: bool) -> None:
     setattr(report, "find_spec", find_spec if wanted else lambda _: None)  # noqa: B010
 
 
-def starting(virtual: runner.Start) -> Callable[..., runner.StudyOutcome]:
+def starting(virtual: runner.TrialExecutor) -> Callable[..., runner.StudyOutcome]:
     """Return a wrapper of `run_study` that uses `virtual` as the default launcher."""
 
     def run(*words: Any) -> runner.StudyOutcome:

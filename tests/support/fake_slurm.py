@@ -91,7 +91,7 @@ class FakeSlurm:
 
     def records(self) -> dict[Path, records.Record]:
         """Return the stored job records."""
-        return records.read(self.results / "jobs")
+        return records.read_records(self.results / "jobs")
 
 
 def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeSlurm:

@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
-from dsgd_bench.analysis.labels import fact
-from dsgd_bench.host.placement import Arranged
+from dsgd_bench.analysis.labels import find_value
+from dsgd_bench.host.placement import RankPlacement
 
 
 class GpuSharing(msgspec.Struct, frozen=True):
@@ -40,7 +40,7 @@ class RunEnvironment(msgspec.Struct, frozen=True):
         quotas, and number of cores available to rank 0.
     cpu_quota : int, float or None
         The cgroup CPU quota of rank 0, in cores; None if there is no limit.
-    placement : list of Arranged
+    placement : list of RankPlacement
         Placement of each rank; empty for simulations.
     gpus : list of GpuSharing
         GPU of each rank; empty if the models are in host memory.
@@ -54,7 +54,7 @@ class RunEnvironment(msgspec.Struct, frozen=True):
     cores: int | float | None = None
     cores_allowed: int | float | None = None
     cpu_quota: int | float | None = None
-    placement: list[Arranged] = []
+    placement: list[RankPlacement] = []
     gpus: list[GpuSharing] = []
     bare_traffic: RawMpiTimings | None = None
     known_bugs: list[str] = []
@@ -68,6 +68,6 @@ class RunEnvironment(msgspec.Struct, frozen=True):
         msgspec.ValidationError
             If a value has the wrong type.
         """
-        values = {name: fact(provenance, name) for name in cls.__struct_fields__}
+        values = {name: find_value(provenance, name) for name in cls.__struct_fields__}
         present = {name: value for name, value in values.items() if value is not None}
         return msgspec.convert(present, cls)

@@ -13,7 +13,7 @@ from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm, algorithm_facts
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.run_record import StepTimeBounds
-from dsgd_bench.host.links import Links, payload
+from dsgd_bench.host.links import HostLinks, payload_fraction
 from dsgd_bench.plugins import loader
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ MIN_STEPS = 3
 
 def step_time_bounds(trace: "Trace") -> StepTimeBounds:
     """Return the link bandwidths of a run and the lower bounds that they imply."""
-    links = Links.of(trace.provenance)
+    links = HostLinks.of(trace.provenance)
     if links is None:
         return StepTimeBounds()
     RunEnvironment.of(trace.provenance)  # rejects values of the wrong type
@@ -97,7 +97,7 @@ def nic_traffic_ratio(trace: "Trace") -> float | None:
     one_rank_per_host = nic_bytes.size == n and bool((trace["node_ranks"] == 1).all())
     if not one_rank_per_host or not np.isfinite(nic_bytes).all() or not sent:
         return None
-    return float(payload(trace.provenance) * nic_bytes.sum() / sent)
+    return float(payload_fraction(trace.provenance) * nic_bytes.sum() / sent)
 
 
 def _declares_traffic(algorithm: Algorithm) -> bool:

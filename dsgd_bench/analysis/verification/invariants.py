@@ -343,8 +343,8 @@ def _check_bytes(context: _CheckContext) -> Iterator[CheckResult]:
 
 def _check_clocks(context: _CheckContext) -> Iterator[CheckResult]:
     # Older traces identify hosts only by name, not by their running kernel.
-    clocks = labels.fact(context.trace.provenance, "clocks")
-    clocks = clocks or labels.fact(context.trace.provenance, "hosts")
+    clocks = labels.find_value(context.trace.provenance, "clocks")
+    clocks = clocks or labels.find_value(context.trace.provenance, "hosts")
     error = context.trace["clock_error"]
     offsets = np.abs(
         np.stack(

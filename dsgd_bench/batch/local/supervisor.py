@@ -16,33 +16,33 @@ from pathlib import Path
 from dsgd_bench.batch import job_env, records
 from dsgd_bench.batch.local import VARIABLES, tickets
 from dsgd_bench.batch.local.tickets import Ticket
-from dsgd_bench.batch.script import SCRIPT
+from dsgd_bench.batch.script import SCRIPT_FILE
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.io import files, printing
 from dsgd_bench.spec.batch import LocalSpec
 
-ENDED = "ended.txt"
-"""File in the folder of an ended job, which contains one of the outcomes in `HOW`."""
+OUTCOME_FILE = "ended.txt"
+"""File in the folder of an ended job, which contains one of the outcomes in `OUTCOMES`."""
 
 COMPLETED, FAILED, CANCELLED = "completed", "failed", "cancelled"
-AGAIN = STOPPED, TIMEOUT = "stopped", "timeout"
-HOW = (COMPLETED, FAILED, CANCELLED, *AGAIN)
-"""Possible outcomes of a job script; those in `AGAIN` cause the job to be requeued."""
+REQUEUED_OUTCOMES = STOPPED, TIMEOUT = "stopped", "timeout"
+OUTCOMES = (COMPLETED, FAILED, CANCELLED, *REQUEUED_OUTCOMES)
+"""Possible outcomes of a job script; those in `REQUEUED_OUTCOMES` cause the job to be requeued."""
 
-GO_ON = 75
+EXIT_STOPPED = 75
 """Exit status of a script whose trials were stopped and can be resumed."""
 
-STOPPING_SECONDS = 30
+CANCEL_GRACE_SECONDS = 30
 """Grace period for the trials of a cancelled job to stop, the same as in Slurm."""
 
-ENDING_SECONDS = 10
+KILL_GRACE_SECONDS = 10
 """Seconds between sending SIGTERM and SIGKILL to a script."""
 
-LONGEST = 2**31 - 1
+MAX_ALARM_SECONDS = 2**31 - 1
 """Maximum number of seconds that `signal.alarm` accepts."""
 
 
-class Keeper:
+class JobSupervisor:
     """Supervisor that runs the script of one job and requeues it when needed.
 
     Parameters
@@ -56,60 +56,60 @@ class Keeper:
     def __init__(self, folder: Path, ticket: Ticket) -> None:
         self._folder = folder
         self._ticket = ticket
-        self._stop = folder / "STOP"
+        self._stop_file = folder / "STOP"
         self._process: subprocess.Popen[bytes] | None = None
-        self._our_turn = False
-        self._how = ""
-        self._next = signal.SIGTERM
+        self._running = False
+        self._outcome = ""
+        self._next_signal = signal.SIGTERM
 
-    def keep(self) -> None:
+    def supervise(self) -> None:
         """Run the job to its end and record the outcome."""
         signal.signal(signal.SIGTERM, self._cancel)
-        signal.signal(signal.SIGALRM, self._end)
+        signal.signal(signal.SIGALRM, self._terminate)
         try:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
-            how = self._run()
+            outcome = self._run()
         except KeyboardInterrupt:
-            how = CANCELLED
+            outcome = CANCELLED
         except (DsgdError, OSError) as error:
-            printing.complain(f"dsgd-bench: {error}")
-            how = FAILED
+            printing.print_stderr(f"dsgd-bench: {error}")
+            outcome = FAILED
         with suppress(OSError):
-            files.write_text(self._folder / ENDED, how)
-        self._ticket.give_back()
+            files.write_text(self._folder / OUTCOME_FILE, outcome)
+        self._ticket.release()
 
     def _run(self) -> str:
         """Run the script until it needs no requeue or has no restarts left."""
-        record = records.of_job(self._folder)
+        record = records.read_record(self._folder)
         seconds = LocalSpec(time=record.time).seconds
-        how = ""
-        for start in range(record.restarts + 1):
-            if start:  # requeue behind the jobs that have been waiting
-                before, self._ticket = self._ticket, tickets.draw(record.name)
-                before.give_back()
+        outcome = ""
+        for restarts in range(record.restarts + 1):
+            if restarts:  # requeue behind the jobs that have been waiting
+                previous, self._ticket = self._ticket, tickets.enqueue(record.name)
+                previous.release()
             self._ticket.wait()
-            how = self._run_once(record.name, start, seconds)
-            if how not in AGAIN:
+            outcome = self._run_once(record.name, restarts, seconds)
+            if outcome not in REQUEUED_OUTCOMES:
                 break
-        return how
+        return outcome
 
-    def _run_once(self, name: str, start: int, seconds: int) -> str:
+    def _run_once(self, name: str, restarts: int, seconds: int) -> str:
         """Run the script once within the time limit and return the outcome."""
         now = datetime.now().astimezone()
         variables = {
             VARIABLES.job: name,
-            VARIABLES.restarts: str(start),
+            VARIABLES.restarts: str(restarts),
             VARIABLES.end: str(int(now.timestamp()) + seconds),
-            job_env.STOP: str(self._stop),
+            job_env.STOP_VARIABLE: str(self._stop_file),
         }
         when = now.isoformat(timespec="seconds")
-        printing.line(f"job {os.getpid()}, {when}, restarts: {start}")
+        printing.print_line(f"job {os.getpid()}, {when}, restarts: {restarts}")
         printing.flush()
-        self._stop.unlink(missing_ok=True)
-        self._how, self._next, self._our_turn = "", signal.SIGTERM, True
-        signal.alarm(min(seconds, LONGEST))
+        self._stop_file.unlink(missing_ok=True)
+        self._outcome, self._next_signal, self._running = "", signal.SIGTERM, True
+        signal.alarm(min(seconds, MAX_ALARM_SECONDS))
         self._process = subprocess.Popen(
-            ["bash", self._folder / SCRIPT],
+            ["bash", self._folder / SCRIPT_FILE],
             env={**os.environ, **variables},
             stdin=subprocess.DEVNULL,
             start_new_session=True,
@@ -119,25 +119,25 @@ class Keeper:
         status = self._process.wait()
         signal.alarm(0)
         self._signal(signal.SIGKILL)  # clean up any processes that it left running
-        self._process, self._our_turn = None, False
+        self._process, self._running = None, False
         if status == 0:
             return COMPLETED
-        return self._how or (STOPPED if status == GO_ON else FAILED)
+        return self._outcome or (STOPPED if status == EXIT_STOPPED else FAILED)
 
     def _cancel(self, *_: object) -> None:
         """Ask the trials to stop, or leave the queue if the job is still pending."""
-        if not self._our_turn:
+        if not self._running:
             raise KeyboardInterrupt
-        self._how = CANCELLED
-        self._stop.touch()
-        signal.alarm(STOPPING_SECONDS)
+        self._outcome = CANCELLED
+        self._stop_file.touch()
+        signal.alarm(CANCEL_GRACE_SECONDS)
 
-    def _end(self, *_: object) -> None:
+    def _terminate(self, *_: object) -> None:
         """Terminate a script that is out of time: SIGTERM first, then SIGKILL."""
-        self._how = self._how or TIMEOUT
-        self._signal(self._next)
-        self._next = signal.SIGKILL
-        signal.alarm(ENDING_SECONDS)
+        self._outcome = self._outcome or TIMEOUT
+        self._signal(self._next_signal)
+        self._next_signal = signal.SIGKILL
+        signal.alarm(KILL_GRACE_SECONDS)
 
     def _signal(self, number: signal.Signals) -> None:
         """Send a signal to the script's process group."""
@@ -147,4 +147,6 @@ class Keeper:
 
 
 if __name__ == "__main__":
-    Keeper(Path(sys.argv[1]), Ticket(Path(sys.argv[2]), int(sys.argv[3]))).keep()
+    JobSupervisor(
+        Path(sys.argv[1]), Ticket(Path(sys.argv[2]), int(sys.argv[3]))
+    ).supervise()

@@ -9,17 +9,17 @@ from contextlib import suppress
 from pathlib import Path
 
 from dsgd_bench.batch import script, states
-from dsgd_bench.batch.base import Answer
-from dsgd_bench.batch.groups import Group, Order
+from dsgd_bench.batch.base import SubmitResponse
+from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.batch.local import supervisor, tickets
 from dsgd_bench.batch.local.tickets import Ticket
-from dsgd_bench.batch.records import Record
+from dsgd_bench.batch.records import JobRecord
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.io import files
 
 TEMPLATE = Path(__file__).with_name("job.sh.j2")
 
-LOG = "job.log"
+LOG_FILE = "job.log"
 """File in a job's folder with the job's output, accumulated over restarts."""
 
 
@@ -35,61 +35,69 @@ class LocalQueue:
     def cluster(self) -> str:
         return platform.node()
 
-    def render(self, order: Order, group: Group, folder: Path) -> str:
-        return script.fill(TEMPLATE, script.values(order, group, folder))
+    def render(self, submission: Submission, group: TrialGroup, folder: Path) -> str:
+        return script.render_template(
+            TEMPLATE, script.template_variables(submission, group, folder)
+        )
 
-    def withheld(self, script: str) -> dict[str, str]:  # noqa: ARG002 - hides nothing
+    def hidden_variables(self, script: str) -> dict[str, str]:  # noqa: ARG002 - hides nothing
         return {}
 
-    def submit(self, folder: Path, record: Record) -> Answer:
-        ticket = tickets.draw(record.name)
+    def submit(self, folder: Path, record: JobRecord) -> SubmitResponse:
+        ticket = tickets.enqueue(record.name)
         try:
-            number = _started(folder, ticket)
+            pid = _spawn_supervisor(folder, ticket)
         except OSError as error:
-            ticket.give_back()
+            ticket.release()
             raise LaunchError(
                 f"the job's supervisor process cannot be started ({error}): stop some "
                 "other processes, or free some space"
             ) from None
-        ticket.leave()
-        return Answer(str(number), cluster=self.cluster)
+        ticket.detach()
+        return SubmitResponse(str(pid), cluster=self.cluster)
 
-    def states(self, found: Mapping[Path, Record]) -> dict[Path, str]:
-        queue = tickets.jobs()
-        return {path: self._state(path, found[path], queue) for path in found}
+    def states(self, job_records: Mapping[Path, JobRecord]) -> dict[Path, str]:
+        queue = tickets.live_jobs()
+        return {
+            path: self._state(path, job_records[path], queue) for path in job_records
+        }
 
-    def _state(self, folder: Path, record: Record, queue: list[str]) -> str:
+    def _state(self, folder: Path, record: JobRecord, queue: list[str]) -> str:
         """Return the state of a job, given the names of the live jobs in order."""
         if record.name in queue:
             return states.RUNNING if record.name == queue[0] else states.PENDING
         with suppress(OSError):
-            ended = files.read_text(folder / supervisor.ENDED)
-            return ended if ended in supervisor.HOW else states.GONE
-        here = record.cluster == self.cluster
-        return states.GONE if here else f"may be alive (on {record.cluster})"
+            outcome = files.read_text(folder / supervisor.OUTCOME_FILE)
+            return outcome if outcome in supervisor.OUTCOMES else states.GONE
+        is_local = record.cluster == self.cluster
+        return states.GONE if is_local else f"may be alive (on {record.cluster})"
 
-    def how_to_find(self, folder: Path, record: Record) -> str:
+    def lookup_instructions(self, folder: Path, record: JobRecord) -> str:
         return (
             f"check with `dsgd-bench status` on {record.cluster}; if that host no "
             f"longer exists, remove the folder {folder} and submit again"
         )
 
-    def unknown(self, folder: Path, record: Record, state: str) -> str:
-        return f"the job {record.job} {state}: {self.how_to_find(folder, record)}"
+    def describe_unknown_state(
+        self, folder: Path, record: JobRecord, state: str
+    ) -> str:
+        return (
+            f"the job {record.job} {state}: {self.lookup_instructions(folder, record)}"
+        )
 
 
-def _started(folder: Path, ticket: Ticket) -> int:
+def _spawn_supervisor(folder: Path, ticket: Ticket) -> int:
     """Start the job's supervisor as a detached process and return its PID."""
     os.set_inheritable(ticket.descriptor, True)
-    words = [str(folder), str(ticket.path), str(ticket.descriptor)]
+    arguments = [str(folder), str(ticket.path), str(ticket.descriptor)]
     append = os.O_WRONLY | os.O_CREAT | os.O_APPEND
     return os.posix_spawn(
         sys.executable,
-        [sys.executable, "-P", "-m", supervisor.__name__, *words],
+        [sys.executable, "-P", "-m", supervisor.__name__, *arguments],
         os.environ,
         file_actions=[
             (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-            (os.POSIX_SPAWN_OPEN, 1, str(folder / LOG), append, 0o666),
+            (os.POSIX_SPAWN_OPEN, 1, str(folder / LOG_FILE), append, 0o666),
             (os.POSIX_SPAWN_DUP2, 1, 2),
         ],
         setsid=True,

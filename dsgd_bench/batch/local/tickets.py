@@ -16,10 +16,10 @@ from pathlib import Path
 
 from dsgd_bench.errors import LaunchError
 
-DOOR = ".door"
+LOCK_FILE = ".door"
 """Lock file that is held while tickets are created or listed."""
 
-TICKET = re.compile(r"([0-9]{6,})-(.+)", re.ASCII)
+TICKET_NAME = re.compile(r"([0-9]{6,})-(.+)", re.ASCII)
 """Pattern of a ticket's file name: its sequence number and the job's name."""
 
 
@@ -40,16 +40,16 @@ class Ticket:
 
     def wait(self) -> None:
         """Wait until all jobs before this one have ended."""
-        for path in _tickets(self.path.parent):
-            if _number(path) < _number(self.path):
-                with suppress(FileNotFoundError), _opened(path) as descriptor:
+        for path in _list_tickets(self.path.parent):
+            if _sequence_number(path) < _sequence_number(self.path):
+                with suppress(FileNotFoundError), _open_ticket(path) as descriptor:
                     fcntl.flock(descriptor, fcntl.LOCK_SH)
 
-    def leave(self) -> None:
+    def detach(self) -> None:
         """Close the descriptor here; processes that inherited it keep the lock."""
         os.close(self.descriptor)
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         """Remove the ticket and release its lock, even if other processes share it."""
         with suppress(OSError):
             self.path.unlink()
@@ -57,7 +57,7 @@ class Ticket:
         os.close(self.descriptor)
 
 
-def draw(job: str) -> Ticket:
+def enqueue(job: str) -> Ticket:
     """Return a new ticket at the end of the queue for the job named `job`.
 
     Raises
@@ -65,12 +65,12 @@ def draw(job: str) -> Ticket:
     LaunchError
         If the folder of tickets cannot be written, or its file system has no locks.
     """
-    with _alone() as folder:
-        for path in _tickets(folder):
-            if not _held(path):
+    with _lock_queue() as folder:
+        for path in _list_tickets(folder):
+            if not _is_locked(path):
                 with suppress(OSError):
                     path.unlink()
-        last = max(map(_number, _tickets(folder)), default=0)
+        last = max(map(_sequence_number, _list_tickets(folder)), default=0)
         path = folder / f"{last + 1:06}-{job}"
         descriptor = os.open(
             path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600
@@ -79,28 +79,28 @@ def draw(job: str) -> Ticket:
         return Ticket(path, descriptor)
 
 
-def jobs() -> list[str]:
+def live_jobs() -> list[str]:
     """Return the names of all live jobs in queue order; the first one is running.
 
     Raises
     ------
     LaunchError
-        See `draw`.
+        See `enqueue`.
     """
-    with _alone() as folder:
-        held = filter(_held, _tickets(folder))
+    with _lock_queue() as folder:
+        held = filter(_is_locked, _list_tickets(folder))
         return [path.name.partition("-")[2] for path in held]
 
 
 @contextmanager
-def _alone() -> Iterator[Path]:
+def _lock_queue() -> Iterator[Path]:
     """Lock the ticket folder exclusively and yield its path."""
     home = os.environ.get("XDG_STATE_HOME") or Path("~/.local/state").expanduser()
     folder = Path(home) / "dsgd-bench" / f"queue-{platform.node()}"
     try:
         folder.mkdir(parents=True, exist_ok=True)
         descriptor = os.open(
-            folder / DOOR, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600
+            folder / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600
         )
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
@@ -114,20 +114,20 @@ def _alone() -> Iterator[Path]:
         ) from None
 
 
-def _tickets(folder: Path) -> list[Path]:
+def _list_tickets(folder: Path) -> list[Path]:
     """Return all tickets sorted by number, ignoring files with other names."""
-    return sorted(filter(_number, folder.iterdir()), key=_number)
+    return sorted(filter(_sequence_number, folder.iterdir()), key=_sequence_number)
 
 
-def _number(path: Path) -> int:
-    match = TICKET.fullmatch(path.name)
+def _sequence_number(path: Path) -> int:
+    match = TICKET_NAME.fullmatch(path.name)
     return int(match[1]) if match else 0
 
 
-def _held(path: Path) -> bool:
+def _is_locked(path: Path) -> bool:
     """Return whether a ticket is locked, which means that its job is alive."""
     try:
-        with _opened(path) as descriptor:
+        with _open_ticket(path) as descriptor:
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         return True
@@ -137,7 +137,7 @@ def _held(path: Path) -> bool:
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[int]:
+def _open_ticket(path: Path) -> Iterator[int]:
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         yield descriptor

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from dsgd_bench.errors import ConfigError
 
-SET = {
+RESERVED_OPTIONS = {
     "--job-name": "the name is derived from the study and the number of ranks",
     "--output": "the log is written next to the script",
     "--error": "the log is written next to the script",
@@ -35,7 +35,7 @@ SET = {
 }
 """Option of sbatch that the job script sets itself -> advice for the user."""
 
-NEVER = {
+FORBIDDEN_OPTIONS = {
     "--clusters": (
         "select the cluster with the environment variable SLURM_CLUSTERS, which "
         "squeue, sacct and scontrol also read"
@@ -51,10 +51,10 @@ NEVER = {
 }
 """Option of sbatch that conflicts with ``submit`` -> reason for rejecting it."""
 
-WHOLE = ("--gpus",)
+COMPLETE_OPTIONS = ("--gpus",)
 """Valid options that must not be mistaken for abbreviations of the options above."""
 
-SHORT = {
+SHORT_OPTIONS = {
     "a": "--array",
     "h": "--help",
     "M": "--clusters",
@@ -64,10 +64,10 @@ SHORT = {
 }
 """Short form -> long form of the options that are restricted in templates."""
 
-OTHERS = ("#PBS", "#BSUB")
+FOREIGN_DIRECTIVES = ("#PBS", "#BSUB")
 """Prefixes of other batch systems' directives, which sbatch also interprets."""
 
-VARIABLE = {
+OPTION_VARIABLES = {
     "--array": "SBATCH_ARRAY_INX",
     "--mem": "SBATCH_MEM_PER_NODE",
     "--switches": "SBATCH_REQ_SWITCH",
@@ -75,7 +75,7 @@ VARIABLE = {
 }
 """Option -> its environment variable, where the name is not derived from the option."""
 
-DROPPED = {
+HIDDEN_VARIABLES = {
     "SBATCH_ARRAY_INX": "slurm.array sets it",
     "SBATCH_ERROR": "all output goes to one log next to the script",
     "SBATCH_EXCLUSIVE": "slurm.exclusive sets it",
@@ -90,7 +90,7 @@ DROPPED = {
 """Variable never passed to sbatch -> reason; some exist only in some Slurm versions."""
 
 
-def check(words: Iterable[str]) -> None:
+def check(arguments: Iterable[str]) -> None:
     """Reject extra sbatch options in a machine file that conflict with ``submit``.
 
     Raises
@@ -98,37 +98,37 @@ def check(words: Iterable[str]) -> None:
     ConfigError
         If the job script sets such an option itself, or if the option is forbidden.
     """
-    for word in words:
-        if instead := SET.get(_meant(word)):
+    for argument in arguments:
+        if advice := RESERVED_OPTIONS.get(_full_name(argument)):
             raise ConfigError(
-                f"slurm.options contains {word}, which the job script already sets: "
-                f"{instead}; remove the option"
+                f"slurm.options contains {argument}, which the job script already sets: "
+                f"{advice}; remove the option"
             )
-        if why := _never(word):
+        if reason := _why_forbidden(argument):
             raise ConfigError(
-                f"slurm.options contains {word}: {why}; remove the option"
+                f"slurm.options contains {argument}: {reason}; remove the option"
             )
 
 
-def _meant(word: str) -> str:
+def _full_name(argument: str) -> str:
     """Return the full name of an option, since Slurm accepts abbreviations."""
-    name = word.partition("=")[0]
-    known = (*SET, *NEVER)
-    if name in known or name in WHOLE or not name.startswith("--"):
+    name = argument.partition("=")[0]
+    known = (*RESERVED_OPTIONS, *FORBIDDEN_OPTIONS)
+    if name in known or name in COMPLETE_OPTIONS or not name.startswith("--"):
         return name
-    return next((longer for longer in known if longer.startswith(name)), name)
+    return next((option for option in known if option.startswith(name)), name)
 
 
-def _never(word: str) -> str:
+def _why_forbidden(argument: str) -> str:
     """Return the reason why an option is always forbidden, or "" if it is not."""
-    if word.startswith("--dep"):
-        single = "singleton" in word.partition("=")[2]
+    if argument.startswith("--dep"):
+        singleton = "singleton" in argument.partition("=")[2]
         return (
             ("every job has a unique name, so a singleton dependency has no effect")
-            if single
+            if singleton
             else ""
         )
-    return NEVER.get(_meant(word), "")
+    return FORBIDDEN_OPTIONS.get(_full_name(argument), "")
 
 
 def check_script(text: str, template: str, jobs: int) -> None:
@@ -149,30 +149,35 @@ def check_script(text: str, template: str, jobs: int) -> None:
         If the script requests a heterogeneous job or a different job array, or would
         make sbatch wait or submit nothing.
     """
-    for line in _head(text):
-        words = _words(line)
-        if line.startswith(OTHERS):
-            why = "sbatch reads it as an option: write #SBATCH lines only"
-        elif words[:1] in (["hetjob"], ["packjob"]):
-            why = "heterogeneous jobs are not supported: remove the line"
+    for line in _directives(text):
+        arguments = _directive_arguments(line)
+        if line.startswith(FOREIGN_DIRECTIVES):
+            reason = "sbatch reads it as an option: write #SBATCH lines only"
+        elif arguments[:1] in (["hetjob"], ["packjob"]):
+            reason = "heterogeneous jobs are not supported: remove the line"
         else:
-            why = next(filter(None, (_refusal(word, jobs) for word in words)), "")
-        if why:
-            raise ConfigError(f"the template {template} has the line {line!r}: {why}")
+            reason = next(
+                filter(None, (_why_rejected(argument, jobs) for argument in arguments)),
+                "",
+            )
+        if reason:
+            raise ConfigError(
+                f"the template {template} has the line {line!r}: {reason}"
+            )
 
 
-def _head(text: str) -> list[str]:
+def _directives(text: str) -> list[str]:
     """Return the directive lines that sbatch reads, which precede the first command."""
-    found = []
+    lines = []
     for line in text.splitlines():
         if line.strip() and not line.startswith("#"):
             break
-        if line.startswith(("#SBATCH", *OTHERS)):
-            found.append(line)
-    return found
+        if line.startswith(("#SBATCH", *FOREIGN_DIRECTIVES)):
+            lines.append(line)
+    return lines
 
 
-def _words(line: str) -> list[str]:
+def _directive_arguments(line: str) -> list[str]:
     rest = line.partition(" ")[2]
     try:
         return shlex.split(rest, comments=True)
@@ -180,21 +185,21 @@ def _words(line: str) -> list[str]:
         return rest.split()
 
 
-def _refusal(word: str, jobs: int) -> str:
+def _why_rejected(argument: str, jobs: int) -> str:
     """Return the reason why an argument of an ``#SBATCH`` line is rejected, or ""."""
-    if re.match(r"-\w", word):
-        word = SHORT.get(word[1], word)
-    if _meant(word) == "--array":
-        ours = jobs > 1 and re.fullmatch(rf"--array=1-{jobs}(%[0-9]+)?", word)
+    if re.match(r"-\w", argument):
+        argument = SHORT_OPTIONS.get(argument[1], argument)
+    if _full_name(argument) == "--array":
+        generated = jobs > 1 and re.fullmatch(rf"--array=1-{jobs}(%[0-9]+)?", argument)
         return (
             ""
-            if ours
+            if generated
             else ("use slurm.array, and keep the --array line of the base template")
         )
-    return _never(word)
+    return _why_forbidden(argument)
 
 
-def dropped(text: str) -> dict[str, str]:
+def variables_to_hide(text: str) -> dict[str, str]:
     """Return the environment variables to hide from sbatch, each with the reason.
 
     A variable would override the corresponding ``#SBATCH`` line of the script.
@@ -215,12 +220,24 @@ def dropped(text: str) -> dict[str, str]:
             "cluster: unset it, and select the cluster with SLURM_CLUSTERS, which "
             "squeue, sacct and scontrol also read"
         )
-    words = (word for line in _head(text) for word in _words(line))
-    options = [word.partition("=")[0] for word in words if word.startswith("--")]
-    named = {
-        VARIABLE.get(name, f"SBATCH_{name[2:].upper().replace('-', '_')}"): (
+    arguments = (
+        argument
+        for line in _directives(text)
+        for argument in _directive_arguments(line)
+    )
+    options = [
+        argument.partition("=")[0]
+        for argument in arguments
+        if argument.startswith("--")
+    ]
+    overriding = {
+        OPTION_VARIABLES.get(name, f"SBATCH_{name[2:].upper().replace('-', '_')}"): (
             f"the job script sets {name}"
         )
         for name in options
     }
-    return {name: why for name, why in (named | DROPPED).items() if name in os.environ}
+    return {
+        name: reason
+        for name, reason in (overriding | HIDDEN_VARIABLES).items()
+        if name in os.environ
+    }

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from dsgd_bench.batch.states import GONE, PENDING, RUNNING
 
-BACK, OVER = "may come back", "over"
+MAY_REQUEUE, ENDED = "may come back", "over"
 
 STATES = {
     "PENDING": ("PD", PENDING),
@@ -29,36 +29,36 @@ STATES = {
     "SIGNALING": ("SI", RUNNING),
     "RESIZING": ("RS", RUNNING),
     "STOPPED": ("ST", RUNNING),
-    "PREEMPTED": ("PR", BACK),
-    "NODE_FAIL": ("NF", BACK),
-    "LAUNCH_FAILED": ("", BACK),
-    "RECONFIG_FAIL": ("", BACK),
-    "REVOKED": ("RV", BACK),
-    "UPDATE_DB": ("", BACK),
-    "COMPLETED": ("CD", OVER),
-    "FAILED": ("F", OVER),
-    "CANCELLED": ("CA", OVER),
-    "TIMEOUT": ("TO", OVER),
-    "OUT_OF_MEMORY": ("OOM", OVER),
-    "DEADLINE": ("DL", OVER),
-    "BOOT_FAIL": ("BF", OVER),
+    "PREEMPTED": ("PR", MAY_REQUEUE),
+    "NODE_FAIL": ("NF", MAY_REQUEUE),
+    "LAUNCH_FAILED": ("", MAY_REQUEUE),
+    "RECONFIG_FAIL": ("", MAY_REQUEUE),
+    "REVOKED": ("RV", MAY_REQUEUE),
+    "UPDATE_DB": ("", MAY_REQUEUE),
+    "COMPLETED": ("CD", ENDED),
+    "FAILED": ("F", ENDED),
+    "CANCELLED": ("CA", ENDED),
+    "TIMEOUT": ("TO", ENDED),
+    "OUT_OF_MEMORY": ("OOM", ENDED),
+    "DEADLINE": ("DL", ENDED),
+    "BOOT_FAIL": ("BF", ENDED),
 }
 """Slurm state name -> (short code or "", category).
 
-A job in the category `BACK` reserves its trials only while the queue lists it. Slurm
-requeues such jobs automatically, and lists every job that it may requeue. If the job is
-found only in accounting, it has ended.
+A job in the category `MAY_REQUEUE` reserves its trials only while the queue lists it.
+Slurm requeues such jobs automatically, and lists every job that it may requeue. If the
+job is found only in accounting, it has ended.
 """
 
 CODES = {code: name for name, (code, _) in STATES.items() if code}
 
 
-def together(words: Sequence[str], *, listed: bool) -> str:
+def combine_states(reported: Sequence[str], *, listed: bool) -> str:
     """Combine the states of a job's elements into one; the most active state wins.
 
     Parameters
     ----------
-    words : sequence of str
+    reported : sequence of str
         The state that Slurm reports for each element.
     listed : bool
         Whether the queue lists the job. If false, the states come from accounting.
@@ -69,35 +69,37 @@ def together(words: Sequence[str], *, listed: bool) -> str:
         ``running``, ``pending``, ``may come back (...)``, ``may be alive (...)`` for
         unrecognized states, the final states in lower case, or ``gone``.
     """
-    names = [name for word in words for name in _names(word)]
+    names = [name for text in reported for name in _parse_states(text)]
     if not names:
         return GONE
-    kinds = {name: STATES[name][1] if name in STATES else "" for name in names}
-    for kind in (RUNNING, PENDING):
-        if kind in kinds.values():
-            return kind
-    back = sorted(name.lower() for name in names if kinds[name] == BACK)
-    unknown = sorted({name for name in names if not kinds[name]})
-    if back and listed:
-        return f"{BACK} ({', '.join(dict.fromkeys(back))})"
+    categories = {name: STATES[name][1] if name in STATES else "" for name in names}
+    for category in (RUNNING, PENDING):
+        if category in categories.values():
+            return category
+    requeueable = sorted(
+        name.lower() for name in names if categories[name] == MAY_REQUEUE
+    )
+    unknown = sorted({name for name in names if not categories[name]})
+    if requeueable and listed:
+        return f"{MAY_REQUEUE} ({', '.join(dict.fromkeys(requeueable))})"
     if unknown:
         return f"may be alive ({', '.join(unknown)})"
     return ", ".join(sorted({name.lower() for name in names}))
 
 
-def _names(word: str) -> list[str]:
+def _parse_states(text: str) -> list[str]:
     """Parse state names from text such as ``CANCELLED by 7``, ``OUT_OF_ME+`` or ``PD``.
 
     Slurm marks truncated names with a plus sign, and some versions list several states.
     """
-    first = next(iter(word.upper().split()), "")
-    return [_name(part) for part in re.split(r"[,|&]", first) if part]
+    first = next(iter(text.upper().split()), "")
+    return [_expand_state(part) for part in re.split(r"[,|&]", first) if part]
 
 
-def _name(word: str) -> str:
-    word = CODES.get(word, word)
-    if not word.endswith("+"):
-        return word
-    stem = word.rstrip("+")
-    longer = [name for name in STATES if stem and name.startswith(stem)]
-    return longer[0] if len(longer) == 1 else stem or word
+def _expand_state(text: str) -> str:
+    text = CODES.get(text, text)
+    if not text.endswith("+"):
+        return text
+    stem = text.rstrip("+")
+    candidates = [name for name in STATES if stem and name.startswith(stem)]
+    return candidates[0] if len(candidates) == 1 else stem or text

@@ -5,11 +5,11 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from dsgd_bench.batch import states
-from dsgd_bench.batch.base import Answer
-from dsgd_bench.batch.groups import Group, Order
-from dsgd_bench.batch.records import Record
-from dsgd_bench.batch.script import SCRIPT
-from dsgd_bench.batch.slurm import answers, calls, options, queue, script
+from dsgd_bench.batch.base import SubmitResponse
+from dsgd_bench.batch.groups import Submission, TrialGroup
+from dsgd_bench.batch.records import JobRecord
+from dsgd_bench.batch.script import SCRIPT_FILE
+from dsgd_bench.batch.slurm import commands, options, queue, sbatch_output, script
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.io import files
 
@@ -21,28 +21,30 @@ class Slurm:
 
     @property
     def cluster(self) -> str:
-        return os.environ.get(calls.CLUSTERS, "")
+        return os.environ.get(commands.CLUSTERS_VARIABLE, "")
 
-    def render(self, order: Order, group: Group, folder: Path) -> str:
-        return script.render(order, group, folder)
+    def render(self, submission: Submission, group: TrialGroup, folder: Path) -> str:
+        return script.render(submission, group, folder)
 
-    def withheld(self, script: str) -> dict[str, str]:
-        return options.dropped(script)
+    def hidden_variables(self, script: str) -> dict[str, str]:
+        return options.variables_to_hide(script)
 
-    def submit(self, folder: Path, record: Record) -> Answer:
-        path = folder / SCRIPT
-        words = ["sbatch", "--parsable", f"--job-name={record.name}", str(path)]
-        without = options.dropped(files.read_text(path))
+    def submit(self, folder: Path, record: JobRecord) -> SubmitResponse:
+        path = folder / SCRIPT_FILE
+        command = ["sbatch", "--parsable", f"--job-name={record.name}", str(path)]
+        hidden = options.variables_to_hide(files.read_text(path))
         try:
-            answer = answers.read(calls.ask(words, without=without))
-        except calls.UnansweredError as error:
-            answer = Answer(unclear=str(error))
-        return answer if answer.job else _looked_for(record, answer)
+            response = sbatch_output.classify(
+                commands.run_command(command, hidden=hidden)
+            )
+        except commands.NoResponseError as error:
+            response = SubmitResponse(inconclusive=str(error))
+        return response if response.job else _look_up_by_name(record, response)
 
-    def states(self, found: Mapping[Path, Record]) -> dict[Path, str]:
-        return queue.of_records(found)
+    def states(self, job_records: Mapping[Path, JobRecord]) -> dict[Path, str]:
+        return queue.query_records(job_records)
 
-    def how_to_find(self, folder: Path, record: Record) -> str:
+    def lookup_instructions(self, folder: Path, record: JobRecord) -> str:
         clusters = f" --clusters={record.cluster}" if record.cluster else ""
         return (
             f"check with `squeue --name={record.name}{clusters}` and `sacct "
@@ -50,11 +52,13 @@ class Slurm:
             f"{folder} and submit again"
         )
 
-    def unknown(self, folder: Path, record: Record, state: str) -> str:
-        if state == states.UNSURE:
+    def describe_unknown_state(
+        self, folder: Path, record: JobRecord, state: str
+    ) -> str:
+        if state == states.UNCONFIRMED:
             return (
                 f"the job {folder.name} may be queued, since sbatch's response was "
-                f"inconclusive: {self.how_to_find(folder, record)}"
+                f"inconclusive: {self.lookup_instructions(folder, record)}"
             )
         return (
             f"the job {record.job or record.name} {state}: dsgd-bench does not "
@@ -63,11 +67,11 @@ class Slurm:
         )
 
 
-def _looked_for(record: Record, answer: Answer) -> Answer:
-    """Look up the job by name and return its id if found; else return `answer`."""
+def _look_up_by_name(record: JobRecord, response: SubmitResponse) -> SubmitResponse:
+    """Look up the job by name and return its id if found; else return `response`."""
     try:
-        found = queue.find([record], record.cluster)
+        jobs = queue.find_by_name([record], record.cluster)
     except LaunchError:
-        return answer
-    job, _ = found.get(record.name, ("", ""))
-    return Answer(job, cluster=record.cluster) if job else answer
+        return response
+    job, _ = jobs.get(record.name, ("", ""))
+    return SubmitResponse(job, cluster=record.cluster) if job else response

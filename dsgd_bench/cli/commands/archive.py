@@ -48,12 +48,12 @@ def archive(arguments: argparse.Namespace) -> int:
         added = archive.add_runs(arguments.to, found, policy)
         new = run_set.pluralize(added, "run")
         known = len(found.rows) - added
-        printing.line(
+        printing.print_line(
             f"{new} of {folder} added to {arguments.to}, {known} already archived"
         )
-        printing.lines(found.exclusion_messages())
+        printing.print_lines(found.exclusion_messages())
     if unfiltered := archive.count_unfiltered(arguments.to):
-        printing.line(
+        printing.print_line(
             f"warning: {arguments.to} has {run_set.pluralize(unfiltered, 'run')} with "
             "an unfiltered machine file from an earlier version, which may hold "
             "secrets: "

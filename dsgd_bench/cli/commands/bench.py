@@ -68,4 +68,6 @@ def bench(arguments: argparse.Namespace) -> int:
         if named
         else Machine(threads_per_rank=getattr(options, "threads", 1))
     )
-    return rank_process.start(machine, options.ranks, words, printing.line)
+    return rank_process.launch_subcommand(
+        machine, options.ranks, words, printing.print_line
+    )

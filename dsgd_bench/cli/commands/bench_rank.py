@@ -29,11 +29,11 @@ def bench_rank(arguments: argparse.Namespace) -> int:
     rank_process.prepare_process()
     benchmark = BENCHMARKS[arguments.name]
     options = benchmark.options.from_argv(arguments.words)
-    fabric = rank_process.meet(options.ranks)
+    fabric = rank_process.connect_with_watchdog(options.ranks)
     try:
-        with rank_process.busy(fabric):
+        with rank_process.heartbeat_only_watchdog(fabric):
             benchmark.rank(fabric, options)
     except (DsgdError, OSError) as error:
-        rank_process.end_all(fabric, error)  # otherwise the other ranks would hang
-    rank_process.leave(fabric)
+        rank_process.abort_job(fabric, error)  # otherwise the other ranks would hang
+    rank_process.finalize(fabric)
     return 0

@@ -80,17 +80,21 @@ def bundle(arguments: argparse.Namespace) -> int:
     runs = sum(len(study.states) for study in studies)
     size = out.stat().st_size / 1e6
     names = ", ".join(study.name for study in studies)
-    printing.line(f"bundle: {out}, {size:.1f} MB, {runs} trials of {names}")
-    printing.lines(_listing(written.members))
-    printing.lines(policy.describe())
+    printing.print_line(f"bundle: {out}, {size:.1f} MB, {runs} trials of {names}")
+    printing.print_lines(_listing(written.members))
+    printing.print_lines(policy.describe())
     if policy.errors:
-        printing.line("included: error messages; check them for secrets")
+        printing.print_line("included: error messages; check them for secrets")
     else:
-        printing.line("excluded: error messages (--include-errors adds them), logs")
+        printing.print_line(
+            "excluded: error messages (--include-errors adds them), logs"
+        )
     if written.plugins:
         plugins = ", ".join(written.plugins)
-        printing.line(f"included: the source code of {plugins}; check it for secrets")
-    printing.line(f"dsgd-bench verify {shlex.quote(str(out))}")
+        printing.print_line(
+            f"included: the source code of {plugins}; check it for secrets"
+        )
+    printing.print_line(f"dsgd-bench verify {shlex.quote(str(out))}")
     return 0
 
 
@@ -99,29 +103,29 @@ def verify(arguments: argparse.Namespace) -> int:
     from dsgd_bench.report.export import bundle as bundles
 
     checked = bundles.check_bundle(arguments.bundle, arguments.max_size)
-    printing.lines(checked.report.summary().split("\n"))
-    printing.line(f"{checked.files} files match their checksums")
+    printing.print_lines(checked.report.summary().split("\n"))
+    printing.print_line(f"{checked.files} files match their checksums")
     standing = checked.report.status()
     checks = [check for trial in standing.verified for check in trial.checks]
     failed = sum(not check.passed for check in checks)
-    printing.line(
+    printing.print_line(
         f"{len(checks)} checks of {len(standing.verified)} runs, {failed} failed"
     )
-    printing.lines(
+    printing.print_lines(
         f"not compared: {part}"
         for part in checked.skipped[: bundles.MAX_LISTED_DIFFERENCES]
     )
     if len(checked.skipped) > bundles.MAX_LISTED_DIFFERENCES:
-        printing.line(
+        printing.print_line(
             f"not compared: {len(checked.skipped) - bundles.MAX_LISTED_DIFFERENCES} "
             "more parts"
         )
-    printing.lines(
+    printing.print_lines(
         f"differs: {each}"
         for each in checked.differences[: bundles.MAX_LISTED_DIFFERENCES]
     )
     if not checked.differences:
-        printing.line(
+        printing.print_line(
             f"all {checked.values} compared values of the report match the traces"
         )
     return INVALID if checked.differences or standing.invalid else 0

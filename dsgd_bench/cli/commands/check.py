@@ -77,7 +77,7 @@ def check(arguments: argparse.Namespace) -> int:
     held = True
     for name, kind in zip(arguments.names, kinds, strict=True):
         if len(kinds) > 1:
-            printing.line(f"{name}:")
+            printing.print_line(f"{name}:")
         display = CheckDisplay(f"dsgd-bench check {shlex.quote(name)}")
         for finding in checking.check_algorithm(kind, asked):
             display.show(finding)

@@ -77,8 +77,8 @@ def compare(arguments: argparse.Namespace) -> int:
 
     before, after = _read(arguments.before), _read(arguments.after)
     found = RunComparison.of(before, after, arguments.fail_above)
-    printing.lines(found.lines())
-    printing.lines(found.terminal().split("\n"))
+    printing.print_lines(found.lines())
+    printing.print_lines(found.terminal().split("\n"))
     if arguments.fail_above is None:
         return 0
     if after.failed:

@@ -57,7 +57,9 @@ def fetch_set(arguments: argparse.Namespace) -> int:
     data_set = catalog.find(arguments.name)
     with download_display() as watch:
         fetch.fetch(data_set, arguments.folder, watch)
-    printing.line(f"{data_set.name} is complete in {data_set.locate(arguments.folder)}")
+    printing.print_line(
+        f"{data_set.name} is complete in {data_set.locate(arguments.folder)}"
+    )
     return 0
 
 

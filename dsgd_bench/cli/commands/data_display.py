@@ -17,7 +17,7 @@ from rich.table import Table
 from dsgd_bench.cli.console import Plain, console, size
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.problems import catalog
 
 
@@ -37,8 +37,10 @@ class Download:
     @total.setter
     def total(self, nbytes: int) -> None:
         if self._plain:
-            printing.complain(f"downloading {self._file.name}, {size(nbytes)}")
-        self._task = self._bar.add_task(plain(self._file.name), total=nbytes or None)
+            printing.print_stderr(f"downloading {self._file.name}, {size(nbytes)}")
+        self._task = self._bar.add_task(
+            printable(self._file.name), total=nbytes or None
+        )
 
     def update(self, nbytes: int) -> None:
         """Advance the bar by `nbytes`."""

@@ -39,6 +39,6 @@ def doctor(arguments: argparse.Namespace) -> int:
 
     named = arguments.machine
     machine = config.read_machine(named) if named else Machine()
-    findings = doctor.examine(machine, arguments.ranks)
+    findings = doctor.diagnose(machine, arguments.ranks)
     print_findings(findings)
     return FAILED if any(f.verdict == doctor.BAD for f in findings) else 0

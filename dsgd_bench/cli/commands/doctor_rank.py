@@ -23,4 +23,4 @@ def doctor_rank(arguments: argparse.Namespace) -> int:
     """Run this process as one rank of the diagnostic job."""
     from dsgd_bench.study import doctor
 
-    return doctor.on_rank(arguments.ranks, arguments.mode)
+    return doctor.run_rank(arguments.ranks, arguments.mode)

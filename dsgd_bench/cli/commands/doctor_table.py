@@ -5,15 +5,15 @@ from rich.table import Table
 from rich.text import Text
 
 from dsgd_bench.cli.console import console
-from dsgd_bench.study.doctor import Finding
+from dsgd_bench.study.doctor import Diagnostic
 
 KINDS = {"ok": "green", "note": "yellow", "bad": "red"}
 
 
-def print_findings(findings: list[Finding]) -> None:
+def print_findings(findings: list[Diagnostic]) -> None:
     """Print the diagnostic results as a table."""
     table = Table("", "check", "result", box=box.SIMPLE_HEAD)
     for finding in findings:
         verdict = Text(finding.verdict, style=KINDS[finding.verdict])
-        table.add_row(verdict, finding.what, finding.found)
+        table.add_row(verdict, finding.item, finding.detail)
     console().print(table)

@@ -58,8 +58,8 @@ def history(arguments: argparse.Namespace) -> int:
         table = renderers.render_text(
             trends.history_table(each), renderers.terminal_width()
         )
-        printing.lines([f"{each.name}:", *table.split("\n"), ""])
-    printing.lines(trends.legacy_warnings(found))
+        printing.print_lines([f"{each.name}:", *table.split("\n"), ""])
+    printing.print_lines(trends.legacy_warnings(found))
     if arguments.figure is not None:
         output_file.write(arguments.figure, lambda: trend_chart.draw_history(found))
     return 0

@@ -106,7 +106,7 @@ def write_algorithm(arguments: argparse.Namespace) -> int:
 def write_problem(arguments: argparse.Namespace) -> int:
     """Write the commented problem template."""
     file = _copied(shipped.OWN / "my_problem.py", arguments.file)
-    printing.line(
+    printing.print_line(
         f"wrote {file}; edit it, then use it in a study with problem.kind = "
         f'"{file}:MyProblem"'
     )
@@ -132,7 +132,7 @@ def write_machine(arguments: argparse.Namespace) -> int:
 
 def _conclude(file: Path, *words: str) -> None:
     command = shlex.join(["dsgd-bench", *words])
-    printing.line(f"wrote {file}; edit it, then run: {command}")
+    printing.print_line(f"wrote {file}; edit it, then run: {command}")
 
 
 def _copied(source: Path, target: Path | None, named: Iterable[Path] = ()) -> Path:
@@ -150,7 +150,7 @@ def _copied(source: Path, target: Path | None, named: Iterable[Path] = ()) -> Pa
         source.
     """
     target, home = target or Path(), source.resolve().parent
-    if user_text.is_there(target) and target.is_dir():
+    if user_text.exists(target) and target.is_dir():
         target /= source.name
     elif not target.suffix:
         target = target.with_suffix(source.suffix)
@@ -159,7 +159,7 @@ def _copied(source: Path, target: Path | None, named: Iterable[Path] = ()) -> Pa
             f"cannot copy {source.name} to {target}: the file name must end in "
             f"{source.suffix}"
         )
-    if user_text.is_there(target):
+    if user_text.exists(target):
         raise ConfigError(f"{target} already exists: choose another file name")
     check_target("the file", target)
     for path in named:

@@ -30,11 +30,11 @@ def add(verbs: Verbs) -> None:
 def plan(arguments: argparse.Namespace) -> int:
     """Print the estimated cost of a study without running it."""
     from dsgd_bench.cli.commands.plan_table import print_plan
-    from dsgd_bench.study.plan import lacks
+    from dsgd_bench.study.plan import capacity_warnings
 
     study, machine = read(arguments)
     print_plan(study)
     foresee_bugs(study, machine)
-    for sentence in lacks(study, machine):
-        printing.complain(f"dsgd-bench: {sentence}")
+    for sentence in capacity_warnings(study, machine):
+        printing.print_stderr(f"dsgd-bench: {sentence}")
     return 0

@@ -29,7 +29,7 @@ NUMBERS = (
 
 def print_plan(study: Study) -> None:
     """Print the estimated cost of a study's trials, and the total."""
-    costs = plan.costs(study)
+    costs = plan.estimate_costs(study)
     out = console()
     print_whole(out, _plan_table(study, costs))
     for trial, reason in study.excluded:
@@ -53,11 +53,11 @@ def print_plan(study: Study) -> None:
     )
 
 
-def _trials(costs: Sequence[plan.Cost]) -> str:
+def _trials(costs: Sequence[plan.TrialCost]) -> str:
     return f"{len(costs)} trial{'s' * (len(costs) != 1)}"
 
 
-def _plan_table(study: Study, costs: Sequence[plan.Cost]) -> Table:
+def _plan_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
     """Return a table with one row per configuration and its number of repeats."""
     table = Table(
         box=box.SIMPLE_HEAD, title=f"study {study.name}", title_justify="left"
@@ -66,7 +66,7 @@ def _plan_table(study: Study, costs: Sequence[plan.Cost]) -> Table:
         table.add_column(heading)
     for heading in NUMBERS:
         table.add_column(Text(heading), justify="right")
-    groups: dict[tuple[str, str, int, int, str], list[plan.Cost]] = {}
+    groups: dict[tuple[str, str, int, int, str], list[plan.TrialCost]] = {}
     cases = _cases([cost.trial for cost in costs])
     for cost, case in zip(costs, cases, strict=True):
         t = cost.trial
@@ -98,7 +98,7 @@ def _plan_table(study: Study, costs: Sequence[plan.Cost]) -> Table:
     return table
 
 
-def _evaluation(cost: plan.Cost) -> str:
+def _evaluation(cost: plan.TrialCost) -> str:
     """Describe the evaluation of a trial in one sentence."""
     measure, extent = cost.trial.measure, cost.evaluation
     curve = (
@@ -119,9 +119,9 @@ def _evaluation(cost: plan.Cost) -> str:
     )
 
 
-def _short_recordings(cost: plan.Cost) -> list[str]:
+def _short_recordings(cost: plan.TrialCost) -> list[str]:
     """Return warnings on speed or bandwidth recordings that start late or end early."""
-    seconds = (cost.seconds or 0.0) - plan.START_SECONDS
+    seconds = (cost.seconds or 0.0) - plan.TRIAL_OVERHEAD_SECONDS
     factors = labels.config_settings(cost.trial)
     late = [
         f"{each.key}: has no effect before {each.first:g} s, and a trial takes about "

@@ -44,7 +44,7 @@ def probe(arguments: argparse.Namespace) -> int:
     from dsgd_bench.study import rank_process
 
     rank_process.prepare_process()
-    fabric = rank_process.meet()
+    fabric = rank_process.connect_with_watchdog()
     try:
         if fabric.rank == 0:  # the output folder may exist only on this host
             check_target("--output", arguments.output)
@@ -56,12 +56,12 @@ def probe(arguments: argparse.Namespace) -> int:
         lines = measuring.report(profile, series)
         if fabric.rank == 0:
             command = shlex.join(["dsgd-bench", *sys.argv[1:]])
-            printing.lines([*lines, "", command])
+            printing.print_lines([*lines, "", command])
             profile.write(options.output)
-            printing.lines([f"wrote {options.output}"])
+            printing.print_lines([f"wrote {options.output}"])
     except Exception as error:
         if fabric.size == 1:
             raise
-        rank_process.end_all(fabric, error)  # otherwise the other ranks would hang
-    rank_process.leave(fabric)
+        rank_process.abort_job(fabric, error)  # otherwise the other ranks would hang
+    rank_process.finalize(fabric)
     return 0

@@ -73,7 +73,7 @@ AXES: dict[str, Callable[[str], float]] = {
 
 def _slow(text: str) -> tuple[int, float, str]:
     """Parse "1:10" (number of stragglers, slowdown factor) or a speed file's path."""
-    if user_text.is_there(Path(text)):
+    if user_text.exists(Path(text)):
         return 1, 1.0, text
     count, _, factor = text.partition(":")
     try:
@@ -293,8 +293,8 @@ def _draw_map(
 def _print(failed: Sequence[str], lines: Iterable[str]) -> int:
     """Print the failures and the result; return the exit status."""
     for reason in failed:
-        printing.complain(f"dsgd-bench: {reason}")
-    printing.lines(lines)
+        printing.print_stderr(f"dsgd-bench: {reason}")
+    printing.print_lines(lines)
     return FAILED if failed else 0
 
 

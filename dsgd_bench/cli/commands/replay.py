@@ -103,7 +103,7 @@ def replay(arguments: argparse.Namespace) -> int:
         times=arguments.faster_network,
         run_plugins=arguments.run_plugins,
     )
-    printing.lines(tables.lines(answers))
+    printing.print_lines(tables.lines(answers))
     if arguments.json is not None:
         tables.write_json(arguments.json, answers)
     if arguments.figure is not None:

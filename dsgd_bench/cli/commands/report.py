@@ -67,7 +67,7 @@ def report(arguments: argparse.Namespace) -> int:
     written = found.write(
         out, arguments.figure_format, every_figure=arguments.all_figures
     )
-    printing.lines(output.lines(written))
+    printing.print_lines(output.lines(written))
     if output.fom:
-        printing.lines([standing.sentinel()])
+        printing.print_lines([standing.sentinel()])
     return 0 if written.complete else FAILED

@@ -67,8 +67,8 @@ def add(verbs: Verbs) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run and report a study, on the enclosing MPI job's ranks if there is one."""
-    environment.check_numbers()
-    if environment.started_ranks() is not None:
+    environment.check_integer_variables()
+    if environment.launcher_world_size() is not None:
         environment.limit_threads()
         return _run_in_job(arguments)
     from dsgd_bench.cli.progress import study_display
@@ -108,41 +108,45 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
     from dsgd_bench.study import inside_job, rank_process, unhashed_results
 
     rank_process.prepare_process()
-    fabric = rank_process.meet()
+    fabric = rank_process.connect_with_watchdog()
     status = 0
     try:
         study, machine = _read(arguments)
         if any(trial.inputs or trial.sources for trial in study.trials):
-            with rank_process.busy(fabric):
+            with rank_process.heartbeat_only_watchdog(fabric):
                 if fabric.rank == 0:
                     study = unhashed_results.adopt(study, arguments.results)
                 study = fabric.gather(None if fabric.rank else study)[0]
 
         def run_all(study: "Study") -> "StudyOutcome":
             if arguments.rerun_legacy:
-                with rank_process.busy(fabric):
+                with rank_process.heartbeat_only_watchdog(fabric):
                     if fabric.rank == 0:
                         set_aside_legacy(study, arguments)
                     fabric.barrier()
             with study_display(study, silent=fabric.rank > 0) as display:
-                return inside_job.run_study_here(
+                return inside_job.run_study_in_mpi_job(
                     study, machine, arguments.results, display, fabric
                 )
 
         def agreed(ask: Callable[[], "Study | None"]) -> "Study | None":
-            with rank_process.busy(fabric):  # reading many traces can be slow
+            with rank_process.heartbeat_only_watchdog(
+                fabric
+            ):  # reading many traces can be slow
                 answer = ask() if fabric.rank == 0 else None
                 return cast("Study | None", fabric.gather(answer)[0])
 
         outcome, study = run_until_significant(
             study, run_all, arguments.until_told, agreed
         )
-        with rank_process.busy(fabric):  # plotting many trials can be slow
+        with rank_process.heartbeat_only_watchdog(
+            fabric
+        ):  # plotting many trials can be slow
             if fabric.rank == 0:
                 output = Output.choose(arguments, in_job=True)
                 status = conclude(outcome, study, mllog=arguments.mllog, output=output)
             fabric.barrier()
     except Exception as error:  # noqa: BLE001 - otherwise the other ranks would hang
-        rank_process.end_all(fabric, error)
-    rank_process.leave(fabric)
+        rank_process.abort_job(fabric, error)
+    rank_process.finalize(fabric)
     return status

@@ -108,7 +108,7 @@ def simulate(arguments: argparse.Namespace) -> int:
     from dsgd_bench.study import plan, simulation, unhashed_results
 
     study = _read(arguments)
-    costs = plan.costs(study)  # also rejects invalid trials
+    costs = plan.estimate_costs(study)  # also rejects invalid trials
     if arguments.dry_run:
         print_plan(study)
         return 0
@@ -144,7 +144,7 @@ def _read(arguments: argparse.Namespace) -> "Study":
         changes.append(_resampled(arguments.compute_from))
     study = loader.read_study(arguments.study, changes)
     if arguments.profile is None and not networks.has_network(study):
-        printing.line(f"no network specified: simulating all trials on {DEFAULT}")
+        printing.print_line(f"no network specified: simulating all trials on {DEFAULT}")
     study = networks.simulated(study, arguments.profile, seed)
     return networks.on_cpu(study, arguments.profile) if arguments.on_cpu else study
 

@@ -20,11 +20,11 @@ def status(arguments: argparse.Namespace) -> int:
     """Print how many trials are finished, failed, running, queued or missing."""
     from dsgd_bench import config
     from dsgd_bench.cli.commands.status_table import print_status
-    from dsgd_bench.study.status import look
+    from dsgd_bench.study.status import read_status
 
     if arguments.study.is_dir():
-        print_status(look(arguments.study))
+        print_status(read_status(arguments.study))
     else:
         study = config.read_study(arguments.study, arguments.set)
-        print_status(look(arguments.results / study.name, study))
+        print_status(read_status(arguments.results / study.name, study))
     return 0

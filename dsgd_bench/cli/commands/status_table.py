@@ -4,18 +4,18 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from dsgd_bench.batch.records import Record
+from dsgd_bench.batch.records import JobRecord
 from dsgd_bench.cli.console import console
-from dsgd_bench.study.status import STATES, Status
+from dsgd_bench.study.status import STATE_EXPLANATIONS, StatusSummary
 
 
-def print_status(status: Status) -> None:
+def print_status(status: StatusSummary) -> None:
     """Print the trial counts by state, the jobs, and the reasons for failures."""
     out = console()
     table = Table("trials", "", "", box=box.SIMPLE_HEAD)
     table.columns[0].justify = "right"
     for state, count in status.counts.items():
-        table.add_row(str(count), state, STATES[state])
+        table.add_row(str(count), state, STATE_EXPLANATIONS[state])
     out.print(table)
     if status.jobs:
         table = Table("job", "state", box=box.SIMPLE_HEAD)
@@ -41,7 +41,7 @@ def print_status(status: Status) -> None:
         out.print(words, soft_wrap=True)
 
 
-def _job(record: Record) -> str:
+def _job(record: JobRecord) -> str:
     """Return the job id with its array range, or the job name if there is no id."""
     if not record.job:
         return record.name

@@ -50,7 +50,7 @@ def add(verbs: Verbs) -> None:
 
 def submit(arguments: argparse.Namespace) -> int:
     """Submit the missing trials to the batch system, or print a dry run."""
-    from dsgd_bench.batch.groups import Order
+    from dsgd_bench.batch.groups import Submission
     from dsgd_bench.cli.commands import submit_table
     from dsgd_bench.config import shipped
     from dsgd_bench.study import unhashed_results
@@ -59,8 +59,8 @@ def submit(arguments: argparse.Namespace) -> int:
     changes, results = tuple(arguments.set), arguments.results.resolve()
     study = unhashed_results.adopt(study, results, record=not arguments.dry_run)
     machine_file = shipped.machine_file(arguments.machine)
-    order = Order(study, changes, machine, machine_file, results)
-    foresee_bugs(study, machine, order.most_nodes)
+    order = Submission(study, changes, machine, machine_file, results)
+    foresee_bugs(study, machine, order.max_nodes)
     act = submit_table.dry_run if arguments.dry_run else submit_table.submit
     act(order, failed=arguments.failed, rerun_legacy=arguments.rerun_legacy)
     return 0

@@ -6,15 +6,15 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from dsgd_bench.batch.groups import JOBS, Group, Order
-from dsgd_bench.batch.table import SYSTEMS
+from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
+from dsgd_bench.batch.registry import SYSTEMS
 from dsgd_bench.cli.console import console, duration
 from dsgd_bench.io import printing
 from dsgd_bench.study import legacy_trials
 from dsgd_bench.study import submit as sending
 
 
-def submit(order: Order, *, failed: bool, rerun_legacy: bool = False) -> None:
+def submit(order: Submission, *, failed: bool, rerun_legacy: bool = False) -> None:
     """Submit the missing trials of a study and print the submitted jobs.
 
     Raises
@@ -23,69 +23,73 @@ def submit(order: Order, *, failed: bool, rerun_legacy: bool = False) -> None:
         If another submission to the same folder is in progress, or the batch system
         rejects a job.
     """
-    with sending.alone(order.folder / JOBS):
+    with sending.lock_jobs_folder(order.folder / JOBS_FOLDER):
         again = _legacy_ids(order, dry_run=False) if rerun_legacy else set()
-        missing = sending.missing(order, failed=failed, again=again)
+        missing = sending.plan_submission(order, failed=failed, resubmit=again)
         _print_missing(order, missing)
         _say_what_is_dropped(order, missing)
-        for record in sending.send(order, missing.groups):
+        for record in sending.submit_groups(order, missing.groups):
             array = f", an array of {record.jobs}" if record.jobs > 1 else ""
             sent = (
                 f"job {record.job}{array}: {len(record.trials)} trials on "
                 f"{record.ranks} ranks, nodes: {record.nodes}"
             )
-            printing.lines([sent])
+            printing.print_lines([sent])
 
 
-def dry_run(order: Order, *, failed: bool, rerun_legacy: bool = False) -> None:
+def dry_run(order: Submission, *, failed: bool, rerun_legacy: bool = False) -> None:
     """Print the scripts that `submit` would submit, and their estimated cost."""
     again = _legacy_ids(order, dry_run=True) if rerun_legacy else set()
-    missing = sending.missing(order, failed=failed, again=again)
+    missing = sending.plan_submission(order, failed=failed, resubmit=again)
     for text in _scripts(order, missing):
-        printing.lines(text.split("\n"))
+        printing.print_lines(text.split("\n"))
     _print_missing(order, missing)
     _say_what_is_dropped(order, missing)
-    printing.line("nothing was submitted")
+    printing.print_line("nothing was submitted")
 
 
-def _legacy_ids(order: Order, *, dry_run: bool) -> set[str]:
+def _legacy_ids(order: Submission, *, dry_run: bool) -> set[str]:
     """Set the study's legacy trials aside, and return their ids."""
-    return legacy_trials.set_aside(order.study, order.folder.parent, dry_run=dry_run)
+    return legacy_trials.move_to_superseded(
+        order.study, order.folder.parent, dry_run=dry_run
+    )
 
 
-def _scripts(order: Order, missing: sending.Missing) -> list[str]:
+def _scripts(order: Submission, missing: sending.SubmissionPlan) -> list[str]:
     """Return the job scripts, with a placeholder for each job folder's number."""
     system = SYSTEMS[order.batch.system]
     return [
-        system.render(order, group, order.folder / JOBS / f"NNNN-{group.ranks}-ranks")
+        system.render(
+            order, group, order.folder / JOBS_FOLDER / f"NNNN-{group.ranks}-ranks"
+        )
         for group in missing.groups
     ]
 
 
-def _say_what_is_dropped(order: Order, missing: sending.Missing) -> None:
+def _say_what_is_dropped(order: Submission, missing: sending.SubmissionPlan) -> None:
     """Report the environment variables that are withheld from ``sbatch``, and why."""
     system = SYSTEMS[order.batch.system]
     dropped: dict[str, str] = {}
     for text in _scripts(order, missing):
-        dropped |= system.withheld(text)
+        dropped |= system.hidden_variables(text)
     for name, why in dropped.items():
-        printing.complain(f"dsgd-bench: {name} is not passed to sbatch: {why}")
+        printing.print_stderr(f"dsgd-bench: {name} is not passed to sbatch: {why}")
 
 
-def _print_missing(order: Order, missing: sending.Missing) -> None:
+def _print_missing(order: Submission, missing: sending.SubmissionPlan) -> None:
     if missing.groups:
         print_groups(missing.groups, order.machine.stop_margin)
-        printing.line(
-            f"not submitted: {missing.rest}"
-            if missing.rest
+        printing.print_line(
+            f"not submitted: {missing.skipped_summary}"
+            if missing.skipped_summary
             else "the jobs cover the whole study"
         )
     else:
-        printing.line(f"nothing to submit: {missing.rest}")
-    printing.lines(missing.notes)
+        printing.print_line(f"nothing to submit: {missing.skipped_summary}")
+    printing.print_lines(missing.notes)
 
 
-def print_groups(groups: Sequence[Group], stop_margin: float) -> None:
+def print_groups(groups: Sequence[TrialGroup], stop_margin: float) -> None:
     """Print the jobs, their cost, and warnings about their time limits."""
     table = Table(box=box.SIMPLE_HEAD)
     headings = (
@@ -104,7 +108,7 @@ def print_groups(groups: Sequence[Group], stop_margin: float) -> None:
             duration(group.batch.seconds),
             "unknown" if group.seconds is None else duration(group.seconds),
             "unknown" if hours is None else f"{hours:.3g}",
-            f"{group.most_core_hours:.3g}",
+            f"{group.max_core_hours:.3g}",
         )
     out = console()
     out.print(table)
@@ -112,8 +116,8 @@ def print_groups(groups: Sequence[Group], stop_margin: float) -> None:
     total = f"{sum(known):.3g}" if len(known) == len(groups) else "unknown"
     out.print(
         f"{sum(len(group.trials) for group in groups)} trials, {total} core-hours "
-        f"estimated, {sum(group.most_core_hours for group in groups):.3g} at most"
+        f"estimated, {sum(group.max_core_hours for group in groups):.3g} at most"
     )
     for group in groups:
-        if warning := group.warning(stop_margin):
+        if warning := group.time_limit_warning(stop_margin):
             out.print(f"warning: {warning}", soft_wrap=True)

@@ -53,8 +53,8 @@ def timeline(arguments: argparse.Namespace) -> int:
     steps = trace["start"].shape[1]
     if steps > arguments.steps:
         shown = f"the first {arguments.steps} of {steps} steps per rank"
-        printing.line(f"{shown}; --steps {steps} writes all")
-    printing.line(
+        printing.print_line(f"{shown}; --steps {steps} writes all")
+    printing.print_line(
         f"timeline: {arguments.out}; open it at https://ui.perfetto.dev or in "
         "chrome://tracing"
     )

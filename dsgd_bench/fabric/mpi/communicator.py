@@ -93,7 +93,7 @@ class Communicator:
         """
         if "cuda" in (self.comm.Get_info().get("mpi_memory_alloc_kinds") or ""):
             return True
-        path = environment.libmpi()
+        path = environment.libmpi_path()
         library = ctypes.CDLL(path) if path else None
         query = getattr(library, "MPIX_Query_cuda_support", lambda: 0)
         return bool(query())
@@ -104,7 +104,7 @@ class Communicator:
         A machine is identified by its running kernel, because containers on one machine
         have different host names.
         """
-        local = identity.kernel(), placement.cpus(), cgroups.quotas()
+        local = identity.boot_id(), placement.allowed_cpus(), cgroups.cpu_quotas()
         same_machine = [
             entry for entry in self.comm.allgather(local) if entry[0] == local[0]
         ]
@@ -112,9 +112,9 @@ class Communicator:
             [entry[1] for entry in same_machine],
             [entry[2] for entry in same_machine],
         )
-        shared = placement.crowded(allowed, quotas=quotas)
-        emulated = placement.SHARED_CORES in os.environ
-        return placement.usable(allowed, quotas), bool(shared) or emulated
+        shared = placement.oversubscribed_ranks(allowed, quotas=quotas)
+        emulated = placement.SHARED_CORES_VARIABLE in os.environ
+        return placement.usable_cores(allowed, quotas), bool(shared) or emulated
 
     def _shared_memory_ranks(self, node: MPI.Comm) -> frozenset[int]:
         """Return the ranks on this node, whose windows are in shared memory.

@@ -101,7 +101,7 @@ class MpiFabric(Communicator):
             )
         super().__init__(comm)
         self.broken = False
-        self._meter = energy.Meter()
+        self._meter = energy.EnergyMeter()
         self.ledger = StepTimers(self.now, network_counters.read, self._meter.read)
         self.offsets = [0.0] * self.size
         self.reach = frozenset({self.rank})
@@ -248,11 +248,11 @@ class MpiFabric(Communicator):
 
     def nodes(self) -> list[str]:
         """Return each rank's host name, disambiguating hosts that share a name."""
-        return identity.names(self._hosts)
+        return identity.unique_names(self._hosts)
 
     @cached_property
-    def _hosts(self) -> list[identity.Host]:
-        return self.gather(identity.here(MPI.Get_processor_name()))
+    def _hosts(self) -> list[identity.HostIdentity]:
+        return self.gather(identity.local_host(MPI.Get_processor_name()))
 
     def clock_offset(self) -> tuple[float, float]:
         """Return this rank's clock minus rank 0's, and its error; collective.
@@ -261,7 +261,7 @@ class MpiFabric(Communicator):
         rank uses the fastest of `CLOCK_ROUND_TRIPS` ping-pongs with rank 0, and reports
         half of that round-trip time as the error.
         """
-        clocks = identity.clocks(self._hosts)
+        clocks = identity.clock_indices(self._hosts)
         offset = (0.0, 0.0)
         if len(set(clocks)) == 1:
             return offset
@@ -322,14 +322,16 @@ class MpiFabric(Communicator):
     def describe(self) -> dict[str, Any]:
         """Return the MPI and placement details for provenance; collective."""
         hosts = self._hosts
-        local_placement = placement.here(identity.names(hosts)[self.rank])
-        places = placement.arrange(self.gather(local_placement))
+        local_placement = placement.local_placement(
+            identity.unique_names(hosts)[self.rank]
+        )
+        places = placement.combine_placements(self.gather(local_placement))
         return {
             "mpi_library": self.library,
             "mpi_version": ".".join(map(str, MPI.Get_version())),
             "thread_level": THREAD_LEVELS[MPI.Query_thread()],
             "hosts": [place.host for place in places],
-            "clocks": identity.clocks(hosts),
+            "clocks": identity.clock_indices(hosts),
             "cores": self.node_cores,
             "oversubscribed": any(place.shares for place in places),
             "placement": msgspec.to_builtins(places),

@@ -105,13 +105,11 @@ def _check_free_memory(fabric: Fabric, node: MPI.Intracomm, model_bytes: int) ->
     """Return a message if any node has too little shared memory, else ``""``."""
     needed, available = (
         MAX_SHARED_VECTORS * node.size * model_bytes,
-        shared_memory.left(),
+        shared_memory.free_bytes(),
     )
     shortage = ""
     if available is not None and available < needed:
-        shortage = (
-            f"{node.size} ranks on one node {shared_memory.short_of(needed, available)}"
-        )
+        shortage = f"{node.size} ranks on one node {shared_memory.shortage_message(needed, available)}"
     return next(filter(None, fabric.gather(shortage)), "")
 
 

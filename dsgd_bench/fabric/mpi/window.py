@@ -114,11 +114,11 @@ class MpiWindow:
 
     def _check_shared_memory(self, nbytes: int) -> None:
         """Reject a window too large for shared memory, which would cause SIGBUS."""
-        ranks, available = self._fabric.node_ranks, shared_memory.left()
+        ranks, available = self._fabric.node_ranks, shared_memory.free_bytes()
         if ranks > 1 and available is not None and available < ranks * nbytes:
             raise FabricError(
                 f"the RMA windows of {ranks} ranks on one node "
-                f"{shared_memory.short_of(ranks * nbytes, available)}"
+                f"{shared_memory.shortage_message(ranks * nbytes, available)}"
             )
 
     def get(self, rank: int, part: slice, out: NDArray[Any]) -> None:

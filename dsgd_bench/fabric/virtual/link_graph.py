@@ -220,7 +220,7 @@ def _parse_endpoint(text: str) -> Endpoint:
         If the node range is malformed, empty or beyond the maximum number of ranks.
     """
     if text[:1].isalpha():
-        return user_table.label(text)
+        return user_table.parse_label(text)
     first, dash, last = text.partition("-")
     nodes = range(
         int(NODE.number(first)), int(NODE.number(last if dash else first)) + 1

@@ -81,4 +81,4 @@ class ThreadPool:
 @cache
 def shared_pool() -> ThreadPool:
     """Return the process-wide pool, sized to the configured BLAS thread count."""
-    return ThreadPool(environment.threads())
+    return ThreadPool(environment.thread_count())

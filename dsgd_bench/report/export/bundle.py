@@ -198,7 +198,7 @@ def _pack(root: Path, out: Path) -> dict[str, int]:
     (root / CHECKSUM_FILE).write_text(sums, encoding="utf-8")
     members = {CHECKSUM_FILE: root / CHECKSUM_FILE} | members
     top = out.name.partition(".")[0] or "bundle"
-    with files.replacing(out) as part, tarfile.open(part, "w:gz") as archive:
+    with files.atomic_replace(out) as part, tarfile.open(part, "w:gz") as archive:
         for name, path in members.items():
             member = tarfile.TarInfo(f"{top}/{name}")  # no owner or timestamp
             member.size, member.mode = path.stat().st_size, 0o644

@@ -11,7 +11,7 @@ from typing import Any
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.io.redaction import WITHHELD
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.export.publishing import PublishingPolicy
@@ -85,11 +85,13 @@ class StagingFolder:
         """Return the name of a trial's copy: a new id if a setting is redacted."""
         trial = trials.read_trial(source)
         if trial is None:
-            return plain(source.name)
+            return printable(source.name)
         self.plugins |= {Path(each.place).name for each in trial.sources.values()}
         settings = self._policy.trial(json.loads(trial.to_json()))
         published_id = trial_id(Trial.from_json(json.dumps(settings)))
-        return plain(source.name) if published_id == trial_id(trial) else published_id
+        return (
+            printable(source.name) if published_id == trial_id(trial) else published_id
+        )
 
     def _job(self, source: TrialFolder) -> dict[str, Any] | None:
         """Return the published job of a trial; None if its file cannot be read.
@@ -143,4 +145,4 @@ def _public_name(folder: Path, policy: PublishingPolicy) -> str:
         )
     if not folder.name or (is_personal and not policy.names):
         return "folder"
-    return plain(folder.name)
+    return printable(folder.name)

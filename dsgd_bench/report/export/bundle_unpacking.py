@@ -20,7 +20,7 @@ from typing import IO, Any, cast
 
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 
 CHECKSUM_FILE = "SHA256SUMS"
 
@@ -74,13 +74,13 @@ def unpack(bundle: Path, folder: Path, max_bytes: int | None = None) -> int:
                 with (folder / name).open("xb") as file:
                     shutil.copyfileobj(content, file)
     except CORRUPTION_ERRORS as error:
-        if isinstance(error, OSError) and error.errno in files.FULL:
+        if isinstance(error, OSError) and error.errno in files.DISK_FULL_ERRNOS:
             raise TraceError(
                 f"{bundle} cannot be unpacked in {folder.parent} ({error.strerror}): "
                 "free some space there, or set TMPDIR"
             ) from None
         raise TraceError(
-            f"{bundle} is not a complete bundle ({plain(str(error))[:200]}): copy it "
+            f"{bundle} is not a complete bundle ({printable(str(error))[:200]}): copy it "
             "again, or create one with dsgd-bench bundle"
         ) from None
     return count
@@ -175,7 +175,7 @@ def _check_sums(bundle: Path, limit: int) -> int:
     if wrong:
         raise TraceError(
             f"{bundle} was modified after it was created: "
-            f"{plain(', '.join(wrong[:NAMES_SHOWN]))[:500]} "
+            f"{printable(', '.join(wrong[:NAMES_SHOWN]))[:500]} "
             f"{'does' if len(wrong) == 1 else 'do'} not match {CHECKSUM_FILE}; "
             "copy it again"
         )

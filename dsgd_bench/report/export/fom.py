@@ -15,7 +15,7 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config import former_settings, naming
 from dsgd_bench.io.escape import token
-from dsgd_bench.io.trial_folder import Outcome
+from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report.export.metrics import (
     ALL_REDUCE,
     FOM_METRICS,
@@ -28,10 +28,10 @@ SENTINEL = "DSGD_BENCH_RESULT"
 Spelling = Literal["current", "former", "both"]
 
 COUNTED_OUTCOMES = {
-    "finished": (Outcome.FINISHED,),
-    "failed": (Outcome.FAILED,),
-    "unreadable": (Outcome.UNREADABLE,),
-    "missing": (Outcome.MISSING, Outcome.STOPPED),
+    "finished": (TrialOutcome.FINISHED,),
+    "failed": (TrialOutcome.FAILED,),
+    "unreadable": (TrialOutcome.UNREADABLE,),
+    "missing": (TrialOutcome.MISSING, TrialOutcome.STOPPED),
 }
 """The outcomes that each ``trials_<name>`` count includes."""
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from dsgd_bench.host.provenance import SECRET
+from dsgd_bench.host.provenance import SECRET_NAME
 from dsgd_bench.io.redaction import WITHHELD, redact_setting, redact_text
 
 MACHINE_KEYS = frozenset({
@@ -169,7 +169,7 @@ class PublishingPolicy:
         return dict(published)
 
     def machine_setting(self, key: str, text: str) -> str:
-        """Return the published form of one value of `host.provenance.texts`."""
+        """Return the published form of one value of `host.provenance.format_settings`."""
         if _is_listed(key, self._machine_keys):
             return self.text(text)
         try:
@@ -252,7 +252,7 @@ def _map_strings(value: Any, redact: Callable[[str, str], str], key: str = "") -
 
 
 def _is_tuning_variable(name: str, value: object) -> bool:
-    if not isinstance(value, str) or SECRET.search(name):
+    if not isinstance(value, str) or SECRET_NAME.search(name):
         return False
     if name in TUNING_VARIABLES:
         return _WORD_LIST.fullmatch(value) is not None

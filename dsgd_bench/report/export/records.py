@@ -10,7 +10,7 @@ from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import SPANS, RunMetrics
 from dsgd_bench.analysis.stats.medians import Estimate, estimate
-from dsgd_bench.io.escape import cell
+from dsgd_bench.io.escape import csv_cell
 from dsgd_bench.report.export.metrics import (
     ACCURACY,
     ALL_REDUCE,
@@ -57,7 +57,7 @@ def records_to_csv(records: Iterable[Record]) -> str:
     for index, record in enumerate(records):
         if not index:
             writer.writerow(record)
-        writer.writerow(map(cell, record.values()))
+        writer.writerow(map(csv_cell, record.values()))
     return text.getvalue()
 
 

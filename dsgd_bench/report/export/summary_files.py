@@ -17,7 +17,7 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.config import former_settings
 from dsgd_bench.io.escape import markdown as safe
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.report import verdict
 from dsgd_bench.report.export import records
 from dsgd_bench.report.export.metrics import JSON_ONLY_FIELDS, MAX_METRICS, RUN_METRICS
@@ -79,7 +79,8 @@ def to_markdown(
         parts += ["\n".join(f"- {safe(note)}" for note in notes)]
     parts += [f"![{name}]({name})" for name in figures]
     return (
-        "\n\n".join(part for part in [*parts, f"    {plain(command)}"] if part) + "\n"
+        "\n\n".join(part for part in [*parts, f"    {printable(command)}"] if part)
+        + "\n"
     )
 
 

@@ -13,7 +13,7 @@ from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.io import files
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.report.export.records import Record, records_to_csv
 from dsgd_bench.report.figures import output_file, style
 
@@ -170,7 +170,7 @@ def _page_svg(figure: Figure) -> str:
     text = io.StringIO()
     figure.savefig(text, format="svg", metadata=output_file.NO_TIMESTAMP[".svg"])
     # Labels are repeated in comments, where a control character would be invalid XML.
-    return style.add_dark_mode("\n".join(map(plain, text.getvalue().split("\n"))))
+    return style.add_dark_mode("\n".join(map(printable, text.getvalue().split("\n"))))
 
 
 def add_legend(

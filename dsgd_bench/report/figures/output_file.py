@@ -61,6 +61,6 @@ def save(figure: "Figure", path: Path) -> None:
 
         pgf.save(figure, path)
         return
-    with files.replacing(path) as scratch:
+    with files.atomic_replace(path) as scratch:
         metadata = NO_TIMESTAMP.get(path.suffix)
         figure.savefig(scratch, format=path.suffix[1:], metadata=metadata)

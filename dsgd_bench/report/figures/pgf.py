@@ -83,7 +83,7 @@ class LatexFreeRenderer(RendererPgf):
         del gc, transform  # the image is inside the axes and needs no clipping
         name = f"{self._path.stem}-{self.image_counter}.png"
         self.image_counter += 1
-        with files.replacing(self._path.with_name(name)) as scratch:
+        with files.atomic_replace(self._path.with_name(name)) as scratch:
             imsave(scratch, im[::-1], format="png")
         height, width, _ = im.shape
         box = tuple(pixels / self.dpi for pixels in (x, y, width, height))

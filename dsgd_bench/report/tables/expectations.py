@@ -12,7 +12,7 @@ from dsgd_bench.analysis.expectations.findings import (
     ExpectationResult,
 )
 from dsgd_bench.io.escape import markdown as safe
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.report.tables.numbers import DASH, MISSING, format_number
 from dsgd_bench.report.tables.results import ReportColumn, ReportTable
 
@@ -170,7 +170,7 @@ def _subject_prefix(finding: ExpectationFinding) -> str:
 
 def _wrap(text: str, columns: int, mark: str, *, indent: int = 0) -> str:
     return textwrap.fill(
-        plain(text),
+        printable(text),
         min(columns, MAX_WIDTH),
         initial_indent=f"{mark} " + " " * indent,
         subsequent_indent="  " + " " * indent + "  " * bool(indent),

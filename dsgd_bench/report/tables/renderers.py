@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from markupsafe import Markup
 
 from dsgd_bench.io import escape
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.report.figures.style import CATEGORY_COLORS, HEAT_COLORS
 from dsgd_bench.report.tables.numbers import format_percent
 from dsgd_bench.report.tables.results import SPEEDUP_HEADER, ReportColumn, ReportTable
@@ -42,7 +42,9 @@ _UNIT = re.compile(r"(?<=\d) (?=(?:s|%|\N{MULTIPLICATION SIGN})(?!\w))")
 def wrap_paragraph(content: str, columns: int, mark: str = "") -> str:
     """Wrap text with a hanging indent, prefixing the first line with `mark`."""
     wrapped = textwrap.fill(
-        _UNIT.sub("\0", plain(content)),  # the output of `plain` never contains NUL
+        _UNIT.sub(
+            "\0", printable(content)
+        ),  # the output of `printable` never contains NUL
         min(columns, MAX_TEXT_COLUMNS),
         initial_indent=mark,
         subsequent_indent="  ",
@@ -140,7 +142,7 @@ def markdown_template(name: str) -> "jinja2.Template":
         lstrip_blocks=True,
     )
     environment.filters["markdown"] = escape.markdown
-    environment.filters["shell"] = lambda path: shlex.quote(plain(str(path)))
+    environment.filters["shell"] = lambda path: shlex.quote(printable(str(path)))
     return environment.get_template(name)
 
 
@@ -152,10 +154,10 @@ def _escape_html(value: object) -> Markup:
 def _sanitize(table: ReportTable) -> ReportTable:
     """Return the table with every cell on one line."""
     columns = tuple(
-        replace(column, name=plain(column.name), unit=plain(column.unit))
+        replace(column, name=printable(column.name), unit=printable(column.unit))
         for column in table.columns
     )
-    cells = tuple(tuple(map(plain, row)) for row in table.cells)
+    cells = tuple(tuple(map(printable, row)) for row in table.cells)
     return ReportTable(columns, cells, table.block_starts)
 
 

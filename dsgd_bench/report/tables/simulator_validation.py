@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dsgd_bench.analysis import simulator_validation
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.simulator_validation import ValidationPair
-from dsgd_bench.io.escape import cell
+from dsgd_bench.io.escape import csv_cell
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate, format_number
 from dsgd_bench.report.tables.results import ReportColumn, ReportTable, staleness_cell
@@ -106,7 +106,7 @@ def to_csv(studies: Sequence[StudyReport]) -> str:
         first = pair.measured.group.first.trial
         labels = [pair.case, pair.measured.algorithm, first.slowdown, first.ranks]
         writer.writerow(
-            [*map(cell, labels)]
+            [*map(csv_cell, labels)]
             + [side.median(lambda run: run.times.per_epoch) for side in sides]
             + [pair.error]
             + [side.median(lambda run: run.staleness.mean) for side in sides]

@@ -4,7 +4,7 @@ import textwrap
 from collections.abc import Iterator, Sequence
 
 from dsgd_bench.analysis.verification.results import CheckResult, TrialVerification
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.results import ReportColumn, ReportTable
 
@@ -25,7 +25,7 @@ def render_text(verified: Sequence[TrialVerification], columns: int) -> list[str
     for trial, check in _failures(verified):
         text = f"{trial.label}: {format_check(check)}"
         wrapped = textwrap.fill(
-            plain(text),
+            printable(text),
             min(columns, MAX_WIDTH),
             initial_indent="! ",
             subsequent_indent="  ",

@@ -84,9 +84,11 @@ class Command:
         """Run the command on the ranks of an MPI job."""
         python = sys.executable
         return subprocess.run(
-            [*launch.starter(ranks, Machine(), python), *self.words(*words)],
+            [*launch.launcher_command(ranks, Machine(), python), *self.words(*words)],
             cwd=self.folder,
-            env=launch.variables(ranks, Machine(), python, self.environment()),
+            env=launch.launcher_environment(
+                ranks, Machine(), python, self.environment()
+            ),
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -114,7 +116,7 @@ def wait_until(condition: Callable[[], object], seconds: float = 240.0) -> None:
 
 def launched_by(pid: int) -> Iterator[tuple[int, str]]:
     """Yield every process that a run has started, with its command line."""
-    mark = f"{processes.MARK}={pid}-"
+    mark = f"{processes.MARKER_VARIABLE}={pid}-"
     for entry in process_table.entries():
         if any(variable.startswith(mark) for variable in entry.variables):
             yield entry.pid, " ".join(entry.words)

@@ -100,9 +100,9 @@ def test_ctrl_c_to_a_single_rank_ends_the_trial_without_a_traceback(dsgd_bench):
 def test_a_rank_that_stops_between_the_trials_of_one_job_ends_it(dsgd_bench):
     study, machine = dsgd_bench.study(), dsgd_bench.machine(MACHINE)
     broken = dsgd_bench.sabotage("stop-between", 1, study)
-    words = launch.starter(2, Machine(), sys.executable)
-    words += launch.program(sys.executable, "run", str(study))
-    environment = launch.variables(2, Machine(), sys.executable)
+    words = launch.launcher_command(2, Machine(), sys.executable)
+    words += launch.rank_command(sys.executable, "run", str(study))
+    environment = launch.launcher_environment(2, Machine(), sys.executable)
     done = subprocess.run(
         [*words, "--machine", str(machine)],
         cwd=dsgd_bench.folder,

@@ -94,7 +94,7 @@ def test_links_of_a_host_that_is_not_there_are_refused(dsgd_bench):
 @pytest.fixture
 def half_a_core():
     """Return a command prefix that applies a real cgroup quota of half a core."""
-    for group in cgroups.groups("cpu"):
+    for group in cgroups.find_cgroups("cpu"):
         folder = group.folder / f"dsgd-bench-test-{os.getpid()}"
         try:
             folder.mkdir()

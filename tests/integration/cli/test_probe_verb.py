@@ -18,11 +18,13 @@ def probe(dsgd_bench, ranks: int, *words: str) -> subprocess.CompletedProcess[st
     python = sys.executable
     return subprocess.run(
         [
-            *launch.starter(ranks, Machine(), python),
+            *launch.launcher_command(ranks, Machine(), python),
             *(python, "-m", "mpi4py", "-m", "dsgd_bench", "probe", *words),
         ],
         cwd=dsgd_bench.folder,
-        env=launch.variables(ranks, Machine(), python, dsgd_bench.environment()),
+        env=launch.launcher_environment(
+            ranks, Machine(), python, dsgd_bench.environment()
+        ),
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,

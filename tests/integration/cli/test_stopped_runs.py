@@ -29,7 +29,7 @@ def test_a_stopped_trial_goes_on_where_it_was(dsgd_bench, kind):
     study = dsgd_bench.study(text=small_study(kind, budget="steps = 150", seconds=0.04))
     stop = dsgd_bench.folder / "STOP"
     results = dsgd_bench.folder / "results" / "tiny"
-    running = dsgd_bench.start("run", study, **{stopping.FILE: str(stop)})
+    running = dsgd_bench.start("run", study, **{stopping.STOP_VARIABLE: str(stop)})
     wait_until(under_way(results))
     stop.touch()
     output, errors = running.communicate(timeout=SECONDS)
@@ -38,11 +38,11 @@ def test_a_stopped_trial_goes_on_where_it_was(dsgd_bench, kind):
     (folder,) = results.iterdir()
     assert (folder / STOPPED).exists()
     assert not (folder / READY).exists()
-    refused = dsgd_bench("run", study, **{stopping.FILE: str(stop)})
+    refused = dsgd_bench("run", study, **{stopping.STOP_VARIABLE: str(stop)})
     assert refused.returncode == 75  # the stop file remains, so nothing starts
     assert trace.checkpoint.find(folder) is not None
     stop.unlink()
-    done = dsgd_bench("run", study, **{stopping.FILE: str(stop)})
+    done = dsgd_bench("run", study, **{stopping.STOP_VARIABLE: str(stop)})
     assert done.returncode == 0, done.stderr
     whole = trace.open_trace(folder / "trace.h5")
     assert len(whole.interruptions) == 1

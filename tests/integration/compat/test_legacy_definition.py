@@ -268,15 +268,15 @@ def test_trials_without_a_target_are_not_rerun(tmp_path):
     folder = unpack(RELEASED / "fbbef06-bundle.tar.gz", tmp_path)
     study = db.read_study(next(folder.glob("*/trace.h5")))
     assert not study.trials[0].measure.has_target
-    assert legacy_trials.set_aside(study, folder.parent) == set()
+    assert legacy_trials.move_to_superseded(study, folder.parent) == set()
     assert not (folder / SUPERSEDED).exists()
 
 
 def test_setting_aside_overwrites_nothing(old, tmp_path):
     before, study = traces(old), simulated_study(tmp_path)
-    legacy_trials.set_aside(study, old.parent)
+    legacy_trials.move_to_superseded(study, old.parent)
     unpack(BUNDLE, tmp_path)
-    legacy_trials.set_aside(study, old.parent)
+    legacy_trials.move_to_superseded(study, old.parent)
     assert traces(old / SUPERSEDED) == traces(old / SUPERSEDED / "2") == before
 
 
@@ -285,8 +285,8 @@ def test_a_linked_trial_stays_readable_and_a_held_one_stays_in_place(old, tmp_pa
     linked, held = (old / name for name in sorted(before)[:2])
     linked.rename(tmp_path / "elsewhere")
     linked.symlink_to("../../elsewhere")
-    with lock.held(held):
-        legacy_trials.set_aside(simulated_study(tmp_path), old.parent)
+    with lock.lock_folder(held):
+        legacy_trials.move_to_superseded(simulated_study(tmp_path), old.parent)
     assert list(traces(old)) == [held.name]
     assert traces(old) | traces(old / SUPERSEDED) == before
 
@@ -295,7 +295,7 @@ def test_a_file_in_the_way_is_reported_and_nothing_moves(old, tmp_path):
     before = traces(old)
     (old / SUPERSEDED).touch()
     with pytest.raises(TraceError, match="cannot be moved"):
-        legacy_trials.set_aside(simulated_study(tmp_path), old.parent)
+        legacy_trials.move_to_superseded(simulated_study(tmp_path), old.parent)
     assert traces(old) == before
 
 

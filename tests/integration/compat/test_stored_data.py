@@ -40,7 +40,7 @@ def stored(version, tmp_path, monkeypatch):
     monkeypatch.setattr(
         "dsgd_bench.report.figures.registry.plan_figures", lambda *_: ()
     )
-    for name in environment.THREADS:  # commands set them
+    for name in environment.THREAD_VARIABLES:  # commands set them
         monkeypatch.setenv(name, "1")
 
 

@@ -99,10 +99,15 @@ class Hosts:
     ) -> int:
         """Run a program on `ranks` hosts for at most `seconds`; return its status."""
         python, machine = sys.executable, self.machine
-        command = [*launch.starter(ranks, machine, python), python, "-m", "mpi4py"]
+        command = [
+            *launch.launcher_command(ranks, machine, python),
+            python,
+            "-m",
+            "mpi4py",
+        ]
         return processes.run(
             ["timeout", str(seconds), *command, *words],
-            launch.variables(ranks, machine, python),
+            launch.launcher_environment(ranks, machine, python),
             log,
         )
 

@@ -22,7 +22,7 @@ from dsgd_bench.analysis.expectations.checks import check_expectations
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
-from dsgd_bench.host.links import Links
+from dsgd_bench.host.links import HostLinks
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.numbers import MISSING
 from dsgd_bench.spec.trial import (
@@ -98,7 +98,7 @@ def described(trace: Trace) -> dict[str, str]:
             (answer.expectation.name, [f.subject for f in answer.findings])
             for answer in check_expectations(lines)
         ],
-        "bound": step_time_bound(trace.trial, 1000, Links(hosts, 1e6, {})),
+        "bound": step_time_bound(trace.trial, 1000, HostLinks(hosts, 1e6, {})),
         "workers": int((trace["serves"] == 0).sum()),
         "columns": [column.name for table in tabled for column in table.columns],
         "filled": [

@@ -88,7 +88,7 @@ def test_only_a_vector_that_is_mapped_as_a_whole_is_in_reach(told: int) -> None:
 def test_too_little_room_is_a_sentence_or_the_library(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(shared_memory, "left", lambda *_: 2**20)
+    monkeypatch.setattr(shared_memory, "free_bytes", lambda *_: 2**20)
     fabric = MpiFabric(MPI.COMM_WORLD)
     model = 2**20
     with pytest.raises(ConfigError) as refused:

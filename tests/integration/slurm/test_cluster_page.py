@@ -71,7 +71,9 @@ def shorten(study: Path) -> None:
 
 def give_up_cores(machine: Path) -> None:
     """Edit the machine file for a two-core site, so that waiting ranks yield."""
-    lines = [f'{name} = "{value}"' for name, value in launch.SHARING[FAMILY].items()]
+    lines = [
+        f'{name} = "{value}"' for name, value in launch.YIELD_VARIABLES[FAMILY].items()
+    ]
     machine.write_text("\n".join([machine.read_text(), "[env]", *lines, ""]))
 
 

@@ -16,7 +16,7 @@ from tests.support.paths import ROOT
 
 SCRIPT = ROOT / "jobs" / "emulate" / "slurm.sh"
 
-FAMILY = launch.family(launch.find("mpiexec", sys.executable))
+FAMILY = launch.mpi_family(launch.find_launcher("mpiexec", sys.executable))
 LAUNCHERS = {
     "mpich": {
         "srun": ["srun", "--mpi=pmi2", "-K1", "-n", "{ranks}"],
@@ -124,7 +124,10 @@ class Slurm:
 
     def machine(self, launcher: list[str], more: str = "") -> Path:
         """Write a machine file whose ranks yield the CPU while they wait."""
-        lines = [f'{key} = "{value}"' for key, value in launch.SHARING[FAMILY].items()]
+        lines = [
+            f'{key} = "{value}"'
+            for key, value in launch.YIELD_VARIABLES[FAMILY].items()
+        ]
         text = MACHINE.format(launcher=launcher, more=more) + "\n".join(lines)
         return self.write("machine.toml", text + "\n")
 

@@ -11,7 +11,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.metrics import step_time
 from dsgd_bench.config import read_machine
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.host.links import Links
+from dsgd_bench.host.links import HostLinks
 from dsgd_bench.report.figures import lower_bounds
 from dsgd_bench.report.tables import lower_bounds as link_table
 from dsgd_bench.report.tables.numbers import MISSING, TIMES
@@ -32,8 +32,8 @@ M = 1000
 """Model size in bytes. A link of 8 M bit/s carries one model per second: B = M."""
 
 HOSTS = ("a", "b", "c", "d")
-EVEN = Links(HOSTS, 8.0 * M, {})
-UNEVEN = Links(HOSTS, 8.0 * M, {"c": 0.8 * M})
+EVEN = HostLinks(HOSTS, 8.0 * M, {})
+UNEVEN = HostLinks(HOSTS, 8.0 * M, {"c": 0.8 * M})
 """The link of rank 2's host is ten times slower."""
 
 THIRD = 1 / 3
@@ -143,12 +143,12 @@ def test_pairs_that_hold_a_slow_replica_keep_it_from_the_others():
 
 
 def test_ranks_of_one_host_share_its_link_and_need_none_among_themselves():
-    two = Links(("a", "a", "b", "b"), 8.0 * M, {})
+    two = HostLinks(("a", "a", "b", "b"), 8.0 * M, {})
     # edges 1-2 and 3-0 of the ring 0-1-2-3 cross hosts, also in a ring all-reduce
     assert seconds("dpsgd", two) == pytest.approx(2)
     assert seconds("allreduce", two) == pytest.approx(1 + 1.5)
     assert seconds("dpsgd", two, graph="complete") == pytest.approx(4)  # 2 to 2
-    alone = Links(("a",) * 4, 8.0 * M, {})
+    alone = HostLinks(("a",) * 4, 8.0 * M, {})
     assert seconds("dpsgd-atc", alone) == pytest.approx(1)
 
 
@@ -179,13 +179,13 @@ def test_the_bound_of_post_local_sgd_is_that_of_its_quicker_phase():
 
 def test_links_are_read_from_the_provenance_by_host():
     known = {"hosts": ["a", "b"], "links": {"rate": 2e8, "hosts": {"b": 2e7, "x": 1}}}
-    found = Links.of({"mpi": known})
+    found = HostLinks.of({"mpi": known})
     assert found is not None
     assert found.label == "200 Mbit/s, b 20 Mbit/s"
     assert found.uneven
     assert found.apart(2.5e6)[0, 1] == pytest.approx(1.0)  # 20 Mbit at 20 Mbit/s
-    assert Links.of({"hosts": ["a"], "links": {"rate": 0.0, "hosts": {}}}) is None
-    assert Links.of({"hosts": ["a"]}) is None
+    assert HostLinks.of({"hosts": ["a"], "links": {"rate": 0.0, "hosts": {}}}) is None
+    assert HostLinks.of({"hosts": ["a"]}) is None
 
 
 def test_a_machine_names_its_links_and_refuses_what_is_no_rate(tmp_path):

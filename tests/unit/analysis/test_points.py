@@ -148,9 +148,9 @@ def test_points_are_told_apart_by_values_even_if_the_text_were_the_same(monkeypa
 
 
 def test_links_whose_rates_differ_are_two_points():
-    from dsgd_bench.host.links import Links
+    from dsgd_bench.host.links import HostLinks
 
-    links = [Links(("a", "b"), rate, {}).label for rate in (12345678.0, 12345679.0)]
+    links = [HostLinks(("a", "b"), rate, {}).label for rate in (12345678.0, 12345679.0)]
     rows = [
         replace(each, trial=replace(each.trial, factors={"links": label}))
         for each, label in zip((row(trial()), row(trial())), links, strict=True)

@@ -80,7 +80,7 @@ def until_told(monkeypatch):
     monkeypatch.setattr(
         report, "read_report", lambda _: SimpleNamespace(studies=studies)
     )
-    monkeypatch.setattr(sequential_testing.printing, "complain", lambda _: None)
+    monkeypatch.setattr(sequential_testing.printing, "print_stderr", lambda _: None)
     monkeypatch.setattr(
         sequential_testing,
         "trial_id",

@@ -16,8 +16,8 @@ from msgspec import structs
 from dsgd_bench import cli
 from dsgd_bench.batch import job_env, records, states
 from dsgd_bench.batch.local import VARIABLES, supervisor, tickets
-from dsgd_bench.batch.local.system import LOG, LocalQueue
-from dsgd_bench.batch.script import SCRIPT
+from dsgd_bench.batch.local.system import LOG_FILE, LocalQueue
+from dsgd_bench.batch.script import SCRIPT_FILE
 from dsgd_bench.config import read_machine
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.study import stopping
@@ -34,7 +34,7 @@ class Queue:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.said = folder / "said"
-        self.jobs: dict[Path, records.Record] = {}
+        self.jobs: dict[Path, records.JobRecord] = {}
         self.numbers: dict[str, int] = {}
 
     def submit(self, name: str, script: str, **asked: Any) -> None:
@@ -50,8 +50,8 @@ class Queue:
         folder = self.folder / name
         folder.mkdir()
         say = f'cd {self.folder}; say() {{ echo {name} "$@" >>said; }}\n'
-        (folder / SCRIPT).write_text(say + script)
-        record = records.Record(
+        (folder / SCRIPT_FILE).write_text(say + script)
+        record = records.JobRecord(
             job="",
             submitted="",
             ranks=1,
@@ -75,8 +75,8 @@ class Queue:
 
     def ends(self, **expected: str) -> None:
         """Wait until all jobs have ended and check their final states."""
-        until(lambda: not any(map(states.alive, self.states().values())))
-        logs = [(folder / LOG).read_text() for folder in self.jobs]
+        until(lambda: not any(map(states.is_active, self.states().values())))
+        logs = [(folder / LOG_FILE).read_text() for folder in self.jobs]
         assert self.states() == expected, logs
 
     def lines(self) -> list[str]:
@@ -140,7 +140,7 @@ def test_a_job_is_ended_at_its_time_limit_and_goes_on_at_its_next_turn(
 def test_a_job_that_waits_is_cancelled_at_once_and_one_that_runs_may_stop(
     queue: Queue,
 ) -> None:
-    waits = WAITS.replace("-e go", f'-e "${job_env.STOP}"')
+    waits = WAITS.replace("-e go", f'-e "${job_env.STOP_VARIABLE}"')
     queue.submit("a", f"say begins; {waits} say stops; exit 75", restarts=5)
     queue.submit("b", "say runs")
     until(queue.lines)
@@ -155,14 +155,14 @@ def test_a_job_that_waits_is_cancelled_at_once_and_one_that_runs_may_stop(
 def test_a_script_that_minds_no_signals_is_killed(
     queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(supervisor, "ENDING_SECONDS", 1)
+    monkeypatch.setattr(supervisor, "KILL_GRACE_SECONDS", 1)
     folder = queue.write("a", "trap '' TERM; sleep 600; sleep 600", limit="00:00:01")
-    keep = supervisor.Keeper(folder, tickets.draw("study-1-a")).keep
+    keep = supervisor.JobSupervisor(folder, tickets.enqueue("study-1-a")).keep
     process = multiprocessing.get_context("fork").Process(target=keep)
     process.start()
     process.join(60)
     assert process.exitcode == 0
-    assert (folder / supervisor.ENDED).read_text() == "timeout"
+    assert (folder / supervisor.OUTCOME_FILE).read_text() == "timeout"
 
 
 def test_after_a_killed_job_the_next_one_waits_for_its_script(queue: Queue) -> None:
@@ -193,10 +193,10 @@ def test_strange_files_among_the_tickets_hold_up_no_job(queue: Queue) -> None:
 def test_how_a_job_has_ended_is_believed_only_if_it_can_be(queue: Queue) -> None:
     folder = queue.write("a", "")
     assert queue.states() == {"a": "gone"}
-    (folder / supervisor.ENDED).write_bytes(b"running\xff")
+    (folder / supervisor.OUTCOME_FILE).write_bytes(b"running\xff")
     assert queue.states() == {"a": "gone"}
     queue.jobs[folder] = structs.replace(queue.jobs[folder], cluster="elsewhere")
-    (folder / supervisor.ENDED).unlink()
+    (folder / supervisor.OUTCOME_FILE).unlink()
     assert queue.states() == {"a": "may be alive (on elsewhere)"}
 
 
@@ -233,7 +233,7 @@ def test_a_queue_that_cannot_be_written_is_one_sentence_and_sends_nothing(
     said = capsys.readouterr().err
     assert "set XDG_STATE_HOME" in said
     assert said.count("\n") == 1
-    assert records.read(place / "results" / "study" / "jobs") == {}
+    assert records.read_records(place / "results" / "study" / "jobs") == {}
 
 
 def test_a_machine_file_has_one_batch_system(place: Path) -> None:
@@ -251,5 +251,5 @@ def test_a_machine_file_has_one_batch_system(place: Path) -> None:
 
 def test_a_job_knows_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(VARIABLES.end, str(int(time.time()) + 100))
-    assert not stopping.due(60.0)
-    assert stopping.due(140.0)
+    assert not stopping.is_stop_due(60.0)
+    assert stopping.is_stop_due(140.0)

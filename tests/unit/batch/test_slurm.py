@@ -15,7 +15,7 @@ import pytest
 
 from dsgd_bench import cli, config
 from dsgd_bench.batch import records
-from dsgd_bench.batch.groups import Order
+from dsgd_bench.batch.groups import Submission
 from dsgd_bench.batch.slurm import queue, script
 from dsgd_bench.config import naming, read_machine, read_study
 from dsgd_bench.config.identity import trial_id
@@ -130,7 +130,7 @@ def change(path, *changes):
 
 
 def order_of(files, *changes):
-    return Order(
+    return Submission(
         read_study(files / "study.toml", changes),
         changes,
         read_machine(files / "machine.toml"),
@@ -141,7 +141,7 @@ def order_of(files, *changes):
 
 def scripts_of(order):
     folder = order.folder / "jobs" / "0001"
-    groups = submit.missing(order).groups
+    groups = submit.plan_submission(order).groups
     return [script.render(order, group, folder) for group in groups]
 
 
@@ -260,7 +260,7 @@ def test_an_array_has_no_more_elements_than_there_are_trials(files):
 
 @pytest.mark.parametrize("name", ["slurm-cpu.toml", "slurm-gpu.toml"])
 def test_the_projects_machine_files_make_scripts(files, name):
-    order = Order(
+    order = Submission(
         read_study(files / "study.toml"),
         (),
         read_machine(HERE / name),
@@ -513,7 +513,7 @@ def test_the_end_of_the_job_is_taken_from_slurm_where_it_tells(job, slurm):
 
 def test_trials_are_grouped_by_size_in_the_studys_order(files):
     order = order_of(files)
-    groups = submit.missing(order).groups
+    groups = submit.plan_submission(order).groups
     assert [group.ranks for group in groups] == [1, 4]
     for group in groups:
         same = [trial for trial in order.study.trials if trial.ranks == group.ranks]
@@ -521,19 +521,19 @@ def test_trials_are_grouped_by_size_in_the_studys_order(files):
 
 
 def test_core_hours_are_cores_times_hours(files):
-    one, four = submit.missing(order_of(files)).groups
+    one, four = submit.plan_submission(order_of(files)).groups
     assert four.seconds == pytest.approx(3 * SECONDS)
     # 4 ranks of 2 cores; the jobs may last an hour
     assert four.core_hours == pytest.approx(3 * SECONDS * 8 / 3600)
-    assert four.most_core_hours == pytest.approx(8.0)
-    assert one.most_core_hours == pytest.approx(2.0)
+    assert four.max_core_hours == pytest.approx(8.0)
+    assert one.max_core_hours == pytest.approx(2.0)
     change(
         files / "machine.toml", ("cores_per", "exclusive = true\narray = 2\ncores_per")
     )
-    _, four = submit.missing(order_of(files)).groups
+    _, four = submit.plan_submission(order_of(files)).groups
     # two whole nodes, each with room for 3 ranks of 2 cores; two such jobs
     assert four.core_hours == pytest.approx(3 * SECONDS * 12 / 3600)
-    assert four.most_core_hours == pytest.approx(24.0)
+    assert four.max_core_hours == pytest.approx(24.0)
 
 
 def test_a_duration_that_is_not_known_is_not_invented(files, slurm, capsys):
@@ -580,7 +580,7 @@ def test_a_job_keeps_what_it_reads_as_it_was(files, slurm):
     study = read_study(folder / "study.toml", ["study.repeats=2"])
     machine = read_machine(folder / "machine" / "machine.toml")
     assert machine.slurm.ranks_per_node == 3
-    listed = records.read_trials(folder / "trials.txt")
+    listed = records.read_trial_list(folder / "trials.txt")
     assert list(listed) == [
         trial_id(trial) for trial in study.trials if trial.ranks == 4
     ]
@@ -602,7 +602,7 @@ def test_a_job_has_the_users_own_code_as_it_was(files, slurm):
     code.write_text("changed")
     (folder,) = (files / "results" / "study" / "jobs").glob("*-ranks")
     trials = read_study(folder / "study.toml").trials
-    listed = records.read_trials(folder / "trials.txt")
+    listed = records.read_trial_list(folder / "trials.txt")
     assert set(listed) == {trial_id(trial) for trial in trials}
     # code outside the study's folder
     code.write_text("def mine(x, worker):\n    yield x\n")
@@ -638,7 +638,7 @@ def test_only_what_is_missing_is_sent_when_jobs_have_ended(files, slurm):
     assert sent(slurm)[2:] == ["0003-4-ranks"]
     listed = order.folder / "jobs" / "0003-4-ranks" / "trials.txt"
     left = {trial_id(trial): naming.description(trial) for trial in by_size[4][1:]}
-    assert records.read_trials(listed) == left
+    assert records.read_trial_list(listed) == left
 
 
 def mark(order, trial, name, text=""):
@@ -706,13 +706,13 @@ def test_what_an_earlier_version_finished_is_neither_sent_nor_missing(files, slu
     mark(order, done, "READY")
     mark(order, broken, "ERROR", "it broke\n")
     assert len(rename_to_earlier(order)) == 2
-    found = submit.missing(order)
+    found = submit.plan_submission(order)
     assert found.finished == 1
     assert sum(len(group.trials) for group in found.groups) == 5
-    asked = status.look(order.folder, order.study)
+    asked = status.read_status(order.folder, order.study)
     assert asked.counts == {"finished": 1, "failed": 1, "missing": 4}
     assert asked.reasons == {trial_id(broken): "it broke"}
-    assert status.look(order.folder).counts == {"finished": 1, "failed": 1}
+    assert status.read_status(order.folder).counts == {"finished": 1, "failed": 1}
 
 
 def test_what_a_job_of_an_earlier_version_holds_is_not_sent_again(files, slurm):
@@ -724,8 +724,8 @@ def test_what_a_job_of_an_earlier_version_holds_is_not_sent_again(files, slurm):
     for path in order.folder.glob("jobs/*/submitted.json"):
         path.write_text(path.read_text().replace(trial_id(held), was))
     (slurm / "queue").write_text("101|RUNNING\n102|RUNNING\n")
-    assert submit.missing(order).held == 6
-    assert status.look(order.folder, order.study).counts == {"queued": 6}
+    assert submit.plan_submission(order).held == 6
+    assert status.read_status(order.folder, order.study).counts == {"queued": 6}
 
 
 def test_what_sbatch_refuses_is_not_recorded(files, slurm, capsys):
@@ -757,7 +757,7 @@ def test_known_bugs_are_warned_of_before_core_hours_are_spent(
     def foreseen(ranks, nodes, variables):
         return [f"seen on {ranks} ranks of {nodes} nodes"] if nodes > 1 else []
 
-    monkeypatch.setattr(mpi_bugs, "foreseen", foreseen)
+    monkeypatch.setattr(mpi_bugs, "bugs_of_planned_job", foreseen)
     change(files / "machine.toml", ('"srun"', '"true"'))
     send("--dry-run")
     assert "known bug: seen on 4 ranks of 2 nodes" in capsys.readouterr().err
@@ -792,7 +792,7 @@ def test_a_submission_from_within_a_job_does_not_hand_that_job_on(
 ):
     for name in ("SLURM_JOB_ID", "SLURM_JOB_END_TIME", "SLURM_CONF"):
         monkeypatch.setenv(name, "7")
-    said = queue.ask(["env"]).stdout
+    said = queue.run_command(["env"]).stdout
     assert "SLURM_CONF=7" in said
     assert "SLURM_JOB" not in said
 
@@ -804,7 +804,7 @@ def test_a_job_is_looked_for_in_the_queue_then_in_accounts_then_one_by_one(slurm
     (slurm / "queue").write_text("1|PENDING\n2|RUNNING\n9|RUNNING\n")
     (slurm / "accounting").write_text("3|CANCELLED by 0\n")
     (slurm / "known").write_text("JobId=4 JobName=a JobState=TIMEOUT Reason=x\n")
-    assert queue.states(["1", "2", "3", "4"]) == {
+    assert queue.query_job_states(["1", "2", "3", "4"]) == {
         "1": "pending",
         "2": "running",
         "3": "cancelled",
@@ -814,23 +814,23 @@ def test_a_job_is_looked_for_in_the_queue_then_in_accounts_then_one_by_one(slurm
 
 def test_without_accounting_the_controller_is_asked_and_forgets(slurm):
     (slurm / "known").write_text("JobId=4 JobState=COMPLETED Reason=None\n")
-    assert queue.states(["4"]) == {"4": "completed"}
+    assert queue.query_job_states(["4"]) == {"4": "completed"}
     (slurm / "known").unlink()
-    assert queue.states(["4"]) == {"4": "gone"}
+    assert queue.query_job_states(["4"]) == {"4": "gone"}
 
 
 def test_an_array_is_as_alive_as_its_liveliest_element(slurm):
     (slurm / "queue").write_text("1|COMPLETED\n1|RUNNING\n1|PENDING\n")
-    assert queue.states(["1"]) == {"1": "running"}
+    assert queue.query_job_states(["1"]) == {"1": "running"}
     (slurm / "queue").write_text("1|COMPLETED\n1|PENDING\n")
-    assert queue.states(["1"]) == {"1": "pending"}
+    assert queue.query_job_states(["1"]) == {"1": "pending"}
     (slurm / "queue").write_text("1|COMPLETED\n1|FAILED\n")
-    assert queue.states(["1"]) == {"1": "completed, failed"}
+    assert queue.query_job_states(["1"]) == {"1": "completed, failed"}
 
 
 def test_of_a_requeued_job_accounts_say_the_last_state(slurm):
     (slurm / "accounting").write_text("5|REQUEUED\n5|COMPLETED\n6_1|FAILED\n")
-    assert queue.states(["5", "6"]) == {"5": "completed", "6": "failed"}
+    assert queue.query_job_states(["5", "6"]) == {"5": "completed", "6": "failed"}
 
 
 def test_nothing_is_sent_when_the_queue_does_not_answer(files, slurm, capsys):
@@ -854,7 +854,7 @@ def test_status_counts_every_trial_once_and_says_why_some_failed(files, slurm, c
     mark(order, one[0], "READY")
     mark(order, one[1], "STOPPED", "the job was about to end\n")
     mark(order, four[0], "ERROR", "rank 3 raised ValueError: [x]\nmore\n")
-    mark(order, four[1], trial_folder.CLAIM)
+    mark(order, four[1], trial_folder.LEASE)
     capsys.readouterr()
     for words in (["results/study"], ["study.toml", "--results", "results"]):
         assert cli.main(["status", *words]) == 0

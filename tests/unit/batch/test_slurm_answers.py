@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.batch.slurm import calls, queue
+from dsgd_bench.batch.slurm import commands, queue
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.io import trial_folder
 from tests.support import fake_slurm
@@ -74,7 +74,7 @@ def fake(tmp_path, monkeypatch):
 def impatient_with(answer, monkeypatch):
     """Shorten the timeout only for the command that does not respond."""
     if answer.startswith("sleep"):
-        monkeypatch.setattr(calls, "TIMEOUT_SECONDS", 4.0)
+        monkeypatch.setattr(commands, "TIMEOUT_SECONDS", 4.0)
 
 
 @pytest.mark.parametrize("answer", ACCEPTED.values(), ids=ACCEPTED)
@@ -133,11 +133,11 @@ def test_after_an_unclear_answer_the_folder_stays_and_nothing_is_sent_again(
     assert re.search(r"3 +queued", out)
     # the job appears in the queue after all
     (fake.folder / "queue").write_text(f"101|RUNNING|{record.name}\n")
-    assert queue.of_records(fake.records()) == {folder: "running"}
+    assert queue.query_records(fake.records()) == {folder: "running"}
     # or it never appears
     (fake.folder / "queue").write_text("")
-    monkeypatch.setattr(queue, "SETTLING", timedelta(0))
-    assert queue.of_records(fake.records()) == {folder: "gone"}
+    monkeypatch.setattr(queue, "CONFIRMATION_PERIOD", timedelta(0))
+    assert queue.query_records(fake.records()) == {folder: "gone"}
     (fake.folder / "answer").unlink()
     assert fake.submit() == 0
     assert fake.sent() == 2
@@ -175,7 +175,7 @@ def test_what_sbatch_was_doing_when_submit_was_interrupted_is_not_forgotten(
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(calls, "ask", interrupted)
+        patch.setattr(commands, "run_command", interrupted)
         assert fake.submit() == cli.INTERRUPTED
     assert fake.submit() == 0
     assert "3 in jobs that may be queued" in capsys.readouterr().out
@@ -219,7 +219,7 @@ def test_banners_around_the_queue_are_no_jobs(fake):
     (fake.folder / "queue-says").write_text(
         f"echo Welcome; echo 'CLUSTER: x'; cat {fake.folder}/queue; echo 1 job"
     )
-    assert list(queue.of_records(fake.records()).values()) == ["pending"]
+    assert list(queue.query_records(fake.records()).values()) == ["pending"]
 
 
 def test_a_job_without_a_number_is_looked_for_in_accounts_too(fake):
@@ -228,12 +228,12 @@ def test_a_job_without_a_number_is_looked_for_in_accounts_too(fake):
     ((folder, record),) = fake.records().items()
     accounts = fake.folder / "accounts"
     accounts.write_text("99|RUNNING|another\n")
-    assert queue.of_records({folder: record}) == {folder: "may be queued"}
+    assert queue.query_records({folder: record}) == {folder: "may be queued"}
     lines = (f"101|NODE_FAIL|{record.name}", f"101|COMPLETED|{record.name}")
     accounts.write_text("\n".join(("Welcome", *lines)))
-    assert queue.of_records({folder: record}) == {folder: "completed"}
+    assert queue.query_records({folder: record}) == {folder: "completed"}
     accounts.write_text(f"101_2|RUNNING|{record.name}\n101_1|FAILED|{record.name}\n")
-    assert queue.of_records({folder: record}) == {folder: "running"}
+    assert queue.query_records({folder: record}) == {folder: "running"}
 
 
 @pytest.mark.slow
@@ -253,10 +253,10 @@ def test_the_cluster_that_took_a_job_is_asked_for_it(fake, monkeypatch):
     fake.answers('queued; echo "$job;north"')
     assert fake.submit() == 0
     monkeypatch.setenv("SLURM_CLUSTERS", "south")
-    queue.of_records(fake.records())
+    queue.query_records(fake.records())
     assert fake.saw("squeue")["SLURM_CLUSTERS"] == "north"
     with pytest.raises(LaunchError):
-        calls.ask(["no-such-command"])
+        commands.run_command(["no-such-command"])
 
 
 def test_a_record_that_is_no_record_is_named(fake, capsys):

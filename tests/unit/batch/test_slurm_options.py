@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench import cli
-from dsgd_bench.batch.slurm import calls, options
+from dsgd_bench.batch.slurm import commands, options
 from dsgd_bench.config import read_machine
 from dsgd_bench.errors import ConfigError
 from tests.support import fake_slurm
@@ -113,7 +113,7 @@ def test_what_stands_behind_the_first_command_is_no_option(fake):
     assert fake.submit() == 0
 
 
-@pytest.mark.parametrize("name", options.DROPPED)
+@pytest.mark.parametrize("name", options.HIDDEN_VARIABLES)
 @pytest.mark.slow
 def test_a_variable_that_changes_what_submit_means_is_named_and_not_passed_on(
     name, fake, monkeypatch, capsys
@@ -168,8 +168,12 @@ def test_what_a_job_left_in_the_shell_does_not_reach_jobs_and_wishes_of_users_do
     for name in (*left, "SLURM_ARRAY_TASK_ID", "SLURM_EXIT_ERROR", "SLURM_MPI_TYPE"):
         monkeypatch.setenv(name, "7")
     monkeypatch.setenv("SLURM_CONF", "/etc/x")
-    seen = {name for name in calls.environment() if name.startswith("SLURM_")}
+    seen = {
+        name for name in commands.sanitized_environment() if name.startswith("SLURM_")
+    }
     assert seen == {"SLURM_MPI_TYPE", "SLURM_CONF"}
     monkeypatch.setenv("SLURM_JOB_ID", "7")
-    seen = {name for name in calls.environment() if name.startswith("SLURM_")}
+    seen = {
+        name for name in commands.sanitized_environment() if name.startswith("SLURM_")
+    }
     assert seen == {"SLURM_CONF"}

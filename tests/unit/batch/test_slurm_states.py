@@ -6,7 +6,7 @@ import pytest
 
 from dsgd_bench import cli
 from dsgd_bench.batch.slurm import queue, states
-from dsgd_bench.batch.states import alive, unsure
+from dsgd_bench.batch.states import is_active, is_unknown
 from tests.support import fake_slurm
 from tests.support.paths import ROOT
 
@@ -49,21 +49,21 @@ def test_the_page_has_the_table_of_the_code():
 def test_a_state_counts_as_the_table_says_whatever_its_form(state, form):
     code, kind = states.STATES[state]
     word = form.format(state, code or state, state.lower())
-    told = states.together([word], listed=True)
-    assert alive(told) is (kind != states.OVER)
-    assert not unsure(told)
-    if kind == states.BACK:
+    told = states.combine_states([word], listed=True)
+    assert is_active(told) is (kind != states.ENDED)
+    assert not is_unknown(told)
+    if kind == states.MAY_REQUEUE:
         assert told == f"may come back ({state.lower()})"
-        assert states.together([word], listed=False) == state.lower()
+        assert states.combine_states([word], listed=False) == state.lower()
     else:
-        assert told == (state.lower() if kind == states.OVER else kind)
+        assert told == (state.lower() if kind == states.ENDED else kind)
 
 
 @pytest.mark.parametrize("word", ["OUT_OF_ME+", "CANCELL+", "REQUEUE_H+", "SPECIA+"])
 def test_a_word_that_a_table_has_cut_is_still_known(word):
-    told = states.together([word], listed=False)
+    told = states.combine_states([word], listed=False)
     (name,) = [name for name in states.STATES if name.startswith(word[:-1])]
-    assert told == states.together([name], listed=False)
+    assert told == states.combine_states([name], listed=False)
 
 
 @pytest.mark.parametrize("word", ["HIBERNATING", "?", "RE+", "7", "+", "[red]x"])
@@ -86,19 +86,19 @@ def test_what_may_go_on_or_come_back_is_not_sent_again(state, fake):
     assert fake.submit() == 0
     fake.queue(state)
     assert fake.submit() == 0
-    over = states.STATES[state][1] == states.OVER
+    over = states.STATES[state][1] == states.ENDED
     assert fake.sent() == (2 if over else 1)
 
 
 def test_a_preempted_job_is_over_once_the_queue_has_forgotten_it(fake, capsys):
     assert fake.submit() == 0
     fake.queue("PREEMPTED")
-    assert list(queue.of_records(fake.records()).values()) == [
+    assert list(queue.query_records(fake.records()).values()) == [
         "may come back (preempted)"
     ]
     (fake.folder / "queue").write_text("")
     (fake.folder / "accounts").write_text("101|PREEMPTED|x\n")
-    assert list(queue.of_records(fake.records()).values()) == ["preempted"]
+    assert list(queue.query_records(fake.records()).values()) == ["preempted"]
     assert fake.submit() == 0
     assert fake.sent() == 2
 
@@ -117,4 +117,4 @@ def test_a_preempted_job_is_over_once_the_queue_has_forgotten_it(fake, capsys):
     ],
 )
 def test_of_several_elements_the_liveliest_counts(words, told):
-    assert states.together(words, listed=True) == told
+    assert states.combine_states(words, listed=True) == told

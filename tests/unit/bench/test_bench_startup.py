@@ -8,15 +8,18 @@ def test_phases_are_the_times_between_milestones_of_the_first_rank(
     tmp_path, monkeypatch
 ):
     file = tmp_path / "milestones"
-    monkeypatch.setenv(milestones.FILE, str(file))
+    monkeypatch.setenv(milestones.FILE_VARIABLE, str(file))
     times = iter((12.0, 15.0))
     monkeypatch.setattr(milestones.time, "time", lambda: next(times))
     monkeypatch.setenv("PMI_RANK", "0")
-    milestones.passed("imports")
-    milestones.passed("MPI_Init")
+    milestones.record_phase_end("imports")
+    milestones.record_phase_end("MPI_Init")
     monkeypatch.setenv("PMI_RANK", "1")
-    milestones.passed("preflight")
-    assert milestones.read(file, began=10.0) == {"imports": 2.0, "MPI_Init": 3.0}
+    milestones.record_phase_end("preflight")
+    assert milestones.read_durations(file, start=10.0) == {
+        "imports": 2.0,
+        "MPI_Init": 3.0,
+    }
 
 
 def test_a_ratio_is_one_of_medians_and_has_a_line_for_programs():

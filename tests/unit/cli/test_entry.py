@@ -52,14 +52,14 @@ def test_shadowed_modules_in_the_working_folder_are_no_part_of_the_program(tmp_p
         (tmp_path / f"{name}.py").write_text(f"raise SystemExit('{name} of the user')")
     done = run("-m", "dsgd_bench", "list", cwd=tmp_path)
     assert (done.returncode, done.stderr) == (0, "")
-    words = launch.program(sys.executable, "list")[1:]
+    words = launch.rank_command(sys.executable, "list")[1:]
     done = run(*words, cwd=tmp_path)
     assert (done.returncode, done.stderr) == (0, ""), "as ranks are started"
 
 
 def test_what_ranks_start_does_not_look_into_the_working_folder_either():
     machine = Machine(launcher=("srun", "-n", "{ranks}"))
-    variables = launch.variables(2, machine, sys.executable, {})
+    variables = launch.launcher_environment(2, machine, sys.executable, {})
     assert variables["PYTHONSAFEPATH"] == "1"
 
 
@@ -107,9 +107,9 @@ def test_no_temporary_folder_is_a_sentence(monkeypatch):
 def test_open_mpi_is_not_started_with_a_temporary_folder_it_cannot_write(
     tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(launch, "family", lambda _: "openmpi")
+    monkeypatch.setattr(launch, "mpi_family", lambda _: "openmpi")
     monkeypatch.setattr(os, "access", lambda path, _: str(path) != str(tmp_path))
     machine = Machine(launcher=("mpiexec", "-n", "{ranks}"))
     variables = {"TMPDIR": str(tmp_path)}
     with pytest.raises(LaunchError, match=f"TMPDIR is {tmp_path}, which cannot be"):
-        launch.variables(2, machine, sys.executable, variables)
+        launch.launcher_environment(2, machine, sys.executable, variables)

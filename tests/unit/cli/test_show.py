@@ -35,11 +35,16 @@ NASTY = (
 
 
 def hidden(text: str) -> list[str]:
-    return [c for c in text if c != "\n" and unicodedata.category(c) in escape.HIDDEN]
+    return [
+        c
+        for c in text
+        if c != "\n" and unicodedata.category(c) in escape.INVISIBLE_CATEGORIES
+    ]
 
 
 @pytest.mark.parametrize(
-    "safe", [escape.plain, escape.token, escape.markdown, escape.html, escape.cell]
+    "safe",
+    [escape.printable, escape.token, escape.markdown, escape.html, escape.csv_cell],
 )
 def test_no_output_shows_anything_unseen_or_a_second_line(safe):
     shown = safe(NASTY)
@@ -60,8 +65,8 @@ def test_markdown_shows_html_links_and_marks_as_they_were_written():
 
 @pytest.mark.parametrize("text", ["=1+1", "+1", "-1", "@SUM(A1)"])
 def test_a_cell_that_looks_like_a_formula_is_a_text(text):
-    assert escape.cell(text) == f"'{text}"
-    assert escape.cell(-1.5) == -1.5
+    assert escape.csv_cell(text) == f"'{text}"
+    assert escape.csv_cell(-1.5) == -1.5
 
 
 # ------------------------------------------------------------- modules that may print

@@ -13,7 +13,14 @@ from dsgd_bench import config, report
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import identity, naming
 from dsgd_bench.config.identity import asked, trial_id
-from dsgd_bench.io.trial_folder import JOB, READY, STOPPED, TRACE, Outcome, TrialFolder
+from dsgd_bench.io.trial_folder import (
+    JOB,
+    READY,
+    STOPPED,
+    TRACE,
+    TrialFolder,
+    TrialOutcome,
+)
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import (
@@ -25,7 +32,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study import runner
-from dsgd_bench.study.decision import FINISHED, Ended
+from dsgd_bench.study.decision import FINISHED, TrialResult
 from dsgd_bench.trace import Trace, trials
 from tests.support import synthetic
 from tests.support.paths import DATA
@@ -188,7 +195,7 @@ def test_what_an_earlier_version_stopped_goes_on_in_its_folder(tmp_path):
     folders = earlier(tmp_path, STOPPED)
     begun = []
 
-    def start(job: Job, folder: TrialFolder) -> Ended:
+    def start(job: Job, folder: TrialFolder) -> TrialResult:
         begun.append(folder.path)
         folder.ready.touch()
         return FINISHED
@@ -240,7 +247,7 @@ def test_an_earlier_folder_counts_as_its_trial_in_a_report(tmp_path):
     home.rename(home.parent / "0123456789ab")
     found = report.read_report(tmp_path / "toy")
     standing = found.status({trial_id(toy.trial)})
-    assert standing.states == ((trial_id(toy.trial), Outcome.FINISHED),)
+    assert standing.states == ((trial_id(toy.trial), TrialOutcome.FINISHED),)
 
 
 # --- renamed settings

@@ -11,15 +11,15 @@ from msgspec import structs
 
 import dsgd_bench as db
 from dsgd_bench import cli
-from dsgd_bench.batch import records, table
-from dsgd_bench.batch.base import Answer
+from dsgd_bench.batch import records, registry
+from dsgd_bench.batch.base import SubmitResponse
 from dsgd_bench.config import listed, networks, read_study
 from dsgd_bench.config.identity import trial_id, unhashed_id
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import input_files
 from dsgd_bench.problems import data
 from dsgd_bench.study import job_snapshot, simulation, status, unhashed_results
-from dsgd_bench.study.helpers import Silent
+from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.trace import open_trace
 
 pytestmark = pytest.mark.usefixtures("few_figures")
@@ -107,7 +107,7 @@ def simulate_without_hashes(*changes):
     study = networks.simulated(read_study("study.toml", changes))
     trials = tuple(structs.replace(trial, inputs=()) for trial in study.trials)
     simulation.simulate_study(
-        structs.replace(study, trials=trials), Path("results"), Silent()
+        structs.replace(study, trials=trials), Path("results"), SilentDisplay()
     )
     return finished()
 
@@ -199,13 +199,13 @@ def test_results_are_readable_without_their_input():
     Path("y.txt").unlink()
     assert cli.main(["report", "results/study"]) == 0
     study = networks.simulated(read_study("study.toml", [OWN]))
-    assert status.look(Path("results/study"), study).counts == {"finished": 1}
+    assert status.read_status(Path("results/study"), study).counts == {"finished": 1}
 
 
 def test_a_file_that_changes_during_a_run_fails_the_remaining_trials():
     study = networks.simulated(read_study("study.toml", [OWN]))
     edit()
-    outcome = simulation.simulate_study(study, Path("results"), Silent())
+    outcome = simulation.simulate_study(study, Path("results"), SilentDisplay())
     ((_, reason),) = outcome.failed
     assert "y.txt has changed" in reason
     assert not finished()
@@ -237,16 +237,16 @@ def test_new_repeats_join_the_results_without_hashes():
 
 def test_a_damaged_record_is_an_error_that_names_it():
     simulate_without_hashes(OWN)
-    Path("results/study", unhashed_results.RECORD).write_text("{")
-    with pytest.raises(TraceError, match=unhashed_results.RECORD):
+    Path("results/study", unhashed_results.RECORD_FILE).write_text("{")
+    with pytest.raises(TraceError, match=unhashed_results.RECORD_FILE):
         simulate(OWN)
 
 
 @pytest.fixture
 def submit(monkeypatch):
     """Return a function that submits to a queue that never starts a job."""
-    system = type(table.SYSTEMS["local"])
-    monkeypatch.setattr(system, "submit", lambda *_: Answer(job="1"))
+    system = type(registry.SYSTEMS["local"])
+    monkeypatch.setattr(system, "submit", lambda *_: SubmitResponse(job="1"))
 
     def submitted(*changes, study="study.toml"):
         words = [word for change in changes for word in ("--set", change)]
@@ -264,7 +264,7 @@ def job_study(job):
 def run_job(job):
     """Simulate the trials that a job would run; return the outcome."""
     study = networks.simulated(job_study(job))
-    return simulation.simulate_study(study, Path("results"), Silent())
+    return simulation.simulate_study(study, Path("results"), SilentDisplay())
 
 
 @pytest.mark.parametrize("name", ["speeds.csv", "../speeds.csv", "{}/speeds.csv"])
@@ -303,7 +303,7 @@ def test_ranks_of_a_job_read_the_copy(submit):
     edit(text="not a number\n")
     words = f"run {job}/study.toml --trials {job}/trials.txt --results results"
     assert cli.main(shlex.split(words)) == 0
-    assert finished() == set(records.trials_of(job))
+    assert finished() == set(records.read_job_trials(job))
 
 
 def test_a_large_input_is_not_copied_and_must_not_change(submit, monkeypatch, capsys):
@@ -326,7 +326,7 @@ def test_a_job_queued_without_hashes_keeps_its_trials(submit):
     job = submit(OWN)
     study = read_study("study.toml", [OWN])
     (old,) = map(unhashed_id, study.trials)
-    structs.replace(records.of_job(job), trials=(old,)).write(job)
+    structs.replace(records.read_record(job), trials=(old,)).write(job)
     (job / "trials.txt").write_text(f"{old} allreduce\n")
     study = unhashed_results.adopt(listed(study, job / "trials.txt"), Path("results"))
     assert [trial_id(trial) for trial in study.trials] == [old]

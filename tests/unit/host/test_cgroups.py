@@ -41,7 +41,7 @@ class Tree:
 
     @property
     def cores(self) -> float | None:
-        return cgroups.tightest(cgroups.quotas(self.root))
+        return cgroups.smallest_quota(cgroups.cpu_quotas(self.root))
 
 
 @pytest.fixture
@@ -73,7 +73,7 @@ def test_the_tightest_group_around_counts(tree):
     tree.group("/sys/fs/cgroup/slice", cpu__max="150000 100000")
     tree.group("/sys/fs/cgroup/slice/job", cpu__max="max 100000")
     tree.group("/sys/fs/cgroup/slice/job/step", cpu__max="400000 100000")
-    assert sorted(cgroups.quotas(tree.root).values()) == [1.5, 4.0]
+    assert sorted(cgroups.cpu_quotas(tree.root).values()) == [1.5, 4.0]
     assert tree.cores == 1.5
 
 
@@ -122,7 +122,7 @@ def test_where_nothing_tells_there_is_no_limit(tree, missing):
     if missing != "cgroup":
         tree.within("0::/", "nonsense")
     assert tree.cores is None
-    assert cgroups.memory_left(tree.root) is None
+    assert cgroups.available_memory(tree.root) is None
 
 
 def test_memory_of_nested_groups_by_version_two(tree):
@@ -132,7 +132,7 @@ def test_memory_of_nested_groups_by_version_two(tree):
     tree.group("/sys/fs/cgroup/job", memory__max="1000", memory__stat=used)
     tree.group("/sys/fs/cgroup/job/step", memory__max="max", memory__stat=used)
     assert cgroups.memory_limit(tree.root) == 1000
-    assert cgroups.memory_left(tree.root) == 600
+    assert cgroups.available_memory(tree.root) == 600
 
 
 def test_memory_by_version_one_and_of_a_group_that_is_not_seen(tree):
@@ -142,7 +142,7 @@ def test_memory_by_version_one_and_of_a_group_that_is_not_seen(tree):
     files = {"memory__limit_in_bytes": str(2**63 - 4096), "memory__stat": stat}
     tree.group("/sys/fs/cgroup/memory", **files)
     assert cgroups.memory_limit(tree.root) == 900
-    assert cgroups.memory_left(tree.root) == 500
+    assert cgroups.available_memory(tree.root) == 500
     files["memory__stat"] = "total_rss 300"
     tree.group("/sys/fs/cgroup/memory", **files)
     assert cgroups.memory_limit(tree.root) is None
@@ -161,13 +161,13 @@ def test_memory_by_version_one_and_of_a_group_that_is_not_seen(tree):
 )
 def test_ranks_share_a_quota_as_they_share_cores(quotas, threads, sharing, cores):
     allowed = [{0, 1, 2, 3}] * 2
-    assert placement.crowded(allowed, threads, quotas) == sharing
-    assert placement.usable(allowed, quotas) == cores
+    assert placement.oversubscribed_ranks(allowed, threads, quotas) == sharing
+    assert placement.usable_cores(allowed, quotas) == cores
 
 
 def real_group(version: int) -> Path:
     """Return the folder of a new real cgroup with a quota of half a core."""
-    for group in cgroups.groups("cpu"):
+    for group in cgroups.find_cgroups("cpu"):
         if group.version != version:
             continue
         folder = group.folder / f"dsgd-bench-test-{os.getpid()}"

@@ -46,7 +46,7 @@ def system(tmp_path):
             (folder / "energy_uj").write_text(f"{int(used * 1e6)}\n")
 
         def meter(self, library="none.so"):
-            return energy.Meter(self.powercap, str(library))
+            return energy.EnergyMeter(self.powercap, str(library))
 
     return System()
 
@@ -67,7 +67,7 @@ def test_packages_and_memory_add_up_and_their_parts_do_not(system):
     system.zone("intel-rapl:0:1", "dram", 101)
     system.zone("intel-rapl:1", "package-1", 120)
     assert meter.read() == pytest.approx(31.0)
-    assert energy.why_not(system.powercap) == ""
+    assert energy.unavailable_reason(system.powercap) == ""
 
 
 def test_a_counter_that_begins_anew_goes_on(system):
@@ -80,11 +80,11 @@ def test_a_counter_that_begins_anew_goes_on(system):
 
 def test_what_is_not_counted_or_closed_is_unknown_and_said(system):
     assert math.isnan(system.meter().read())
-    assert "no CPU energy counters" in energy.why_not(system.powercap)
+    assert "no CPU energy counters" in energy.unavailable_reason(system.powercap)
     system.zone("intel-rapl:0", "package-0", 1)
     (system.powercap / "intel-rapl:0/energy_uj").unlink()
     assert math.isnan(system.meter().read())
-    assert "cannot be read: many systems" in energy.why_not(system.powercap)
+    assert "cannot be read: many systems" in energy.unavailable_reason(system.powercap)
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,9 @@ def test_an_unreadable_counter_range_is_reported(system):
     system.zone("intel-rapl:0", "package-0", 1)
     (system.powercap / "intel-rapl:0/max_energy_range_uj").unlink()
     assert math.isnan(system.meter().read())
-    assert "max_energy_range_uj cannot be read" in energy.why_not(system.powercap)
+    assert "max_energy_range_uj cannot be read" in energy.unavailable_reason(
+        system.powercap
+    )
 
 
 @pytest.fixture
@@ -146,7 +148,7 @@ def test_a_gpu_without_a_counter_affects_gpu_runs_only(
     assert meter.read() == pytest.approx(cpu_run)
     meter.require_gpus()
     assert meter.read() == pytest.approx(gpu_run, nan_ok=True)
-    reason = energy.why_not(system.powercap, library)
+    reason = energy.unavailable_reason(system.powercap, library)
     assert missing in reason
     assert bool(reason) == bool(missing)
 

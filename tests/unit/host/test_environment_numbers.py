@@ -34,26 +34,31 @@ kind = "allreduce"
 @pytest.fixture(autouse=True)
 def clean(monkeypatch, tmp_path):
     """Unset all launcher variables and write a small study to the working folder."""
-    for name in (*environment.COUNTED, VARIABLES.end, stopping.FILE, "SLURM_JOB_ID"):
+    for name in (
+        *environment.INTEGER_VARIABLES,
+        VARIABLES.end,
+        stopping.STOP_VARIABLE,
+        "SLURM_JOB_ID",
+    ):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.chdir(tmp_path)
     Path("study.toml").write_text(STUDY)
 
 
 def test_an_empty_variable_counts_as_not_set():
-    for name in environment.COUNTED:
-        assert environment.number(name, {name: ""}) is None
-        assert environment.number(name, {}) is None
+    for name in environment.INTEGER_VARIABLES:
+        assert environment.read_integer(name, {name: ""}) is None
+        assert environment.read_integer(name, {}) is None
 
 
 def test_a_number_is_a_number():
-    assert environment.number("PMI_SIZE", {"PMI_SIZE": "12"}) == 12
-    assert environment.number("PMI_RANK", {"PMI_RANK": "0"}) == 0
+    assert environment.read_integer("PMI_SIZE", {"PMI_SIZE": "12"}) == 12
+    assert environment.read_integer("PMI_RANK", {"PMI_RANK": "0"}) == 0
     with pytest.raises(ConfigError, match=r"PMI_SIZE is '0' .* at least 1"):
-        environment.number("PMI_SIZE", {"PMI_SIZE": "0"})
+        environment.read_integer("PMI_SIZE", {"PMI_SIZE": "0"})
 
 
-@pytest.mark.parametrize("name", environment.COUNTED)
+@pytest.mark.parametrize("name", environment.INTEGER_VARIABLES)
 @pytest.mark.parametrize("text", ODD, ids=range(len(ODD)))
 def test_odd_environment_numbers_are_refused_by_name_before_anything_is_made(
     name, text, monkeypatch, capsys
@@ -71,24 +76,24 @@ def test_odd_environment_numbers_are_refused_by_name_before_anything_is_made(
 def test_an_odd_number_of_threads_is_refused_and_a_list_is_openmps(text, monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", text)
     with pytest.raises(ConfigError, match="OMP_NUM_THREADS"):
-        environment.threads()
+        environment.thread_count()
     for value, threads in (("4,2", 4), ("", 1), (" 3 ", 3)):
         monkeypatch.setenv("OMP_NUM_THREADS", value)
-        assert environment.threads() == threads
+        assert environment.thread_count() == threads
 
 
 def test_whatever_starts_ranks_minds_empty_and_odd_numbers():
     machine = Machine(launcher=("srun", "--mpi=pmi2", "-n", "{ranks}"))
     empty = dict.fromkeys(("SLURM_RESTART_COUNT", "SLURM_JOB_NUM_NODES"), "")
-    assert stale_segments.words(machine, empty) == []
-    assert "--nodes=1" in stale_segments.words(
+    assert stale_segments.cleanup_command(machine, empty) == []
+    assert "--nodes=1" in stale_segments.cleanup_command(
         machine, empty | {"SLURM_RESTART_COUNT": "1"}
     )
     with pytest.raises(ConfigError, match="SLURM_RESTART_COUNT"):
-        stale_segments.words(machine, {"SLURM_RESTART_COUNT": "one"})
-    assert not launch.shares_cores(1, Machine(), empty)
+        stale_segments.cleanup_command(machine, {"SLURM_RESTART_COUNT": "one"})
+    assert not launch.oversubscribes_cores(1, Machine(), empty)
     with pytest.raises(ConfigError, match="SLURM_JOB_NUM_NODES"):
-        launch.shares_cores(1, Machine(), {"SLURM_JOB_NUM_NODES": "2(x1)"})
+        launch.oversubscribes_cores(1, Machine(), {"SLURM_JOB_NUM_NODES": "2(x1)"})
 
 
 # --- the end of the job ---
@@ -115,9 +120,9 @@ def test_an_end_that_is_near_still_stops_the_study(monkeypatch, capsys):
 @pytest.mark.parametrize("ends", ["", "Unknown", "NONE", "N/A"])
 def test_a_job_without_an_end_does_not_end(ends, monkeypatch):
     monkeypatch.setenv(VARIABLES.end, ends)
-    assert not stopping.expected()
-    assert not stopping.due(60.0)
-    stopping.refuse_past()
+    assert not stopping.may_be_stopped()
+    assert not stopping.is_stop_due(60.0)
+    stopping.check_job_not_ended()
 
 
 @pytest.mark.parametrize("ends", ["tomorrow", "1.7e9", "-5", "2030-01-01T00:00:00"])

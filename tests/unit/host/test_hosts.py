@@ -6,58 +6,68 @@ import pytest
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import identity
-from dsgd_bench.host.identity import Host
-from dsgd_bench.host.links import Links
-from dsgd_bench.host.placement import Place, arrange
+from dsgd_bench.host.identity import HostIdentity
+from dsgd_bench.host.links import HostLinks
+from dsgd_bench.host.placement import LocalPlacement, combine_placements
 from dsgd_bench.io import trial_folder
 from dsgd_bench.spec.machine import LinksSpec, Machine
 from dsgd_bench.study import lock
 from dsgd_bench.study.rank_checks import check_links
 
-A, TWIN = Host("node", "boot-1", "time:[1]"), Host("node", "boot-2", "time:[1]")
-SHIFTED = Host("node", "boot-1", "time:[2]")
+A, TWIN = (
+    HostIdentity("node", "boot-1", "time:[1]"),
+    HostIdentity("node", "boot-2", "time:[1]"),
+)
+SHIFTED = HostIdentity("node", "boot-1", "time:[2]")
 
 
 def test_two_machines_of_one_name_are_two_hosts_with_two_clocks():
-    assert identity.names([A, TWIN, A, TWIN]) == [
+    assert identity.unique_names([A, TWIN, A, TWIN]) == [
         "node",
         "node (2)",
         "node",
         "node (2)",
     ]
-    assert identity.clocks([A, TWIN, A, TWIN]) == [0, 1, 0, 1]
+    assert identity.clock_indices([A, TWIN, A, TWIN]) == [0, 1, 0, 1]
 
 
 def test_a_time_namespace_is_one_host_and_another_clock():
-    assert identity.names([A, SHIFTED]) == ["node", "node"]
-    assert identity.clocks([A, SHIFTED, A]) == [0, 1, 0]
+    assert identity.unique_names([A, SHIFTED]) == ["node", "node"]
+    assert identity.clock_indices([A, SHIFTED, A]) == [0, 1, 0]
 
 
 def test_where_the_kernel_is_unknown_all_clocks_are_compared():
-    nameless = Host("node")
-    assert identity.clocks([nameless, nameless]) == [0, 1]
-    assert identity.names([nameless, nameless]) == ["node", "node"]
+    nameless = HostIdentity("node")
+    assert identity.clock_indices([nameless, nameless]) == [0, 1]
+    assert identity.unique_names([nameless, nameless]) == ["node", "node"]
 
 
 def test_this_process_shares_a_clock_with_itself():
-    assert identity.clocks([identity.here(), identity.here()]) == [0, 0]
+    assert identity.clock_indices([identity.local_host(), identity.local_host()]) == [
+        0,
+        0,
+    ]
 
 
 def place(host, kernel, cores="0-1"):
-    return Place(host=host, kernel=kernel, cpus=cores, cores=cores, threads=1, gpu="")
+    return LocalPlacement(
+        host=host, kernel=kernel, cpus=cores, cores=cores, threads=1, gpu=""
+    )
 
 
 def test_machines_of_one_name_are_two_nodes_and_share_no_core():
-    known = [Host("node", "1")] * 2 + [Host("node", "2")] * 2
-    names = identity.names(known)
-    places = arrange([place(name, host.kernel) for name, host in zip(names, known)])  # noqa: B905
+    known = [HostIdentity("node", "1")] * 2 + [HostIdentity("node", "2")] * 2
+    names = identity.unique_names(known)
+    places = combine_placements(
+        [place(name, host.kernel) for name, host in zip(names, known)]
+    )  # noqa: B905
     assert [p.node for p in places] == [0, 0, 1, 1]
     assert [p.node_rank for p in places] == [0, 1, 0, 1]
     assert not any(p.shares for p in places)
 
 
 def test_containers_on_one_kernel_are_hosts_of_their_own_that_share_cores():
-    places = arrange([place("c1", "1", "0"), place("c2", "1", "0")])
+    places = combine_placements([place("c1", "1", "0"), place("c2", "1", "0")])
     assert [p.node for p in places] == [0, 1]
     assert all(p.shares for p in places)
 
@@ -76,7 +86,7 @@ def test_containers_on_one_kernel_are_hosts_of_their_own_that_share_cores():
     ],
 )
 def test_a_name_means_a_host_whatever_its_case_and_domain(written, name, meant):
-    assert identity.same(written, name) is meant
+    assert identity.matches_host(written, name) is meant
 
 
 @pytest.mark.parametrize(
@@ -90,7 +100,7 @@ def test_a_name_means_a_host_whatever_its_case_and_domain(written, name, meant):
     ],
 )
 def test_a_list_of_nodes_is_read_as_slurm_writes_it(text, names):
-    assert identity.in_list(text) == names
+    assert identity.expand_host_list(text) == names
 
 
 def machine(*names):
@@ -107,11 +117,13 @@ def test_links_of_a_host_that_no_rank_is_on_are_refused(monkeypatch):
 
 
 def test_the_rates_of_links_are_those_of_the_hosts_that_are_meant():
-    links = Links(("a.x.org", "b.x.org", "c"), 1e9, {"B": 1e8, "C.x.org": 1e7, "d": 1})
+    links = HostLinks(
+        ("a.x.org", "b.x.org", "c"), 1e9, {"B": 1e8, "C.x.org": 1e7, "d": 1}
+    )
     assert links.label == "1 Gbit/s, b.x.org 100 Mbit/s, c 10 Mbit/s"
     assert links.unknown == ["d"]
     assert links.apart(1e6 / 8)[0].tolist() == pytest.approx([0.0, 0.01, 0.1])
-    both = Links(("b.x.org", "b.y.org"), 1e9, {"b": 1e8, "b.x.org": 1e7})
+    both = HostLinks(("b.x.org", "b.y.org"), 1e9, {"b": 1e8, "b.x.org": 1e7})
     assert both.label == "1 Gbit/s, b.x.org 10 Mbit/s, b.y.org 100 Mbit/s"
 
 
@@ -119,10 +131,10 @@ def test_a_process_number_of_another_container_says_nothing_of_its_life(
     tmp_path, monkeypatch
 ):
     """The PID does not exist here, but is valid in the owner's PID namespace."""
-    claim = tmp_path / trial_folder.CLAIM
+    claim = tmp_path / trial_folder.LEASE
     with monkeypatch.context() as there:
-        there.setattr(identity, "namespace", lambda _: "pid:[1]")
+        there.setattr(identity, "read_namespace", lambda _: "pid:[1]")
         there.setattr(os, "getpid", lambda: 2**22 + 1)
-        claim.write_text(lock._ourselves().text())
-    assert lock._alive(claim, sure=False)
-    assert not lock._alive(claim, sure=True)
+        claim.write_text(lock._current_owner().text())
+    assert lock._owner_may_be_alive(claim, has_host_lock=False)
+    assert not lock._owner_may_be_alive(claim, has_host_lock=True)

@@ -5,11 +5,16 @@ from typing import Any
 import pytest
 
 from dsgd_bench.host import mpi_bugs
-from dsgd_bench.host.mpi_bugs import Facts, identify, matching, networks
+from dsgd_bench.host.mpi_bugs import (
+    MpiJobFacts,
+    detect_networks,
+    identify_library,
+    matching_bugs,
+)
 
 
-def issues(facts: Facts) -> set[str]:
-    return {sentence.partition(": ")[0] for sentence in matching(facts)}
+def issues(facts: MpiJobFacts) -> set[str]:
+    return {sentence.partition(": ")[0] for sentence in matching_bugs(facts)}
 
 
 @pytest.mark.parametrize(
@@ -30,7 +35,7 @@ def issues(facts: Facts) -> set[str]:
     ],
 )
 def test_a_library_is_known_by_what_it_says_of_itself(library, found):
-    assert identify(library) == found
+    assert identify_library(library) == found
 
 
 @pytest.mark.parametrize(
@@ -45,9 +50,9 @@ def test_a_library_is_known_by_what_it_says_of_itself(library, found):
     ],
 )
 def test_lock_words_crash_in_old_open_mpi_only_where_ranks_share_a_node(number, warned):
-    together = Facts("openmpi", number, nodes=1, node_ranks=2)
+    together = MpiJobFacts("openmpi", number, nodes=1, node_ranks=2)
     assert ("open-mpi/ompi#7027" in issues(together)) is warned
-    apart = Facts("openmpi", number, nodes=2, node_ranks=1)
+    apart = MpiJobFacts("openmpi", number, nodes=2, node_ranks=1)
     assert "open-mpi/ompi#7027" not in issues(apart)
 
 
@@ -75,23 +80,28 @@ def test_windows_over_libfabric_are_warned_of_only_in_the_bad_combination(
         "node_ranks": 2,
         "networks": frozenset({"slingshot"}),
     }
-    assert ("open-mpi/ompi#14203" in issues(Facts(**{**bad, **change}))) is warned
+    assert ("open-mpi/ompi#14203" in issues(MpiJobFacts(**{**bad, **change}))) is warned
 
 
 def test_settings_that_cause_harm_are_named():
     ucx = {"OMPI_MCA_osc_ucx_enable_nonblocking_accumulate": "true"}
-    assert issues(Facts("openmpi", (5, 0, 6), variables=ucx)) == {"open-mpi/ompi#13064"}
+    assert issues(MpiJobFacts("openmpi", (5, 0, 6), variables=ucx)) == {
+        "open-mpi/ompi#13064"
+    }
     inject = {"MPIR_CVAR_CH4_OFI_ENABLE_INJECT": "0"}
-    (said,) = matching(Facts("mpich", (5, 0, 2), nodes=2, variables=inject))
+    (said,) = matching_bugs(MpiJobFacts("mpich", (5, 0, 2), nodes=2, variables=inject))
     assert "MPIR_CVAR_CH4_OFI_ENABLE_INJECT" in said
 
 
 def test_the_open_mpi_wheel_between_nodes_is_told_to_leave_ucx_out():
     wheel: dict[str, Any] = {"nodes": 2, "wheel": True}
-    (said,) = matching(Facts("openmpi", (5, 0, 11), **wheel))
+    (said,) = matching_bugs(MpiJobFacts("openmpi", (5, 0, 11), **wheel))
     assert "OMPI_MCA_osc=^ucx" in said
     mended = {"OMPI_MCA_osc": "^ucx"}
-    assert matching(Facts("openmpi", (5, 0, 11), variables=mended, **wheel)) == []
+    assert (
+        matching_bugs(MpiJobFacts("openmpi", (5, 0, 11), variables=mended, **wheel))
+        == []
+    )
 
 
 def test_current_libraries_on_one_node_are_left_in_peace():
@@ -101,25 +111,27 @@ def test_current_libraries_on_one_node_are_left_in_peace():
         ("intel", (2021, 18, 1)),
         ("unknown", ()),
     ):
-        assert matching(Facts(family, number, nodes=1, node_ranks=8)) == []
+        assert matching_bugs(MpiJobFacts(family, number, nodes=1, node_ranks=8)) == []
 
 
 def test_every_bug_names_its_source_and_a_way_out():
     for bug in mpi_bugs.BUGS:
         assert "#" in bug.issue or bug.issue == "observed with dsgd-bench"
-        assert any(word in bug.sentence for word in ("use ", "set ", "run ", "load "))
+        assert any(
+            word in bug.description for word in ("use ", "set ", "run ", "load ")
+        )
 
 
 def test_networks_are_known_by_their_devices(tmp_path):
-    assert networks(tmp_path) == frozenset()
+    assert detect_networks(tmp_path) == frozenset()
     (tmp_path / "sys/class/infiniband/mlx5_0").mkdir(parents=True)
     (tmp_path / "sys/class/cxi/cxi0").mkdir(parents=True)
-    assert networks(tmp_path) == {"infiniband", "slingshot"}
+    assert detect_networks(tmp_path) == {"infiniband", "slingshot"}
 
 
 def test_a_plan_looks_at_the_wheel_of_its_environment(monkeypatch):
-    monkeypatch.setattr(mpi_bugs, "installed", lambda: ("openmpi", (4, 1, 2)))
-    (said,) = mpi_bugs.foreseen(4, 1, {})
+    monkeypatch.setattr(mpi_bugs, "installed_wheel", lambda: ("openmpi", (4, 1, 2)))
+    (said,) = mpi_bugs.bugs_of_planned_job(4, 1, {})
     assert "4.1.5" in said
-    monkeypatch.setattr(mpi_bugs, "installed", lambda: None)
-    assert mpi_bugs.foreseen(4, 1, {}) == []
+    monkeypatch.setattr(mpi_bugs, "installed_wheel", lambda: None)
+    assert mpi_bugs.bugs_of_planned_job(4, 1, {}) == []

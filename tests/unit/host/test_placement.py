@@ -6,7 +6,13 @@ import msgspec
 import pytest
 
 from dsgd_bench.host import placement
-from dsgd_bench.host.placement import Place, arrange, compact, crowded, spread
+from dsgd_bench.host.placement import (
+    LocalPlacement,
+    combine_placements,
+    format_cpu_list,
+    oversubscribed_ranks,
+    parse_cpu_list,
+)
 
 
 @pytest.mark.parametrize(
@@ -19,8 +25,8 @@ from dsgd_bench.host.placement import Place, arrange, compact, crowded, spread
     ],
 )
 def test_sets_of_cores_are_written_as_the_kernel_writes_them(numbers, text):
-    assert compact(numbers) == text
-    assert spread(text) == numbers
+    assert format_cpu_list(numbers) == text
+    assert parse_cpu_list(text) == numbers
 
 
 @pytest.mark.parametrize(
@@ -38,17 +44,19 @@ def test_sets_of_cores_are_written_as_the_kernel_writes_them(numbers, text):
 def test_ranks_share_cores_where_there_is_not_one_for_every_thread(
     cores, threads, sharing
 ):
-    assert crowded(cores, threads) == sharing
+    assert oversubscribed_ranks(cores, threads) == sharing
 
 
-def place(host: str, cores: str, gpu: str = "", *, emulated: bool = False) -> Place:
-    return Place(
+def place(
+    host: str, cores: str, gpu: str = "", *, emulated: bool = False
+) -> LocalPlacement:
+    return LocalPlacement(
         host=host, cpus=cores, cores=cores, threads=1, gpu=gpu, emulated=emulated
     )
 
 
 def test_ranks_are_counted_on_every_node_and_only_those_that_share_are_marked():
-    places = arrange(
+    places = combine_placements(
         [place("a", "0"), place("b", "0"), place("a", "1"), place("b", "0")]
     )
     assert [p.node for p in places] == [0, 1, 0, 1]
@@ -56,21 +64,23 @@ def test_ranks_are_counted_on_every_node_and_only_those_that_share_are_marked():
     assert [p.node_ranks for p in places] == [2, 2, 2, 2]
     assert [p.shares for p in places] == [False, True, False, True]
     assert (
-        placement.summary(places)
+        placement.summarize(places)
         == "2 ranks on each of 2 nodes, 2 of which share cores"
     )
 
 
 def test_emulated_hosts_are_one_machine():
     apart = [place("a", "0", emulated=True), place("b", "1", emulated=True)]
-    assert not any(p.shares for p in arrange(apart))
+    assert not any(p.shares for p in combine_placements(apart))
     same = [place("a", "0", emulated=True), place("b", "0", emulated=True)]
-    assert all(p.shares for p in arrange(same))
+    assert all(p.shares for p in combine_placements(same))
 
 
 def test_the_map_groups_ranks_of_a_node_that_have_the_same():
-    places = arrange([place("a", "0-3"), place("a", "0-3"), place("b", "0", gpu="1")])
-    assert placement.lines(places) == {
+    places = combine_placements(
+        [place("a", "0-3"), place("a", "0-3"), place("b", "0", gpu="1")]
+    )
+    assert placement.describe_nodes(places) == {
         "a": "ranks 0-1 on cpus 0-3",
         "b": "rank 2 on cpus 0, GPU 1",
     }
@@ -81,25 +91,25 @@ def test_gpus_carry_their_pci_address(tmp_path):
         (tmp_path / address).mkdir()
         text = f"Model: \t X\nGPU UUID: \t {name}\n"
         (tmp_path / address / "information").write_text(text)
-    assert placement.gpu("1", tmp_path) == "1 at 0000:1c:00.0"
-    assert placement.gpu("GPU-aa,7", tmp_path) == "GPU-aa at 0000:1b:00.0, 7"
-    assert placement.gpu("", tmp_path) == ""
+    assert placement.describe_gpus("1", tmp_path) == "1 at 0000:1c:00.0"
+    assert placement.describe_gpus("GPU-aa,7", tmp_path) == "GPU-aa at 0000:1b:00.0, 7"
+    assert placement.describe_gpus("", tmp_path) == ""
 
 
 def test_a_process_knows_where_it_is(monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "3")
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
-    found = placement.here("me")
+    found = placement.local_placement("me")
     assert found.host == "me"
     assert found.threads == 3
-    assert spread(found.cpus) == placement.cpus()
-    assert spread(found.cores) <= spread(found.cpus) | {
-        placement.core_of(cpu) for cpu in placement.cpus()
+    assert parse_cpu_list(found.cpus) == placement.allowed_cpus()
+    assert parse_cpu_list(found.cores) <= parse_cpu_list(found.cpus) | {
+        placement.core_of(cpu) for cpu in placement.allowed_cpus()
     }
 
 
 def test_a_trace_keeps_every_place_and_gives_it_back():
-    places = arrange([place("a", "0-3"), place("b", "0", gpu="1")])
+    places = combine_placements([place("a", "0-3"), place("b", "0", gpu="1")])
     written = json.loads(json.dumps(msgspec.to_builtins(places)))
     assert written[1] == {
         "host": "b",
@@ -115,17 +125,17 @@ def test_a_trace_keeps_every_place_and_gives_it_back():
         "node_ranks": 1,
         "shares": False,
     }
-    assert placement.read(written) == places
+    assert placement.from_provenance(written) == places
     for each in written:  # the format of the earliest versions
         del each["quotas"], each["kernel"]
-    assert placement.read(written) == places
+    assert placement.from_provenance(written) == places
 
 
 def test_simulated_ranks_are_nowhere():
-    assert placement.read(None) == []
+    assert placement.from_provenance(None) == []
 
 
 @pytest.mark.parametrize("written", ["node1", [1, 2], [{"host": "node1"}]])
 def test_what_is_no_list_of_places_is_refused(written):
     with pytest.raises(msgspec.ValidationError):
-        placement.read(written)
+        placement.from_provenance(written)

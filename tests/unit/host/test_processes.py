@@ -117,7 +117,8 @@ def test_children_that_outlive_their_parent_are_ended(log):
 
 def test_other_launches_are_left_alone(log, tmp_path):
     other = subprocess.Popen(
-        ["sleep", "600"], env={**os.environ, processes.MARK: "another launch"}
+        ["sleep", "600"],
+        env={**os.environ, processes.MARKER_VARIABLE: "another launch"},
     )
     try:
         processes.run(["true"], os.environ, log)

@@ -68,7 +68,7 @@ def test_only_variables_that_change_a_measurement_are_recorded():
 
 
 def test_the_cores_are_those_this_process_may_use():
-    host = provenance.host()
+    host = provenance.describe_host()
     assert set(host.cpus_allowed) == os.sched_getaffinity(0)
     assert 1 <= host.cores_allowed <= len(host.cpus_allowed)
 
@@ -77,9 +77,9 @@ def test_hardware_threads_of_one_core_count_once(monkeypatch):
     siblings = {0: "0,2", 1: "1,3", 2: "0,2", 3: "1,3"}
     monkeypatch.setattr(provenance, "_cpus", lambda: {0, 1, 2})
     monkeypatch.setattr(
-        provenance, "_line", lambda path: siblings[int(path.split("/cpu")[-1][0])]
+        provenance, "_read_value", lambda path: siblings[int(path.split("/cpu")[-1][0])]
     )
-    assert provenance.cores() == 2
+    assert provenance.physical_cores() == 2
 
 
 def test_no_mpi_library_is_loaded_or_reported_without_mpi():
@@ -106,7 +106,7 @@ def test_no_mpi_library_is_loaded_or_reported_without_mpi():
 )
 def test_the_mpi_library_is_found_by_its_mapping(monkeypatch, line, path):
     monkeypatch.setattr(Path, "read_text", lambda self, **_: line + "\n")
-    found = environment.libmpi()
+    found = environment.libmpi_path()
     assert found is None if path is None else path in found
 
 
@@ -130,18 +130,18 @@ def checkout(tmp_path):
 
 
 def test_a_clean_checkout_is_its_commit(checkout):
-    found = provenance.commit(checkout)
+    found = provenance.git_commit(checkout)
     assert re.fullmatch("[0-9a-f]{40}", found.hash)
     assert found.dirty is False
 
 
 def test_a_changed_checkout_is_dirty(checkout):
     (checkout / "provenance.py").write_text("second\n")
-    assert provenance.commit(checkout).dirty is True
+    assert provenance.git_commit(checkout).dirty is True
 
 
 def test_an_environment_inside_somebody_elses_checkout_has_no_commit(checkout):
     installed = checkout.parent / "venv" / "dsgd_bench"
     installed.mkdir(parents=True)
     (installed / "provenance.py").write_text("installed\n")
-    assert provenance.commit(installed) is None
+    assert provenance.git_commit(installed) is None

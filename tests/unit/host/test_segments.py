@@ -72,11 +72,11 @@ def names(folder: Path) -> set[str]:
 def test_what_a_killed_rank_had_mapped_is_removed_once_it_is_dead(shm):
     rank = start(shm, "recorded")
     try:
-        assert shared_memory.sweep(shm) == []
+        assert shared_memory.remove_leftovers(shm) == []
         assert "mpich_shm_ours_0" in names(shm)
     finally:
         end(rank)
-    assert shared_memory.sweep(shm) == [str(shm / "mpich_shm_ours_0")]
+    assert shared_memory.remove_leftovers(shm) == [str(shm / "mpich_shm_ours_0")]
     assert names(shm) == {"mpich_shm_another_0"}
 
 
@@ -97,7 +97,7 @@ def test_what_a_killed_rank_had_mapped_is_removed_once_it_is_dead(shm):
 @pytest.mark.slow
 def test_a_file_that_a_killed_rank_had_not_yet_noted_is_removed(shm, stage, name):
     end(start(shm, stage, name))
-    assert shared_memory.sweep(shm) == [str(shm / name)]
+    assert shared_memory.remove_leftovers(shm) == [str(shm / name)]
     assert names(shm) == {"mpich_shm_another_0"}
 
 
@@ -106,14 +106,14 @@ def test_files_that_no_note_names_stay_if_old_in_use_or_not_of_a_window(shm):
     (shm / "mpich_shm_another_0").rename(shm / "Intel_MPI_old")
     (shm / "mpich_shm_new_0").touch()
     with (shm / "Intel_MPI_in_use").open("wb"):
-        assert shared_memory.sweep(shm) == []
+        assert shared_memory.remove_leftovers(shm) == []
 
 
 def test_a_container_removes_only_what_a_note_names(shm, monkeypatch):
     monkeypatch.setattr(shared_memory, "sees_all_processes", lambda: False)
     end(start(shm, "recorded"))
     (shm / "Intel_MPI_another").touch()
-    assert shared_memory.sweep(shm) == [str(shm / "mpich_shm_ours_0")]
+    assert shared_memory.remove_leftovers(shm) == [str(shm / "mpich_shm_ours_0")]
 
 
 def test_a_rank_that_is_killed_while_it_writes_its_note_keeps_the_former(shm):
@@ -127,7 +127,7 @@ shared_memory.record(folder)
     code = RANK.replace("time.sleep(60)", killed_by_writing)
     with start(shm, "recorded", code=code) as rank:
         assert rank.wait() == -signal.SIGXFSZ
-    shared_memory.sweep(shm)
+    shared_memory.remove_leftovers(shm)
     assert names(shm) == {"mpich_shm_another_0"}
 
 
@@ -138,7 +138,7 @@ def test_a_rank_is_dead_while_the_kernel_still_frees_its_memory(shm):
         with suppress(OSError):  # the launcher waits only this long for its ranks
             while Path(f"/proc/{rank.pid}/environ").read_bytes():
                 pass
-        shared_memory.sweep(shm)
+        shared_memory.remove_leftovers(shm)
     assert names(shm) == {"mpich_shm_another_0"}
 
 
@@ -146,11 +146,11 @@ def test_what_a_living_process_uses_stays_though_a_dead_one_names_it(shm):
     dead, living = start(shm, "recorded"), start(shm, "recorded")
     end(dead)
     try:
-        shared_memory.sweep(shm)
+        shared_memory.remove_leftovers(shm)
         assert "mpich_shm_ours_0" in names(shm)
     finally:
         end(living)
-    shared_memory.sweep(shm)
+    shared_memory.remove_leftovers(shm)
     assert names(shm) == {"mpich_shm_another_0"}
 
 
@@ -159,14 +159,14 @@ def test_a_file_that_took_the_name_meanwhile_is_not_ours(shm):
     ours, new = shm / "mpich_shm_ours_0", shm / "new"
     new.write_bytes(b"of another program")
     new.replace(ours)
-    shared_memory.sweep(shm)
+    shared_memory.remove_leftovers(shm)
     assert ours.read_bytes() == b"of another program"
 
 
 def forged(shm: Path, **changes: object) -> Path:
     """Write the record of a dead rank, with the given changes."""
     end(start(shm, "recorded"))
-    (place,) = shm.glob(shared_memory.NOTE + "*")
+    (place,) = shm.glob(shared_memory.RECORD_PREFIX + "*")
     place.write_text(json.dumps(json.loads(place.read_text()) | changes))
     return place
 
@@ -176,7 +176,7 @@ def forged(shm: Path, **changes: object) -> Path:
 )
 def test_notes_from_elsewhere_are_left_alone(shm, changes):
     place = forged(shm, **changes)
-    assert shared_memory.sweep(shm) == []
+    assert shared_memory.remove_leftovers(shm) == []
     assert place.exists()
     assert (shm / "mpich_shm_ours_0").exists()
 
@@ -185,8 +185,8 @@ def test_notes_from_elsewhere_are_left_alone(shm, changes):
     "text", ["", "[]", "{", '{"files": 7}', "\0" * 100, "x" * 70000]
 )
 def test_notes_that_are_none_do_no_harm(shm, text):
-    (shm / f"{shared_memory.NOTE}1").write_text(text)
-    assert shared_memory.sweep(shm) == []
+    (shm / f"{shared_memory.RECORD_PREFIX}1").write_text(text)
+    assert shared_memory.remove_leftovers(shm) == []
 
 
 def test_a_note_names_nothing_outside_of_shared_memory(shm, tmp_path_factory):
@@ -194,7 +194,7 @@ def test_a_note_names_nothing_outside_of_shared_memory(shm, tmp_path_factory):
     other.write_text("kept")
     status = other.stat()
     forged(shm, files=[[str(other), status.st_dev, status.st_ino]])
-    shared_memory.sweep(shm)
+    shared_memory.remove_leftovers(shm)
     assert other.read_text() == "kept"
 
 
@@ -211,7 +211,7 @@ def test_the_folder_of_a_killed_launcher_of_open_mpi_is_removed(
         session.mkdir()
         (session / "file").touch()
         forged(shm, session=str(session))
-        shared_memory.sweep(shm)
+        shared_memory.remove_leftovers(shm)
     assert [session.exists() for session in sessions] == [False, True, True]
 
 
@@ -239,21 +239,23 @@ def test_a_rank_that_ends_well_takes_its_note_along_unless_its_starter_looks(
         check=True,
         capture_output=True,
     )
-    assert bool(list(shm.glob(shared_memory.NOTE + "*"))) is waits
+    assert bool(list(shm.glob(shared_memory.RECORD_PREFIX + "*"))) is waits
     (shm / "Intel_MPI_another").touch()  # only a killed rank could have left it
-    shared_memory.sweep(shm)
+    shared_memory.remove_leftovers(shm)
     assert names(shm) == {"mpich_shm_another_0", "Intel_MPI_another"}
 
 
 def test_a_run_removes_what_its_killed_command_left(shm, tmp_path_factory, monkeypatch):
     from dsgd_bench.host import processes
 
-    monkeypatch.setattr(shared_memory.sweep, "__defaults__", (shm,))
+    monkeypatch.setattr(shared_memory.remove_leftovers, "__defaults__", (shm,))
     log = tmp_path_factory.mktemp("log") / "log"
 
     def kill(line: str) -> None:
-        (place,) = shm.glob(shared_memory.NOTE + "*")
-        os.kill(int(place.name.removeprefix(shared_memory.NOTE)), signal.SIGKILL)
+        (place,) = shm.glob(shared_memory.RECORD_PREFIX + "*")
+        os.kill(
+            int(place.name.removeprefix(shared_memory.RECORD_PREFIX)), signal.SIGKILL
+        )
 
     command = [sys.executable, "-c", RANK, str(shm), "recorded"]
     assert processes.run(command, dict(os.environ), log, kill) == -signal.SIGKILL

@@ -14,8 +14,8 @@ def signs(monkeypatch):
     """Return a function that sets the given variables and clears related ones."""
 
     def leave(**variables):
-        looked_at = (*environment.STARTED_AS, *environment.RANK_IS)
-        for name in (*looked_at, "SLURM_JOB_ID", *environment.THREADS):
+        looked_at = (*environment.WORLD_SIZE_VARIABLES, *environment.RANK_VARIABLES)
+        for name in (*looked_at, "SLURM_JOB_ID", *environment.THREAD_VARIABLES):
             monkeypatch.setenv(name, "")  # so that monkeypatch restores it
             monkeypatch.delenv(name)
         for name, value in variables.items():
@@ -38,7 +38,7 @@ def signs(monkeypatch):
 )
 def test_the_surest_sign_counts_and_a_slurm_shell_is_no_job(signs, variables, ranks):
     signs(**variables)
-    assert environment.started_ranks() == ranks
+    assert environment.launcher_world_size() == ranks
 
 
 def test_threads_are_limited_unless_the_user_said_more(signs):
@@ -67,21 +67,23 @@ def test_threads_that_the_user_asked_for_stay(signs):
 
 def test_the_rank_is_known_by_the_surest_sign(signs):
     signs(SLURM_PROCID="3")
-    assert environment.started_rank() == 3
+    assert environment.launcher_rank() == 3
     signs(SLURM_PROCID="1", PMI_RANK="5")
-    assert environment.started_rank() == 5
+    assert environment.launcher_rank() == 5
     signs()
-    assert environment.started_rank() is None
+    assert environment.launcher_rank() is None
 
 
 def test_lonely_ranks_are_told_library_signs_and_fix(signs):
     signs(SLURM_JOB_ID="7", SLURM_STEP_NUM_TASKS="4", SLURM_PROCID="0")
-    said = environment.mismatch(1, 4, "/site/libmpi.so.12", "mpich")
+    said = environment.launcher_mismatch_message(1, 4, "/site/libmpi.so.12", "mpich")
     for part in ("size 1", "/site/libmpi.so.12", "SLURM_STEP_NUM_TASKS=4", "pmi2"):
         assert part in said
-    assert "pmix" in environment.mismatch(1, 4, "/x", "openmpi")
+    assert "pmix" in environment.launcher_mismatch_message(1, 4, "/x", "openmpi")
     signs(PMI_SIZE="2")
-    assert "belongs to that library" in environment.mismatch(1, 2, "/x", "openmpi")
+    assert "belongs to that library" in environment.launcher_mismatch_message(
+        1, 2, "/x", "openmpi"
+    )
 
 
 WHEEL = f"{sys.prefix}/lib/libmpi.so.12"
@@ -101,7 +103,7 @@ WHEEL = f"{sys.prefix}/lib/libmpi.so.12"
     ],
 )
 def test_a_wheel_that_hides_the_sites_library_is_named(library, variables, said):
-    sentence = environment.shadowed(library, variables)
+    sentence = environment.shadowing_warning(library, variables)
     assert said in sentence
     assert bool(sentence) is bool(said)
     assert not said or "MPI4PY_LIBMPI" in sentence

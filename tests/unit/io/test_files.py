@@ -71,7 +71,7 @@ def test_a_file_stays_as_it_was_if_writing_fails(tmp_path):
         scratch.write_text("ne")
         raise OSError
 
-    with pytest.raises(OSError, match=r"^$"), files.replacing(path) as scratch:
+    with pytest.raises(OSError, match=r"^$"), files.atomic_replace(path) as scratch:
         fails(scratch)
     assert path.read_text() == "old"
     assert names_in(tmp_path) == ["file"]
@@ -100,4 +100,4 @@ def test_what_is_not_utf_8_is_replaced(tmp_path):
     ],
 )
 def test_foreign_text_is_one_line_without_anything_unseen(text, shown):
-    assert escape.plain(text) == shown
+    assert escape.printable(text) == shown

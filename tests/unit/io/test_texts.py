@@ -54,7 +54,10 @@ def refusal(tmp_path):
         (STUDY.encode("utf-32"), "the file is UTF-32: save it as UTF-8"),
         (b"[study]\n# \xe9t\xe9\n", "not UTF-8 at line 2, column 3 (byte 0xe9)"),
         (b"[study]\nranks = 2\0\n", "a NUL character at line 2, column 10"),
-        (b"#" * (user_text.LIMIT + 1), f"it has more than {user_text.LIMIT} bytes"),
+        (
+            b"#" * (user_text.MAX_FILE_BYTES + 1),
+            f"it has more than {user_text.MAX_FILE_BYTES} bytes",
+        ),
     ],
 )
 def test_what_is_not_utf_8_is_named(refusal, content, said):
@@ -183,11 +186,11 @@ def through_a_pipe(content: bytes) -> str:
 def test_a_pipe_of_a_shell_is_read_to_its_end_and_no_further_than_the_limit():
     assert through_a_pipe(STUDY.encode() * 1000) == STUDY * 1000
     with pytest.raises(ConfigError, match="it has more than"):
-        through_a_pipe(b"#" * (2 * user_text.LIMIT))
+        through_a_pipe(b"#" * (2 * user_text.MAX_FILE_BYTES))
 
 
 def test_a_pipe_that_says_nothing_is_given_up(monkeypatch):
-    monkeypatch.setattr(user_text, "SILENCE", 0.05)
+    monkeypatch.setattr(user_text, "PIPE_TIMEOUT_SECONDS", 0.05)
     out, into = os.pipe()
     with pytest.raises(ConfigError, match="no data received for"):
         user_text.read(Path(f"/dev/fd/{out}"))

@@ -21,4 +21,4 @@ from dsgd_bench.io import user_text
 )
 def test_a_syntax_error_names_its_cause(text, cause):
     with pytest.raises(ConfigError, match=f"is not TOML: .*{cause}"):
-        user_text.toml(text)
+        user_text.parse_toml(text)

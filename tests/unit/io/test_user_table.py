@@ -210,4 +210,4 @@ def test_a_file_name_may_have_a_comma(tmp_path):
 
 
 def test_rows_reads_the_columns_of_a_heading():
-    assert user_table.rows(PLAIN, "factor,seconds", "4,60") == ["1.5,0", "4,60"]
+    assert user_table.parse_rows(PLAIN, "factor,seconds", "4,60") == ["1.5,0", "4,60"]

@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from dsgd_bench import report, trace
-from dsgd_bench.batch.records import RECORD, Record
+from dsgd_bench.batch.records import RECORD_FILE, JobRecord
 from dsgd_bench.bench import output
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.fabric.virtual.fabric import World
@@ -58,7 +58,7 @@ def merged(path, finished):
 
 
 def record(path, _):
-    Record("7", "now", 4, 1, 1, "1:00", ()).write(path.parent)
+    JobRecord("7", "now", 4, 1, 1, "1:00", ()).write(path.parent)
 
 
 WRITERS = {
@@ -68,7 +68,7 @@ WRITERS = {
     "replay.png": replay_figure,
     "bench.json": bench_json,
     "trace.h5": merged,
-    RECORD: record,
+    RECORD_FILE: record,
 }
 
 

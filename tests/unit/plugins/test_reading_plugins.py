@@ -24,7 +24,7 @@ from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.config import networks
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
-from dsgd_bench.study.helpers import Silent
+from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.simulation import simulate_study
 from dsgd_bench.trace import merging
 
@@ -132,7 +132,7 @@ def simulate(tmp_path, monkeypatch):
         study = db.read_study(STUDY | tables, name="s")
         before = set(tmp_path.glob("results/s/*/trace.h5"))
         simulate_study(
-            networks.simulated(study, None, None), tmp_path / "results", Silent()
+            networks.simulated(study, None, None), tmp_path / "results", SilentDisplay()
         )
         (path,) = set(tmp_path.glob("results/s/*/trace.h5")) - before
         return path

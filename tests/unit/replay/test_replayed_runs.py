@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from msgspec import structs
 
-from dsgd_bench.cli.progress import Silent
+from dsgd_bench.cli.progress import SilentDisplay
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.replay.record import NEEDED, Change, Record, seconds_per_epoch
@@ -55,7 +55,7 @@ def trial(kind: str, slowdown: SlowdownSpec = SLOW) -> Trial:
 def simulated(folder: Path, which: Trial) -> Path:
     """Simulate a trial and return the location of its trace."""
     study = Study("virtual", folder, (which,))
-    assert not simulation.simulate_study(study, folder, Silent()).failed
+    assert not simulation.simulate_study(study, folder, SilentDisplay()).failed
     return folder / "virtual" / trial_id(which) / "trace.h5"
 
 

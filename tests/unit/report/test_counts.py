@@ -50,7 +50,7 @@ def counts(standing):
 
 def of_status(folder):
     """Return the counts that ``status`` reports."""
-    return status.look(folder).counts
+    return status.read_status(folder).counts
 
 
 def last_word(standing):
@@ -275,7 +275,7 @@ def test_the_counts_of_a_run_are_those_of_the_trials_asked_for(tmp_path, capsys)
     other = synthetic.save(synthetic.run(synthetic.trial("adpsgd")), folder)
     outcome = outcome_of(folder, Machine(), (2, 3))
     outcome.failed = [(trial_of(1), "rank 1 was killed")]
-    outcome.elsewhere = 1
+    outcome.locked = 1
     code, out = conclude(capsys, folder, outcome)
     assert code == verb_parts.FAILED
     lines = out.splitlines()

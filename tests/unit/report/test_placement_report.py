@@ -6,16 +6,17 @@ import msgspec
 import pytest
 
 from dsgd_bench import report
-from dsgd_bench.host.placement import Place, arrange
+from dsgd_bench.host.placement import LocalPlacement, combine_placements
 from tests.support import synthetic
 
 
 def places(*cores: str) -> Any:
     """Return the placement of ranks on one node, as stored in a trace."""
     found = [
-        Place(host="node1", cpus=core, cores=core, threads=1, gpu="") for core in cores
+        LocalPlacement(host="node1", cpus=core, cores=core, threads=1, gpu="")
+        for core in cores
     ]
-    return msgspec.to_builtins(arrange(found))
+    return msgspec.to_builtins(combine_placements(found))
 
 
 def study(tmp_path, **provenance):

@@ -13,7 +13,7 @@ from dsgd_bench import config
 from dsgd_bench.config import study_keys
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import batch, machine_profile, network, strict, trial
-from dsgd_bench.study.plan import costs
+from dsgd_bench.study.plan import estimate_costs
 
 WITHOUT_ENDS = {
     "Profile.dsgd_profile": "it is compared with the one version that is read",
@@ -191,7 +191,7 @@ def test_big_numbers_are_refused_by_name_or_planned(where, tmp_path):
         began = time.process_time()
         try:
             found = config.read_study(path, changes)
-            costs(found)
+            estimate_costs(found)
         except ConfigError as error:
             said = str(error)
             assert key in said or key.rpartition(".")[2] in said, (value, said)

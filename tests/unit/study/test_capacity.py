@@ -34,9 +34,9 @@ def cores(monkeypatch):
     """Return a function that sets this machine's core count and CPU quota."""
 
     def give(count, quota=None):
-        monkeypatch.setattr(provenance, "cores", lambda: count)
+        monkeypatch.setattr(provenance, "physical_cores", lambda: count)
         quotas = {} if quota is None else {"group": quota}
-        monkeypatch.setattr(provenance.cgroups, "quotas", lambda: quotas)
+        monkeypatch.setattr(provenance.cgroups, "cpu_quotas", lambda: quotas)
 
     return give
 
@@ -54,13 +54,15 @@ def room(monkeypatch):
 
 def test_half_a_core_is_as_crowded_as_one(cores):
     cores(2)
-    assert capacity.crowding(2, Machine()) == ""
+    assert capacity.oversubscription_warning(2, Machine()) == ""
     cores(1)
-    assert capacity.crowding(2, Machine()).startswith("2 ranks on 1 cores: the cores")
+    assert capacity.oversubscription_warning(2, Machine()).startswith(
+        "2 ranks on 1 cores: the cores"
+    )
     cores(2, 0.5)
-    said = capacity.crowding(2, Machine())
+    said = capacity.oversubscription_warning(2, Machine())
     assert said.startswith("2 ranks on 0.5 cores (cgroup CPU quota: 0.5): the cores")
-    assert launch.shares_cores(1, Machine())
+    assert launch.oversubscribes_cores(1, Machine())
 
 
 def test_a_quota_beyond_the_cores_adds_none(cores):
@@ -71,10 +73,10 @@ def test_a_quota_beyond_the_cores_adds_none(cores):
 def test_a_plan_names_what_there_is_too_little_of(study, cores, room):
     cores(2, 0.5)
     room(8)
-    crowded, small = plan.lacks(study, Machine())
+    crowded, small = plan.capacity_warnings(study, Machine())
     assert crowded.startswith("4 ranks on 0.5 cores")
     # 4 ranks, a model of 1 MiB (float32) each
-    need = 4 * (capacity.RANK_BYTES / capacity.MIB + 1)
+    need = 4 * (capacity.SHARED_BYTES_PER_RANK / capacity.MIB + 1)
     assert f"about {need:.0f} MiB" in small
     assert "8.0 MiB free" in small
 
@@ -82,7 +84,9 @@ def test_a_plan_names_what_there_is_too_little_of(study, cores, room):
 def test_a_plan_of_ranks_elsewhere_says_nothing_of_this_machine(study, cores, room):
     cores(1)
     room(1)
-    assert plan.lacks(study, Machine(launcher=("srun", "-n", "{ranks}"))) == []
+    assert (
+        plan.capacity_warnings(study, Machine(launcher=("srun", "-n", "{ranks}"))) == []
+    )
 
 
 @pytest.mark.parametrize(
@@ -100,4 +104,4 @@ def test_a_plan_of_ranks_elsewhere_says_nothing_of_this_machine(study, cores, ro
     ],
 )
 def test_the_ends_of_ranks_without_shared_memory_are_known(status, said, killed):
-    assert capacity.killed_by_memory(status, [said]) is killed
+    assert capacity.indicates_full_shared_memory(status, [said]) is killed

@@ -13,7 +13,7 @@ AGAIN = {"SLURM_RESTART_COUNT": "1", "SLURM_JOB_NUM_NODES": "3"}
 
 
 def test_every_node_is_visited_once():
-    said = stale_segments.words(BY_PMI2, AGAIN)
+    said = stale_segments.cleanup_command(BY_PMI2, AGAIN)
     assert said[0] == "srun"
     assert {"--nodes=3", "--ntasks=3", "--ntasks-per-node=1"} < set(said)
 
@@ -28,13 +28,13 @@ def test_every_node_is_visited_once():
     ids=["no-job", "first-time", "mpiexec"],
 )
 def test_nothing_is_started_where_there_can_be_none(machine, variables):
-    assert stale_segments.words(machine, variables) == []
+    assert stale_segments.cleanup_command(machine, variables) == []
 
 
 def test_only_what_no_process_uses_is_removed(tmp_path):
     # Avoid the real /dev/shm, where the ranks of other tests create and remove such
     # files.
-    remove = stale_segments.REMOVE.replace("/dev/shm", str(tmp_path))
+    remove = stale_segments.REMOVE_SCRIPT.replace("/dev/shm", str(tmp_path))
     used, left, other = (tmp_path / n for n in ("mpich_shm_a", "mpich_shm_b", "other"))
     for path in (used, left, other):
         path.write_bytes(bytes(mmap.PAGESIZE))

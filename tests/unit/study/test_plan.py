@@ -41,7 +41,7 @@ def trial(kind="adpsgd", *, ranks=4, **changes):
 
 
 def test_memory_counts_models_copies_velocity_and_data():
-    cost = plan.cost(
+    cost = plan.estimate_cost(
         trial(
             measure=MeasureSpec(copies=7),
             optimizer=OptimizerSpec(momentum=0.9),
@@ -60,7 +60,7 @@ def test_only_servers_hold_a_gradient_of_every_worker():
     network = NetworkSpec(name="ideal")
 
     def memory(kind, ranks):
-        return plan.cost(trial(kind, ranks=ranks, network=network)).memory
+        return plan.estimate_cost(trial(kind, ranks=ranks, network=network)).memory
 
     tables = 2 * 4000 * 256  # two tables, each with one gradient per worker
     more = memory("ringleader", 257) - memory("asgd", 257)
@@ -71,7 +71,7 @@ def test_a_slow_worker_is_waited_for_where_the_others_may_be_some_steps_ahead():
     def seconds(kind):
         slow = SlowdownSpec("constant", ranks=(0,), factor=10.0)
         more = {"compute": QUICK, "budget": BudgetSpec(steps=20), "slowdown": slow}
-        return plan.cost(trial(kind, ranks=5, **more)).seconds
+        return plan.estimate_cost(trial(kind, ranks=5, **more)).seconds
 
     assert seconds("ssp") == seconds("ssgd") > 10 * 20 * 0.1 > 3 * seconds("asgd")
 
@@ -84,7 +84,7 @@ def test_memory_counts_what_lies_between_the_layers_of_a_network(kind):
 
     def memory(batch):
         problem = ProblemSpec(kind, batch=batch, settings=settings)
-        return plan.cost(trial(problem=problem)).memory_per_rank
+        return plan.estimate_cost(trial(problem=problem)).memory_per_rank
 
     planned = memory(48) - memory(16)
     problem = problems.make(ProblemSpec(kind, settings=settings), 0)
@@ -101,15 +101,15 @@ def test_memory_counts_what_lies_between_the_layers_of_a_network(kind):
 
 
 def test_traffic_is_a_model_per_gradient_a_result_or_nothing():
-    assert plan.cost(trial()).bytes_per_step == 4000
-    assert plan.cost(trial("adpsgd-waitfree")).bytes_per_step is None
-    assert plan.cost(trial(ranks=1)).bytes_per_step == 0
+    assert plan.estimate_cost(trial()).bytes_per_step == 4000
+    assert plan.estimate_cost(trial("adpsgd-waitfree")).bytes_per_step is None
+    assert plan.estimate_cost(trial(ranks=1)).bytes_per_step == 0
 
 
 @pytest.mark.parametrize(("kind", "rounds"), [("allreduce", 10), ("adpsgd", 16 / 15.1)])
 def test_duration_follows_who_waits_for_whom(kind, rounds):
     """One of 16 ranks is 10x slower: all wait, or time scales by n/((n - m) + m/s)."""
-    cost = plan.cost(
+    cost = plan.estimate_cost(
         trial(
             kind,
             ranks=16,
@@ -118,35 +118,39 @@ def test_duration_follows_who_waits_for_whom(kind, rounds):
             budget=BudgetSpec(steps=20),
         )
     )
-    assert cost.seconds == pytest.approx(20 * 0.1 * rounds + plan.START_SECONDS)
+    assert cost.seconds == pytest.approx(
+        20 * 0.1 * rounds + plan.TRIAL_OVERHEAD_SECONDS
+    )
 
 
 def test_duration_is_unknown_where_nothing_tells():
-    assert plan.cost(trial(budget=BudgetSpec(steps=5))).seconds is None
+    assert plan.estimate_cost(trial(budget=BudgetSpec(steps=5))).seconds is None
 
 
 def test_what_cannot_be_dealt_out_is_refused():
     problem = ProblemSpec("quadratic", batch=64, settings={"samples": 100})
     with pytest.raises(ConfigError):
-        plan.cost(trial(problem=problem))
+        plan.estimate_cost(trial(problem=problem))
 
 
 def test_a_graph_is_named_with_its_gap_and_messages():
-    cost = plan.cost(
+    cost = plan.estimate_cost(
         trial(ranks=8, algorithm=AlgorithmSpec("dpsgd", {"graph": "hypercube"}))
     )
     assert (cost.graph, cost.messages_per_step) == ("hypercube", 3)
     assert cost.bytes_per_step == 3 * 4000
     assert cost.spectral_gap == pytest.approx(1 / 2)
-    everywhere = plan.cost(trial("allreduce"))
+    everywhere = plan.estimate_cost(trial("allreduce"))
     assert (everywhere.graph, everywhere.messages_per_step) == ("", None)
     assert everywhere.spectral_gap is None
 
 
 def test_one_exchange_per_gradient_is_one_message_on_any_graph():
-    cost = plan.cost(trial(algorithm=AlgorithmSpec("adpsgd", {"graph": "ring"})))
+    cost = plan.estimate_cost(
+        trial(algorithm=AlgorithmSpec("adpsgd", {"graph": "ring"}))
+    )
     assert (cost.graph, cost.messages_per_step) == ("ring", 1)
-    assert plan.cost(trial("adpsgd-waitfree")).messages_per_step is None
+    assert plan.estimate_cost(trial("adpsgd-waitfree")).messages_per_step is None
 
 
 def test_servers_compute_nothing_and_get_no_samples():
@@ -154,7 +158,7 @@ def test_servers_compute_nothing_and_get_no_samples():
     problem = ProblemSpec("message", batch=1, settings={"samples": 10})
     served = AlgorithmSpec("ssgd", {"servers": 2})
     changes = {"problem": problem, "budget": BudgetSpec(epochs=4.0)}
-    cost = plan.cost(
+    cost = plan.estimate_cost(
         trial(
             ranks=12,
             algorithm=served,
@@ -162,7 +166,7 @@ def test_servers_compute_nothing_and_get_no_samples():
             **changes,
         )
     )
-    assert cost.seconds == pytest.approx(4 * 0.1 + plan.START_SECONDS)
+    assert cost.seconds == pytest.approx(4 * 0.1 + plan.TRIAL_OVERHEAD_SECONDS)
 
 
 @pytest.mark.parametrize("graph", EXAMPLES)
@@ -171,7 +175,7 @@ def test_a_thousand_ranks_are_planned_within_a_second(graph):
     ranks = 1024 if graph == "hypercube" else 1000
     many = trial(ranks=ranks, algorithm=AlgorithmSpec("sgp", {"graph": graph}))
     began = time.process_time()
-    assert 0 <= plan.cost(many).spectral_gap <= 1
+    assert 0 <= plan.estimate_cost(many).spectral_gap <= 1
     assert time.process_time() - began < 20  # 0.1 to 0.9 s on a quiet machine
 
 
@@ -192,7 +196,7 @@ def test_ten_thousand_repeats_are_planned_within_seconds(tmp_path):
     )
     began = time.process_time()
     study = read_study(path)
-    costs = plan.costs(study)
+    costs = plan.estimate_costs(study)
     assert [cost.trial for cost in costs] == list(study.trials)
     assert len({trial_id(trial) for trial in study.trials}) == 10_000
     assert time.process_time() - began < 20  # 0.4 s on a quiet machine
@@ -201,7 +205,7 @@ def test_ten_thousand_repeats_are_planned_within_seconds(tmp_path):
 def test_a_problem_larger_than_the_memory_is_refused_with_its_settings():
     spec = ProblemSpec("mlp", settings={"hidden": (10**6, 10**6, 10**6)})
     with pytest.raises(ConfigError, match=r"mlp with .*hidden.*memory of this"):
-        plan.cost(trial(problem=spec))
+        plan.estimate_cost(trial(problem=spec))
 
 
 EMULATED = ComputeSpec(mode="emulated", seconds=2.0)

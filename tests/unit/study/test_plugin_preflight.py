@@ -114,7 +114,7 @@ def test_ranks_accept_global_generators_and_gradient_noise(study, tmp_path, body
 )
 def test_data_that_depend_on_the_process_are_rejected_before_a_run(study, module):
     with pytest.raises(ConfigError, match="different data each time it is built"):
-        plan.costs(study("def draw(self): return data()", module=module))
+        plan.estimate_costs(study("def draw(self): return data()", module=module))
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_data_that_depend_on_the_process_are_rejected_before_a_run(study, module
 )
 def test_a_faulty_problem_is_rejected_before_a_run(study, body, message):
     with pytest.raises(ConfigError, match=message):
-        plan.costs(study(body))
+        plan.estimate_costs(study(body))
 
 
 @pytest.mark.parametrize(
@@ -180,10 +180,10 @@ def test_labels_may_be_strings_columns_or_one_hot(study, labels):
 
 @pytest.mark.parametrize("labels", ["np.linspace(0, 1, 64)", "['up', 'down']"])
 def test_other_labels_are_rejected_only_for_non_iid_shards(study, labels):
-    assert plan.cost(study(f"labels = {labels}").trials[0]).samples == 64
+    assert plan.estimate_cost(study(f"labels = {labels}").trials[0]).samples == 64
     uneven = study(f"labels = {labels}", problem=', shards = { by = "dirichlet" }')
     with pytest.raises(ConfigError, match=r"labels is .*one class"):
-        plan.cost(uneven.trials[0])
+        plan.estimate_cost(uneven.trials[0])
 
 
 DATACLASS = """
@@ -223,7 +223,7 @@ def test_fields_of_a_dataclass_are_settings_if_a_trial_can_store_them(study):
 def test_a_rank_of_an_mpi_job_starts_no_process(study, monkeypatch):
     monkeypatch.setenv("PMI_RANK", "1")
     monkeypatch.delattr(plugin_checks, "subprocess")
-    assert plan.costs(study())[0].samples == 64
+    assert plan.estimate_costs(study())[0].samples == 64
 
 
 def test_a_positional_argument_is_rejected_as_not_keyword_only(study):
@@ -257,7 +257,7 @@ def test_a_graph_from_an_unseeded_generator_is_rejected_before_a_run(study, tmp_
     path = tmp_path / "study.toml"
     path.write_text(path.read_text().replace("4", "32", 1).replace("= 4", "= 2"))
     with pytest.raises(ConfigError, match=r"graph ring@\w+ has different edges"):
-        plan.costs(read_study(path))
+        plan.estimate_costs(read_study(path))
 
 
 @pytest.mark.parametrize(
@@ -274,4 +274,4 @@ def test_a_slowdown_must_be_a_function_of_its_arguments(study, returned, message
     module = f"CALLS = iter(range(10**9))\ndef slow(u, factor): return {returned}"
     slow = study(module=module, more='slowdown = { kind = "mine.py:slow", factor = 3 }')
     with pytest.raises(ConfigError, match=message):
-        plan.costs(slow)
+        plan.estimate_costs(slow)

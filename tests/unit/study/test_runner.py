@@ -72,7 +72,7 @@ def test_a_trial_that_fails_elsewhere_meanwhile_is_not_tried_once_more(
 ) -> None:
     """Otherwise every task of a job array would retry it in turn."""
     (folder_of(tmp_path) / ERROR).write_text("it broke\n")
-    monkeypatch.setattr(lock, "now_there", lambda _: 0.0)
+    monkeypatch.setattr(lock, "file_system_time", lambda _: 0.0)
     assert run(tmp_path).failed == [(TRIAL, "it broke")]
 
 
@@ -87,27 +87,27 @@ def test_at_the_end_of_a_job_nothing_is_started(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "STOP").touch()
-    monkeypatch.setenv(stopping.FILE, str(tmp_path / "STOP"))
+    monkeypatch.setenv(stopping.STOP_VARIABLE, str(tmp_path / "STOP"))
     outcome = run(tmp_path)
     assert outcome.stopped == [TRIAL]
     assert not (tmp_path / "tiny" / trial_id(TRIAL) / "job.json").exists()
 
 
 def test_a_trial_that_another_one_holds_is_left_to_it(tmp_path: Path) -> None:
-    with lock.held(folder_of(tmp_path)):
+    with lock.lock_folder(folder_of(tmp_path)):
         outcome = run(tmp_path)
-    assert outcome.elsewhere == 1
+    assert outcome.locked == 1
     assert not outcome.failed
 
 
 @pytest.mark.parametrize(
     ("mark", "ours", "ends", "expected"),
     [
-        (READY, True, False, Decision.SKIP),
-        (READY, False, True, Decision.SKIP),
-        (ERROR, False, False, Decision.LEAVE),
-        (ERROR, True, True, Decision.GIVE_UP),
-        ("", True, True, Decision.STOP),
+        (READY, True, False, Decision.ALREADY_FINISHED),
+        (READY, False, True, Decision.ALREADY_FINISHED),
+        (ERROR, False, False, Decision.LOCKED),
+        (ERROR, True, True, Decision.ALREADY_FAILED),
+        ("", True, True, Decision.JOB_ENDING),
         ("", True, False, Decision.RUN),
     ],
 )
@@ -122,9 +122,9 @@ def test_one_decision_is_made_of_a_trial_for_ranks_that_are_started_or_found(
     folder = folder_of(tmp_path)
     if mark:
         (folder / mark).touch()
-    monkeypatch.setattr(stopping, "due", lambda _: ends)
+    monkeypatch.setattr(stopping, "is_stop_due", lambda _: ends)
     assert (
-        decide(Job("tiny", TRIAL, REFUSING), TrialFolder(folder), 0.0, ours=ours)
+        decide(Job("tiny", TRIAL, REFUSING), TrialFolder(folder), 0.0, acquired=ours)
         is expected
     )
 
@@ -134,17 +134,20 @@ def test_a_trial_that_failed_before_this_run_began_is_run(tmp_path: Path) -> Non
     error.touch()
     since = error.stat().st_mtime + 1
     job = Job("tiny", TRIAL, REFUSING)
-    assert decide(job, TrialFolder(error.parent), since, ours=True) is Decision.RUN
+    assert decide(job, TrialFolder(error.parent), since, acquired=True) is Decision.RUN
 
 
 def test_ranks_tell_how_far_their_evaluation_is(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
-    rank_process.say_evaluated(16, 41)
+    rank_process.print_evaluation_progress(16, 41)
     line = capfd.readouterr().err.rstrip("\n")
-    assert rank_process.evaluated(line) == (16, 41)
-    assert rank_process.sentence(line) == "", "it ends no job"
-    assert rank_process.evaluated("dsgd-bench: rank 1 raised ValueError") is None
+    assert rank_process.parse_evaluation_progress(line) == (16, 41)
+    assert rank_process.parse_error_message(line) == "", "it ends no job"
+    assert (
+        rank_process.parse_evaluation_progress("dsgd-bench: rank 1 raised ValueError")
+        is None
+    )
 
 
 def test_a_bar_shows_how_far_an_evaluation_is() -> None:
@@ -195,7 +198,7 @@ def test_what_another_process_ran_is_not_said_to_take_no_time(
 def test_a_log_shows_how_far_a_long_simulation_is_until_it_has_ended(monkeypatch):
     written = queue.Queue()
     monkeypatch.setattr(display, "SILENCE", 0.01)
-    monkeypatch.setattr(display.printing, "complain", written.put)
+    monkeypatch.setattr(display.printing, "print_stderr", written.put)
     progress: Any = SimpleNamespace(
         trial=TRIAL, share=0.25, time=2.0, steps=5000, steps_per_second=80.0
     )

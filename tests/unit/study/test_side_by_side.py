@@ -18,7 +18,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import READY
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import runner, simulation
-from dsgd_bench.study.helpers import Silent
+from dsgd_bench.study.process_pool import SilentDisplay
 
 STUDY = """
 [study]
@@ -75,7 +75,7 @@ os.environ["FIRST"] = str(os.getpid())
 sys.path.insert(0, os.getcwd())  # which PYTHONSAFEPATH leaves out
 import work
 from dsgd_bench.config import read_study
-from dsgd_bench.study.helpers import helping
+from dsgd_bench.study.process_pool import helping
 
 # a shell that runs tests in the background lets them ignore interrupts
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -90,7 +90,7 @@ except KeyboardInterrupt:  # perhaps before all helpers had started
 """
 
 
-class Noting(Silent):
+class Noting(SilentDisplay):
     """Recorder of every trial's outcome and of the peak number of helper processes."""
 
     def __init__(self) -> None:
@@ -129,7 +129,7 @@ def test_several_processes_leave_what_one_leaves(tmp_path: Path) -> None:
         assert "no more" in said
         assert len(display.ends) == 4
         assert display.helpers <= 3, "none more than there are trials"
-        assert (outcome.finished, len(outcome.failed), outcome.elsewhere) == (3, 1, 0)
+        assert (outcome.finished, len(outcome.failed), outcome.locked) == (3, 1, 0)
         found = results.rglob("trace.h5")
         traces[processes] = {path.parent.name: content(path) for path in found}
     assert traces[1].keys() == traces[9].keys()
@@ -156,7 +156,7 @@ def test_a_trial_that_a_helper_finishes_just_before_its_turn_counts_as_finished(
 
     display = Late()
     outcome = runner.run_study(
-        study, Machine(), tmp_path, display, start, helped=lambda: False
+        study, Machine(), tmp_path, display, start, helpers_alive=lambda: False
     )
     assert set(display.ends) == {"finished"}
     assert (outcome.finished, outcome.skipped) == (len(study.trials), [])

@@ -13,7 +13,7 @@ from msgspec import structs
 
 from dsgd_bench import problems
 from dsgd_bench.analysis.verification.invariants import verify_trace
-from dsgd_bench.cli.progress import Silent
+from dsgd_bench.cli.progress import SilentDisplay
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import PROBLEMS
@@ -57,7 +57,7 @@ def trial(kind: str = "adpsgd", **changes: Any) -> Trial:
 def simulate(folder: Path, *trials: Trial) -> list[Trace]:
     """Simulate trials; return their traces."""
     study = Study("virtual", folder, trials)
-    outcome = simulation.simulate_study(study, folder, Silent())
+    outcome = simulation.simulate_study(study, folder, SilentDisplay())
     assert not outcome.failed
     return [
         open_trace(folder / "virtual" / trial_id(each) / "trace.h5") for each in trials
@@ -70,7 +70,7 @@ def test_a_model_that_stands_for_a_larger_one_is_accounted_as_that(
     large = structs.replace(preset("ethernet-10"), wire_bytes=10_000_000)
     asked = trial("sgp", network=large)
     (trace,) = simulate(tmp_path, asked)
-    planned = plan.cost(asked)
+    planned = plan.estimate_cost(asked)
     assert trace.model_bytes == planned.model_bytes == 10_000_000
     assert planned.bytes_per_step == 10_000_000
     # the push-sum weight travels with the model
@@ -173,7 +173,7 @@ def test_a_thousand_ranks_are_simulated_in_no_time(tmp_path: Path) -> None:
 def test_what_needs_more_memory_than_there_is_is_refused_with_the_figure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    (cost,) = plan.costs(Study("virtual", Path(), (trial(ranks=1000),)))
+    (cost,) = plan.estimate_costs(Study("virtual", Path(), (trial(ranks=1000),)))
     assert cost.memory is not None
     assert cost.memory > 1000 * plan.SIMULATED_RANK_BYTES
     there = cost.memory + 1
@@ -213,12 +213,12 @@ def test_the_announced_memory_suffices_and_is_not_far_too_much(
     )
     tracemalloc.start()
     try:
-        simulation.world_of(asked, problem).run(work)
+        simulation.build_world(asked, problem).run(work)
         write_trace(tmp_path, together.shards)
         _, taken = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    announced = ranks * plan.cost(asked).memory_per_rank
+    announced = ranks * plan.estimate_cost(asked).memory_per_rank
     # tracemalloc sees about half: it misses HDF5's memory and allocator overhead
     assert taken < announced < 4 * taken
 
@@ -229,12 +229,12 @@ def test_a_hundred_thousand_ranks_without_models_are_announced_to_fit_16_gib() -
     )
     many = trial("allreduce", ranks=10**5, problem=message, budget=BudgetSpec(steps=20))
     # such runs took 5 to 7 GiB, and a 16 GiB machine has about 12 GiB available
-    assert 7 < (plan.cost(many).memory or 0) / plan.GIB < 12
+    assert 7 < (plan.estimate_cost(many).memory or 0) / plan.GIB < 12
 
 
 def test_the_announced_memory_grows_with_ranks_models_and_records() -> None:
     def memory(**changes: Any) -> int:
-        return plan.cost(trial(**changes)).memory or 0
+        return plan.estimate_cost(trial(**changes)).memory or 0
 
     large = ProblemSpec(
         "quadratic", batch=1, settings={"dimension": 2000, "samples": 2048}
@@ -243,7 +243,7 @@ def test_the_announced_memory_grows_with_ranks_models_and_records() -> None:
     assert memory(ranks=2000) > one + 1000 * plan.SIMULATED_RANK_BYTES
     assert memory(ranks=1000, problem=large) > one + 1000 * 8 * 1980 * 4
     assert memory(ranks=1000, budget=BudgetSpec(seconds=20.0)) > 2 * one
-    assert plan.cost(trial(network=None)).memory is None
+    assert plan.estimate_cost(trial(network=None)).memory is None
 
 
 def test_a_trial_that_cannot_be_run_is_marked_and_the_others_go_on(
@@ -251,7 +251,7 @@ def test_a_trial_that_cannot_be_run_is_marked_and_the_others_go_on(
 ) -> None:
     bad = trial(problem=ProblemSpec("quadratic", batch=4096))
     study = Study("virtual", tmp_path, (bad, trial()))
-    outcome = simulation.simulate_study(study, tmp_path, Silent())
+    outcome = simulation.simulate_study(study, tmp_path, SilentDisplay())
     assert [trial_id(each) for each, _ in outcome.failed] == [trial_id(bad)]
     assert outcome.finished == 1
     assert "samples" in (tmp_path / "virtual" / trial_id(bad) / "ERROR").read_text()

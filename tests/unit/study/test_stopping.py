@@ -13,24 +13,24 @@ MARGIN = 60.0
 
 @pytest.fixture(autouse=True)
 def outside_of_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv(stopping.FILE, raising=False)
+    monkeypatch.delenv(stopping.STOP_VARIABLE, raising=False)
     monkeypatch.delenv(VARIABLES.end, raising=False)
 
 
 def test_outside_of_jobs_nobody_stops() -> None:
-    assert not stopping.expected()
-    assert not stopping.due(MARGIN)
-    with stopping.Watch(MARGIN) as watch:
+    assert not stopping.may_be_stopped()
+    assert not stopping.is_stop_due(MARGIN)
+    with stopping.StopMonitor(MARGIN) as watch:
         assert not watch()
 
 
 def test_a_file_says_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "STOP"
-    monkeypatch.setenv(stopping.FILE, str(file))
-    assert stopping.expected()
-    assert not stopping.due(MARGIN)
+    monkeypatch.setenv(stopping.STOP_VARIABLE, str(file))
+    assert stopping.may_be_stopped()
+    assert not stopping.is_stop_due(MARGIN)
     file.touch()
-    assert stopping.due(MARGIN)
+    assert stopping.is_stop_due(MARGIN)
 
 
 @pytest.mark.parametrize(("left", "due"), [(MARGIN + 20, False), (MARGIN - 20, True)])
@@ -38,23 +38,23 @@ def test_it_is_time_so_many_seconds_before_the_end_of_the_job(
     left: float, due: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(VARIABLES.end, str(int(time.time() + left)))
-    assert stopping.expected()
-    assert stopping.due(MARGIN) is due
+    assert stopping.may_be_stopped()
+    assert stopping.is_stop_due(MARGIN) is due
 
 
 def test_an_end_that_is_no_time_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
     """Slurm reports such values for jobs without a time limit."""
     monkeypatch.setenv(VARIABLES.end, "Unknown")
-    assert not stopping.due(MARGIN)
+    assert not stopping.is_stop_due(MARGIN)
 
 
 def test_a_watch_notices_the_file_by_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "STOP"
-    monkeypatch.setenv(stopping.FILE, str(file))
-    monkeypatch.setattr(stopping, "PERIOD", 0.01)
-    with stopping.Watch(MARGIN) as watch:
+    monkeypatch.setenv(stopping.STOP_VARIABLE, str(file))
+    monkeypatch.setattr(stopping, "POLL_SECONDS", 0.01)
+    with stopping.StopMonitor(MARGIN) as watch:
         assert not watch()
         file.touch()
         until = time.monotonic() + 20

@@ -12,7 +12,7 @@ import pytest
 
 from dsgd_bench.errors import HangError
 from dsgd_bench.study import watchdog
-from dsgd_bench.study.watchdog import Listener, Silence
+from dsgd_bench.study.watchdog import HeartbeatMonitor, StallTimer
 
 
 class Clock:
@@ -29,7 +29,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 def test_silence_lasts_until_the_sign_changes(clock):
-    silence = Silence()
+    silence = StallTimer()
     for second in range(1, 6):
         clock.now = float(second)
         silence("same")
@@ -38,10 +38,10 @@ def test_silence_lasts_until_the_sign_changes(clock):
 
 
 def test_time_in_which_we_ourselves_stood_still_is_nobodys_silence(clock):
-    silence = Silence()
+    silence = StallTimer()
     silence("same")
     clock.now = 3600.0
-    assert silence("same") <= 2 * watchdog.PERIOD
+    assert silence("same") <= 2 * watchdog.POLL_SECONDS
 
 
 def heard(clock, listener, seconds: float) -> None:
@@ -54,8 +54,8 @@ def heard(clock, listener, seconds: float) -> None:
 def test_a_launch_may_be_silent_longer_than_a_rank_but_not_for_ever(clock, tmp_path):
     job = tmp_path / "job"
     job.touch()
-    listener = Listener(20.0, job)
-    heard(clock, listener, 20.0 + watchdog.MARGIN - 1)
+    listener = HeartbeatMonitor(20.0, job)
+    heard(clock, listener, 20.0 + watchdog.MONITOR_MARGIN_SECONDS - 1)
     with pytest.raises(HangError, match="no heartbeat for 30 s"):
         heard(clock, listener, 5.0)
 
@@ -63,7 +63,7 @@ def test_a_launch_may_be_silent_longer_than_a_rank_but_not_for_ever(clock, tmp_p
 def test_a_touched_job_and_a_growing_log_are_signs_of_life(clock, tmp_path):
     job, log = tmp_path / "job", tmp_path / "log"
     job.touch()
-    listener = Listener(5.0, job, log)
+    listener = HeartbeatMonitor(5.0, job, log)
     for turn in range(10):
         heard(clock, listener, 14.0)
         if turn % 2:
@@ -77,15 +77,15 @@ def test_where_the_ranks_have_said_how_they_ended_there_is_little_patience(
 ):
     job = tmp_path / "job"
     job.touch()
-    listener = Listener(1000.0, job, over=lambda: True)
+    listener = HeartbeatMonitor(1000.0, job, has_outcome=lambda: True)
     with pytest.raises(HangError):
-        heard(clock, listener, watchdog.ENDING + 2)
+        heard(clock, listener, watchdog.SHUTDOWN_SECONDS + 2)
 
 
 def test_ranks_that_cannot_touch_the_file_are_given_more_time(clock, tmp_path):
     beat = tmp_path / "beat"
     beat.touch()
-    listener = Listener(5.0, beat, unheard=100.0)
+    listener = HeartbeatMonitor(5.0, beat, initial_timeout=100.0)
     heard(clock, listener, 90.0)
     os.utime(beat, (1, 1))
     heard(clock, listener, 14.0)
@@ -173,7 +173,9 @@ def test_the_watchdog_touches_its_file_while_the_rank_moves_or_not(tmp_path):
     beat.touch()
     os.utime(beat, (1, 1))
     signs = iter(range(1000))
-    with watchdog.Watchdog(0.2, lambda: next(signs), print, "rank 0", beat=beat):
+    with watchdog.Watchdog(
+        0.2, lambda: next(signs), print, "rank 0", heartbeat_file=beat
+    ):
         first = Path(beat).stat().st_mtime_ns
         end = time.monotonic() + 20
         while Path(beat).stat().st_mtime_ns == first and time.monotonic() < end:

@@ -21,16 +21,16 @@ from dsgd_bench.io.trial_folder import (
     CHECKPOINT,
     CHECKPOINT_OLD,
     CHECKPOINT_PART,
-    CLAIM,
     ERROR,
     JOB,
+    LEASE,
     LOCK,
     LOG,
     READY,
     STOPPED,
     TRACE,
-    Outcome,
     TrialFolder,
+    TrialOutcome,
 )
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -114,10 +114,10 @@ def test_what_lies_deep_behind_a_link_is_not_looked_at(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("marks", "state"),
     [
-        ([READY, ERROR], Outcome.FINISHED),
-        ([ERROR, STOPPED], Outcome.FAILED),
-        ([STOPPED], Outcome.STOPPED),
-        ([JOB], Outcome.MISSING),
+        ([READY, ERROR], TrialOutcome.FINISHED),
+        ([ERROR, STOPPED], TrialOutcome.FAILED),
+        ([STOPPED], TrialOutcome.STOPPED),
+        ([JOB], TrialOutcome.MISSING),
     ],
 )
 def test_the_gravest_mark_does_not_hide_that_a_trial_has_finished(
@@ -177,12 +177,12 @@ def test_clearing_removes_what_runs_leave_and_nothing_else(tmp_path: Path) -> No
         ".claim-host-17",
         ".clock-host-17",
         ".probe-17",
-        f"{files.SCRATCH}0123abcd",
+        f"{files.SCRATCH_PREFIX}0123abcd",
     )
     kept = (
         JOB,
         LOCK,
-        CLAIM,
+        LEASE,
         "rank-x.h5",
         "log.txt.old",
         "ready",
@@ -273,7 +273,7 @@ def watched(folder: Path) -> Iterator[list[str]]:
         busy.append(True)
         with suppress(ValueError):
             name = Path(os.fspath(path)).relative_to(folder).as_posix()
-            if not (folder / CLAIM).exists():
+            if not (folder / LEASE).exists():
                 early.append(name)
         busy.clear()
 
@@ -294,7 +294,7 @@ def test_whatever_is_written_into_a_trials_folder_is_written_under_its_claim(
         assert set(early) == {".", "probe"}, "the watch sees what is written"
         early.clear()
         simulate(tmp_path)
-    assert set(early) <= {".", LOCK, CLAIM}
+    assert set(early) <= {".", LOCK, LEASE}
     with watched(folder) as early:
         simulate(tmp_path)
     assert early == [], "finished trials are only looked at"
@@ -303,9 +303,9 @@ def test_whatever_is_written_into_a_trials_folder_is_written_under_its_claim(
 def test_a_claim_that_is_refused_writes_nothing_but_the_lock(tmp_path: Path) -> None:
     folder = made(tmp_path / "trial")
     claim = {"host": "far", "kernel": "another", "process": 1}
-    (folder / CLAIM).write_text(json.dumps(claim))
-    before = {LOCK, CLAIM}
-    with lock.held(folder) as ours:
+    (folder / LEASE).write_text(json.dumps(claim))
+    before = {LOCK, LEASE}
+    with lock.lock_folder(folder) as ours:
         assert not ours
         assert {path.name for path in folder.iterdir()} == before
 
@@ -322,7 +322,7 @@ def test_the_clock_of_the_file_system_is_read_without_a_name(
         return ask(descriptor)
 
     monkeypatch.setattr(lock.os, "fstat", interrupted)
-    assert lock.now_there(tmp_path) > 0
+    assert lock.file_system_time(tmp_path) > 0
     assert not list(tmp_path.iterdir())
 
 
@@ -338,16 +338,16 @@ def test_a_folder_that_goes_between_making_and_claiming_it_is_made_again(
         return opens(path, *words, **more)
 
     monkeypatch.setattr(lock.os, "open", late)
-    with lock.held(folder) as ours:
+    with lock.lock_folder(folder) as ours:
         assert ours
-        assert (folder / CLAIM).exists()
+        assert (folder / LEASE).exists()
 
 
 def test_a_lock_on_a_file_that_is_no_longer_there_is_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The folder is removed and recreated while the lock is being acquired."""
-    folder, original, seen = made(tmp_path / "trial"), lock._flock, list[int]()
+    folder, original, seen = made(tmp_path / "trial"), lock._try_flock, list[int]()
 
     def late(descriptor: int) -> str:
         seen.append(descriptor)
@@ -356,24 +356,24 @@ def test_a_lock_on_a_file_that_is_no_longer_there_is_none(
             made(folder, LOCK)
         return original(descriptor)
 
-    monkeypatch.setattr(lock, "_flock", late)
-    with lock.held(folder) as first, lock.held(folder) as second:
+    monkeypatch.setattr(lock, "_try_flock", late)
+    with lock.lock_folder(folder) as first, lock.lock_folder(folder) as second:
         assert first
         assert not second
     assert len(seen) == 3
 
 
 def test_nobody_gives_back_the_claim_of_another(tmp_path: Path) -> None:
-    with lock.held(tmp_path) as ours:
+    with lock.lock_folder(tmp_path) as ours:
         assert ours
-        (tmp_path / CLAIM).write_text("of one who took us for dead")
-    assert (tmp_path / CLAIM).exists()
+        (tmp_path / LEASE).write_text("of one who took us for dead")
+    assert (tmp_path / LEASE).exists()
 
 
 def test_no_lock_empties_a_foreign_file(tmp_path: Path) -> None:
     (tmp_path / "notes").write_text(NOTES)
     (tmp_path / LOCK).symlink_to("notes")
-    with lock.held(tmp_path):
+    with lock.lock_folder(tmp_path):
         pass
     assert (tmp_path / "notes").read_text() == NOTES
 
@@ -382,17 +382,19 @@ def test_a_process_of_another_container_with_our_number_is_another(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Containers share the host name and kernel, and both number PIDs from 1."""
-    monkeypatch.setattr(lock, "_flock", lambda _: lock.UNKNOWN)
-    with lock.held(tmp_path) as first:
+    monkeypatch.setattr(lock, "_try_flock", lambda _: lock.UNSUPPORTED)
+    with lock.lock_folder(tmp_path) as first:
         assert first
-        monkeypatch.setattr(identity, "namespace", lambda _: "of another container")
-        with lock.held(tmp_path) as second:
+        monkeypatch.setattr(
+            identity, "read_namespace", lambda _: "of another container"
+        )
+        with lock.lock_folder(tmp_path) as second:
             assert not second
 
 
 def share(results: Path, repeats: int) -> tuple[int, int, list[str]]:
     outcome = simulate(results, repeats)
-    return outcome.finished, outcome.elsewhere, [why for _, why in outcome.failed]
+    return outcome.finished, outcome.locked, [why for _, why in outcome.failed]
 
 
 @pytest.mark.slow
@@ -407,7 +409,7 @@ def test_race_one_folder_four_runs_share_a_study_and_each_trial_is_run_once(
     assert sum(finished for finished, *_ in ended) == repeats
     folders = list((tmp_path / "tiny").iterdir())
     assert Counter(TrialFolder(each).outcome for each in folders) == {
-        Outcome.FINISHED: repeats
+        TrialOutcome.FINISHED: repeats
     }
     kept = {READY, JOB, TRACE, LOCK}
     assert {path.name for folder in folders for path in folder.iterdir()} == kept

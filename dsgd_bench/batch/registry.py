@@ -5,13 +5,13 @@ from pathlib import Path
 
 from dsgd_bench.batch.base import BatchSystem
 from dsgd_bench.batch.local.system import LocalQueue
-from dsgd_bench.batch.records import Record
+from dsgd_bench.batch.records import JobRecord
 from dsgd_bench.batch.slurm.system import Slurm
 
 SYSTEMS: dict[str, BatchSystem] = {"slurm": Slurm(), "local": LocalQueue()}
 
 
-def states(found: Mapping[Path, Record]) -> dict[Path, str]:
+def query_states(job_records: Mapping[Path, JobRecord]) -> dict[Path, str]:
     """Query the state of each job from its batch system.
 
     Raises
@@ -19,8 +19,12 @@ def states(found: Mapping[Path, Record]) -> dict[Path, str]:
     LaunchError
         If one of the batch systems is unavailable or does not respond.
     """
-    told: dict[Path, str] = {}
+    job_states: dict[Path, str] = {}
     for name, system in SYSTEMS.items():
-        own = {path: record for path, record in found.items() if record.system == name}
-        told |= system.states(own) if own else {}
-    return told
+        system_records = {
+            path: record
+            for path, record in job_records.items()
+            if record.system == name
+        }
+        job_states |= system.states(system_records) if system_records else {}
+    return job_states

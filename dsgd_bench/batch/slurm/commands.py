@@ -15,27 +15,27 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 
 from dsgd_bench.errors import LaunchError
-from dsgd_bench.io.escape import plain
+from dsgd_bench.io.escape import printable
 
 TIMEOUT_SECONDS = 60.0
 """Timeout for a Slurm command."""
 
-PERIOD = 0.2
+POLL_SECONDS = 0.2
 """Seconds between checks of whether a command without output has exited."""
 
-LIMIT = 16 * 2**20
+MAX_OUTPUT_BYTES = 16 * 2**20
 """Maximum number of bytes kept from each output stream."""
 
-SHOWN = 300
+MAX_QUOTED_CHARACTERS = 300
 """Maximum number of characters of output that are quoted in a message."""
 
-CLUSTERS = "SLURM_CLUSTERS"
+CLUSTERS_VARIABLE = "SLURM_CLUSTERS"
 """Environment variable that selects the cluster for all Slurm commands."""
 
-FILTERS = ("SQUEUE_", "SACCT_", "SCONTROL_")
+FILTER_PREFIXES = ("SQUEUE_", "SACCT_", "SCONTROL_")
 """Prefixes of variables that filter jobs or change the output format."""
 
-OF_A_JOB = (
+JOB_PREFIXES = (
     *("SLURM_JOB", "SLURM_ARRAY", "SLURM_HET", "SLURM_PACK", "SLURM_STEP"),
     *("SLURM_RESTART_COUNT", "SLURM_EXIT_ERROR"),
 )
@@ -44,127 +44,134 @@ OF_A_JOB = (
 ``SLURM_EXIT_ERROR`` is included because it overrides the exit status of a failure.
 """
 
-KEPT = ("SLURM_CONF", CLUSTERS, "SLURM_JWT", "SLURM_SACK")
+KEPT_PREFIXES = ("SLURM_CONF", CLUSTERS_VARIABLE, "SLURM_JWT", "SLURM_SACK")
 """Prefixes of variables that the commands need to reach the Slurm controller."""
 
 
-class UnansweredError(LaunchError):
+class NoResponseError(LaunchError):
     """A command was started, but its result is unknown."""
 
 
-def ask(
-    words: Sequence[str], cluster: str | None = None, without: Collection[str] = ()
+def run_command(
+    command: Sequence[str], cluster: str | None = None, hidden: Collection[str] = ()
 ) -> subprocess.CompletedProcess[str]:
     """Run a Slurm command and return its exit status and output.
 
     Parameters
     ----------
-    words : sequence of str
+    command : sequence of str
         The command and its arguments.
     cluster : str, optional
         The cluster to query, or "" for this host's default. If None, the environment
         selects the cluster.
-    without : collection of str
+    hidden : collection of str
         Further environment variables to remove.
 
     Raises
     ------
     LaunchError
         If there is no such command, or it cannot be started.
-    UnansweredError
-        If it times out or its output exceeds `LIMIT`.
+    NoResponseError
+        If it times out or its output exceeds `MAX_OUTPUT_BYTES`.
     """
-    program = shutil.which(words[0])
+    program = shutil.which(command[0])
     if program is None:
         raise LaunchError(
-            f"{words[0]} is not on the PATH: submit and monitor jobs on a login node "
+            f"{command[0]} is not on the PATH: submit and monitor jobs on a login node "
             "of a Slurm cluster, or use `dsgd-bench run` to run the study here"
         )
     try:
         process = subprocess.Popen(
-            [program, *words[1:]],
+            [program, *command[1:]],
             stdin=subprocess.DEVNULL,  # a wrapper that prompts for input reads EOF
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
-            env=environment(cluster, without),
+            env=sanitized_environment(cluster, hidden),
             start_new_session=True,  # so that a wrapper's children can be killed too
         )
     except OSError as error:
         raise LaunchError(
-            f"{words[0]} cannot be started ({error}): fix the PATH, or try again on a "
+            f"{command[0]} cannot be started ({error}): fix the PATH, or try again on a "
             "login node of the cluster"
         ) from None
     with process:
-        said = _answer(process, words[0])
-    return subprocess.CompletedProcess(words, process.returncode, *said)
+        output = _wait_for_output(process, command[0])
+    return subprocess.CompletedProcess(command, process.returncode, *output)
 
 
-def _answer(process: subprocess.Popen[bytes], name: str) -> list[str]:
+def _wait_for_output(process: subprocess.Popen[bytes], name: str) -> list[str]:
     """Wait for a command to exit and return its stdout and stderr."""
     try:
-        kept = _read(process)
+        streams = _read_pipes(process)
         process.wait(0.0)
     except subprocess.TimeoutExpired:
-        raise UnansweredError(
+        raise NoResponseError(
             f"{name} did not respond within {TIMEOUT_SECONDS:g} s: the batch system "
             "may be down; try again later"
         ) from None
     finally:
         if process.poll() is None:
             os.killpg(process.pid, signal.SIGKILL)
-    if max(map(len, kept)) > LIMIT:
-        raise UnansweredError(
-            f"{name} printed more than {LIMIT} bytes, which is not a valid response: "
+    if max(map(len, streams)) > MAX_OUTPUT_BYTES:
+        raise NoResponseError(
+            f"{name} printed more than {MAX_OUTPUT_BYTES} bytes, which is not a valid response: "
             "run it manually to find the cause"
         )
-    return [bytes(said).decode("utf-8", errors="replace") for said in kept]
+    return [bytes(stream).decode("utf-8", errors="replace") for stream in streams]
 
 
-def _read(process: subprocess.Popen[bytes]) -> list[bytearray]:
-    """Read both pipes, discarding output beyond `LIMIT` so that they never block."""
-    ends = time.monotonic() + TIMEOUT_SECONDS
+def _read_pipes(process: subprocess.Popen[bytes]) -> list[bytearray]:
+    """Read both pipes, discarding output beyond `MAX_OUTPUT_BYTES` so that they never block."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     streams = {process.stdout: bytearray(), process.stderr: bytearray()}
     with selectors.DefaultSelector() as pipes:
         for pipe in filter(None, streams):
             pipes.register(pipe, selectors.EVENT_READ, streams[pipe])
-        while pipes.get_map() and time.monotonic() < ends:
-            ready = pipes.select(PERIOD)
+        while pipes.get_map() and time.monotonic() < deadline:
+            ready = pipes.select(POLL_SECONDS)
             for key, _ in ready:
-                piece = os.read(key.fd, 65536)
-                key.data.extend(piece[: LIMIT + 1 - len(key.data)])
-                if not piece:
+                chunk = os.read(key.fd, 65536)
+                key.data.extend(chunk[: MAX_OUTPUT_BYTES + 1 - len(key.data)])
+                if not chunk:
                     pipes.unregister(key.fileobj)
             if not ready and process.poll() is not None:
                 break  # a leftover child process keeps the pipe open
     with suppress(subprocess.TimeoutExpired):
-        process.wait(max(0.0, ends - time.monotonic()))
+        process.wait(max(0.0, deadline - time.monotonic()))
     return list(streams.values())
 
 
-def environment(
-    cluster: str | None = None, without: Collection[str] = ()
+def sanitized_environment(
+    cluster: str | None = None, hidden: Collection[str] = ()
 ) -> dict[str, str]:
     """Return this process's environment without variables that affect Slurm commands.
 
     A job submitted from inside another would otherwise inherit its nodes and end time.
     """
-    left = (
-        *FILTERS,
-        *OF_A_JOB,
+    removed = (
+        *FILTER_PREFIXES,
+        *JOB_PREFIXES,
         *(("SLURM_",) if os.environ.get("SLURM_JOB_ID") else ()),
     )
-    found = {
+    variables = {
         name: value
         for name, value in os.environ.items()
-        if name not in without and (name.startswith(KEPT) or not name.startswith(left))
+        if name not in hidden
+        and (name.startswith(KEPT_PREFIXES) or not name.startswith(removed))
     }
     if cluster is not None:
-        found.pop(CLUSTERS, None)
-        found |= {CLUSTERS: cluster} if cluster else {}
-    return found
+        variables.pop(CLUSTERS_VARIABLE, None)
+        variables |= {CLUSTERS_VARIABLE: cluster} if cluster else {}
+    return variables
 
 
 def one_line(text: str) -> str:
     """Return a command's output as one escaped and truncated line."""
-    words = "; ".join(plain(line.strip()) for line in text.splitlines() if line.strip())
-    return words if len(words) <= SHOWN else f"{words[:SHOWN]} ..."
+    joined = "; ".join(
+        printable(line.strip()) for line in text.splitlines() if line.strip()
+    )
+    return (
+        joined
+        if len(joined) <= MAX_QUOTED_CHARACTERS
+        else f"{joined[:MAX_QUOTED_CHARACTERS]} ..."
+    )

@@ -21,11 +21,11 @@ from dsgd_bench.host import environment
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study
 
-Simulate: TypeAlias = Callable[[Study, Path, "Silent"], object]
+SimulateFunction: TypeAlias = Callable[[Study, Path, "Silent"], object]
 """A function that simulates all remaining trials of a study."""
 
 
-class Silent:
+class SilentDisplay:
     """A progress display without output, for all processes except the main one."""
 
     def starting(self, *_: object) -> None:
@@ -42,8 +42,8 @@ class Silent:
 
 
 @contextmanager
-def helping(
-    count: int, simulate: Simulate, study: Study, results: Path
+def helper_processes(
+    count: int, simulate: SimulateFunction, study: Study, results: Path
 ) -> Iterator[Callable[[], bool]]:
     """Run `simulate` in `count` helper processes for the duration of the block.
 
@@ -51,28 +51,31 @@ def helping(
     terminated when the block ends, and exit if this process is killed.
     """
     # A forked child would inherit locks held by this process's threads.
-    new = multiprocessing.get_context("spawn")
-    words = simulate, study, results
-    found = [new.Process(target=_help, args=words, daemon=True) for _ in range(count)]
+    context = multiprocessing.get_context("spawn")
+    arguments = simulate, study, results
+    helpers = [
+        context.Process(target=_run_helper, args=arguments, daemon=True)
+        for _ in range(count)
+    ]
     resource_tracker.ensure_running()  # starting it later would unblock SIGINT
     # Helpers inherit the mask, so only this process gets Ctrl-C, once all have started.
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
-        with _without_main():
-            for each in found:
-                each.start()
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
-        yield lambda: any(each.is_alive() for each in found)
+        with _hide_main_module():
+            for helper in helpers:
+                helper.start()
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
+        yield lambda: any(helper.is_alive() for helper in helpers)
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
-        for each in found:
-            if each.pid is not None:
-                each.terminate()
-                each.join()
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
+        for helper in helpers:
+            if helper.pid is not None:
+                helper.terminate()
+                helper.join()
 
 
 @contextmanager
-def _without_main() -> Iterator[None]:
+def _hide_main_module() -> Iterator[None]:
     """Hide ``__main__`` so that spawned processes do not import it.
 
     Otherwise a script without a ``__name__ == "__main__"`` guard would start the
@@ -85,18 +88,18 @@ def _without_main() -> Iterator[None]:
         sys.modules["__main__"] = main
 
 
-def _help(simulate: Simulate, study: Study, results: Path) -> None:
+def _run_helper(simulate: SimulateFunction, study: Study, results: Path) -> None:
     """Simulate the remaining trials; each outcome is recorded in the trial's folder."""
-    threading.Thread(target=_end_with_the_first, daemon=True).start()
+    threading.Thread(target=_exit_with_parent, daemon=True).start()
     environment.limit_threads()
     for trial in study.trials:
         loader.trust(trial.sources)
     with suppress(DsgdError):  # the main process hits the same error and reports it
-        simulate(study, results, Silent())
+        simulate(study, results, SilentDisplay())
 
 
-def _end_with_the_first() -> None:
+def _exit_with_parent() -> None:
     """Exit as soon as the parent process has ended for any reason."""
-    if first := multiprocessing.parent_process():
-        first.join()
+    if parent := multiprocessing.parent_process():
+        parent.join()
         os._exit(1)

@@ -8,23 +8,25 @@ Any other is inconclusive, and the job is then looked up by name.
 import re
 import subprocess
 
-from dsgd_bench.batch.base import Answer
-from dsgd_bench.batch.slurm.calls import one_line
+from dsgd_bench.batch.base import SubmitResponse
+from dsgd_bench.batch.slurm.commands import one_line
 
-NUMBER = re.compile(r"^[ \t]*([1-9][0-9]{0,9})(?:;([\w.-]+))?[ \t\r]*$", re.M | re.A)
+PARSABLE_JOB_ID = re.compile(
+    r"^[ \t]*([1-9][0-9]{0,9})(?:;([\w.-]+))?[ \t\r]*$", re.M | re.A
+)
 """Output line of ``sbatch --parsable``: the job id and, optionally, the cluster."""
 
-SENTENCE = re.compile(
+SUBMITTED_MESSAGE = re.compile(
     r"Submitted batch job ([1-9][0-9]{0,9})\b(?: on cluster ([\w.-]*\w))?", re.A
 )
 """Output of sbatch without ``--parsable``, which some wrappers print regardless."""
 
-REFUSAL = re.compile(
+REJECTION_PHRASES = re.compile(
     r"\berror\b|unrecognized option|invalid|denied|not (allowed|permitted)", re.I
 )
 """Phrases of which one must occur for a failure to count as a rejection."""
 
-LOST = re.compile(
+INCONCLUSIVE_PHRASES = re.compile(
     r"timed? ?-?out|zero bytes|unexpected message|(send|receive|shutdown) failure"
     r"|connection (reset|closed|aborted|timed)|broken pipe|temporarily|interrupted",
     re.I,
@@ -47,30 +49,32 @@ REMEDIES = {
 """Keyword in sbatch's error message -> remedy; the first match is used."""
 
 
-def read(said: subprocess.CompletedProcess[str]) -> Answer:
+def classify(process: subprocess.CompletedProcess[str]) -> SubmitResponse:
     """Interpret the exit status and output of sbatch."""
-    everything = f"{said.stdout}\n{said.stderr}"
-    found = set(SENTENCE.findall(everything)) or set(NUMBER.findall(said.stdout))
-    numbers = sorted({job for job, _ in found})
-    if said.returncode == 0 and len(numbers) == 1:
-        return Answer(numbers[0], cluster=max(cluster for _, cluster in found))
-    words = one_line(said.stderr) or one_line(said.stdout)
-    if (
-        said.returncode > 0
-        and not numbers
-        and REFUSAL.search(everything)
-        and not LOST.search(everything)
-    ):
-        return Answer(refused=f"{words}; {_remedy(words)}")
-    ended = (
-        f"sbatch exited with status {said.returncode} and printed {words or 'nothing'}"
+    output = f"{process.stdout}\n{process.stderr}"
+    matches = set(SUBMITTED_MESSAGE.findall(output)) or set(
+        PARSABLE_JOB_ID.findall(process.stdout)
     )
-    told = f", with the job id {' or '.join(numbers)}" if numbers else ""
-    return Answer(unclear=ended + told)
+    job_ids = sorted({job for job, _ in matches})
+    if process.returncode == 0 and len(job_ids) == 1:
+        return SubmitResponse(
+            job_ids[0], cluster=max(cluster for _, cluster in matches)
+        )
+    message = one_line(process.stderr) or one_line(process.stdout)
+    if (
+        process.returncode > 0
+        and not job_ids
+        and REJECTION_PHRASES.search(output)
+        and not INCONCLUSIVE_PHRASES.search(output)
+    ):
+        return SubmitResponse(rejected=f"{message}; {_remedy(message)}")
+    summary = f"sbatch exited with status {process.returncode} and printed {message or 'nothing'}"
+    mention = f", with the job id {' or '.join(job_ids)}" if job_ids else ""
+    return SubmitResponse(inconclusive=summary + mention)
 
 
-def _remedy(words: str) -> str:
+def _remedy(message: str) -> str:
     return next(
-        (what for key, what in REMEDIES.items() if key in words.lower()),
+        (remedy for key, remedy in REMEDIES.items() if key in message.lower()),
         "check the machine file",
     )
