@@ -176,9 +176,9 @@ def as_rank(size: int, reports: Path, words: list[str]) -> int:
         from dsgd_bench.host import environment
 
         print(
-            f"launched {size} ranks, but this one sees {world.size}: the launcher does "
-            f"not belong to the MPI library {environment.libmpi_path()}; take the mpiexec "
-            "of that library",
+            f"launched {size} ranks, but this one sees {world.size}: the launcher "
+            f"does not belong to the MPI library {environment.libmpi_path()}; take "
+            "the mpiexec of that library",
             file=sys.stderr,
         )
         return 2

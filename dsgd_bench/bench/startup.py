@@ -133,7 +133,7 @@ def _measure(size: int, options: StartupOptions) -> Found:
 
 
 class _Timer:
-    """`runner.StudyDisplay` that times each trial, and the import-only baseline before it.
+    """`StudyDisplay` that times each trial, and the import-only baseline before it.
 
     Parameters
     ----------

@@ -93,8 +93,8 @@ def links(fabric: "MpiFabric", options: LinkOptions) -> None:
         "Sizes": ", ".join(map(short, options.sizes)),
         "Iterations": f"{options.iterations} per pattern, interleaved; warm-up "
         f"{options.warm_up}; the slowest rank is reported",
-        "Links": f"{HostLinks(tuple(hosts), machine.links.rate, machine.links.hosts).label}"
-        " per direction, from the machine file"
+        "Links": HostLinks(tuple(hosts), machine.links.rate, machine.links.hosts).label
+        + " per direction, from the machine file"
         if machine.links.rate
         else "bandwidth measured with one message, per direction and rank",
         **{name: form.summary for name, form in TRAFFIC_PATTERNS.items()},

@@ -87,7 +87,7 @@ def _read_edges(lines: list[str], name: str) -> list[InputRow]:
         lines = [PANDAS_HEADERS.get(lines[0], lines[0]), *lines[1:]]
     header = user_table.find_header(lines, EDGE_LAYOUT)
     # A comment such as "# to from" does not reorder the columns.
-    if header is None or lines[header.at].lstrip().startswith("#"):
+    if header is None or lines[header.line_index].lstrip().startswith("#"):
         records = list(_parse_headerless(lines, name))
     else:
         records = user_table.data_rows(lines, header, EDGE_LAYOUT)

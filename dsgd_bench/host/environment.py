@@ -86,9 +86,9 @@ def read_integer(name: str, variables: Mapping[str, str] | None = None) -> int |
     minimum = MINIMUM_VALUES.get(name, 0)
     if not INTEGER_PATTERN.fullmatch(text) or int(text) < minimum:
         raise ConfigError(
-            f"the environment variable {name} is {quote_value(text)} but must be an integer "
-            f"of at least {minimum}; it is normally set by a launcher or a batch "
-            "system: unset it"
+            f"the environment variable {name} is {quote_value(text)} but must be an "
+            f"integer of at least {minimum}; it is normally set by a launcher or a "
+            "batch system: unset it"
         )
     return int(text)
 

@@ -270,7 +270,7 @@ def matching_bugs(facts: MpiJobFacts) -> list[str]:
 def bugs_of_running_job(
     description: Mapping[str, Any], libmpi: str | None
 ) -> list[str]:
-    """Return the `matching_bugs` bugs for the MPI job that this process belongs to.
+    """Return the `matching_bugs` for the MPI job that this process belongs to.
 
     Parameters
     ----------
@@ -296,7 +296,7 @@ def bugs_of_running_job(
 def bugs_of_planned_job(
     ranks: int, nodes: int, variables: Mapping[str, str]
 ) -> list[str]:
-    """Return the `matching_bugs` bugs for a planned job that uses the installed MPI wheel.
+    """Return the `matching_bugs` for a planned job that uses the installed MPI wheel.
 
     This serves planning and submission, which do not load MPI. The result is empty
     unless exactly one wheel provides an MPI library.

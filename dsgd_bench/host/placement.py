@@ -52,7 +52,7 @@ class LocalPlacement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RankPlacement(LocalPlacement, frozen=True, kw_only=True):
-    """The placement of one rank relative to the others, as computed by `combine_placements`.
+    """The placement of one rank relative to the others, from `combine_placements`.
 
     Attributes
     ----------

@@ -246,7 +246,7 @@ def flatten_settings(machine: msgspec.Struct) -> dict[str, Any]:
 
 
 def format_setting(key: str, flat: Mapping[str, Any]) -> str:
-    """Format one entry of `flatten_settings` as a single line, redacting possible secrets."""
+    """Format one entry of `flatten_settings` as one line, with secrets redacted."""
     if key not in flat:
         return UNSET
     if SECRET_NAME.search(key):
@@ -255,7 +255,7 @@ def format_setting(key: str, flat: Mapping[str, Any]) -> str:
 
 
 def format_settings(machine: msgspec.Struct) -> dict[str, str]:
-    """Return all `flatten_settings` of a machine file, each formatted by `format_setting`."""
+    """Return all settings of a machine file, each formatted by `format_setting`."""
     flat = flatten_settings(machine)
     return {printable(key): format_setting(key, flat) for key in flat}
 

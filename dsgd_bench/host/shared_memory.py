@@ -126,7 +126,7 @@ def register_rank(folder: Path = SHM) -> None:
 
 
 def update_record(folder: Path = SHM, *, ended: bool = False) -> None:
-    """Update this rank's record with its mapped files, if `register_rank` has created one."""
+    """Update this rank's record with its mapped files, if the rank is registered."""
     if _record_path(os.getpid(), folder).exists():
         _write_record(sorted(_mapped_files(os.getpid(), folder)), folder, ended=ended)
 

@@ -185,8 +185,8 @@ def disk_full_message(error: BaseException, path: Path | None = None) -> str:
         return ""
     target = path or error.filename or "a file"
     return (
-        f"cannot write {target} ({os.strerror(error.errno)}): free some space there, or "
-        "choose another --results folder"
+        f"cannot write {target} ({os.strerror(error.errno)}): free some space there, "
+        "or choose another --results folder"
     )
 
 

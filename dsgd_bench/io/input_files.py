@@ -37,7 +37,7 @@ class TooManyFilesError(OSError):
 
 
 def redirect(copies: Mapping[str, str]) -> None:
-    """Make `apply_redirects` map each key of `copies` to its value, until the next call."""
+    """Set the mapping that `apply_redirects` uses until the next call."""
     _copies.clear()
     _copies.update(copies)
 

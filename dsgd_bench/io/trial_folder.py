@@ -34,7 +34,7 @@ RUN_FILE_PATTERN = re.compile(
     r"log\.txt|(\.?trace(-\d+)?|rank-\d{4,})\.h5"
     rf"|\.(claim-.*|clock-.*|probe)-\d+|{re.escape(files.SCRATCH_PREFIX)}[0-9a-f]+"
 )
-"""Pattern of the files that a run leaves in a trial's folder, except `MARKER_FILES` and `JOB`.
+"""Pattern of the files that a run leaves in a trial's folder, except markers and `JOB`.
 Names that contain a PID or start with a dot are temporary files."""
 
 

@@ -276,8 +276,9 @@ def data_rows(
     for line, text, cells in table_rows:
         if any(cells[len(header.names) :]):
             raise ConfigError(
-                f'has "{text[:MAX_QUOTED_CHARACTERS]}" at line {line}, with more cells than the '
-                "header: write one value per column, and numbers with a decimal point"
+                f'has "{text[:MAX_QUOTED_CHARACTERS]}" at line {line}, with more '
+                "cells than the header: write one value per column, and numbers with "
+                "a decimal point"
             )
         padded = cells + [""] * (needed - len(cells))
         ordered = ["" if index is None else padded[index] for index in indices]
@@ -291,15 +292,17 @@ def _check_header(
     for name in (header.names[index] for index in indices if index is not None):
         if header.names.count(name) > 1:
             raise ConfigError(
-                f"has two columns named {name} at line {header.line_index + 1}: remove one"
+                f"has two columns named {name} at line {header.line_index + 1}: "
+                "remove one"
             )
     for number, line in enumerate(lines[: header.line_index], start=1):
         if not is_comment(line, header.separator):
             cells = [cell for cell in split_cells(line, header.separator) if cell]
             if len(cells) > 1 and (is_number(cells[0]) and is_number(cells[-1])):
                 raise ConfigError(
-                    f'has the data "{line[:MAX_QUOTED_CHARACTERS]}" at line {number}, above its '
-                    f"header at line {header.line_index + 1}: move the header to the top"
+                    f'has the data "{line[:MAX_QUOTED_CHARACTERS]}" at line {number}, '
+                    f"above its header at line {header.line_index + 1}: move the "
+                    "header to the top"
                 )
 
 
@@ -319,9 +322,9 @@ def _check_unused(
             for cell in row.cells[index : index + 1]
         ):
             raise ConfigError(
-                f'has a column "{name[:MAX_QUOTED_CHARACTERS]}" at line {header.line_index + 1} and no column '
-                f"{missing.names[0]}: rename it if it holds {missing.expected}, or "
-                "remove it"
+                f'has a column "{name[:MAX_QUOTED_CHARACTERS]}" at line '
+                f"{header.line_index + 1} and no column {missing.names[0]}: rename it "
+                f"if it holds {missing.expected}, or remove it"
             )
 
 

@@ -145,7 +145,8 @@ def decode(content: bytes) -> str:
         before = error.object[: error.start].decode("utf-8", errors="replace")
         byte = error.object[error.start]
         raise ConfigError(
-            f"is not UTF-8 at {_format_position(before)} (byte 0x{byte:02x}): save it as UTF-8"
+            f"is not UTF-8 at {_format_position(before)} (byte 0x{byte:02x}): save it "
+            "as UTF-8"
         ) from None
     before, nul, _ = text.partition("\0")
     if nul and (binary := _binary_type(content)):
@@ -185,8 +186,8 @@ def parse_toml(text: str) -> dict[str, Any]:
         raise ConfigError(f"is not TOML: {error}{_toml_hint(text, error)}") from None
     except ValueError:  # Python's limit on the digits of an integer
         raise ConfigError(
-            f"has a number with thousands of digits{_locate_match(LONG_NUMBER, text)}: use "
-            "fewer than 20"
+            "has a number with thousands of "
+            f"digits{_locate_match(LONG_NUMBER, text)}: use fewer than 20"
         ) from None
     except RecursionError:
         raise _nesting_error(_locate_match(DEEP_NESTING, text)) from None
@@ -240,7 +241,8 @@ def check_nesting(table: dict[str, Any]) -> dict[str, Any]:
 
 def _nesting_error(where: str) -> ConfigError:
     return ConfigError(
-        f"has values nested more than {MAX_DEPTH} levels deep{where}: reduce the nesting"
+        f"has values nested more than {MAX_DEPTH} levels deep{where}: reduce the "
+        "nesting"
     )
 
 

@@ -31,6 +31,7 @@ def permit_plugins(trace: Trace, *, run_plugins: bool) -> None:
         if not run_plugins:
             raise ConfigError(
                 f"replaying {trace.path} executes the plug-in {name} "
-                f"({printable(source.place)}): pass --run-plugins if you trust its author"
+                f"({printable(source.place)}): pass --run-plugins if you trust its "
+                "author"
             )
         loader.trust({digest: source})

@@ -11,7 +11,7 @@ from dsgd_bench.spec.strict import exact
 from dsgd_bench.spec.table_layouts import FACTOR, LARGEST_FACTOR, RANK, SECONDS
 from dsgd_bench.spec.trial import SlowdownSpec
 
-UNBOUNDED_SECONDS = replace(SECONDS, most=inf)
+UNBOUNDED_SECONDS = replace(SECONDS, maximum=inf)
 """Stored trials may have Unix timestamps, which are rejected only in a study."""
 
 

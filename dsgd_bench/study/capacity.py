@@ -66,7 +66,8 @@ def shared_memory_warning(ranks: int, model_bytes: int = 0, folder: Path = SHM) 
     )
     if free is None or free >= needed:
         return ""
-    return f"{ranks} ranks on one host {shared_memory.shortage_message(needed, free, folder)}"
+    shortage = shared_memory.shortage_message(needed, free, folder)
+    return f"{ranks} ranks on one host {shortage}"
 
 
 def indicates_full_shared_memory(status: int, output: Iterable[str]) -> bool:

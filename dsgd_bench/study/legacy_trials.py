@@ -65,8 +65,9 @@ def move_to_superseded(
         )
     if unselected:
         printing.print_stderr(
-            f"legacy trials in {study_folder} that this command does not select: {unselected}; "
-            f"rerun them with their own settings, or move them to {study_folder / SUPERSEDED}"
+            f"legacy trials in {study_folder} that this command does not select: "
+            f"{unselected}; rerun them with their own settings, or move them to "
+            f"{study_folder / SUPERSEDED}"
         )
     return set(moved) & set(map(trial_id, study.trials))
 

@@ -21,7 +21,7 @@ from dsgd_bench.host import environment
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study
 
-SimulateFunction: TypeAlias = Callable[[Study, Path, "Silent"], object]
+SimulateFunction: TypeAlias = Callable[[Study, Path, "SilentDisplay"], object]
 """A function that simulates all remaining trials of a study."""
 
 

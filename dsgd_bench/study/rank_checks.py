@@ -31,10 +31,10 @@ def check_links(machine: Machine, names: Sequence[str]) -> None:
     ]
     if unmatched := identity.unmatched_names(machine.links.hosts, job_hosts):
         raise ConfigError(
-            f"links.hosts in the machine file lists {_join_names(unmatched)}, but the ranks "
-            f"of this trial run on {_join_names(dict.fromkeys(names))}: use these host "
-            "names (case is ignored, and host1 matches host1.any.domain), or remove "
-            "the entry"
+            f"links.hosts in the machine file lists {_join_names(unmatched)}, but the "
+            f"ranks of this trial run on {_join_names(dict.fromkeys(names))}: use "
+            "these host names (case is ignored, and host1 matches host1.any.domain), "
+            "or remove the entry"
         )
 
 

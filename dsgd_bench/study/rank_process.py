@@ -198,7 +198,7 @@ def watch_trial(
     folder: TrialFolder | None,
     seconds: float,
 ) -> Iterator[None]:
-    """Switch `watchdog` to a trial that runs on `trial_fabric` for the duration of the block.
+    """Switch `watchdog` to a trial that runs on `trial_fabric`, until the block ends.
 
     All ranks of the job call this. Ranks outside the trial wait without a timeout.
     """
@@ -414,7 +414,7 @@ def print_evaluation_progress(done: int, total: int) -> None:
 
 
 def parse_evaluation_progress(line: str) -> tuple[int, int] | None:
-    """Parse a line printed by `print_evaluation_progress`; return None for any other line."""
+    """Parse a line from `print_evaluation_progress`; return None for other lines."""
     match = re.fullmatch(
         rf"{MESSAGE_PREFIX}{EVALUATION_PREFIX}(\d{{1,9}}) of (\d{{1,9}})", line
     )

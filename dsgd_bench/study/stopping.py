@@ -74,9 +74,9 @@ def check_job_not_ended() -> None:
         when = ""
     name = job_env.job_variables().end
     raise ConfigError(
-        f"the environment variable {name} is {end_time}{when}, which is in the past, so "
-        f"no trial would start: it was set by a job that has ended; unset {name}, or "
-        "start a new job"
+        f"the environment variable {name} is {end_time}{when}, which is in the past, "
+        f"so no trial would start: it was set by a job that has ended; unset {name}, "
+        "or start a new job"
     )
 
 

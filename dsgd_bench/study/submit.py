@@ -161,7 +161,7 @@ def _trials_in_state(
     job_states: dict[Path, str],
     predicate: Callable[[str], bool],
 ) -> set[str]:
-    """Return the trial ids of all jobs whose state satisfies the predicate `predicate`."""
+    """Return the trial ids of all jobs whose state satisfies `predicate`."""
     return {
         trial
         for folder, record in job_records.items()
@@ -349,7 +349,8 @@ def _submit_job(
     raise LaunchError(
         f"it is unclear whether {system.name} has accepted the job {folder.name}, so "
         f"it may be queued, and its {len(record.trials)} trials will not be "
-        f"resubmitted: {response.inconclusive}; {system.lookup_instructions(folder, record)}"
+        f"resubmitted: {response.inconclusive}; "
+        f"{system.lookup_instructions(folder, record)}"
     )
 
 

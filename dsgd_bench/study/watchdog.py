@@ -32,10 +32,10 @@ MIN_STARTUP_SECONDS = 10.0
 oversubscribed machines however short a step is."""
 
 MONITOR_MARGIN_SECONDS = 10.0
-"""Extra seconds in the `HeartbeatMonitor` timeout, so that a rank's watchdog fires first."""
+"""Added to the `HeartbeatMonitor` timeout, so that a rank's watchdog fires first."""
 
 MIN_RANK_TIMEOUT_SECONDS = 5.0
-"""Minimum rank timeout that `HeartbeatMonitor` assumes before it adds `MONITOR_MARGIN_SECONDS`."""
+"""Minimum rank timeout that `HeartbeatMonitor` assumes before it adds the margin."""
 
 SHUTDOWN_SECONDS = 7.0
 """Heartbeat timeout in seconds once the ranks have recorded the trial's outcome."""

@@ -22,12 +22,12 @@ from dsgd_bench.io import files, printing
 from dsgd_bench.spec.batch import LocalSpec
 
 OUTCOME_FILE = "ended.txt"
-"""File in the folder of an ended job, which contains one of the outcomes in `OUTCOMES`."""
+"""File in the folder of an ended job, which contains one of `OUTCOMES`."""
 
 COMPLETED, FAILED, CANCELLED = "completed", "failed", "cancelled"
 REQUEUED_OUTCOMES = STOPPED, TIMEOUT = "stopped", "timeout"
 OUTCOMES = (COMPLETED, FAILED, CANCELLED, *REQUEUED_OUTCOMES)
-"""Possible outcomes of a job script; those in `REQUEUED_OUTCOMES` cause the job to be requeued."""
+"""Possible outcomes of a job script; after `REQUEUED_OUTCOMES`, the job is requeued."""
 
 EXIT_STOPPED = 75
 """Exit status of a script whose trials were stopped and can be resumed."""

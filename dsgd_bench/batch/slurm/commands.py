@@ -91,8 +91,8 @@ def run_command(
         )
     except OSError as error:
         raise LaunchError(
-            f"{command[0]} cannot be started ({error}): fix the PATH, or try again on a "
-            "login node of the cluster"
+            f"{command[0]} cannot be started ({error}): fix the PATH, or try again on "
+            "a login node of the cluster"
         ) from None
     with process:
         output = _wait_for_output(process, command[0])
@@ -114,14 +114,14 @@ def _wait_for_output(process: subprocess.Popen[bytes], name: str) -> list[str]:
             os.killpg(process.pid, signal.SIGKILL)
     if max(map(len, streams)) > MAX_OUTPUT_BYTES:
         raise NoResponseError(
-            f"{name} printed more than {MAX_OUTPUT_BYTES} bytes, which is not a valid response: "
-            "run it manually to find the cause"
+            f"{name} printed more than {MAX_OUTPUT_BYTES} bytes, which is not a valid "
+            "response: run it manually to find the cause"
         )
     return [bytes(stream).decode("utf-8", errors="replace") for stream in streams]
 
 
 def _read_pipes(process: subprocess.Popen[bytes]) -> list[bytearray]:
-    """Read both pipes, discarding output beyond `MAX_OUTPUT_BYTES` so that they never block."""
+    """Read both pipes, discarding excess output so that they never block."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
     streams = {process.stdout: bytearray(), process.stderr: bytearray()}
     with selectors.DefaultSelector() as pipes:

@@ -101,8 +101,8 @@ def check(arguments: Iterable[str]) -> None:
     for argument in arguments:
         if advice := RESERVED_OPTIONS.get(_full_name(argument)):
             raise ConfigError(
-                f"slurm.options contains {argument}, which the job script already sets: "
-                f"{advice}; remove the option"
+                f"slurm.options contains {argument}, which the job script already "
+                f"sets: {advice}; remove the option"
             )
         if reason := _why_forbidden(argument):
             raise ConfigError(

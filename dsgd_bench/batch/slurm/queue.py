@@ -40,7 +40,7 @@ class SlurmJobLine(NamedTuple):
 
 
 def query_records(job_records: Mapping[Path, JobRecord]) -> dict[Path, str]:
-    """Return each job's state from `query_job_states.combine_states`, or `UNCONFIRMED` if unconfirmed.
+    """Return each job's state from `combine_states`, or `UNCONFIRMED`.
 
     Parameters
     ----------
@@ -151,8 +151,8 @@ def _squeue(cluster: str) -> list[SlurmJobLine]:
     )
     if process.returncode:
         raise LaunchError(
-            f"squeue failed: {one_line(process.stderr) or 'no reason given'}; fix that, "
-            "then try again: nothing was changed"
+            f"squeue failed: {one_line(process.stderr) or 'no reason given'}; fix "
+            "that, then try again: nothing was changed"
         )
     lines = _parse_job_lines(process.stdout)
     if not lines and (output := one_line(CLUSTER_HEADER.sub("", process.stdout))):

@@ -68,7 +68,8 @@ def classify(process: subprocess.CompletedProcess[str]) -> SubmitResponse:
         and not INCONCLUSIVE_PHRASES.search(output)
     ):
         return SubmitResponse(rejected=f"{message}; {_remedy(message)}")
-    summary = f"sbatch exited with status {process.returncode} and printed {message or 'nothing'}"
+    printed = message or "nothing"
+    summary = f"sbatch exited with status {process.returncode} and printed {printed}"
     mention = f", with the job id {' or '.join(job_ids)}" if job_ids else ""
     return SubmitResponse(inconclusive=summary + mention)
 

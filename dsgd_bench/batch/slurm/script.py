@@ -73,7 +73,7 @@ def _check_sbatch_value(text: str, subject: str) -> str:
     """
     if any(character in text for character in UNSAFE_CHARACTERS):
         raise ConfigError(
-            f"{subject}, {text!r}, cannot be used on an #SBATCH line: rename it without "
-            "quotes and backslashes"
+            f"{subject}, {text!r}, cannot be used on an #SBATCH line: rename it "
+            "without quotes and backslashes"
         )
     return text

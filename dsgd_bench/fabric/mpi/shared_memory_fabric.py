@@ -109,7 +109,8 @@ def _check_free_memory(fabric: Fabric, node: MPI.Intracomm, model_bytes: int) ->
     )
     shortage = ""
     if available is not None and available < needed:
-        shortage = f"{node.size} ranks on one node {shared_memory.shortage_message(needed, available)}"
+        details = shared_memory.shortage_message(needed, available)
+        shortage = f"{node.size} ranks on one node {details}"
     return next(filter(None, fabric.gather(shortage)), "")
 
 

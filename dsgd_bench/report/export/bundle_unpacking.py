@@ -80,8 +80,8 @@ def unpack(bundle: Path, folder: Path, max_bytes: int | None = None) -> int:
                 "free some space there, or set TMPDIR"
             ) from None
         raise TraceError(
-            f"{bundle} is not a complete bundle ({printable(str(error))[:200]}): copy it "
-            "again, or create one with dsgd-bench bundle"
+            f"{bundle} is not a complete bundle ({printable(str(error))[:200]}): copy "
+            "it again, or create one with dsgd-bench bundle"
         ) from None
     return count
 

@@ -169,7 +169,7 @@ class PublishingPolicy:
         return dict(published)
 
     def machine_setting(self, key: str, text: str) -> str:
-        """Return the published form of one value of `host.provenance.format_settings`."""
+        """Return the published form of one value of `provenance.format_settings`."""
         if _is_listed(key, self._machine_keys):
             return self.text(text)
         try:

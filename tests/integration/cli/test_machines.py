@@ -185,7 +185,7 @@ from dsgd_bench.host import shared_memory
 how, *command = sys.argv[1:]
 
 def ranks():
-    return sorted(Path("/dev/shm").glob(shared_memory.NOTE + "*"))
+    return sorted(Path("/dev/shm").glob(shared_memory.RECORD_PREFIX + "*"))
 
 run = subprocess.Popen(command, stdout=subprocess.DEVNULL,
     preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL))
@@ -198,7 +198,7 @@ else:
     sys.exit("the ranks never came")
 before = sorted(os.listdir("/dev/shm"))
 noted = "".join(p.name + p.read_text() for p in ranks())
-first = int(ranks()[0].name.removeprefix(shared_memory.NOTE))
+first = int(ranks()[0].name.removeprefix(shared_memory.RECORD_PREFIX))
 if how == "rank":
     os.kill(first, signal.SIGKILL)
 elif how == "launcher":
@@ -208,10 +208,10 @@ else:
     os.kill(run.pid, signal.SIGKILL if how == "run" else signal.SIGINT)
 run.wait()
 if how == "run":  # it could remove nothing: whoever comes next does
-    notes = lambda: shared_memory._notes(Path("/dev/shm"))
-    while any(shared_memory._lives(note) for _, note in notes()):
+    notes = lambda: shared_memory._read_records(Path("/dev/shm"))
+    while any(shared_memory._is_rank_running(note) for _, note in notes()):
         time.sleep(0.05)
-    shared_memory.sweep()
+    shared_memory.remove_leftovers()
 after = sorted(os.listdir("/dev/shm"))
 if not shared_memory.sees_all_processes():  # a container keeps what no note names
     after = [name for name in after if name in noted]
@@ -253,8 +253,10 @@ from dsgd_bench.host import processes, shared_memory
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import launch
 two = 2, Machine(), sys.executable
-sweep, shared_memory.sweep = shared_memory.sweep, list  # not before we have looked
-processes.run(launch.starter(*two) + sys.argv[1:], launch.variables(*two), Path("log"))
+sweep = shared_memory.remove_leftovers
+shared_memory.remove_leftovers = list  # keep the files until they have been listed
+command = launch.launcher_command(*two) + sys.argv[1:]
+processes.run(command, launch.launcher_environment(*two), Path("log"))
 empty = [path for path in shared_memory.SHM.iterdir() if not path.stat().st_size]
 sweep()
 print(len(empty), "unfinished ->", os.listdir(shared_memory.SHM))

@@ -201,4 +201,4 @@ def test_only_one_function_makes_a_number_of_the_environment(path):
         for function in functions(path)
         if READS & set(names(function)) and TURNS & set(calls(function))
     }
-    assert found <= MAY, "read it with environment.number"
+    assert found <= MAY, "read it with environment.read_integer"

@@ -59,8 +59,8 @@ def test_machines_of_one_name_are_two_nodes_and_share_no_core():
     known = [HostIdentity("node", "1")] * 2 + [HostIdentity("node", "2")] * 2
     names = identity.unique_names(known)
     places = combine_placements(
-        [place(name, host.kernel) for name, host in zip(names, known)]
-    )  # noqa: B905
+        [place(name, host.kernel) for name, host in zip(names, known, strict=True)]
+    )
     assert [p.node for p in places] == [0, 0, 1, 1]
     assert [p.node_rank for p in places] == [0, 1, 0, 1]
     assert not any(p.shares for p in places)

@@ -26,14 +26,14 @@ import mmap, os, sys, time
 from pathlib import Path
 from dsgd_bench.host import shared_memory
 folder, stage = Path(sys.argv[1]), sys.argv[2]
-shared_memory.begin(folder)
+shared_memory.register_rank(folder)
 if stage == "allocating":
-    shared_memory.record(folder)
+    shared_memory.update_record(folder)
 file = folder / (sys.argv[3:] or ["mpich_shm_ours_0"])[0]
 file.write_bytes(bytes(4096))
 memory = mmap.mmap(os.open(file, os.O_RDWR), 4096)
 if stage == "recorded":
-    shared_memory.record(folder)
+    shared_memory.update_record(folder)
 print("up", flush=True)
 time.sleep(60)
 """
@@ -122,7 +122,7 @@ import resource, signal
 signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
 for limit in resource.RLIMIT_CORE, resource.RLIMIT_FSIZE:
     resource.setrlimit(limit, (0, 0))
-shared_memory.record(folder)
+shared_memory.update_record(folder)
 """
     code = RANK.replace("time.sleep(60)", killed_by_writing)
     with start(shm, "recorded", code=code) as rank:

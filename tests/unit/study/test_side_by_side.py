@@ -75,12 +75,12 @@ os.environ["FIRST"] = str(os.getpid())
 sys.path.insert(0, os.getcwd())  # which PYTHONSAFEPATH leaves out
 import work
 from dsgd_bench.config import read_study
-from dsgd_bench.study.process_pool import helping
+from dsgd_bench.study.process_pool import helper_processes
 
 # a shell that runs tests in the background lets them ignore interrupts
 signal.signal(signal.SIGINT, signal.default_int_handler)
 try:
-    with helping(1, work.simulate, read_study("smoke"), Path()):
+    with helper_processes(1, work.simulate, read_study("smoke"), Path()):
         try:
             time.sleep(60)
         finally:

@@ -127,7 +127,7 @@ def test_a_rank_in_which_no_thread_of_python_runs_is_ended_too():
         """
         import ctypes
         from dsgd_bench.study import watchdog
-        watchdog.LAST_RESORT = 0.5
+        watchdog.LAST_RESORT_SECONDS = 0.5
         with watchdog.Watchdog(0.4, lambda: 0, print, "rank 3"):
             ctypes.PyDLL(None).sleep(60)
         """
@@ -142,11 +142,11 @@ def test_a_rank_that_others_listen_to_is_not_ended_for_having_been_stopped():
         """
         import os, signal, subprocess, time
         from dsgd_bench.study import watchdog
-        watchdog.LAST_RESORT = 0.1
+        watchdog.LAST_RESORT_SECONDS = 0.1
         signs = iter(range(10**6))
         with watchdog.Watchdog(0.4, lambda: next(signs), print, "rank 3") as dog:
             dog.last_resort = False
-            dog.follow(0.4, lambda: next(signs), print, "rank 3")
+            dog.reconfigure(0.4, lambda: next(signs), print, "rank 3")
             subprocess.Popen(["sh", "-c", f"sleep 1.5; kill -CONT {os.getpid()}"])
             os.kill(os.getpid(), signal.SIGSTOP)
             time.sleep(0.5)
@@ -161,7 +161,7 @@ def test_a_process_that_hangs_at_its_very_end_is_ended_by_the_system():
         """
         import ctypes, faulthandler
         from dsgd_bench.study import watchdog
-        watchdog.end_within(0.5)
+        watchdog.kill_after(0.5)
         ctypes.PyDLL(None).sleep(60)
         """
     )
