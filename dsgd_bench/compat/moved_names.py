@@ -896,7 +896,7 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "fabric.base": {
         "ANY": "ANY_WORD",
-        "Helper": "BackgroundWorker",
+        "Helper": "BackgroundThread",
         "Resource": "CollectiveResource",
         "ends_well": "can_close_collectively",
     },
@@ -1010,7 +1010,7 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "fabric.slow_ports": {
         "BITS": "BITS_PER_BYTE",
-        "WORD": "WORD_BYTES",
+        "WORD": "fabric.base.WORD_BYTES",
     },
     "fabric.traffic": {
         "FORMS": "TRAFFIC_PATTERNS",

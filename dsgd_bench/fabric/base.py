@@ -170,7 +170,7 @@ class Notifications(Protocol):
         """Discard unread notifications and free the channel; collective."""
 
 
-class BackgroundWorker(Protocol):
+class BackgroundThread(Protocol):
     """A helper thread: a real thread under MPI, a greenlet in the simulator."""
 
     def start(self, work: Callable[[], None]) -> None:
@@ -285,7 +285,7 @@ class Fabric(Protocol):
     def notifications(self) -> Notifications:
         """Open a channel for notifications; collective."""
 
-    def helper(self) -> BackgroundWorker:
+    def helper(self) -> BackgroundThread:
         """Create a helper that runs concurrently with the training thread."""
 
     def mutex(self) -> AbstractContextManager[object]:
@@ -368,3 +368,7 @@ def check_vector(x: NDArray[Any]) -> None:
             "a model must be one contiguous vector of float32 or float64, but this "
             f"array has shape {x.shape} and dtype {x.dtype}"
         )
+
+
+WORD_BYTES = 8
+"""Size of a control word in bytes."""

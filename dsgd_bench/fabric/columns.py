@@ -30,20 +30,20 @@ class StepColumn(Struct, frozen=True):
         ``"s"``, ``"byte"``, ``"count"`` or ``"1"``.
     doc : str
         Short description.
-    former : tuple of str
+    former_names : tuple of str
         Names of the column in earlier trace schemas.
     stored : bool
         Whether the column is a trace variable. If not, it is only used during merging.
-    start : float
+    initial : float
         Initial value.
     """
 
     name: str
     unit: str
     doc: str
-    former: tuple[str, ...] = ()
+    former_names: tuple[str, ...] = ()
     stored: bool = True
-    start: float = 0.0
+    initial: float = 0.0
 
 
 def _column(
@@ -157,9 +157,9 @@ def _columns_of(record_type: type[Any]) -> tuple[StepColumn, ...]:
             name=definition.name,
             unit=definition.metadata["unit"],
             doc=definition.metadata["doc"],
-            former=tuple(definition.metadata["former"].split()),
+            former_names=tuple(definition.metadata["former"].split()),
             stored=definition.metadata["stored"],
-            start=definition.metadata["start"],
+            initial=definition.metadata["start"],
         )
         for definition in fields(record_type)
         if definition.metadata  # skips `scale` and `growth` of `TrafficCounters`

@@ -9,11 +9,8 @@ from collections.abc import Hashable, Sequence
 
 import numpy as np
 
-from dsgd_bench.fabric.base import BITS_PER_BYTE, Fabric
+from dsgd_bench.fabric.base import BITS_PER_BYTE, WORD_BYTES, Fabric
 from dsgd_bench.spec.trial import SlowLinksSpec
-
-WORD_BYTES = 8
-"""Size of a control word in bytes."""
 
 OUT, IN = "out", "in"
 

@@ -56,7 +56,7 @@ def _generate_accessors() -> tuple[
     zeros = [
         value
         for column, value in zip(STEP_VALUE_COLUMNS, values, strict=True)
-        if not isnan(column.start)
+        if not isnan(column.initial)
     ]
     reset_to_nan = (
         f"{' = '.join(value for value in values if value not in zeros)} = nan"

@@ -8,7 +8,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.fabric.base import (
-    BackgroundWorker,
+    BackgroundThread,
     Fabric,
     Messages,
     Notifications,
@@ -84,7 +84,7 @@ class WrappedFabric:
     def notifications(self) -> Notifications:
         return self._fabric.notifications()
 
-    def helper(self) -> BackgroundWorker:
+    def helper(self) -> BackgroundThread:
         return self._fabric.helper()
 
     def mutex(self) -> AbstractContextManager[object]:

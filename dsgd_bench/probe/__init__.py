@@ -217,7 +217,7 @@ class Probe:
 
         part = self._fabric.part(ranks)
         if part is not None:
-            part.crowded = self._fabric.crowded
+            part.oversubscribed = self._fabric.oversubscribed
             if thread:
                 part.start_progress()
         yield part

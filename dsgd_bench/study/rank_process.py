@@ -98,7 +98,7 @@ def main(path: Path) -> int:
             watchdog.reconfigure(
                 max(seconds, MIN_STARTUP_SECONDS), *_watchdog_arguments(fabric, folder)
             )
-            fabric.leave()
+            fabric.finalize()
     except DsgdError as error:
         report_failure(folder, str(error))
         return EXIT_INVALID
@@ -216,7 +216,7 @@ def watch_trial(
 def finalize(fabric: "MpiFabric") -> None:
     """Finalize MPI at the end of the process, under a watchdog."""
     with progress_watchdog(fabric):
-        fabric.leave()
+        fabric.finalize()
     kill_after(TIMEOUT_SECONDS)
 
 

@@ -103,7 +103,7 @@ VARIABLES: dict[str, Variable] = {
 """Definitions of all trace variables, by name."""
 
 RENAMED_VARIABLES: dict[str, str] = {
-    **{old: column.name for column in ROW_COLUMNS for old in column.former},
+    **{old: column.name for column in ROW_COLUMNS for old in column.former_names},
     "replica_distance": "consensus_distance",
 }
 """Mapping from variable names in older schemas to their current names."""

@@ -33,7 +33,7 @@ from dsgd_bench.arrays import Array, Scratch, cuda, memory, on_gpu
 from dsgd_bench.arrays.cuda import Gpu
 from dsgd_bench.arrays.updates import accumulate
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.fabric.base import BackgroundWorker, Fabric, Messages, VectorWindow
+from dsgd_bench.fabric.base import BackgroundThread, Fabric, Messages, VectorWindow
 from dsgd_bench.fabric.gpu.ipc_window import IpcWindow
 from dsgd_bench.fabric.gpu.staging import MappedWindow, StagedMessages, StagingBuffers
 from dsgd_bench.fabric.wrapped import WrappedFabric
@@ -253,7 +253,7 @@ class GpuFabric(WrappedFabric):
             self._mpi.sum(x)
         else:
             self._sum_chunks(x)
-        self._mpi.averaged(x, entered)
+        self._mpi.finish_average(x, entered)
 
     def _sum_chunks(self, x: Array) -> None:
         host = self._staging[x]
@@ -331,9 +331,9 @@ class GpuFabric(WrappedFabric):
             return _GpuAwareMessages(self._fabric.messages(), self.gpu)
         return StagedMessages(self._mpi)
 
-    def helper(self) -> BackgroundWorker:
+    def helper(self) -> BackgroundThread:
         """Create a helper thread with its own CUDA stream."""
-        return _GpuWorker(self._fabric.helper(), self.gpu)
+        return _GpuHelperThread(self._fabric.helper(), self.gpu)
 
 
 class _GpuAwareMessages:
@@ -373,10 +373,10 @@ class _GpuAwareMessages:
         self._messages.close()
 
 
-class _GpuWorker:
-    """`base.BackgroundWorker` that synchronizes with the GPU around each task."""
+class _GpuHelperThread:
+    """`base.BackgroundThread` that synchronizes with the GPU around each task."""
 
-    def __init__(self, helper: BackgroundWorker, gpu: Gpu) -> None:
+    def __init__(self, helper: BackgroundThread, gpu: Gpu) -> None:
         self._helper, self._gpu = helper, gpu
 
     def start(self, work: Callable[[], None]) -> None:

@@ -61,7 +61,7 @@ class Communicator:
         Number of ranks on this node.
     node_cores : float
         Total number of cores available to the ranks on this machine.
-    crowded : bool
+    oversubscribed : bool
         Whether those cores are oversubscribed.
     heartbeats : int
         Number of completed waits and collectives; a heartbeat for the watchdog.
@@ -74,7 +74,7 @@ class Communicator:
         self.comm = comm.Dup()
         self.rank, self.size = self.comm.rank, self.comm.size
         self.heartbeats = 0
-        self.node_cores, self.crowded = self._count_cores()
+        self.node_cores, self.oversubscribed = self._count_cores()
         node = self.comm.Split_type(MPI.COMM_TYPE_SHARED)
         self.near = self._shared_memory_ranks(node)
         self.node_ranks = node.size
@@ -139,7 +139,7 @@ class Communicator:
 
     def wait(self, request: MPI.Request, status: MPI.Status | None = None) -> None:
         """Wait for `request`, sleeping between polls where ranks share cores."""
-        if not self.crowded:
+        if not self.oversubscribed:
             request.Wait(status)
         else:
             self._poll(lambda: request.Test(status))
@@ -165,7 +165,7 @@ class Communicator:
                 self.comm.Iprobe(MPI.ANY_SOURCE, MPI.ANY_TAG)
             return False
 
-        if self.crowded:
+        if self.oversubscribed:
             self._poll(poll)
         else:
             while not poll():
@@ -179,7 +179,7 @@ class Communicator:
         TCP loses the message.
         """
         status = MPI.Status()
-        if not self.crowded:
+        if not self.oversubscribed:
             comm.Probe(MPI.ANY_SOURCE, MPI.ANY_TAG, status)
         else:
             self._poll(lambda: comm.Iprobe(MPI.ANY_SOURCE, MPI.ANY_TAG, status))

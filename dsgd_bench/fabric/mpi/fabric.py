@@ -129,7 +129,7 @@ class MpiFabric(Communicator):
         """
         entered = self.now()
         self.sum(x)
-        self.averaged(x, entered)
+        self.finish_average(x, entered)
 
     def sum(self, x: Array) -> None:
         """Replace `x` by its sum over all ranks, without updating the ledger."""
@@ -171,7 +171,7 @@ class MpiFabric(Communicator):
         others = self.size - 1
         self.met(nbytes // self.size * others, entered, others)
 
-    def averaged(self, x: Array, entered: float) -> None:
+    def finish_average(self, x: Array, entered: float) -> None:
         """Record an all-reduce entered at `entered` and scale the sum to a mean."""
         done = self.met(x.nbytes, entered)
         x *= 1 / self.size
@@ -361,7 +361,7 @@ class MpiFabric(Communicator):
             self._progress = None
         self.comm.Free()
 
-    def leave(self) -> None:
+    def finalize(self) -> None:
         """Close the fabric and finalize MPI; collective over all ranks of the job.
 
         Otherwise MPI would be finalized at interpreter exit, where a hang goes

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 
 class HelperThread:
-    """`base.BackgroundWorker` as a persistent thread, started with the first task."""
+    """`base.BackgroundThread` as a persistent thread, started with the first task."""
 
     def __init__(self) -> None:
         self._work: Callable[[], None] | None = None

@@ -35,7 +35,7 @@ class RawTraffic:
         comm.Barrier()
         self._window.Lock_all(MPI.MODE_NOCHECK)
 
-    def calls(self, pattern: str) -> Callable[[], None]:
+    def function_for(self, pattern: str) -> Callable[[], None]:
         """Return the collective function that runs the pattern named `pattern`."""
         function: Callable[[], None] = getattr(self, "_" + pattern.replace("-", "_"))
         return function
@@ -132,7 +132,7 @@ def time_patterns(
         if iteration > warm_up and elapsed > budget_seconds:
             break
         for k in stream.permutation(len(patterns)):
-            call = traffic.calls(patterns[k])
+            call = traffic.function_for(patterns[k])
             fabric.barrier()
             started = fabric.now()
             call()

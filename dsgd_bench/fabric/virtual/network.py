@@ -26,8 +26,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import BLOCK_BYTES
-from dsgd_bench.fabric.base import BITS_PER_BYTE
-from dsgd_bench.fabric.slow_ports import WORD_BYTES
+from dsgd_bench.fabric.base import BITS_PER_BYTE, WORD_BYTES
 from dsgd_bench.fabric.virtual import collective_cost
 from dsgd_bench.fabric.virtual.collective_cost import Collective, CollectiveCost
 from dsgd_bench.fabric.virtual.flows import Completion

@@ -3,7 +3,7 @@
 from functools import partial
 from heapq import heappop, heappush
 
-from dsgd_bench.fabric.slow_ports import WORD_BYTES
+from dsgd_bench.fabric.base import WORD_BYTES
 from dsgd_bench.fabric.virtual.flows import completion_time
 from dsgd_bench.fabric.virtual.message_matching import Task
 from dsgd_bench.fabric.virtual.rank import VirtualRank

@@ -364,7 +364,7 @@ class VirtualMutex:
 
 
 class HelperGreenlet:
-    """`base.BackgroundWorker` as a greenlet of the same rank."""
+    """`base.BackgroundThread` as a greenlet of the same rank."""
 
     def __init__(self, world: Scheduler) -> None:
         self._world = world

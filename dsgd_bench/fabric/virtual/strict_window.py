@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.errors import FabricError
-from dsgd_bench.fabric.slow_ports import WORD_BYTES
+from dsgd_bench.fabric.base import WORD_BYTES
 from dsgd_bench.fabric.virtual.network import AdversarialNetwork
 from dsgd_bench.fabric.virtual.rank import VirtualRank
 

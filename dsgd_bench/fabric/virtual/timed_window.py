@@ -6,8 +6,7 @@ from typing import Any, Literal, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.fabric.base import ANY_WORD
-from dsgd_bench.fabric.slow_ports import WORD_BYTES
+from dsgd_bench.fabric.base import ANY_WORD, WORD_BYTES
 from dsgd_bench.fabric.virtual.flows import Completion, completion_time
 from dsgd_bench.fabric.virtual.network import FETCHING_OPERATIONS, Interconnect
 from dsgd_bench.fabric.virtual.rank import VirtualRank

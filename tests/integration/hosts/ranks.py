@@ -38,7 +38,7 @@ def meet(fabric: Any, nbytes: str) -> dict[str, Any]:
     return {
         "host": socket.gethostname(),
         "nodes": fabric.nodes(),
-        "crowded": fabric.crowded,
+        "crowded": fabric.oversubscribed,
         "mean": [float(x.min()), float(x.max())],
         "sent": after[0] - before[0],
         "received": after[1] - before[1],
@@ -51,12 +51,12 @@ def bare(fabric: Any, nbytes: str) -> dict[str, list[float]]:
     traffic = RawTraffic(fabric.comm, int(nbytes))
     found = {}
     for form in TRAFFIC_PATTERNS:
-        traffic.calls(form)()  # establishes the connections
+        traffic.function_for(form)()  # establishes the connections
         fabric.barrier()
         time.sleep(SETTLING)
         before = network_counters.read()
         fabric.barrier()
-        traffic.calls(form)()
+        traffic.function_for(form)()
         fabric.barrier()
         time.sleep(SETTLING)
         after = network_counters.read()

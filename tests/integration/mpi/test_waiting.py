@@ -41,7 +41,7 @@ class Waiting(Communicator):
 def test_a_rank_with_a_core_of_its_own_never_sleeps() -> None:
     """Sleeping would delay noticing another rank's store to shared memory."""
     waiting = Waiting()
-    waiting.crowded = False
+    waiting.oversubscribed = False
     waiting.until(lambda: waiting._look() >= 0.1)
     assert waiting.time - 0.1 <= LOOK_SECONDS
     assert waiting.heartbeats == 1  # one heartbeat
@@ -70,7 +70,7 @@ def test_a_rank_that_waits_long_polls_ever_more_rarely() -> None:
 def test_a_rank_that_waits_on_shared_memory_drives_mpi_progress(crowded, size, delay):
     """The awaited rank may be blocked in a flush that needs this rank to enter MPI."""
     waiting = Waiting()
-    waiting.crowded, waiting.size = crowded, size
+    waiting.oversubscribed, waiting.size = crowded, size
     waiting.until(lambda: waiting._look() >= 0.1)
     assert waiting.probes[0] == pytest.approx(delay, abs=2 * LOOK_SECONDS)
     assert waiting.probes[-1] > 0.09
