@@ -24,6 +24,9 @@ BACK_OFF_SECONDS = (0.0, 0.0, 0.0, 5e-6, 10e-6, 20e-6, 50e-6, 100e-6)
 
 BITS_PER_BYTE = 8
 
+WORD_BYTES = 8
+"""Size of a control word in bytes."""
+
 ANY_WORD = -1
 """Wildcard index that matches every control word of a rank."""
 
@@ -368,7 +371,3 @@ def check_vector(x: NDArray[Any]) -> None:
             "a model must be one contiguous vector of float32 or float64, but this "
             f"array has shape {x.shape} and dtype {x.dtype}"
         )
-
-
-WORD_BYTES = 8
-"""Size of a control word in bytes."""

@@ -394,7 +394,7 @@ class _MpiAllReduce:
         fabric = self._fabric
         waited_from = fabric.now()
         fabric.wait(self._request)
-        fabric.averaged(self._x, waited_from)
+        fabric.finish_average(self._x, waited_from)
 
 
 class _ProgressThread:
