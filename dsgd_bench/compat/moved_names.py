@@ -100,6 +100,8 @@ MODULES: dict[str, str] = {
     "fabric.mpi.bare_node": "fabric.mpi.raw_shared_memory",
     "fabric.mpi.bare_traffic": "fabric.mpi.raw_traffic",
     "fabric.mpi.node": "fabric.mpi.shared_memory_fabric",
+    "fabric.slow_ports": "fabric.slow_links",
+    "fabric.slow_transfers": "fabric.slow_links",
     "fabric.traffic": "fabric.traffic_patterns",
     "fabric.virtual.cables": "fabric.virtual.link_graph",
     "fabric.virtual.carrier": "fabric.virtual.flow_driver",

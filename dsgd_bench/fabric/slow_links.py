@@ -21,7 +21,9 @@ the slowest link: 2 (n - 1) messages and 2 (n - 1) / n of the bytes, or half of 
 time for an all-gather or an all-to-all. Concurrent collectives are serialized.
 """
 
-from collections.abc import Iterator
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -29,12 +31,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.fabric.base import Fabric, Messages, VectorWindow, WordWindow
-from dsgd_bench.fabric.slow_ports import SlowPorts
-from dsgd_bench.fabric.slow_transfers import (
-    SlowMessages,
-    SlowVectorWindow,
-    SlowWordWindow,
+from dsgd_bench.fabric.base import (
+    BITS_PER_BYTE,
+    WORD_BYTES,
+    Fabric,
+    Messages,
+    VectorWindow,
+    Window,
+    WordWindow,
 )
 from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.spec.trial import SlowLinksSpec
@@ -129,3 +133,322 @@ class SlowLinkFabric(WrappedFabric):
     def messages(self) -> Messages:
         """Open a channel for two-sided messages; collective."""
         return SlowMessages(self._ports, self._fabric)
+
+
+OUT, IN = "out", "in"
+
+
+class SlowPorts:
+    """The slow links of a rank and the time until which each is busy.
+
+    Parameters
+    ----------
+    fabric : Fabric
+        This rank's fabric, for its clock.
+    settings : SlowLinksSpec
+        The slow links with their latency and bandwidth.
+
+    Attributes
+    ----------
+    seconds : float
+        Added latency per message.
+    per_byte : float
+        Serialization time in seconds per byte.
+    """
+
+    def __init__(self, fabric: Fabric, settings: SlowLinksSpec) -> None:
+        self._fabric, self._rank = fabric, fabric.rank
+        self.now = fabric.now
+        self.seconds = settings.seconds
+        self.per_byte = BITS_PER_BYTE / settings.rate if settings.rate else 0.0
+        self._ranks = frozenset(settings.ranks)
+        self._pairs = frozenset(
+            frozenset(map(int, pair.split("-"))) for pair in settings.pairs
+        )
+        self._all_slow = not settings.ranks and not settings.pairs
+        self._busy_until: dict[Hashable, float] = defaultdict(lambda: -np.inf)
+        self._lock = threading.Lock()  # helper threads send, too
+
+    def is_slow(self, rank: int) -> bool:
+        """Return whether the path between this rank and `rank` is slow."""
+        return bool(self._slow_ports_between(self._rank, rank))
+
+    def _slow_ports_between(self, source: int, target: int) -> list[Hashable]:
+        """Return the slow ports and links on the path from `source` to `target`."""
+        if source == target:
+            return []
+        ports: list[Hashable] = []
+        if self._all_slow or source in self._ranks:
+            ports.append((OUT, source))
+        if self._all_slow or target in self._ranks:
+            ports.append((IN, target))
+        if frozenset((source, target)) in self._pairs:
+            ports.append((source, target))
+        return ports
+
+    def reserve(
+        self, source: int, target: int, nbytes: int, start: float | None = None
+    ) -> float:
+        """Reserve the slow ports for a message and return when its last byte leaves.
+
+        Parameters
+        ----------
+        source, target : int
+            Sending and receiving rank; one of them is this rank.
+        nbytes : int
+            Size of the message.
+        start : float, optional
+            Earliest start time; by default the current time.
+        """
+        return self._reserve_ports(
+            self._slow_ports_between(source, target), nbytes, start
+        )
+
+    def receive(self, source: int, nbytes: int, sent: float) -> float:
+        """Return the arrival time of a message whose last byte left at `sent`.
+
+        The sender has already accounted for all ports except this rank's incoming one.
+        """
+        incoming_port = (IN, self._rank)
+        ports = [
+            port
+            for port in self._slow_ports_between(source, self._rank)
+            if port == incoming_port
+        ]
+        start = sent - nbytes * self.per_byte
+        return self._reserve_ports(ports, nbytes, start) + self.seconds
+
+    def round_trip(self, rank: int, request_bytes: int, reply_bytes: int) -> float:
+        """Return the completion time of an RMA operation on `rank`.
+
+        The request carries `request_bytes` bytes and the reply `reply_bytes` bytes.
+        """
+        origin = self._rank
+        request_arrival = (
+            self.reserve(origin, rank, request_bytes or WORD_BYTES) + self.seconds
+        )
+        return (
+            self.reserve(rank, origin, reply_bytes, request_arrival)
+            if reply_bytes
+            else request_arrival
+        ) + self.seconds
+
+    def _reserve_ports(
+        self, ports: Sequence[Hashable], nbytes: int, start: float | None
+    ) -> float:
+        duration = nbytes * self.per_byte
+        start = self._fabric.now() if start is None else start
+        with self._lock:
+            start = max([start, *(self._busy_until[port] for port in ports)])
+            for port in ports:
+                self._busy_until[port] = start + duration
+        return start + duration
+
+    def pause_until(self, time: float) -> None:
+        """Sleep until the clock reaches `time`."""
+        remaining = time - self._fabric.now()
+        if remaining > 0.0:
+            self._fabric.pause(remaining)
+
+
+class SlowWindow:
+    """`base.Window` whose `flush` waits for the emulated slow transfers to finish.
+
+    Parameters
+    ----------
+    ports : SlowPorts
+        The slow links of this rank.
+    window : Window
+        The window that performs the transfers; freed together with the wrapper.
+    """
+
+    def __init__(self, ports: SlowPorts, window: Window) -> None:
+        self._ports, self._window = ports, window
+        self._completes_at: dict[int, float] = {}
+
+    @property
+    def memory(self) -> NDArray[Any]:
+        return self._window.memory
+
+    def get(self, rank: int, part: slice, out: NDArray[Any]) -> None:
+        self._reserve_round_trip(rank, reply_bytes=out.nbytes)
+        self._window.get(rank, part, out)
+
+    def put(self, values: NDArray[Any], rank: int, part: slice) -> None:
+        self._reserve_round_trip(rank, request_bytes=values.nbytes)
+        self._window.put(values, rank, part)
+
+    def fetch(self, rank: int, part: slice, out: NDArray[Any]) -> None:
+        self._reserve_round_trip(rank, reply_bytes=out.nbytes)
+        self._window.fetch(rank, part, out)
+
+    def accumulate(self, values: NDArray[Any], rank: int, part: slice) -> None:
+        self._reserve_round_trip(rank, request_bytes=values.nbytes)
+        self._window.accumulate(values, rank, part)
+
+    def _reserve_round_trip(
+        self, rank: int, request_bytes: int = 0, reply_bytes: int = 0
+    ) -> None:
+        if self._ports.is_slow(rank):
+            completes_at = self._ports.round_trip(rank, request_bytes, reply_bytes)
+            self._completes_at[rank] = max(
+                completes_at, self._completes_at.get(rank, completes_at)
+            )
+
+    def flush(self, rank: int) -> None:
+        self._window.flush(rank)
+        if rank in self._completes_at:
+            self._ports.pause_until(self._completes_at.pop(rank))
+
+    def sync(self) -> None:
+        self._window.sync()
+
+    def free(self) -> None:
+        self._window.free()
+
+
+class SlowVectorWindow(SlowWindow):
+    """`base.VectorWindow` over slow links, parameters as for `SlowWindow`."""
+
+    def __init__(self, ports: SlowPorts, window: VectorWindow) -> None:
+        super().__init__(ports, window)
+        self._vectors = window
+
+    @property
+    def local(self) -> NDArray[Any]:
+        return self._vectors.local
+
+    def within_reach(self, rank: int) -> NDArray[Any] | None:
+        # direct memory access would bypass the delay
+        return None if self._ports.is_slow(rank) else self._vectors.within_reach(rank)
+
+    def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
+        self._reserve_round_trip(rank, reply_bytes=out.nbytes)
+        completes_at, wait = (
+            self._completes_at.get(rank),
+            self._vectors.getting(rank, part, out),
+        )
+
+        def wait_for_link() -> None:
+            wait()
+            if completes_at is not None:
+                self._ports.pause_until(completes_at)
+
+        return wait_for_link
+
+
+class SlowWordWindow(SlowWindow):
+    """`base.WordWindow` over slow links, parameters as for `SlowWindow`."""
+
+    def __init__(self, ports: SlowPorts, window: WordWindow) -> None:
+        super().__init__(ports, window)
+        self._words = window
+
+    def within_reach(self, rank: int) -> NDArray[Any] | None:
+        return None if self._ports.is_slow(rank) else self._words.within_reach(rank)
+
+    def add(self, value: int, rank: int, index: int) -> int:
+        with self._delayed_word_operation(rank):
+            return self._words.add(value, rank, index)
+
+    def adding(self, value: int, rank: int, index: int) -> Callable[[], int | None]:
+        poll, ports = self._words.adding(value, rank, index), self._ports
+        if not ports.is_slow(rank):
+            return poll
+        completes_at = ports.round_trip(rank, request_bytes=0, reply_bytes=0)
+        return lambda: poll() if ports.now() >= completes_at else None
+
+    def read(self, rank: int, index: int) -> int:
+        with self._delayed_word_operation(rank):
+            return self._words.read(rank, index)
+
+    def compare_and_swap(self, old: int, new: int, rank: int, index: int) -> int:
+        with self._delayed_word_operation(rank):
+            return self._words.compare_and_swap(old, new, rank, index)
+
+    def rest(self, rank: int, index: int, seen: int, seconds: float) -> None:
+        self._words.rest(rank, index, seen, seconds)
+
+    @contextmanager
+    def _delayed_word_operation(self, rank: int) -> Iterator[None]:
+        """Delay a word operation until it and all earlier operations are complete."""
+        self._reserve_round_trip(rank)
+        yield
+        if rank in self._completes_at:
+            self._ports.pause_until(self._completes_at.pop(rank))
+
+
+class SlowMessages:
+    """`base.Messages` that delays delivery over slow links.
+
+    Each message over a slow link is preceded by a timestamp on a separate channel. It
+    gives the time, on rank 0's clock, at which the last byte leaves the sender.
+    """
+
+    def __init__(self, ports: SlowPorts, fabric: Fabric) -> None:
+        self._ports, self._rank = ports, fabric.rank
+        self._offset = fabric.offsets[fabric.rank]
+        self._messages, self._stamps = fabric.messages(), fabric.messages()
+        self._departure_stamps: list[NDArray[Any]] = []
+        self._sent_until = -np.inf
+        self._expected: list[tuple[NDArray[Any], int, int]] = []
+
+    def send(self, values: NDArray[Any], rank: int) -> None:
+        if self._ports.is_slow(rank):
+            departure = self._ports.reserve(self._rank, rank, values.nbytes)
+            self._sent_until = max(self._sent_until, departure)
+            self._departure_stamps.append(np.array([departure - self._offset]))
+            self._stamps.send_words(self._departure_stamps[-1], rank)
+        self._messages.send(values, rank)
+
+    def send_words(self, words: NDArray[Any], rank: int) -> None:
+        self.send(words, rank)
+
+    def receive(self, out: NDArray[Any], rank: int) -> None:
+        if self._ports.is_slow(rank):
+            self._expected.append((np.zeros(1), rank, out.nbytes))
+            self._stamps.receive(self._expected[-1][0], rank)
+        self._messages.receive(out, rank)
+
+    def arrive(self) -> None:
+        self._messages.arrive()
+        self._stamps.arrive()
+        self._ports.pause_until(self._last_arrival())
+
+    def _last_arrival(self) -> float:
+        """Return the arrival time of the last expected message.
+
+        Each message is delayed by its own link, and then queues in order of departure
+        at this rank's incoming port.
+        """
+        latest = -np.inf
+        for stamp, rank, nbytes in sorted(
+            self._expected, key=lambda entry: entry[0].item()
+        ):
+            sent = stamp.item() + self._offset
+            latest = max(latest, self._ports.receive(rank, nbytes, sent))
+        self._expected.clear()
+        return latest
+
+    def wait(self) -> None:
+        self.arrive()
+        self._messages.wait()
+        self._stamps.wait()
+        self._ports.pause_until(self._sent_until)
+        self._departure_stamps.clear()
+
+    def take(self, out: NDArray[Any]) -> tuple[int, int]:
+        rank, count = self._messages.take(out)
+        if self._ports.is_slow(rank):
+            stamp = np.zeros(1)
+            self._stamps.receive(stamp, rank)
+            self._stamps.arrive()
+            nbytes = count * out.itemsize
+            sent = stamp.item() + self._offset
+            self._ports.pause_until(self._ports.receive(rank, nbytes, sent))
+        return rank, count
+
+    def close(self) -> None:
+        self._ports.pause_until(self._sent_until)
+        self._messages.close()
+        self._stamps.close()

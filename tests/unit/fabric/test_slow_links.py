@@ -9,8 +9,7 @@ import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.slow_links import with_slow_links
-from dsgd_bench.fabric.slow_ports import SlowPorts
+from dsgd_bench.fabric.slow_links import SlowPorts, with_slow_links
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.spec.trial import SlowLinksSpec
 from dsgd_bench.testing.harness import (
