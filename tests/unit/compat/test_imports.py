@@ -1,0 +1,57 @@
+"""The import hook that serves old module paths and names."""
+
+import importlib
+import subprocess
+import sys
+
+import pytest
+
+from dsgd_bench.exchanges import parameter_server
+from dsgd_bench.plugins import loader
+
+
+def star_import(module):
+    namespace = {}
+    exec(f"from {module} import *", namespace)
+    return namespace
+
+
+def test_moved_module_serves_the_same_objects():
+    assert importlib.import_module("dsgd_bench.spec.own_code").load is loader.load
+
+
+def test_moved_module_is_an_attribute_of_its_old_package():
+    package = importlib.import_module("dsgd_bench.algorithms")
+    assert package.minibatch.Minibatch.__module__ == "dsgd_bench.exchanges.minibatch"
+
+
+def test_renamed_class_keeps_its_old_name():
+    assert parameter_server.__getattr__("Center") is parameter_server.ParameterServer
+
+
+@pytest.mark.parametrize("module", ["algorithms.kit", "exchanges.parameter_server"])
+def test_star_import_includes_old_and_new_names(module):
+    names = star_import(f"dsgd_bench.{module}")
+    assert names["Center"] is names["ParameterServer"]
+
+
+def test_star_import_from_a_moved_module():
+    assert star_import("dsgd_bench.spec.own_code")["load"] is loader.load
+
+
+def test_unknown_names_fail_as_usual():
+    with pytest.raises(ModuleNotFoundError, match=r"dsgd_bench\.spec\.nothing"):
+        importlib.import_module("dsgd_bench.spec.nothing")
+    with pytest.raises(AttributeError, match="has no attribute 'nothing'"):
+        parameter_server.__getattr__("nothing")
+
+
+def test_current_names_do_not_load_the_tables():
+    code = (
+        "import sys, dsgd_bench.trial.run, dsgd_bench.study.runner;"
+        "print('dsgd_bench.compat.moved_names' in sys.modules)"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", code], check=True, capture_output=True, text=True
+    )
+    assert done.stdout == "False\n"
