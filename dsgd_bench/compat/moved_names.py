@@ -1347,7 +1347,7 @@ NAMES: dict[str, dict[str, str]] = {
         "toml": "parse_toml",
     },
     "problems": {
-        "NOT_SETTINGS": "TRIAL_ARGUMENTS",
+        "NOT_SETTINGS": "problems.base.TRIAL_ARGUMENTS",
     },
     "problems.base": {
         "LARGEST": "MAX_DATA_BYTES",

@@ -7,7 +7,7 @@ from dsgd_bench.arrays import HOST, Device
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import input_files
 from dsgd_bench.plugins.registry import Offers
-from dsgd_bench.problems.base import Evaluation, Problem
+from dsgd_bench.problems.base import TRIAL_ARGUMENTS, Evaluation, Problem
 from dsgd_bench.problems.plugin import adapt_plugin
 from dsgd_bench.problems.shards import Batches
 from dsgd_bench.spec.arguments import settings_of
@@ -33,9 +33,6 @@ PROBLEMS = Offers[Callable[..., Problem]](
 )
 """Registry of problems by kind, imported lazily. The settings of a problem are its
 keyword-only arguments."""
-
-TRIAL_ARGUMENTS = ("seed", "dtype", "device")
-"""Arguments of every problem that come from other fields of the trial."""
 
 
 def settings(kind: str) -> Keys:

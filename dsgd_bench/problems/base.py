@@ -191,3 +191,7 @@ def check_at_least(minimum: float, **settings: float) -> None:
             raise ConfigError(
                 f"problem setting {name} is {value!r}; it must be at least {minimum}"
             )
+
+
+TRIAL_ARGUMENTS = ("seed", "dtype", "device")
+"""Arguments of every problem that come from other fields of the trial."""
