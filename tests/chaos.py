@@ -314,7 +314,7 @@ class Lane:
     def look(self, study: Path, what: str) -> None:
         """Check that all files left by the run are readable."""
         from dsgd_bench.errors import TraceError
-        from dsgd_bench.trace import open_trace
+        from dsgd_bench.trace.reader import open_trace
         from dsgd_bench.trace.shard import Shard
 
         for path in study.parent.glob("results/chaos/*/*.h5"):

@@ -79,7 +79,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         checked_with={"word": "whole", "theta": 16.0},
     ),
 )
-def adpsgd_coded(
+def adpsgd_quantized(
     x: Array,
     worker: Worker,
     *,

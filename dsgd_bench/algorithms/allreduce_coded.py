@@ -58,7 +58,7 @@ def lower_bound(case: BoundInputs) -> Bound:
         checked_with={"codec": "whole"},
     ),
 )
-def allreduce_coded(
+def allreduce_compressed(
     x: Array,
     worker: Worker,
     *,

@@ -180,7 +180,7 @@ class Algorithm(Facts):
             and "drops" not in self.traits
         )
 
-    def today(self, settings: Mapping[str, Any]) -> dict[str, Any]:
+    def convert_legacy_settings(self, settings: Mapping[str, Any]) -> dict[str, Any]:
         """Translate legacy settings of earlier versions into current ones."""
         converted = dict(settings)
         for name, convert in self.former_settings.items():

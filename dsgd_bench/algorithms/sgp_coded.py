@@ -69,7 +69,7 @@ def worker_vectors(setup: Setup) -> int:
         checked_with={"codec": "whole"},
     ),
 )
-def sgp_coded(
+def sgp_compressed(
     z: Array,
     worker: Worker,
     *,

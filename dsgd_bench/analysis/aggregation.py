@@ -43,7 +43,7 @@ from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial
-    from dsgd_bench.trace import Trace
+    from dsgd_bench.trace.reader import Trace
 
 
 T = TypeVar("T")

@@ -28,7 +28,7 @@ from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import legacy_trials
 from dsgd_bench.study.loader import AnyStudy, read_study
 from dsgd_bench.study.runner import StudyOutcome
-from dsgd_bench.trace import open_trace
+from dsgd_bench.trace.reader import open_trace
 
 __all__ = [
     "Conditions",

@@ -12,7 +12,8 @@ from dsgd_bench.report.export import records
 from dsgd_bench.report.html import page
 from dsgd_bench.report.verdict import Verdict
 from dsgd_bench.spec.strict import nearest
-from dsgd_bench.trace import Trace, open_trace, trials
+from dsgd_bench.trace import trials
+from dsgd_bench.trace.reader import Trace, open_trace
 
 if TYPE_CHECKING:
     from dsgd_bench.api.figures import LazyFigure

@@ -234,7 +234,7 @@ def _steps(world: World, options: SimulatorOptions, asked: ProblemSpec) -> float
     problem = problems.make(trial.problem, trial.seed)
     algorithm = ALGORITHMS[options.algorithm]
     together = SharedState(
-        problem, in_flight=gradient_batching.make_batcher(problem, asked.batch)
+        problem, batcher=gradient_batching.make_batcher(problem, asked.batch)
     )
 
     def work(fabric: Fabric) -> None:

@@ -182,8 +182,10 @@ MODULES: dict[str, str] = {
     "testing.everybody": "testing.universal",
     "testing.pace": "testing.budgets",
     "testing.search": "testing.shrinking",
-    "trace.disk": "trace.writing",
+    "trace.disk": "trace.safe_write",
     "trace.earlier": "trace.legacy",
+    "trace.memory": "trace.memory_shard",
+    "trace.reading": "trace.safe_read",
     "trial.bare_form": "trial.mpi_baseline",
     "trial.in_flight": "trial.gradient_batching",
     "trial.known_verdict": "trial.preflight_reuse",
@@ -199,6 +201,7 @@ NAMES: dict[str, dict[str, str]] = {
         "least_time": "lower_bound",
     },
     "algorithms.adpsgd_coded": {
+        "adpsgd_coded": "adpsgd_quantized",
         "held": "worker_vectors",
         "least_time": "lower_bound",
         "sent": "models_sent",
@@ -207,6 +210,7 @@ NAMES: dict[str, dict[str, str]] = {
         "least_time": "lower_bound",
     },
     "algorithms.allreduce_coded": {
+        "allreduce_coded": "allreduce_compressed",
         "least_time": "lower_bound",
     },
     "algorithms.base": {
@@ -295,6 +299,7 @@ NAMES: dict[str, dict[str, str]] = {
     "algorithms.sgp_coded": {
         "careful": "default_gamma",
         "held": "worker_vectors",
+        "sgp_coded": "sgp_compressed",
     },
     "algorithms.sparta": {
         "least_time": "lower_bound",
@@ -2110,13 +2115,17 @@ NAMES: dict[str, dict[str, str]] = {
         "STEPS": "CONSENSUS_STEPS",
     },
     "trace": {
+        "FABRICS": "trace.reader.FABRICS",
         "Facts": "TrialMetadata",
-        "Kind": "Decoded",
+        "Kind": "trace.reader.Decoded",
         "Packed": "PackedRows",
+        "STATUSES": "trace.reader.STATUSES",
         "ShardKeeper": "MemoryShardWriter",
-        "fabric_of": "read_fabric",
-        "hdf5": "hdf5_build",
-        "origin_of": "read_provenance",
+        "Trace": "trace.reader.Trace",
+        "fabric_of": "trace.reader.read_fabric",
+        "hdf5": "trace.hdf5_info.hdf5_build",
+        "open_trace": "trace.reader.open_trace",
+        "origin_of": "trace.reader.read_provenance",
     },
     "trace.checkpoint": {
         "Facts": "CheckpointMetadata",

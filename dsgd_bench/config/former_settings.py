@@ -30,7 +30,7 @@ def converted(kind: str, table: Mapping[str, Any]) -> dict[str, Any]:
                 f"algorithm.{name} is the former name of algorithm.{min(both)}, and "
                 "both are given: remove one of them"
             )
-    return algorithm.today(table)
+    return algorithm.convert_legacy_settings(table)
 
 
 def switches(kind: str, settings: Mapping[str, Any]) -> dict[str, bool]:
@@ -74,7 +74,7 @@ def respelled(kind: str, settings: Mapping[str, Any]) -> AlgorithmSpec | None:
     if not changed:
         return None
     algorithm = ALGORITHMS[kind]
-    replaced = algorithm.today(changed)
+    replaced = algorithm.convert_legacy_settings(changed)
     kept = {name: value for name, value in settings.items() if name not in replaced}
     return AlgorithmSpec(kind, kept | changed, rule=algorithm.rule)
 

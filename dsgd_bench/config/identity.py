@@ -46,7 +46,7 @@ def today(trial: Trial) -> Trial:
     known = None if loader.is_pinned(spec.kind) else ALGORITHMS.get(spec.kind)
     if known is None or known.former_settings.keys().isdisjoint(spec.settings):
         return trial
-    spec = structs.replace(spec, settings=known.today(spec.settings))
+    spec = structs.replace(spec, settings=known.convert_legacy_settings(spec.settings))
     return structs.replace(trial, algorithm=spec)
 
 

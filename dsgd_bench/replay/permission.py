@@ -4,7 +4,7 @@ from dsgd_bench.config.plugin_facts import algorithm_plugins
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import printable
 from dsgd_bench.plugins import loader
-from dsgd_bench.trace import Trace
+from dsgd_bench.trace.reader import Trace
 
 
 def permit_plugins(trace: Trace, *, run_plugins: bool) -> None:

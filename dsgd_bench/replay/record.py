@@ -9,7 +9,7 @@ import numpy as np
 from dsgd_bench.analysis.metrics import trace_metrics
 from dsgd_bench.analysis.verification import value_ranges
 from dsgd_bench.errors import TraceError
-from dsgd_bench.trace import Trace, open_trace
+from dsgd_bench.trace.reader import Trace, open_trace
 from dsgd_bench.trial.gradient_time import Times
 
 WORK = ("update", "snapshot", "other")

@@ -20,7 +20,8 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study import simulation
-from dsgd_bench.trace import Trace
+from dsgd_bench.trace import reader
+from dsgd_bench.trace.reader import Trace
 from dsgd_bench.trial.gradient_time import ReplayedTimes
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.shared_state import SharedState
@@ -49,10 +50,10 @@ def replay(record: Record, network: NetworkSpec, change: Change) -> Trace:
             progress="none",
             provenance={},
             resumes=False,
-            together=together,
+            shared=together,
         )
         simulation.build_world(trial, problem).run(work)
-        return trace.open_trace(trace.write_trace(folder, together.shards))
+        return reader.open_trace(trace.write_trace(folder, together.shards))
 
 
 def _trial(record: Record, network: NetworkSpec, change: Change) -> Trial:

@@ -41,7 +41,7 @@ from dsgd_bench.report.tables import (
     supplementary,
     verification,
 )
-from dsgd_bench.trace import open_trace
+from dsgd_bench.trace.reader import open_trace
 
 if TYPE_CHECKING:
     from dsgd_bench.report.figures.drawing import RenderedFigure

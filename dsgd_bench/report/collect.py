@@ -19,8 +19,9 @@ from dsgd_bench.errors import DsgdError, TraceError
 from dsgd_bench.host import provenance
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.spec.job import Job
-from dsgd_bench.trace import Trace, open_trace, read_fabric, trials
-from dsgd_bench.trace.reading import translate_errors
+from dsgd_bench.trace import trials
+from dsgd_bench.trace.reader import Trace, open_trace, read_fabric
+from dsgd_bench.trace.safe_read import translate_errors
 
 VIRTUAL = "virtual"
 

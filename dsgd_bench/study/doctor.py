@@ -165,9 +165,9 @@ def _check_gpu() -> Diagnostic:
 
 
 def _check_hdf5() -> Diagnostic:
-    from dsgd_bench import trace
+    from dsgd_bench.trace import hdf5_info
 
-    version, parallel = trace.hdf5_build()
+    version, parallel = hdf5_info.hdf5_build()
     kind = "parallel" if parallel else "serial (parallel HDF5 is not needed)"
     return Diagnostic("HDF5", f"{version}, {kind}", OK)
 

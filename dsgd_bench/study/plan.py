@@ -25,7 +25,7 @@ from dsgd_bench.study import capacity, launch
 from dsgd_bench.study.plugin_checks import check_plugins
 from dsgd_bench.trial import gradient_time
 from dsgd_bench.trial.budget import step_limits, total_samples
-from dsgd_bench.trial.extent import EvaluationLimits, choose_limits
+from dsgd_bench.trial.evaluation_limits import EvaluationLimits, choose_limits
 from dsgd_bench.trial.live_evaluation import frame_capacity
 from dsgd_bench.trial.snapshots import snapshot_capacity
 

@@ -155,7 +155,7 @@ def _run_ranks(job: Job, folder: TrialFolder, display: SimulationDisplay) -> Non
     problem = problems.make(trial.problem, trial.seed)
     together = SharedState(
         problem,
-        in_flight=gradient_batching.make_batcher(problem, trial.problem.batch),
+        batcher=gradient_batching.make_batcher(problem, trial.problem.batch),
         live=LiveEvaluation(trial, problem, all_reduce_seconds(trial, problem)),
     )
     world = build_world(trial, problem)
@@ -168,7 +168,7 @@ def _run_ranks(job: Job, folder: TrialFolder, display: SimulationDisplay) -> Non
         progress="none",
         provenance=provenance.collect(),
         resumes=False,
-        together=together,
+        shared=together,
     )
     world.run(work)
     trace.write_trace(folder.path, together.shards)

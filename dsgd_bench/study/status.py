@@ -14,7 +14,8 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, submit, unhashed_results
-from dsgd_bench.trace import read_fabric, trials
+from dsgd_bench.trace import trials
+from dsgd_bench.trace.reader import read_fabric
 
 STATE_EXPLANATIONS = {
     "finished": "",

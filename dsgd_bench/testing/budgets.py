@@ -16,7 +16,7 @@ class FixedSteps:
         self._steps = steps
         self.epochs = 0.0
 
-    def lasts(self, steps: int, elapsed: float) -> bool:
+    def allows_step(self, steps: int, elapsed: float) -> bool:
         """Return whether this rank takes another step."""
         del elapsed
         return steps < self._steps
@@ -35,11 +35,11 @@ class LockstepBudget(FixedSteps):
         self._fabric = fabric
         self._waits = algorithm.free_running and fabric.size > 1
 
-    def lasts(self, steps: int, elapsed: float) -> bool:
+    def allows_step(self, steps: int, elapsed: float) -> bool:
         while self._waits and self._fabric.ledger.exchanges.total() < steps:
             self._fabric.pause(1e-4)
         self._fabric.barrier()
-        return super().lasts(steps, elapsed)
+        return super().allows_step(steps, elapsed)
 
 
 class ThreadPacedBudget:
@@ -58,13 +58,13 @@ class ThreadPacedBudget:
         """Number of completed epochs."""
         return self._budget.epochs
 
-    def lasts(self, steps: int, elapsed: float) -> bool:
+    def allows_step(self, steps: int, elapsed: float) -> bool:
         """Return whether this rank takes another step."""
         if self._started:  # the first step starts the thread
             self._await_pass()
             self._await_pass()  # the first pass may have started before the gradient
         self._started = True
-        return self._budget.lasts(steps, elapsed)
+        return self._budget.allows_step(steps, elapsed)
 
     def _await_pass(self) -> None:
         timers, started = self._fabric.ledger.overlapped, self._fabric.now()

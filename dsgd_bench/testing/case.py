@@ -113,7 +113,7 @@ class Case:
             supported.append({"graph": name})
         if self.seed:
             return [supported[self.seed % len(supported)]]
-        return self.ranks.some(supported)
+        return self.ranks.select_cases(supported)
 
     def walk(self, *, apart: bool = False, **options: Any) -> list[RankRecord]:
         """Run the algorithm on every rank; see `driving.walk`.

@@ -41,15 +41,15 @@ class ContractResult:
     ----------
     contract : Contract
         The contract.
-    on : str
+    backend : str
         ``"virtual"`` or ``"mpi"``; empty if the contract does not apply.
-    broken : Violation, optional
+    violation : Violation, optional
         The smallest failing case, or None if there is no violation.
     """
 
     contract: Contract
-    on: str = ""
-    broken: Violation | None = None
+    backend: str = ""
+    violation: Violation | None = None
 
 
 def select_contracts(names: Sequence[str] | None) -> tuple[Contract, ...]:

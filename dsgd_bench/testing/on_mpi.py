@@ -66,7 +66,7 @@ class LaunchedRanks:
         self._fabric, self._watchdog = fabric, watchdog
         self.in_local_work = False
 
-    def some(self, cases: list[Any]) -> list[Any]:
+    def select_cases(self, cases: list[Any]) -> list[Any]:
         return cases[:1]  # the simulator has covered all of them
 
     def together(

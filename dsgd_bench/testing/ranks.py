@@ -21,7 +21,7 @@ class RankBackend(Protocol):
 
     kind: str
 
-    def some(self, cases: list[Any]) -> list[Any]:
+    def select_cases(self, cases: list[Any]) -> list[Any]:
         """Return the subset of `cases` that is worth running on this backend.
 
         The simulator runs all cases. MPI runs fewer, because the cases (such as graphs)
@@ -43,7 +43,7 @@ class VirtualRanks:
 
     kind = "virtual"
 
-    def some(self, cases: list[Any]) -> list[Any]:
+    def select_cases(self, cases: list[Any]) -> list[Any]:
         return cases
 
     def together(

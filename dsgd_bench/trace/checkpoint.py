@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.io.trial_folder import TrialFolder, list_shards, shard_path
-from dsgd_bench.trace import reading, writing
+from dsgd_bench.trace import safe_read, safe_write
 
 SCHEMA = 3
 """Version of the format. Version 1 does not record its rank and trial; snapshots of
@@ -108,20 +108,20 @@ def write(folder: Path, rank: int, checkpoint: Checkpoint, *, trial: str) -> Non
     path = shard_path(TrialFolder(folder).checkpoint_part, rank)
     try:
         path.parent.mkdir(exist_ok=True)
-        with writing.create_hdf5(path) as file:
+        with safe_write.create_hdf5(path) as file:
             file.attrs["facts"] = json.dumps(checkpoint.facts)
             file.attrs["rank"], file.attrs["trial"] = rank, trial
             file["rows"] = checkpoint.rows
             for group in ("arrays", "copies"):
                 for name, array in getattr(checkpoint, group).items():
                     file[f"{group}/{name}"] = array
-        reading.seal(path)
+        safe_read.seal(path)
     except OSError as error:
         with suppress(OSError):
             path.unlink()  # free the space, which error reports may need
         raise TraceError(
             f"rank {rank} cannot write its checkpoint to {path} "
-            f"({writing.error_message(error)}): free some space there, or set "
+            f"({safe_write.error_message(error)}): free some space there, or set "
             'when_stopped = "rerun" in the machine file'
         ) from None
 
@@ -178,7 +178,7 @@ def read(location: Path, rank: int, *, trial: str) -> Checkpoint:
     """
     path = shard_path(location, rank)
     advice = f"remove {location} to restart the trial from step 0"
-    with reading.open_hdf5(path, advice) as file:
+    with safe_read.open_hdf5(path, advice) as file:
         metadata = json.loads(file.attrs["facts"])
         schema = metadata.pop("schema")
         if schema not in READABLE_SCHEMAS:
@@ -190,10 +190,10 @@ def read(location: Path, rank: int, *, trial: str) -> Checkpoint:
             # An earlier version may have named the folder after another trial id.
             if owner not in {(trial, rank), (location.parent.name, rank)}:
                 raise ValueError(f"it belongs to rank {owner[1]} of trial {owner[0]}")
-        rows = _with_all_columns(reading.read_array(file["rows"]))
+        rows = _with_all_columns(safe_read.read_array(file["rows"]))
         arrays, snapshots = (
             {
-                name: reading.read_array(file[group][name])
+                name: safe_read.read_array(file[group][name])
                 for name in file.get(group, ())
             }
             for group in ("arrays", "copies")

@@ -18,7 +18,7 @@ from dsgd_bench.host.placement import RankPlacement
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import SHARDS, TRACE, list_shards, shard_rank
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.trace import reading, time_to_target, writing
+from dsgd_bench.trace import safe_read, safe_write, time_to_target
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.netcdf import NetcdfWriter
 from dsgd_bench.trace.shard import Shard
@@ -51,7 +51,7 @@ def merge(folder: Path, *, crashed: str = "") -> Path:
         If no shard is readable, if one is missing although the run ended normally, if
         the shards belong to different trials, or if the file cannot be written.
     """
-    with reading.translate_errors(folder, ADVICE):
+    with safe_read.translate_errors(folder, ADVICE):
         return _merge(folder, crashed)
 
 
@@ -82,57 +82,57 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
     TraceError
         If the file cannot be written.
     """
-    facts = next(iter(shards.values())).facts
-    arrays = _assemble(shards, facts)
-    trial = Trial.from_json(json.dumps(facts["trial"]))
+    metadata = next(iter(shards.values())).metadata
+    arrays = _assemble(shards, metadata)
+    trial = Trial.from_json(json.dumps(metadata["trial"]))
     with np.errstate(all="ignore"):  # divergence is a valid result
         target = time_to_target.compute(arrays, trial)
     status, reason = _status(arrays, target)
     attributes = {
         "Conventions": "CF-1.11",
-        "title": f"dsgd_bench trace of study {facts['study']}",
+        "title": f"dsgd_bench trace of study {metadata['study']}",
         "source": "dsgd_bench",
         "dsgd_schema_version": SCHEMA,
-        "dsgd_trial": json.dumps(facts["trial"]),
+        "dsgd_trial": json.dumps(metadata["trial"]),
         "dsgd_trial_id": folder.name,
-        "dsgd_study": facts["study"],
-        "dsgd_provenance": json.dumps(facts["provenance"]),
-        "dsgd_progress": json.dumps(facts["progress"]),
-        "dsgd_epoch_samples": facts["epoch_samples"],
-        "dsgd_fabric": facts["fabric"],
-        "dsgd_staleness": facts["staleness"],
-        "dsgd_model_bytes": facts["model_bytes"],
+        "dsgd_study": metadata["study"],
+        "dsgd_provenance": json.dumps(metadata["provenance"]),
+        "dsgd_progress": json.dumps(metadata["progress"]),
+        "dsgd_epoch_samples": metadata["epoch_samples"],
+        "dsgd_fabric": metadata["fabric"],
+        "dsgd_staleness": metadata["staleness"],
+        "dsgd_model_bytes": metadata["model_bytes"],
         "dsgd_status": "crashed" if crashed else status,
         "dsgd_reason": crashed or reason,
         "dsgd_time_to_target": msgspec.json.encode(target).decode(),
         "dsgd_counts": json.dumps(_sum_counts(shards)),
         "dsgd_interruptions": json.dumps(next(iter(shards.values())).interruptions),
     }
-    attributes |= _optional_attributes(trial, facts)
+    attributes |= _optional_attributes(trial, metadata)
     path = folder / TRACE
     try:
         with files.atomic_replace(path) as scratch:
             _write(scratch, arrays, attributes)
-            reading.seal(scratch)
+            safe_read.seal(scratch)
     except OSError as error:
         raise TraceError(
-            f"cannot write {path} ({writing.error_message(error)}): free some space "
+            f"cannot write {path} ({safe_write.error_message(error)}): free some space "
             "there, or choose another --results folder"
         ) from None
     return path
 
 
-def _optional_attributes(trial: Trial, facts: dict[str, Any]) -> dict[str, Any]:
+def _optional_attributes(trial: Trial, metadata: dict[str, Any]) -> dict[str, Any]:
     """Return the optimum, and the bounds that readers cannot compute themselves."""
     attributes = {}
-    if (optimum := facts.get("optimum")) is not None:
+    if (optimum := metadata.get("optimum")) is not None:
         attributes["dsgd_optimum"] = optimum
     stored = trial.plugin_facts.algorithm if trial.plugin_facts else None
     if stored and stored.has_bound:
         from dsgd_bench.trace.bounds import run_bounds  # few trials need it
 
         with suppress(Exception):  # a faulty plug-in bound must not lose the trace
-            bounds = run_bounds(trial, facts["model_bytes"], facts["provenance"])
+            bounds = run_bounds(trial, metadata["model_bytes"], metadata["provenance"])
             attributes["dsgd_bounds"] = msgspec.json.encode(
                 [
                     {"seconds": float(bound.seconds), "formula": str(bound.formula)}
@@ -153,10 +153,10 @@ def _read_shards(folder: Path) -> tuple[dict[int, Shard], list[int]]:
                 shards[rank] = Shard.read(path)
     if not shards:
         raise TraceError(f"there is no readable shard {SHARDS} in {folder}: {ADVICE}")
-    facts = next(iter(shards.values())).facts
-    ranks = int(facts["trial"]["ranks"])
+    metadata = next(iter(shards.values())).metadata
+    ranks = int(metadata["trial"]["ranks"])
     mixed = any(
-        _trial_identity(shard.facts) != _trial_identity(facts)
+        _trial_identity(shard.metadata) != _trial_identity(metadata)
         for shard in shards.values()
     )
     if mixed or max(shards) >= ranks:
@@ -167,9 +167,9 @@ def _read_shards(folder: Path) -> tuple[dict[int, Shard], list[int]]:
     return shards, [rank for rank in range(ranks) if rank not in shards]
 
 
-def _trial_identity(facts: dict[str, Any]) -> list[Any]:
+def _trial_identity(metadata: dict[str, Any]) -> list[Any]:
     """Return the facts that all ranks share; only rank 0 has the others in full."""
-    return [facts[name] for name in ("trial", "study", "fabric", "servers")]
+    return [metadata[name] for name in ("trial", "study", "fabric", "servers")]
 
 
 def _check_size(shards: dict[int, Shard], ranks: int) -> None:
@@ -188,9 +188,9 @@ def _sum_counts(shards: dict[int, Shard]) -> dict[str, int]:
     return total
 
 
-def _assemble(shards: dict[int, Shard], facts: dict[str, Any]) -> Arrays:
+def _assemble(shards: dict[int, Shard], metadata: dict[str, Any]) -> Arrays:
     """Stack the ranks' columns, padded with NaN, on the common clock."""
-    ranks = facts["trial"]["ranks"]
+    ranks = metadata["trial"]["ranks"]
     steps = max(shard.steps for shard in shards.values())
     arrays = {name: np.full((ranks, steps), np.nan) for name in COLUMN_NAMES}
     offsets = _origin_offsets(shards)
@@ -199,16 +199,16 @@ def _assemble(shards: dict[int, Shard], facts: dict[str, Any]) -> Arrays:
             is_timestamp = name in ("start", "meeting_start", "meeting_end")
             arrays[name][rank, : shard.steps] = column + offsets[rank] * is_timestamp
     _split_collective_time(arrays)
-    arrays["staleness"] = staleness(facts["staleness"], arrays)
+    arrays["staleness"] = staleness(metadata["staleness"], arrays)
     attributed = sum(arrays[name] for name in TIME_CATEGORIES)
     arrays["other"] = arrays["duration"] - attributed
     _add_rank_totals(arrays, shards, ranks)
     _add_placement(
-        arrays, placement.from_provenance(facts["provenance"].get("placement"))
+        arrays, placement.from_provenance(metadata["provenance"].get("placement"))
     )
     arrays["serves"] = np.zeros(ranks)
-    arrays["serves"][ranks - facts["servers"] :] = 1.0
-    _add_evaluations(arrays, shards, ranks, facts["trial"]["problem"]["batch"])
+    arrays["serves"][ranks - metadata["servers"] :] = 1.0
+    _add_evaluations(arrays, shards, ranks, metadata["trial"]["problem"]["batch"])
     _add_pairs(arrays, shards)
     return arrays
 
@@ -327,7 +327,7 @@ def _write(path: Path, arrays: Arrays, attributes: dict[str, Any]) -> None:
         "moment": len(arrays["moment_time"]),
         "pair": len(arrays["exchanges"]),
     }
-    with writing.create_hdf5(path) as file:
+    with safe_write.create_hdf5(path) as file:
         file.attrs.update(attributes)
         variables = NetcdfWriter(file, sizes)
         for name, (dims, units, description) in VARIABLES.items():

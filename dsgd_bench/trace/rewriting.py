@@ -7,7 +7,7 @@ from typing import Any
 import h5py
 
 from dsgd_bench.io import files
-from dsgd_bench.trace import inspector, reading, writing
+from dsgd_bench.trace import inspector, safe_read, safe_write
 
 VARIABLE_ATTRIBUTES = ("units", "long_name")
 
@@ -29,16 +29,16 @@ def copy_trace(
         If `target` cannot be written.
     """
     write_error = None
-    with reading.open_hdf5(source) as original:
+    with safe_read.open_hdf5(source) as original:
         attributes = select(dict(original.attrs))
         variables = {name: item for name, item in original.items() if _is_numeric(item)}
         try:
             with files.atomic_replace(target) as scratch:
-                with writing.create_hdf5(scratch) as copy:
+                with safe_write.create_hdf5(scratch) as copy:
                     copy.attrs.update(attributes)
                     _copy_variables(variables, copy)
-                reading.seal(scratch)
-        except OSError as error:  # `reading.open_hdf5` would blame the source for it
+                safe_read.seal(scratch)
+        except OSError as error:  # `safe_read.open_hdf5` would blame the source for it
             write_error = error
     if write_error is not None:
         raise write_error
@@ -52,8 +52,8 @@ def unseal_if_damaged(path: Path) -> None:
     """
     if inspector.inspect_file(path):
         with path.open("r+b") as file:
-            end = file.seek(max(0, files.size(path) - reading.SEAL_BYTES))
-            if file.read(len(reading.SEAL_MARKER)) == reading.SEAL_MARKER:
+            end = file.seek(max(0, files.size(path) - safe_read.SEAL_BYTES))
+            if file.read(len(safe_read.SEAL_MARKER)) == safe_read.SEAL_MARKER:
                 file.truncate(end)
 
 

@@ -22,10 +22,10 @@ from dsgd_bench.fabric.preflight import PreflightResult
 from dsgd_bench.io.escape import valid_utf8
 from dsgd_bench.io.trial_folder import shard_path
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.trace import reading
+from dsgd_bench.trace import safe_read
 from dsgd_bench.trace.checkpoint import Checkpoint
 from dsgd_bench.trace.evaluations import Evaluations
-from dsgd_bench.trace.writing import DeferredErrorFile, error_message
+from dsgd_bench.trace.safe_write import DeferredErrorFile, error_message
 
 FLUSH_PERIOD_SECONDS = 0.5
 """Seconds between two flushes of a shard."""
@@ -70,7 +70,7 @@ class TrialMetadata:
     model_bytes: int
     optimum: float | None = None
 
-    def table(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, Any]:
         """Return the facts as a JSON-serializable dict."""
         table: dict[str, Any] = valid_utf8(
             asdict(self)
@@ -91,7 +91,7 @@ class ShardWriter:
         The trial's folder.
     fabric : Fabric
         This rank's fabric, whose ledger is recorded.
-    facts : TrialMetadata
+    metadata : TrialMetadata
         Metadata, written first so that the shard of a killed run can be interpreted.
     checkpoint : Checkpoint, optional
         Checkpoint of a resumed trial, whose rows start the shard.
@@ -111,7 +111,7 @@ class ShardWriter:
         self,
         folder: Path,
         fabric: Fabric,
-        facts: TrialMetadata,
+        metadata: TrialMetadata,
         checkpoint: Checkpoint | None = None,
     ) -> None:
         columns = len(step_timers.COLUMN_NAMES)
@@ -125,7 +125,7 @@ class ShardWriter:
         with self._translate_errors():
             self._output = DeferredErrorFile(self._path)
             self._file = h5py.File(self._output, "w")
-            self._file.attrs["facts"] = json.dumps(facts.table())
+            self._file.attrs["facts"] = json.dumps(metadata.to_dict())
             self._file.attrs["rank"] = self._rank
             self._file.attrs["segments"] = json.dumps(self._checkpoint.segments)
             self._file.attrs["first_row"] = len(self._checkpoint.rows)
@@ -148,7 +148,7 @@ class ShardWriter:
             self._file.close()
             self._output.check()
             if exception[0] is None:
-                reading.seal(self._path)
+                safe_read.seal(self._path)
 
     def _flush(self) -> None:
         """Flush to the operating system and raise any deferred write error."""
@@ -281,8 +281,8 @@ class Shard(Struct, frozen=True):
 
     Attributes
     ----------
-    facts : dict
-        `TrialMetadata.table` of the trial.
+    metadata : dict
+        `TrialMetadata.to_dict` of the trial.
     rows : array of shape (steps, columns)
         The ledger's per-step records.
     data : dict of str to array
@@ -300,7 +300,7 @@ class Shard(Struct, frozen=True):
         When and where the trial was stopped.
     """
 
-    facts: dict[str, Any]
+    metadata: dict[str, Any]
     rows: NDArray[np.float64]
     data: dict[str, NDArray[Any]]
     counts: dict[str, int]
@@ -319,12 +319,14 @@ class Shard(Struct, frozen=True):
         TraceError
             If the file is missing or damaged, or its name does not match its rank.
         """
-        with reading.open_hdf5(path) as file:
+        with safe_read.open_hdf5(path) as file:
             attributes = dict(file.attrs)
             owner = int(attributes["rank"])
             if shard_path(path.parent, owner) != path:
                 raise ValueError(f"it belongs to rank {owner}")
-            data = {name: reading.StoredVariable(file, name).values() for name in file}
+            data = {
+                name: safe_read.StoredVariable(file, name).values() for name in file
+            }
             return cls._from_contents(attributes, data)
 
     @classmethod
@@ -340,8 +342,8 @@ class Shard(Struct, frozen=True):
         if "evaluations" in data:
             names = [field.name for field in fields(Evaluations)]
             data |= zip(names, data.pop("evaluations"), strict=True)
-        facts = json.loads(attributes["facts"])
-        Trial.from_json(json.dumps(facts["trial"]))
+        metadata = json.loads(attributes["facts"])
+        Trial.from_json(json.dumps(metadata["trial"]))
         offset_start, offset_end = (
             (float(offset), float(error))
             for offset, error in (
@@ -353,7 +355,7 @@ class Shard(Struct, frozen=True):
         origin -= (offset_start[0] + offset_end[0]) / 2  # on rank 0's clock
         first = int(attributes.get("first_row", 0))
         return cls(
-            facts=facts,
+            metadata=metadata,
             rows=rows.astype(np.float64, copy=False),
             data=data,
             counts=json.loads(attributes.get("counts", "{}")),

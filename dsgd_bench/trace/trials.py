@@ -25,7 +25,7 @@ from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import JOB, STARTED_FILES, TrialFolder
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.trace import checkpoint, legacy, reading
+from dsgd_bench.trace import checkpoint, legacy, safe_read
 
 SYMLINK_DEPTH = 2
 """Folder levels searched below a symbolic link; enough for a folder of studies."""
@@ -53,7 +53,7 @@ class TrialLocator:
     def __init__(self, home: Path) -> None:
         self.home = home
 
-    def of(self, trial: Trial) -> TrialFolder:
+    def folder_of(self, trial: Trial) -> TrialFolder:
         """Return the folder of a trial, which may not exist yet."""
         name = trial_id(trial)
         folder = self.home / name
@@ -89,14 +89,14 @@ def read_trial(folder: TrialFolder) -> Trial | None:
         return msgspec.json.decode(content, type=_JobTrial).trial
     with suppress(TraceError, ConfigError):
         if folder.trace.exists():
-            with reading.open_hdf5(folder.trace) as file:
+            with safe_read.open_hdf5(folder.trace) as file:
                 return Trial.from_json(file.attrs["dsgd_trial"])
     return None
 
 
 def predates_causal(folder: TrialFolder) -> bool:
     """Return whether a folder has a readable trace of formats 1 to 8."""
-    with suppress(TraceError), reading.open_hdf5(folder.trace) as file:
+    with suppress(TraceError), safe_read.open_hdf5(folder.trace) as file:
         return file.attrs.get("dsgd_schema_version") in range(
             1, legacy.FIRST_CAUSAL_SCHEMA
         )
@@ -113,7 +113,7 @@ def study_to_rerun(path: Path) -> Study:
     ConfigError
         If this version cannot run the trial.
     """
-    with reading.open_hdf5(path, reading.advice_for(path)) as file:
+    with safe_read.open_hdf5(path, safe_read.advice_for(path)) as file:
         name, text = str(file.attrs["dsgd_study"]), file.attrs["dsgd_trial"]
     try:
         trial = identity.runnable(Trial.from_json(text))

@@ -87,7 +87,7 @@ class Budget:
         self._stop = stop
         self.stopped = False
 
-    def lasts(self, steps: int, elapsed: float) -> bool:
+    def allows_step(self, steps: int, elapsed: float) -> bool:
         """Return whether this rank should take another step.
 
         Parameters
@@ -177,7 +177,7 @@ class ServerBudget:
         self._epochs_per_message = epochs_per_message
         self.epochs = 0.0
 
-    def lasts(self, steps: int, _elapsed: float) -> bool:
+    def allows_step(self, steps: int, _elapsed: float) -> bool:
         """Update `epochs` from the `steps` messages served, and return True."""
         self.epochs = steps * self._epochs_per_message
         return True

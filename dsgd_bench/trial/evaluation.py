@@ -21,7 +21,7 @@ from dsgd_bench.spec.trial import MeasureSpec, Trial
 from dsgd_bench.trace import grid
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.time_to_target import median_margin
-from dsgd_bench.trial.extent import EvaluationLimits
+from dsgd_bench.trial.evaluation_limits import EvaluationLimits
 from dsgd_bench.trial.snapshots import Snapshots
 from dsgd_bench.trial.target_search import EvaluationPoint, TargetSearch
 
@@ -47,7 +47,7 @@ class EvaluationSettings(Struct, frozen=True):
     ----------
     measure : MeasureSpec
         The target and the number of curve points.
-    extent : EvaluationLimits
+    limits : EvaluationLimits
         Limits on the amount of evaluation.
     servers : int
         Number of parameter servers. They are the highest ranks, and each holds one part
@@ -63,14 +63,14 @@ class EvaluationSettings(Struct, frozen=True):
     """
 
     measure: MeasureSpec
-    extent: EvaluationLimits = EvaluationLimits()
+    limits: EvaluationLimits = EvaluationLimits()
     servers: int = 0
     identical: bool = False
     all_reduce_seconds: float = 0.0
     progress: ProgressCallback | None = None
 
     @classmethod
-    def of(cls, trial: Trial, all_reduce_seconds: float) -> "EvaluationSettings":
+    def for_trial(cls, trial: Trial, all_reduce_seconds: float) -> "EvaluationSettings":
         """Return the scope of a trial; `all_reduce_seconds` is NaN if not needed."""
         algorithm = ALGORITHMS[trial.algorithm.kind]
         servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
@@ -134,7 +134,7 @@ def evaluate(
     if settings.measure.has_target:
         search = TargetSearch(
             evaluator,
-            cheap=not settings.extent.sample,
+            cheap=not settings.limits.sample,
             all_reduce_seconds=settings.all_reduce_seconds,
         )
         ends, start = set(curve), 0
@@ -180,14 +180,14 @@ def _curve_points(
     points: Sequence[EvaluationPoint], settings: EvaluationSettings
 ) -> tuple[list[EvaluationPoint], list[EvaluationPoint]]:
     """Return evenly spaced points, and the subset at which local models are used."""
-    intervals = settings.extent.intervals(settings.measure)
+    intervals = settings.limits.intervals(settings.measure)
     curve = list(points)
     if len(points) > intervals + 1:
         times = [point.time for point in points]
         wanted = np.linspace(0.0, times[-1], intervals + 1).tolist()
         curve = [points[bisect.bisect(times, time) - 1] for time in wanted]
         curve = sorted({points[0], *curve})
-    includes, last = settings.extent.includes_workers, len(curve) - 1
+    includes, last = settings.limits.includes_workers, len(curve) - 1
     return curve, [point for k, point in enumerate(curve) if includes(k, last)]
 
 
@@ -318,5 +318,5 @@ class _SnapshotEvaluator:
                 for model, buffer in zip(batch, on_device, strict=True):
                     copy(model, buffer)
                 batch = on_device
-            results += self._problem.evaluate(batch, self._settings.extent.sample)
+            results += self._problem.evaluate(batch, self._settings.limits.sample)
         return results

@@ -16,7 +16,7 @@ from dsgd_bench.arrays import rng
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import input_files, user_text
 from dsgd_bench.spec.trial import ComputeSpec
-from dsgd_bench.trace import open_trace
+from dsgd_bench.trace.reader import open_trace
 
 Times = NDArray[np.float64]
 """Gradient times of one rank in seconds, shape (gradients,)."""

@@ -27,7 +27,7 @@ from dsgd_bench.trial.evaluation import (
     TimedModel,
     local_losses,
 )
-from dsgd_bench.trial.extent import choose_limits
+from dsgd_bench.trial.evaluation_limits import choose_limits
 from dsgd_bench.trial.target_search import BLOCK_RATIO, EvaluationPoint, TargetSearch
 
 FRAMES_BYTES = 256 * 2**20
@@ -78,7 +78,9 @@ class LiveEvaluation:
     ) -> None:
         self._trial, self._problem = trial, problem
         self.all_reduce_seconds = all_reduce_seconds
-        self._settings = settings = EvaluationSettings.of(trial, all_reduce_seconds)
+        self._settings = settings = EvaluationSettings.for_trial(
+            trial, all_reduce_seconds
+        )
         ranks, measure = trial.ranks, trial.measure
         self._workers = ranks - settings.servers
         self._budget_rounds = min(

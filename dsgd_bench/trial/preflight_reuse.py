@@ -10,11 +10,11 @@ from typing import Any
 import msgspec
 from msgspec import structs
 
-from dsgd_bench import trace
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.preflight import PreflightResult
 from dsgd_bench.io.escape import valid_utf8
+from dsgd_bench.trace import reader
 
 MATCHING_KEYS = (
     "mpi_library",
@@ -69,7 +69,7 @@ def _read_if_matching(
     earlier_trace: Path, provenance: dict[str, Any]
 ) -> PreflightResult | None:
     try:
-        stored, progress = trace.read_provenance(earlier_trace)
+        stored, progress = reader.read_provenance(earlier_trace)
         verdict = msgspec.convert(progress, PreflightResult)
     except (TraceError, msgspec.ValidationError):
         return None  # the preflight is then run again

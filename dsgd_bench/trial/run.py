@@ -41,7 +41,7 @@ from dsgd_bench.trial.evaluation import (
     TimedModel,
     evaluate,
 )
-from dsgd_bench.trial.extent import choose_limits
+from dsgd_bench.trial.evaluation_limits import choose_limits
 from dsgd_bench.trial.final_model import FinalModel
 from dsgd_bench.trial.shared_state import SharedState
 from dsgd_bench.trial.snapshots import Snapshots, snapshot_capacity
@@ -101,7 +101,7 @@ class TrialRun(Struct, frozen=True):
         `fabric.mpi.shared_memory_fabric`.
     earlier_trace : Path, optional
         Trace of an earlier trial of this run, whose preflight result may be reused.
-    together : SharedState, optional
+    shared : SharedState, optional
         State shared by all ranks, if they are simulated in this process.
     on_evaluation_progress : callable, optional
         Called on rank 0 with the progress of the evaluation.
@@ -117,7 +117,7 @@ class TrialRun(Struct, frozen=True):
     gpu: GpuSpec = GpuSpec()
     transport: Literal["auto", "shared", "mpi"] = "auto"
     earlier_trace: Path | None = None
-    together: SharedState | None = None
+    shared: SharedState | None = None
     on_evaluation_progress: ProgressCallback | None = None
 
     def __call__(self, fabric: Fabric) -> bool:
@@ -178,7 +178,7 @@ class TrialRun(Struct, frozen=True):
                     self._check_restart_advanced(fabric, saved)
                 self._save_checkpoint(fabric, shard, result, offsets)
         fabric.barrier()  # every shard is closed
-        if self.together is None:
+        if self.shared is None:
             milestones.record_phase_end("trial")
             self._merge_or_publish(fabric, finished)
             milestones.record_phase_end("merging")
@@ -220,8 +220,8 @@ class TrialRun(Struct, frozen=True):
         )
 
     def _problem(self, device: Device) -> Problem:
-        if self.together is not None:
-            return self.together.problem
+        if self.shared is not None:
+            return self.shared.problem
         return problems.make(self.trial.problem, self.trial.seed, device=device)
 
     def _settings(self) -> Mapping[str, Any]:
@@ -233,7 +233,7 @@ class TrialRun(Struct, frozen=True):
 
     def _check_plugins(self, problem: Problem, fabric: Fabric) -> None:
         """Check that plug-ins gave every rank the same problem; collective."""
-        if self.trial.sources and self.together is None:
+        if self.trial.sources and self.shared is None:
             from dsgd_bench.trial import consistency  # other trials do not need it
 
             consistency.check_ranks_agree(self.trial, problem, fabric)
@@ -273,8 +273,8 @@ class TrialRun(Struct, frozen=True):
         metadata: trace.TrialMetadata,
         checkpoint: Checkpoint | None,
     ) -> trace.ShardWriter | trace.MemoryShardWriter:
-        if self.together is not None:
-            shared = self.together
+        if self.shared is not None:
+            shared = self.shared
             return trace.MemoryShardWriter(shared.shards, shared.rows, fabric, metadata)
         return trace.ShardWriter(self.folder, fabric, metadata, checkpoint)
 
@@ -283,7 +283,7 @@ class TrialRun(Struct, frozen=True):
     ) -> tuple[Evaluations, float]:
         """Return the evaluations, and the seconds of a final all-reduce; collective."""
         trial = self.trial
-        if self.together is not None and (live := self.together.live):
+        if self.shared is not None and (live := self.shared.live):
             return live.finish(fabric, result.final), live.all_reduce_seconds
         seconds = math.nan
         if final_all_reduce.is_needed(trial):
@@ -291,7 +291,7 @@ class TrialRun(Struct, frozen=True):
             seconds = final_all_reduce.measure(
                 self._with_slow_links(fabric), problem.initial()
             )
-        settings = EvaluationSettings.of(trial, seconds)
+        settings = EvaluationSettings.for_trial(trial, seconds)
         workers = fabric.size - settings.servers
         samples = total_samples(trial, workers, problem.samples)
         if samples is None:  # a time budget: the steps must be counted
@@ -301,7 +301,7 @@ class TrialRun(Struct, frozen=True):
             samples = float(steps * trial.problem.batch)
         settings = msgspec.structs.replace(
             settings,
-            extent=choose_limits(trial.measure, problem, samples),
+            limits=choose_limits(trial.measure, problem, samples),
             progress=self.on_evaluation_progress,
         )
         snapshots = cast(Snapshots, result.snapshots)
@@ -323,7 +323,7 @@ class TrialRun(Struct, frozen=True):
 
     def _warm_up(self, algorithm: Algorithm, problem: Problem, fabric: Fabric) -> None:
         """Run a few untimed steps to warm up caches, memory pages and connections."""
-        if self.together is not None:
+        if self.shared is not None:
             return
         trial = msgspec.structs.replace(
             self.trial, slowdown=SlowdownSpec(), compute=ComputeSpec()
@@ -352,7 +352,7 @@ class TrialRun(Struct, frozen=True):
             state = CheckpointState(
                 checkpoint.step, checkpoint.elapsed, checkpoint.arrays
             )
-        worker = TrialWorker(trial, problem, fabric, state, self.together)
+        worker = TrialWorker(trial, problem, fabric, state, self.shared)
         x = state.keep("model", problem.initial())
         snapshots, record = self._recorder(x, fabric.rank, checkpoint)
         steps_taken = fabric.agree(
@@ -422,8 +422,8 @@ class TrialRun(Struct, frozen=True):
         self, x: Array, rank: int, checkpoint: Checkpoint | None
     ) -> tuple[Snapshots | None, Recorder]:
         """Return this rank's snapshots, if it takes any, and its model recorder."""
-        if self.together is not None and self.together.live:
-            return None, partial(self.together.live.record, rank)
+        if self.shared is not None and self.shared.live:
+            return None, partial(self.shared.live.record, rank)
         measure, budget = self.trial.measure, self.trial.budget
         by_time = budget == BudgetSpec(seconds=budget.seconds)
         snapshots = Snapshots(

@@ -30,7 +30,7 @@ class SharedState(Struct, frozen=True):
         Step records so far, one entry per rank.
     replayed : sequence of GradientTimes
         Gradient times of each worker, if a recorded run is being replayed.
-    in_flight : GradientBatcher, optional
+    batcher : GradientBatcher, optional
         Computes the gradients of several workers in one call.
     live : LiveEvaluation, optional
         Evaluates models during the trial; without it ranks take snapshots, as on MPI.
@@ -40,7 +40,7 @@ class SharedState(Struct, frozen=True):
     shards: dict[int, trace.Shard] = {}
     rows: list[trace.PackedRows] = []
     replayed: Sequence[GradientTimes] = ()
-    in_flight: GradientBatcher | None = None
+    batcher: GradientBatcher | None = None
     live: "LiveEvaluation | None" = None
 
     def times(self, rank: int) -> GradientTimes | None:

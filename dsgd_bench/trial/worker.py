@@ -105,7 +105,7 @@ class TrialWorker:
         )
         self._seed = trial.seed
         self._gradients = state.keep("gradients", np.zeros(1, np.int64))
-        self._batcher = shared.in_flight if shared else None
+        self._batcher = shared.batcher if shared else None
         self.loss = float("nan")
         self.on_abandon: Callable[[], None] = lambda: None
         self._set_up_timing(trial, shared.times(self.rank) if shared else None)
@@ -435,7 +435,7 @@ def run_steps(
     ledger.open(first_step, elapsed)
     spans = ledger.training
     samples = 0 if worker.serves else batch
-    while budget.lasts(ledger.steps, elapsed):
+    while budget.allows_step(ledger.steps, elapsed):
         worker.schedule(budget.epochs)
         try:
             x = _next_model(steps, worker)

@@ -31,8 +31,8 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.testing.harness import run_rank
-from dsgd_bench.trace import Trace
 from dsgd_bench.trace.bounds import step_time_bound
+from dsgd_bench.trace.reader import Trace
 from tests.support.simulated import simulated
 from tests.support.worlds import Ranks
 

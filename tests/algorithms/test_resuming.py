@@ -42,6 +42,7 @@ from dsgd_bench.testing.harness import (
     worker_records,
     zero_gradient,
 )
+from dsgd_bench.trace import reader
 from dsgd_bench.trial.run import TrialRun
 from tests.support.worlds import Ranks
 
@@ -133,18 +134,18 @@ def run(
     return bool(finished[0])
 
 
-def in_parts(trial: Trial, folder: Path, *stops: int) -> trace.Trace:
+def in_parts(trial: Trial, folder: Path, *stops: int) -> reader.Trace:
     """Run a trial to completion, stopping and resuming at each of `stops`."""
     for seed, stop in enumerate(stops):
         assert not run(trial, folder, At(stop), seed=seed)
         assert not (folder / "trace.h5").exists()
     assert run(trial, folder, At(10**6), seed=len(stops))
-    return trace.open_trace(folder / "trace.h5")
+    return reader.open_trace(folder / "trace.h5")
 
 
-def at_once(trial: Trial, folder: Path) -> trace.Trace:
+def at_once(trial: Trial, folder: Path) -> reader.Trace:
     assert run(trial, folder)
-    return trace.open_trace(folder / "trace.h5")
+    return reader.open_trace(folder / "trace.h5")
 
 
 # --- synchronous algorithms: bit for bit
@@ -235,7 +236,7 @@ def test_a_resumed_trial_with_a_budget_in_seconds_is_valid(kind, seconds, tmp_pa
     for seed, stop in enumerate((2, 3, 10**6)):
         if run(trial, tmp_path, At(stop), seed=seed):
             break
-    resumed = trace.open_trace(tmp_path / "trace.h5")
+    resumed = reader.open_trace(tmp_path / "trace.h5")
     assert resumed.interruptions or seconds < 0.5
     assert verify_trace(resumed).failed == ()
 
@@ -396,7 +397,7 @@ def test_where_nothing_is_to_be_resumed_the_trial_starts_again(tmp_path: Path) -
     assert not run(trial, tmp_path, At(7), resumes=False)
     assert trace.checkpoint.find(tmp_path) is None
     assert run(trial, tmp_path, resumes=False)
-    assert trace.open_trace(tmp_path / "trace.h5").interruptions == []
+    assert reader.open_trace(tmp_path / "trace.h5").interruptions == []
 
 
 def test_a_stop_that_comes_with_the_last_step_is_none(tmp_path: Path) -> None:

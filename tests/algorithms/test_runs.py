@@ -21,7 +21,7 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
-from dsgd_bench.trace import Trace, open_trace
+from dsgd_bench.trace.reader import Trace, open_trace
 from dsgd_bench.trial.run import TrialRun
 from tests.support.simulated import simulated
 

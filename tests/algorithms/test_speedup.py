@@ -30,7 +30,7 @@ from dsgd_bench.spec.trial import (
     ProblemSpec,
     Trial,
 )
-from dsgd_bench.trace import Trace
+from dsgd_bench.trace.reader import Trace
 from tests.unit.study.test_simulation import simulate, trial
 
 C = 1 / 8

@@ -13,7 +13,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.spec.trial import BudgetSpec
 from dsgd_bench.study import simulation
-from dsgd_bench.trace import grid
+from dsgd_bench.trace import grid, reader
 from dsgd_bench.trial.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.shared_state import SharedState
@@ -59,11 +59,9 @@ def simulate(trial, folder, *, live=True):
     seconds = simulation.all_reduce_seconds(trial, problem)
     witness = Witness(trial, problem, seconds)
     together = SharedState(problem, live=witness if live else None)
-    run = TrialRun(
-        trial, folder, "target", "none", {}, resumes=False, together=together
-    )
+    run = TrialRun(trial, folder, "target", "none", {}, resumes=False, shared=together)
     simulation.build_world(trial, problem).run(run)
-    return trace.open_trace(trace.write_trace(folder, together.shards)), witness.yields
+    return reader.open_trace(trace.write_trace(folder, together.shards)), witness.yields
 
 
 def brute_force(traced, yields):
@@ -253,5 +251,5 @@ def test_verification_finds_a_trace_that_breaks_the_rules(
     path = simulate(trial_of("dpsgd"), tmp_path)[0].path
     with h5py.File(path, "r+") as file:
         file[variable][...] = file[variable][()] * change
-    checks = verify_trace(trace.open_trace(path)).checks
+    checks = verify_trace(reader.open_trace(path)).checks
     assert check in [each.name for each in checks if not each.passed]

@@ -34,7 +34,7 @@ from dsgd_bench.study import runner
 from dsgd_bench.study.decision import FINISHED, STOPPED, TrialResult, failed
 from dsgd_bench.study.runner import run_study
 from dsgd_bench.trace import checkpoint, trials
-from dsgd_bench.trace.reading import SEAL_BYTES, SEAL_MARKER
+from dsgd_bench.trace.safe_read import SEAL_BYTES, SEAL_MARKER
 from dsgd_bench.trace.shard import Shard
 from dsgd_bench.trial.run import TrialRun
 from tests.fuzz import mutate, workers

@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 
 from dsgd_bench.history.archive import COLUMNS
-from dsgd_bench.trace import reading
+from dsgd_bench.trace import safe_read
 from tests.fuzz import mutate
 from tests.fuzz.cases import command, plain, stream
 
@@ -110,9 +110,9 @@ def _member(random: Random, members: Members, path: Path) -> str:
     original, scratch = members.pop(name), path.with_name(Path(name).name)
     scratch.write_bytes(original)
     if name.endswith(".h5") and random.random() < 0.7:
-        scratch.write_bytes(original[: -reading.SEAL_BYTES])
+        scratch.write_bytes(original[: -safe_read.SEAL_BYTES])
         random.choice((mutate.flip, mutate.edit))(random, scratch)
-        reading.seal(scratch)
+        safe_read.seal(scratch)
     else:
         random.choice((mutate.flip, mutate.cut, mutate.replace))(random, scratch)
     if scratch.is_file() and not scratch.is_symlink():

@@ -7,6 +7,7 @@ from dsgd_bench import trace
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.problems import make
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trace import reader
 from dsgd_bench.trial import gradient_batching
 from dsgd_bench.trial.live_evaluation import LiveEvaluation
 from dsgd_bench.trial.run import TrialRun
@@ -18,14 +19,14 @@ def simulated(
     folder: Path,
     world: World | None = None,
     provenance: dict[str, Any] | None = None,
-) -> trace.Trace:
+) -> reader.Trace:
     """Simulate a trial, write its trace to an existing folder, and return the trace."""
     problem = make(trial.problem, trial.seed)
     together = SharedState(
         problem,
-        in_flight=gradient_batching.make_batcher(problem, trial.problem.batch),
+        batcher=gradient_batching.make_batcher(problem, trial.problem.batch),
         live=LiveEvaluation(trial, problem, all_reduce_seconds=0.0),
     )
-    work = TrialRun(trial, folder, "toy", "auto", provenance or {}, together=together)
+    work = TrialRun(trial, folder, "toy", "auto", provenance or {}, shared=together)
     (world or World(trial.ranks)).run(work)
-    return trace.open_trace(trace.write_trace(folder, together.shards))
+    return reader.open_trace(trace.write_trace(folder, together.shards))

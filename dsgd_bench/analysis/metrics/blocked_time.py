@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 if TYPE_CHECKING:
-    from dsgd_bench.trace import Trace
+    from dsgd_bench.trace.reader import Trace
 
 BLOCKED_SPANS = ("waiting", "transfer")
 """Time categories in which the training thread does no work on its own model."""

@@ -17,7 +17,7 @@ from dsgd_bench.analysis.stats.medians import median
 from dsgd_bench.config import naming
 
 if TYPE_CHECKING:
-    from dsgd_bench.trace import Trace
+    from dsgd_bench.trace.reader import Trace
 
 MIN_IDLE_FRACTION = 0.1
 """Idle fraction below which the servers count as saturated."""

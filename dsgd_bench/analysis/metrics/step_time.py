@@ -18,7 +18,7 @@ from dsgd_bench.plugins import loader
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial
-    from dsgd_bench.trace import Trace
+    from dsgd_bench.trace.reader import Trace
 
 SKIPPED_STEPS = 1
 """Initial steps that are skipped, in addition to warm-up, because they may not wait."""

@@ -25,7 +25,7 @@ from dsgd_bench.analysis.metrics.run_record import (
 from dsgd_bench.analysis.metrics.staleness import loose_set_staleness
 
 if TYPE_CHECKING:
-    from dsgd_bench.trace import Trace
+    from dsgd_bench.trace.reader import Trace
 
 MAX_EXACT_COUNT = 2.0**53
 """Upper limit of all counts: above it, a float64 cannot represent every integer."""

@@ -36,7 +36,7 @@ from dsgd_bench.trace import grid, time_to_target
 from dsgd_bench.trace.variables import VARIABLES
 
 if TYPE_CHECKING:
-    from dsgd_bench.trace import Trace
+    from dsgd_bench.trace.reader import Trace
 
 ROUNDING_LAMBDA = 8.0
 """lambda of N. J. Higham and T. Mary (SIAM J. Sci. Comput. 41, 2019): k rounding errors

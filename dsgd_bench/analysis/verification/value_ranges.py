@@ -20,7 +20,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.trace.variables import PER_STEP, VARIABLES
 
 if TYPE_CHECKING:
-    from dsgd_bench.trace import Trace
+    from dsgd_bench.trace.reader import Trace
 
 CLOCK_TOLERANCE = 1e-6
 """Tolerance in seconds for sums of clock readings. After months of uptime a reading is

@@ -37,14 +37,14 @@ class CheckDisplay:
         contract = finding.contract
         if finding.broken:
             self.broken.append(finding)
-            held_before = finding.on == "mpi" and contract.only != "mpi"
+            held_before = finding.backend == "mpi" and contract.only != "mpi"
             on = "on MPI: " if held_before else ""
             self._line(BROKEN, contract.name, on + contract.sentence)
-        elif not finding.on:
+        elif not finding.backend:
             self._unclaimed.append(contract.name)
-        elif finding.on in {"virtual", contract.only}:
+        elif finding.backend in {"virtual", contract.only}:
             self._line(HELD, contract.name, contract.sentence)
-        self._on_mpi += finding.on == "mpi" and not finding.broken
+        self._on_mpi += finding.backend == "mpi" and not finding.broken
 
     def _line(self, verdict: tuple[str, str], name: str, text: str) -> None:
         word, style = verdict
@@ -65,12 +65,12 @@ class CheckDisplay:
                 continue
             case = found.case
             ranks = f"{case.size} rank{'s' * (case.size > 1)}"
-            on = f"schedule {case.seed}" if finding.on == "virtual" else "MPI"
+            on = f"schedule {case.seed}" if finding.backend == "virtual" else "MPI"
             self._console.print()
             self._console.print(f"{name} failed on {ranks}, {on}:")
             self._console.print(Text(f"  {found.error}", "bold"))
             again = f"{self._command} --contract {name} --ranks {case.size}"
-            if finding.on == "virtual":
+            if finding.backend == "virtual":
                 again += f" --seed {case.seed}"
             self._console.print(f"  {again}")
             if finding.contract.hint:

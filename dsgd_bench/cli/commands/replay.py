@@ -88,7 +88,7 @@ def replay(arguments: argparse.Namespace) -> int:
     from dsgd_bench.config import networks
     from dsgd_bench.replay import figure, tables, whatif
     from dsgd_bench.report.figures import output_file
-    from dsgd_bench.trace import open_trace
+    from dsgd_bench.trace.reader import open_trace
 
     if arguments.figure is not None:
         output_file.check_extension(arguments.figure)

@@ -46,7 +46,7 @@ def timeline(arguments: argparse.Namespace) -> int:
     """Write the steps of a run as trace events: slices, flow arrows and counters."""
     check_target("--out", arguments.out, folder=True)
     from dsgd_bench.report.export.timeline import timeline_json
-    from dsgd_bench.trace import open_trace
+    from dsgd_bench.trace.reader import open_trace
 
     trace = open_trace(arguments.trace)
     files.write_text(arguments.out, timeline_json(trace, arguments.steps))

@@ -26,7 +26,7 @@ from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 
 if TYPE_CHECKING:
-    from dsgd_bench.trace import Trace
+    from dsgd_bench.trace.reader import Trace
 
 PREFIX = ":::MLLOG"
 POINT, START, END = "POINT_IN_TIME", "INTERVAL_START", "INTERVAL_END"

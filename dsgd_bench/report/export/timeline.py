@@ -15,7 +15,7 @@ from dsgd_bench.analysis.metrics.run_record import SPANS
 from dsgd_bench.config import naming
 
 if TYPE_CHECKING:
-    from dsgd_bench.trace import Trace
+    from dsgd_bench.trace.reader import Trace
 
 MICROSECONDS, NANOSECONDS = 1e6, 1e9
 STEP_DETAILS = ("loss", "staleness", "bytes_out", "age", "weight")

@@ -11,7 +11,7 @@ import pytest
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY
-from dsgd_bench.trace import open_trace
+from dsgd_bench.trace.reader import open_trace
 from tests.integration.cli.command_line import launched_by, wait_until
 
 LONG = "study.budget={seconds=600}"  # runs until it is interrupted

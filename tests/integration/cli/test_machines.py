@@ -9,8 +9,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dsgd_bench import trace
 from dsgd_bench.host import cgroups, shared_memory
+from dsgd_bench.trace import reader
 from tests.integration.cli.command_line import SECONDS, Command
 from tests.support.small_study import small_study
 
@@ -47,13 +47,13 @@ def apart(dsgd_bench: Command, name: str, *unshare: str) -> Path:
     return path
 
 
-def run(dsgd_bench: Command, machine: Path) -> tuple[str, trace.Trace]:
+def run(dsgd_bench: Command, machine: Path) -> tuple[str, reader.Trace]:
     results = dsgd_bench.folder / machine.stem
     study = dsgd_bench.study(text=STEADY)
     done = dsgd_bench("run", study, "--machine", machine, "--results", results)
     assert done.returncode == 0, done.stdout + done.stderr
     (path,) = results.glob("tiny/*/trace.h5")
-    return done.stdout, trace.open_trace(path)
+    return done.stdout, reader.open_trace(path)
 
 
 @pytest.mark.slow
@@ -134,7 +134,7 @@ def test_cpu_quota_is_told_by_doctor_plan_and_report(dsgd_bench, half_a_core):
     assert "2 ranks on 0.5 cores (cgroup CPU quota: 0.5)" in said("plan", study)
     assert crowded in said("run", study, "--results", "r")
     (path,) = (dsgd_bench.folder / "r").glob("tiny/*/trace.h5")
-    found = trace.open_trace(path)
+    found = reader.open_trace(path)
     assert found.provenance["host"]["cpu_quota"] == 0.5
     assert found["shares_core"].tolist() == [1, 1]
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench.trace import read_fabric
+from dsgd_bench.trace.reader import read_fabric
 from tests.support.small_study import small_study
 
 SLOW = """

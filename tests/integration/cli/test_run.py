@@ -14,7 +14,8 @@ from dsgd_bench.fabric.columns import TIME_CATEGORIES
 from dsgd_bench.graphs import GRAPHS
 from dsgd_bench.problems import PROBLEMS
 from dsgd_bench.slowdowns import KINDS
-from dsgd_bench.trace import VARIABLES, open_trace
+from dsgd_bench.trace import VARIABLES
+from dsgd_bench.trace.reader import open_trace
 
 
 def trial_folders(results: Path) -> list[Path]:

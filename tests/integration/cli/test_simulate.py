@@ -7,7 +7,7 @@ import h5py
 import numpy as np
 import pytest
 
-from dsgd_bench.trace import Trace, open_trace
+from dsgd_bench.trace.reader import Trace, open_trace
 from tests.support.paths import ROOT
 from tests.support.small_study import small_study
 

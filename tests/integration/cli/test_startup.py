@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.bench.startup import PHASES
-from dsgd_bench.trace import open_trace
+from dsgd_bench.trace.reader import open_trace
 from tests.integration.cli.command_line import HERE, Command
 from tests.support.small_study import small_study
 

@@ -13,6 +13,7 @@ from dsgd_bench import trace
 from dsgd_bench.batch.slurm import VARIABLES
 from dsgd_bench.io.trial_folder import READY, STOPPED
 from dsgd_bench.study import stopping
+from dsgd_bench.trace import reader
 from tests.integration.cli.command_line import SECONDS, launched_by, wait_until
 from tests.support.small_study import small_study
 
@@ -44,14 +45,14 @@ def test_a_stopped_trial_goes_on_where_it_was(dsgd_bench, kind):
     stop.unlink()
     done = dsgd_bench("run", study, **{stopping.STOP_VARIABLE: str(stop)})
     assert done.returncode == 0, done.stderr
-    whole = trace.open_trace(folder / "trace.h5")
+    whole = reader.open_trace(folder / "trace.h5")
     assert len(whole.interruptions) == 1
     assert 300 <= whole["steps_done"].sum() <= 302
     if kind == "allreduce":
         once = dsgd_bench("run", study, "--results", "at-once")
         assert once.returncode == 0, once.stderr
         (other,) = (dsgd_bench.folder / "at-once" / "tiny").glob("*/trace.h5")
-        np.testing.assert_array_equal(whole["loss"], trace.open_trace(other)["loss"])
+        np.testing.assert_array_equal(whole["loss"], reader.open_trace(other)["loss"])
 
 
 @pytest.mark.slow
@@ -85,4 +86,4 @@ def test_a_killed_launcher_leaves_no_orphan_and_no_trial_behind(dsgd_bench):
     ready = [path.parent for path in results.glob(f"*/{READY}")]
     assert len(ready) == 4, output + errors
     for folder in ready:
-        assert trace.open_trace(folder / "trace.h5").status in ("exhausted", "reached")
+        assert reader.open_trace(folder / "trace.h5").status in ("exhausted", "reached")

@@ -8,7 +8,7 @@ import pytest
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import READY
-from dsgd_bench.trace import open_trace
+from dsgd_bench.trace.reader import open_trace
 from tests.integration.cli.command_line import Command, wait_until
 from tests.support.paths import ROOT
 from tests.support.small_study import small_study

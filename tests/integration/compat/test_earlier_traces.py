@@ -12,7 +12,8 @@ from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.cli import main
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
-from dsgd_bench.trace import SCHEMA, VARIABLES, Trace, open_trace
+from dsgd_bench.trace import SCHEMA, VARIABLES
+from dsgd_bench.trace.reader import Trace, open_trace
 from dsgd_bench.trace.variables import RENAMED_VARIABLES
 from tests.support.paths import DATA
 

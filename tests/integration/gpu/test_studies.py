@@ -6,7 +6,7 @@ from subprocess import CompletedProcess
 
 import pytest
 
-from dsgd_bench import trace
+from dsgd_bench.trace import reader
 
 pytestmark = pytest.mark.gpu
 
@@ -39,7 +39,7 @@ def curves(folder: Path) -> Curves:
     """Return the losses at all evaluation points, by algorithm and device."""
     found: Curves = {}
     for path in sorted(folder.glob("*/trace.h5")):
-        run = trace.open_trace(path)
+        run = reader.open_trace(path)
         loss = run["loss_of_mean"].tolist()
         found[run.trial.algorithm.kind, run.trial.compute.device] = loss
     return found
@@ -79,7 +79,7 @@ def test_the_trace_says_on_what_and_how(dsgd_bench: Command, tmp_path: Path) -> 
     )
     assert done.returncode == 0, done.stdout + done.stderr
     (path,) = (tmp_path / "results" / "one").glob("*/trace.h5")
-    origin = trace.open_trace(path).provenance
+    origin = reader.open_trace(path).provenance
     assert len(origin["gpus"]) == 2
     assert origin["gpu_transport"]["windows"] in ("staged", "ipc")
     assert "CuPy" in origin["gpu"][0]

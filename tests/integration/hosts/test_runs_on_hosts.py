@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench import trace
 from dsgd_bench.analysis.metrics.step_time import nic_traffic_ratio
+from dsgd_bench.trace import reader
 from tests.integration.hosts.virtual_hosts import ROOT, eventually
 from tests.support import process_table
 
@@ -66,7 +66,7 @@ def test_the_bytes_that_a_trace_claims_are_those_on_the_links(hosts, tmp_path):
     assert run.returncode == 0, said
     found, library = {}, ""
     for path in (tmp_path / "results").rglob("trace.h5"):
-        read = trace.open_trace(path)
+        read = reader.open_trace(path)
         found[read.trial.algorithm.kind] = nic_traffic_ratio(read)
         hosts_of_ranks = read.provenance["hosts"]
         library = read.provenance["mpi_library"]

@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dsgd_bench import trace
+from dsgd_bench.trace import reader
 from tests.integration.hosts.virtual_hosts import SECONDS
 
 STUDY = """
@@ -54,7 +54,7 @@ def seconds_per_step(hosts, folder: Path, links: str) -> dict[str, float]:
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    found = map(trace.open_trace, folder.rglob("trace.h5"))
+    found = map(reader.open_trace, folder.rglob("trace.h5"))
     return {
         each.trial.algorithm.kind: float(np.nanmedian(each["duration"][1]))
         for each in found

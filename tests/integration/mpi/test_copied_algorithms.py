@@ -34,8 +34,8 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
-from dsgd_bench.trace import Trace, open_trace
 from dsgd_bench.trace.bounds import step_time_bound
+from dsgd_bench.trace.reader import Trace, open_trace
 from dsgd_bench.trial.run import TrialRun
 
 pytestmark = [pytest.mark.mpi(min_size=4), pytest.mark.timeout(100)]

@@ -5,7 +5,7 @@ import pytest
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY
-from dsgd_bench.trace import open_trace
+from dsgd_bench.trace.reader import open_trace
 from tests.support.small_study import on_two_nodes
 
 

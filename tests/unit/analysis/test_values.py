@@ -6,11 +6,12 @@ import h5py
 import numpy as np
 import pytest
 
-from dsgd_bench import report, trace
+from dsgd_bench import report
 from dsgd_bench.analysis.verification import value_ranges
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.analysis.verification.value_ranges import RULES
 from dsgd_bench.errors import TraceError
+from dsgd_bench.trace import reader
 from dsgd_bench.trace.variables import PER_STEP, VARIABLES
 from tests.unit.analysis import test_verify
 
@@ -30,7 +31,7 @@ class Changed:
     """A trace with one variable replaced."""
 
     def __init__(self, path, name, value):
-        self._trace, self._name, self._value = trace.open_trace(path), name, value
+        self._trace, self._name, self._value = reader.open_trace(path), name, value
 
     def __getattr__(self, name):
         return getattr(self._trace, name)
@@ -86,7 +87,7 @@ def test_a_variable_of_another_shape_is_refused_when_the_trace_is_opened(
         del file[name]
         file[name] = np.zeros((shape[0] + 1, *shape[1:]))
     with pytest.raises(TraceError, match=f"variable .*{name}|{name} has "):
-        trace.open_trace(other)
+        reader.open_trace(other)
 
 
 @each
@@ -97,14 +98,14 @@ def test_a_variable_that_is_missing_is_named(tmp_path, path, name):
     with h5py.File(other, "r+") as file:
         del file[name]
     found = [
-        each[0] for each in value_ranges.find_invalid_values(trace.open_trace(other))
+        each[0] for each in value_ranges.find_invalid_values(reader.open_trace(other))
     ]
     assert name in " ".join(found)
 
 
 @pytest.mark.parametrize("name", [n for n, v in VARIABLES.items() if v[0] == PER_STEP])
 def test_a_number_after_the_last_step_of_a_rank_is_named(path, name):
-    found = trace.open_trace(path)
+    found = reader.open_trace(path)
     found._arrays["steps_done"][1] -= 1
     assert np.isfinite(found["duration"][1, -1])
     found._arrays[name][1, -1] = 1.0
@@ -112,7 +113,7 @@ def test_a_number_after_the_last_step_of_a_rank_is_named(path, name):
 
 
 def test_staleness_without_a_gradient_is_named(path):
-    found = trace.open_trace(path)
+    found = reader.open_trace(path)
     found._arrays["samples"][2, 3] = 0.0
     assert "variable staleness" in {check.name for check in verify_trace(found).failed}
 
@@ -122,7 +123,7 @@ def test_more_steps_than_were_recorded_are_named(path):
 
 
 def test_moments_that_go_backwards_are_named(path):
-    found = trace.open_trace(path)
+    found = reader.open_trace(path)
     found._arrays["moment_time"][:] = found["moment_time"][::-1].copy()
     assert "variable moment_time" in {
         check.name for check in verify_trace(found).failed

@@ -6,7 +6,7 @@ import h5py
 import numpy as np
 import pytest
 
-from dsgd_bench import report, trace
+from dsgd_bench import report
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.spec.job import Job
@@ -21,6 +21,7 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
+from dsgd_bench.trace import reader
 from tests.support.simulated import simulated
 
 pytestmark = pytest.mark.usefixtures("few_figures")
@@ -66,7 +67,7 @@ def recorded(tmp_path_factory):
 
     def fresh(kind, **more):
         found = once(kind, **more)
-        again = trace.open_trace(found.path)
+        again = reader.open_trace(found.path)
         return again, again._arrays
 
     return fresh

@@ -33,7 +33,8 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.study import runner
 from dsgd_bench.study.decision import FINISHED, TrialResult
-from dsgd_bench.trace import Trace, trials
+from dsgd_bench.trace import trials
+from dsgd_bench.trace.reader import Trace
 from tests.support import synthetic
 from tests.support.paths import DATA
 

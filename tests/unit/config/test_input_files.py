@@ -20,7 +20,7 @@ from dsgd_bench.io import input_files
 from dsgd_bench.problems import data
 from dsgd_bench.study import job_snapshot, simulation, status, unhashed_results
 from dsgd_bench.study.process_pool import SilentDisplay
-from dsgd_bench.trace import open_trace
+from dsgd_bench.trace.reader import open_trace
 
 pytestmark = pytest.mark.usefixtures("few_figures")
 

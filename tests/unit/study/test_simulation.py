@@ -30,7 +30,8 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study import plan, simulation
-from dsgd_bench.trace import Trace, open_trace, write_trace
+from dsgd_bench.trace import write_trace
+from dsgd_bench.trace.reader import Trace, open_trace
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.shared_state import SharedState
 
@@ -209,7 +210,7 @@ def test_the_announced_memory_suffices_and_is_not_far_too_much(
         progress="none",
         provenance={},
         resumes=False,
-        together=together,
+        shared=together,
     )
     tracemalloc.start()
     try:

@@ -11,7 +11,7 @@ import pytest
 from dsgd_bench import trace
 from dsgd_bench.errors import TraceError
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.trace import inspector, reading
+from dsgd_bench.trace import inspector, reader, safe_read
 from dsgd_bench.trace.shard import Shard
 from dsgd_bench.trial.run import TrialRun
 from tests.unit.analysis import test_verify
@@ -42,7 +42,7 @@ def flipped(content, number):
 
 
 READERS = {
-    "trace.h5": lambda path: trace.open_trace(path)["exchanges"],
+    "trace.h5": lambda path: reader.open_trace(path)["exchanges"],
     "rank-0001.h5": Shard.read,
 }
 
@@ -52,7 +52,7 @@ def test_what_is_complete_has_a_seal_and_no_flipped_bit_gets_past_it(
     made, tmp_path, name
 ):
     content = (made / name).read_bytes()
-    assert content[-reading.SEAL_BYTES :].startswith(reading.SEAL_MARKER)
+    assert content[-safe_read.SEAL_BYTES :].startswith(safe_read.SEAL_MARKER)
     path = tmp_path / name
     for number in range(TRIES):
         path.write_bytes(flipped(content, number))
@@ -63,7 +63,7 @@ def test_what_is_complete_has_a_seal_and_no_flipped_bit_gets_past_it(
 @pytest.mark.parametrize("name", READERS)
 @pytest.mark.slow
 def test_flipped_bits_of_a_file_without_a_seal_end_in_a_sentence(made, tmp_path, name):
-    content = (made / name).read_bytes()[: -reading.SEAL_BYTES]
+    content = (made / name).read_bytes()[: -safe_read.SEAL_BYTES]
     path, refused = tmp_path / name, 0
     for number in range(TRIES):
         path.write_bytes(flipped(content, number))
@@ -79,7 +79,7 @@ def test_the_library_may_change_a_file_that_has_a_seal(made, tmp_path):
     path.write_bytes((made / "trace.h5").read_bytes())
     with h5py.File(path, "r+") as file:
         file["loss"][0, 0] = 7.0
-    assert trace.open_trace(path)["loss"][0, 0] == 7.0
+    assert reader.open_trace(path)["loss"][0, 0] == 7.0
 
 
 def test_a_dataset_that_pretends_to_be_huge_is_refused(made, tmp_path):
@@ -89,7 +89,7 @@ def test_a_dataset_that_pretends_to_be_huge_is_refused(made, tmp_path):
         del file["loss"]
         file.create_dataset("loss", (10**6, 10**6), np.float64, chunks=(100, 100))
     with pytest.raises(TraceError, match="loss declares"):
-        trace.open_trace(path)
+        reader.open_trace(path)
 
 
 @pytest.mark.parametrize("kind", ["FIFO", "folder", "device", "loop"])
@@ -102,8 +102,8 @@ def test_what_is_no_file_is_not_opened(tmp_path, kind):
     else:
         path.symlink_to("/dev/zero" if kind == "device" else "trace.h5")
     with pytest.raises(TraceError):
-        trace.open_trace(path)
-    assert trace.read_fabric(path) == ""
+        reader.open_trace(path)
+    assert reader.read_fabric(path) == ""
 
 
 def test_a_process_that_crashes_while_it_reads_is_not_ours(monkeypatch, tmp_path):
@@ -118,7 +118,7 @@ def test_a_process_that_crashes_while_it_reads_is_not_ours(monkeypatch, tmp_path
     monkeypatch.setattr(inspector, "__file__", str(program))
     monkeypatch.setattr(inspector, "_inspectors", [])
     with pytest.raises(TraceError, match="crashes the HDF5 library"):
-        trace.open_trace(path)
+        reader.open_trace(path)
     inspector._inspectors[0].close()
 
 

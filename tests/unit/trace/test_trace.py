@@ -24,6 +24,7 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
+from dsgd_bench.trace import reader
 from dsgd_bench.trial.run import TrialRun
 from dsgd_bench.trial.shared_state import SharedState
 
@@ -46,7 +47,7 @@ def folder(tmp_path):
 
 
 def test_time_in_a_collective_is_split_at_the_last_arrival(folder):
-    found = trace.open_trace(folder / "trace.h5")
+    found = reader.open_trace(folder / "trace.h5")
     assert found.status == "exhausted"
     assert found.provenance == {"host": "here", "held_out_samples": 0}
     # rank 0 finishes after one step time and waits for two more
@@ -71,17 +72,17 @@ def test_a_trace_can_be_read_whatever_bytes_the_variables_have(tmp_path, in_memo
         budget=BudgetSpec(steps=2),
     )
     together = SharedState(make(trial.problem, trial.seed)) if in_memory else None
-    World(2).run(TrialRun(trial, tmp_path, "toy", "auto", HALF, together=together))
+    World(2).run(TrialRun(trial, tmp_path, "toy", "auto", HALF, shared=together))
     if together is not None:
         trace.write_trace(tmp_path, together.shards)
-    found = trace.open_trace(tmp_path / "trace.h5")
+    found = reader.open_trace(tmp_path / "trace.h5")
     assert found.provenance["environment"] == {"LD_LIBRARY_PATH": "/caf?"}
 
 
 def test_a_trace_of_an_earlier_version_that_has_such_bytes_is_read(folder):
     with h5py.File(folder / "trace.h5", "r+") as file:
         file.attrs["dsgd_provenance"] = json.dumps(HALF)
-    assert trace.open_trace(folder / "trace.h5").provenance == HALF
+    assert reader.open_trace(folder / "trace.h5").provenance == HALF
 
 
 @pytest.mark.parametrize("steps", [5, 500])  # a small trace and a compressed one
@@ -94,7 +95,7 @@ def test_every_variable_has_its_dimensions_unit_and_meaning(tmp_path, steps):
         budget=BudgetSpec(steps=steps),
     )
     World(2).run(TrialRun(trial, tmp_path, "toy", "none", {}))
-    found = trace.open_trace(tmp_path / "trace.h5")
+    found = reader.open_trace(tmp_path / "trace.h5")
     with xarray.open_dataset(tmp_path / "trace.h5", engine="h5netcdf") as data:
         assert set(data.dims) == {"rank", "pair", "step", "moment"}
         assert data["step"].to_numpy().tolist() == list(range(steps))
@@ -105,7 +106,7 @@ def test_every_variable_has_its_dimensions_unit_and_meaning(tmp_path, steps):
 
 
 def test_spans_add_up_to_the_step(folder):
-    found = trace.open_trace(folder / "trace.h5")
+    found = reader.open_trace(folder / "trace.h5")
     total = sum(found[name] for name in (*TIME_CATEGORIES, "other"))
     np.testing.assert_allclose(total, found["duration"], rtol=1e-12)
     assert (found["other"] >= -1e-12).all()
@@ -120,7 +121,7 @@ def test_a_missing_shard_is_named_and_the_trial_is_not_finished(folder):
 def test_a_crashed_run_keeps_what_was_flushed(folder):
     trial_folder.shard_path(folder, 1).write_bytes(b"cut off")
     trace.merge(folder, crashed="rank 1 was killed")
-    found = trace.open_trace(folder / "trace.h5")
+    found = reader.open_trace(folder / "trace.h5")
     assert (found.status, found.reason) == ("crashed", "rank 1 was killed")
     assert found["steps_done"][0] == 5
     assert np.isnan(found["duration"][1]).all()
@@ -142,7 +143,7 @@ def test_a_truncated_trace_is_refused_in_a_sentence(folder):
     whole = (folder / "trace.h5").read_bytes()
     (folder / "trace.h5").write_bytes(whole[: len(whole) // 2])
     with pytest.raises(TraceError, match="cannot be read"):
-        trace.open_trace(folder / "trace.h5")
+        reader.open_trace(folder / "trace.h5")
 
 
 def test_rows_of_the_warm_up_are_not_recorded_however_long_windows_take(

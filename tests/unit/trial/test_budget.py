@@ -31,7 +31,7 @@ def run_until(
             synchronous=synchronous,
         )
         steps, started = 0, fabric.now()
-        while budget.lasts(steps, fabric.now() - started):
+        while budget.allows_step(steps, fabric.now() - started):
             fabric.pause(seconds)
             if synchronous:
                 fabric.barrier()
@@ -222,7 +222,7 @@ def test_nobody_asks_rank_0_for_a_count_that_nothing_needs() -> None:
         )
 
     alone = budget(counted=False)
-    assert all(alone.lasts(step, 0.1 * step) for step in range(10))
-    assert not alone.lasts(10, 1.0)
+    assert all(alone.allows_step(step, 0.1 * step) for step in range(10))
+    assert not alone.allows_step(10, 1.0)
     with pytest.raises(RuntimeError, match="1 gradients"):
-        budget(counted=True).lasts(1, 0.1)
+        budget(counted=True).allows_step(1, 0.1)

@@ -14,7 +14,11 @@ from dsgd_bench.spec.trial import MeasureSpec
 from dsgd_bench.testing.harness import ScriptedProblem, zero_gradient
 from dsgd_bench.trace import grid
 from dsgd_bench.trial.evaluation import EvaluationSettings, TimedModel, evaluate
-from dsgd_bench.trial.extent import MIN_CURVE_POINTS, EvaluationLimits, choose_limits
+from dsgd_bench.trial.evaluation_limits import (
+    MIN_CURVE_POINTS,
+    EvaluationLimits,
+    choose_limits,
+)
 from dsgd_bench.trial.snapshots import Snapshots
 from tests.support.worlds import Ranks
 

@@ -4,9 +4,9 @@ import h5py
 import numpy as np
 import pytest
 
-from dsgd_bench import trace
 from dsgd_bench.errors import TraceError
 from dsgd_bench.spec.trial import ComputeSpec
+from dsgd_bench.trace import reader
 from dsgd_bench.trial import gradient_time
 from tests.support import synthetic
 
@@ -67,7 +67,7 @@ def measured(tmp_path):
 
 def test_a_rank_draws_from_the_times_of_its_measured_rank(measured):
     spec = ComputeSpec("resampled", trace=str(measured))
-    found = trace.open_trace(measured)["compute"]
+    found = reader.open_trace(measured)["compute"]
     for rank in (0, 3, 4, 10, 1023):
         times = drawn(spec, rank=rank, count=2000)
         own = found[rank % len(found)]

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from dsgd_bench import cli, trace
+from dsgd_bench import cli
 from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.plugins import loader
@@ -15,6 +15,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.testing import CONTRACTS, Case, ContractError
+from dsgd_bench.trace import reader
 from dsgd_bench.trial.run import TrialRun
 
 PLUGINS = """
@@ -129,7 +130,7 @@ def run(place, tmp_path):
         for step in (*stops, 1000):
             is_due = iter([False] * step + [True] * 1000).__next__
             World(ranks).run(TrialRun(trial, folder, "toy", "none", {}, is_due))
-        return trace.open_trace(folder / "trace.h5")
+        return reader.open_trace(folder / "trace.h5")
 
     return run_with_stops
 

@@ -17,7 +17,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.report.export import bundle, bundle_unpacking, records
 from dsgd_bench.report.html import table_parser
 from dsgd_bench.report.tables import results as tables
-from dsgd_bench.trace import reading
+from dsgd_bench.trace import safe_read
 from tests.support.bundle_files import STUDY, checksums, read_members, repack
 from tests.support.paths import DATA
 
@@ -250,15 +250,15 @@ def test_a_damaged_trace_with_a_valid_seal_is_not_given_to_hdf5(
     members, forged = read_members(fresh), tmp_path / "forged.h5"
     name = next(name for name in members if name.endswith("trace.h5"))
     forged.write_bytes(members[name][:3000])
-    reading.seal(forged)
+    safe_read.seal(forged)
     members[name] = forged.read_bytes()
-    opened, open_file = [], reading.h5py.File
+    opened, open_file = [], safe_read.h5py.File
 
     def recording(path, *args, **kwargs):
         opened.append(str(path))
         return open_file(path, *args, **kwargs)
 
-    monkeypatch.setattr(reading.h5py, "File", recording)
+    monkeypatch.setattr(safe_read.h5py, "File", recording)
     checked = bundle.check_bundle(repack(members, tmp_path / "x.tar.gz"))
     assert checked.report.status().invalid
     assert opened

@@ -12,7 +12,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report import read_report
 from dsgd_bench.report.export import fom, mllog
 from dsgd_bench.spec.trial import OptimizerSpec
-from dsgd_bench.trace import open_trace
+from dsgd_bench.trace.reader import open_trace
 from tests.support import synthetic
 from tests.support.simulated import simulated
 

@@ -22,7 +22,8 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.source import Source
 from dsgd_bench.spec.trial import ProblemSpec
-from dsgd_bench.trace import VARIABLES, open_trace, rewriting
+from dsgd_bench.trace import VARIABLES, rewriting
+from dsgd_bench.trace.reader import open_trace
 from tests.support import synthetic
 from tests.support.bundle_files import STUDY, read_members
 from tests.support.paths import DATA

@@ -102,8 +102,8 @@ class MemoryShardWriter:
         }
         first = next(iter(shards.values()), None)
         shards[self._rank] = Shard(
-            facts=self._facts.table() if first is None else first.facts,
-            rows=self._rows.table(),
+            metadata=self._facts.to_dict() if first is None else first.metadata,
+            rows=self._rows.to_dict(),
             data=data | {"exchanges": pairs.reshape(-1, 2)},
             counts=dict(ledger.counts),
             offset_start=offset_start,
