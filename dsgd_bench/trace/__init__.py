@@ -6,35 +6,13 @@ into one netCDF-4 compatible file with dimension scales and units. It can be ope
 h5py or with ``xarray.open_dataset(path, engine="h5netcdf")``.
 """
 
-import json
-import os
-from itertools import product
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
-
-import h5py
-import msgspec
-from numpy.typing import NDArray
-
-from dsgd_bench.algorithms.facts import Bound
-from dsgd_bench.config import identity
-from dsgd_bench.errors import TraceError
-from dsgd_bench.io import user_text
-from dsgd_bench.io.escape import printable
-from dsgd_bench.plugins.loader import is_pinned
-from dsgd_bench.spec.strict import nearest
-from dsgd_bench.spec.trial import Trial
-from dsgd_bench.trace import checkpoint, legacy, safe_read, shapes
+from dsgd_bench.trace import checkpoint
 from dsgd_bench.trace.hdf5_info import hdf5_build
 from dsgd_bench.trace.memory_shard import MemoryShardWriter, PackedRows
 from dsgd_bench.trace.merging import merge, write_trace
 from dsgd_bench.trace.reader import Trace, open_trace, read_fabric, read_provenance
 from dsgd_bench.trace.shard import Shard, ShardWriter, TrialMetadata
-from dsgd_bench.trace.time_to_target import TimeToTarget
-from dsgd_bench.trace.variables import RENAMED_VARIABLES, SCHEMA, VARIABLES
-
-if TYPE_CHECKING:
-    import xarray
+from dsgd_bench.trace.variables import SCHEMA, VARIABLES
 
 __all__ = [
     "SCHEMA",

@@ -53,7 +53,7 @@ class TrialLocator:
     def __init__(self, home: Path) -> None:
         self.home = home
 
-    def folder_of(self, trial: Trial) -> TrialFolder:
+    def of(self, trial: Trial) -> TrialFolder:
         """Return the folder of a trial, which may not exist yet."""
         name = trial_id(trial)
         folder = self.home / name

@@ -115,7 +115,7 @@ def odd(folder: Path, size: int) -> dict[str, Any]:
 def test_the_weights_add_up_to_the_workers_after_every_step(
     world: Ranks, size: int, folder: Path
 ) -> None:
-    for settings in world.some([*all_settings("sgp", size), odd(folder, size)]):
+    for settings in world.select_cases([*all_settings("sgp", size), odd(folder, size)]):
         ranks = walks(
             world, size, "sgp", slope=quadratic_gradient, steps=8, settings=settings
         )
@@ -131,7 +131,7 @@ def test_ones_stay_equal_to_the_weight_bit_for_bit(
     world: Ranks, size: int, kind: str, folder: Path
 ) -> None:
     """So z = x / w is exactly 1 wherever x and w undergo the same operations."""
-    for settings in world.some([*all_settings(kind, size), odd(folder, size)]):
+    for settings in world.select_cases([*all_settings(kind, size), odd(folder, size)]):
         ranks = walks(world, size, kind, start=np.ones(7), steps=9, settings=settings)
         assert all((np.array(w.models) == 1.0).all() for w in ranks), settings
         assert all((w.final == 1.0).all() for w in ranks), settings
@@ -397,7 +397,7 @@ def test_early_all_reduce_with_momentum_is_all_reduce_sgd(
 def test_osgp_with_tau_0_is_sgp_bit_for_bit(
     world: Ranks, size: int, optimizer: OptimizerSpec, folder: Path
 ) -> None:
-    for settings in world.some([*all_settings("sgp", size), odd(folder, size)]):
+    for settings in world.select_cases([*all_settings("sgp", size), odd(folder, size)]):
         more: dict[str, Any] = {
             "slope": quadratic_gradient,
             "steps": 7,

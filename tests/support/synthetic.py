@@ -75,7 +75,7 @@ def trial(
 
 @dataclass
 class Toy:
-    """An in-memory trace with only the parts of `trace.reader.Trace` that analysis uses."""
+    """An in-memory trace with only the parts of `Trace` that analysis uses."""
 
     trial: Trial
     arrays: dict[str, Any]

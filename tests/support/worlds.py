@@ -49,7 +49,7 @@ class MpiRanks:
 
         return int(MPI.COMM_WORLD.size)
 
-    def some(self, cases: list[Any]) -> list[Any]:
+    def select_cases(self, cases: list[Any]) -> list[Any]:
         chosen = sorted({0, len(cases) // 2, len(cases) - 1})
         return [cases[index] for index in chosen]
 

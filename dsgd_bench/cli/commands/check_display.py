@@ -35,7 +35,7 @@ class CheckDisplay:
     def show(self, finding: ContractResult) -> None:
         """Print a result, except for an MPI pass that repeats a simulated pass."""
         contract = finding.contract
-        if finding.broken:
+        if finding.violation:
             self.broken.append(finding)
             held_before = finding.backend == "mpi" and contract.only != "mpi"
             on = "on MPI: " if held_before else ""
@@ -44,7 +44,7 @@ class CheckDisplay:
             self._unclaimed.append(contract.name)
         elif finding.backend in {"virtual", contract.only}:
             self._line(HELD, contract.name, contract.sentence)
-        self._on_mpi += finding.backend == "mpi" and not finding.broken
+        self._on_mpi += finding.backend == "mpi" and not finding.violation
 
     def _line(self, verdict: tuple[str, str], name: str, text: str) -> None:
         word, style = verdict
@@ -60,7 +60,7 @@ class CheckDisplay:
         if self._on_mpi:
             self._console.print(f"{self._on_mpi} passed on MPI")
         for finding in self.broken:
-            name, found = finding.contract.name, finding.broken
+            name, found = finding.contract.name, finding.violation
             if found is None:
                 continue
             case = found.case
